@@ -7,57 +7,12 @@
 //! **Invariant**: only this module answers clients. Bodies that Flotilla does not change are neither parsed nor
 //! collected.
 
-mod any_node;
-mod before;
-mod between_managers;
-mod build;
-mod build_network;
-mod builders;
-mod containers;
+mod admin;
 mod dashboard;
-mod delay_end;
-mod drain_body;
-mod eager;
-mod events;
-mod exchange;
-mod exec;
-mod fan_out;
-mod flotilla;
+mod docker;
+mod failover;
 mod forward;
-mod fresh_lists;
-mod grpc;
-mod http2;
-mod images;
-mod leader;
-mod leader_wait;
-mod linger;
-mod listen;
-mod looked_up;
-mod metrics;
-mod networks;
-mod node_scope;
-mod node_sockets;
-mod nodes;
-mod operations;
-mod own_node;
-mod projects;
-mod prunes;
-mod raw_hijack;
-mod raw_http;
-mod repeated;
-mod reply;
-mod reused_name;
-mod rewound;
-mod services;
-mod short_lists;
-mod splice;
-mod system;
-mod tls;
-mod unknown;
-mod unsupported;
-mod verdict;
-mod volumes;
-mod web_pages;
+mod server;
 
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -71,12 +26,12 @@ use http::{Request, StatusCode};
 use hyper::body::Incoming;
 use tracing::Instrument as _;
 
+pub use crate::docker::swarm::follow_services;
+pub use crate::server::listener::{Listener, Open, SocketFile, serve, serve_manager, serve_one};
+pub use crate::server::local_node::serve_own_node;
+pub use crate::server::node_sockets::serve_nodes;
+pub use crate::server::tls::end_revoked;
 pub use dashboard::team::Team;
-pub use listen::{Listener, Open, SocketFile, serve, serve_manager, serve_one};
-pub use node_sockets::serve_nodes;
-pub use own_node::serve_own_node;
-pub use services::follow_services;
-pub use tls::end_revoked;
 
 use flotilla_control::Manager;
 use flotilla_dashboard::Role;
@@ -92,11 +47,11 @@ use flotilla_runtime::spawn::to_its_end;
 use flotilla_state::Cluster;
 use flotilla_transport::certificates::Server;
 
-use drain_body::{CutOff, Leftover};
-use exchange::{Exchange, Peer};
-use operations::{is_about_a_container, is_finished_without_its_client};
-use reply::{Outcome, Reply};
-use web_pages::Sender;
+use crate::failover::operations::{is_about_a_container, is_finished_without_its_client};
+use crate::forward::exchange::{Exchange, Peer};
+use crate::forward::reply::{Outcome, Reply};
+use crate::server::body_drain::{CutOff, Leftover};
+use crate::server::cross_origin::Sender;
 
 /// The endpoint's settings.
 #[derive(Debug, Clone)]
@@ -134,13 +89,13 @@ pub struct Proxy {
     fleet: Arc<Fleet>,
     entry: Arc<EntryPoint>,
     settings: Settings,
-    execs: exec::Execs,
-    builders: builders::Builders,
-    services: services::Listed,
-    versions: system::Advertised,
+    execs: crate::docker::exec::Execs,
+    builders: crate::docker::build::builders::Builders,
+    services: crate::docker::swarm::Listed,
+    versions: crate::docker::system::Advertised,
     dashboard: dashboard::Shared,
     open: Open,
-    admitted: tls::Admitted,
+    admitted: crate::server::tls::Admitted,
 }
 
 impl Proxy {
@@ -156,13 +111,13 @@ impl Proxy {
             fleet,
             entry,
             settings,
-            execs: exec::Execs::default(),
-            builders: builders::Builders::default(),
-            services: services::Listed::default(),
-            versions: system::Advertised::default(),
+            execs: crate::docker::exec::Execs::default(),
+            builders: crate::docker::build::builders::Builders::default(),
+            services: crate::docker::swarm::Listed::default(),
+            versions: crate::docker::system::Advertised::default(),
             dashboard: dashboard::Shared::default(),
             open: Open::default(),
-            admitted: tls::Admitted::default(),
+            admitted: crate::server::tls::Admitted::default(),
         }
     }
 
@@ -191,7 +146,7 @@ impl Proxy {
         peer: Peer,
     ) -> Reply {
         if peer.is_manager() {
-            return between_managers::answer_manager(self, request, peer).await;
+            return crate::failover::peer_api::answer_manager(self, request, peer).await;
         }
         self.answer_client(request, peer).await
     }
@@ -205,7 +160,7 @@ impl Proxy {
         let checked = Sender::of(request.headers()).check(peer.transport);
         if let Err(error) = checked.and_then(|()| self.check_certificate(&peer)) {
             tracing::debug!(error = error.message, "refused");
-            let mut reply = reply::error(&error);
+            let mut reply = crate::forward::reply::error(&error);
             identity.put(reply.headers_mut());
             return reply;
         }
@@ -213,27 +168,39 @@ impl Proxy {
         if uri.path().starts_with(flotilla_model::admin_api::DASHBOARD) {
             return dashboard::answer(self, request, peer, Role::All).await;
         }
-        if metrics::is_scrape(&request) {
-            return metrics::answer(self, uri.query()).unwrap_or_else(|error| reply::error(&error));
+        if crate::admin::metrics::is_scrape(&request) {
+            return crate::admin::metrics::answer(self, uri.query())
+                .unwrap_or_else(|error| crate::forward::reply::error(&error));
         }
-        if flotilla::is_ours(uri.path()) {
+        if crate::admin::is_ours(uri.path()) {
             let is_change = !request.method().is_safe();
             let mut is_repeated = false;
-            let elsewhere =
-                leader::answer_elsewhere(self, &mut request, &peer, &mut is_repeated).await;
+            let elsewhere = crate::failover::leader::answer_elsewhere(
+                self,
+                &mut request,
+                &peer,
+                &mut is_repeated,
+            )
+            .await;
             let mut reply = match elsewhere {
-                Some(outcome) => outcome.unwrap_or_else(|error| reply::error(&error)),
-                None if leader::asks_for_link(&request) => {
+                Some(outcome) => {
+                    outcome.unwrap_or_else(|error| crate::forward::reply::error(&error))
+                }
+                None if crate::failover::leader::asks_for_link(&request) => {
                     let link = dashboard::team::link(self, request.into_body(), peer).await;
-                    link.unwrap_or_else(|error| reply::error(&error))
+                    link.unwrap_or_else(|error| crate::forward::reply::error(&error))
                 }
                 None => {
-                    leader::attempt(request.headers(), &mut peer);
-                    flotilla::answer(self, request, peer.caller, peer.transport).await
+                    crate::failover::leader::attempt(request.headers(), &mut peer);
+                    crate::admin::answer(self, request, peer.caller, peer.transport).await
                 }
             };
             if is_change && is_repeated {
-                reply = before::unknown_if_conflict(reply, self.settings.max_body).await;
+                reply = crate::failover::precondition::unknown_if_conflict(
+                    reply,
+                    self.settings.max_body,
+                )
+                .await;
             }
             identity.put(reply.headers_mut());
             return reply;
@@ -242,22 +209,26 @@ impl Proxy {
             Lookup::Found(route) => {
                 match ApiVersion::negotiate(route.version.as_deref(), ApiVersion::MAX) {
                     Ok(version) => self.perform(request, route, version, peer).await,
-                    Err(unsupported) => return reply::unsupported(&unsupported, &identity),
+                    Err(unsupported) => {
+                        return crate::forward::reply::unsupported(&unsupported, &identity);
+                    }
                 }
             }
             Lookup::Options { version } => {
                 match ApiVersion::negotiate(version.as_deref(), ApiVersion::MAX) {
-                    Ok(_) => reply::status(StatusCode::OK),
-                    Err(unsupported) => return reply::unsupported(&unsupported, &identity),
+                    Ok(_) => crate::forward::reply::status(StatusCode::OK),
+                    Err(unsupported) => {
+                        return crate::forward::reply::unsupported(&unsupported, &identity);
+                    }
                 }
             }
             // The engine answers these before its version middleware adds any header.
-            Lookup::NotFound => return reply::error(&ApiError::page_not_found()),
-            Lookup::Redirect(location) => return reply::redirect(&location),
-            Lookup::Undecodable => return reply::undecodable(),
+            Lookup::NotFound => return crate::forward::reply::error(&ApiError::page_not_found()),
+            Lookup::Redirect(location) => return crate::forward::reply::redirect(&location),
+            Lookup::Undecodable => return crate::forward::reply::undecodable(),
         };
         if reply.status() != StatusCode::SWITCHING_PROTOCOLS
-            && !reply::is_in_place_of_a_stream(&reply)
+            && !crate::forward::reply::is_in_place_of_a_stream(&reply)
         {
             identity.put(reply.headers_mut());
         }
@@ -283,7 +254,7 @@ impl Proxy {
         version: ApiVersion,
         mut peer: Peer,
     ) -> Reply {
-        let attempt = leader::attempt(request.headers(), &mut peer);
+        let attempt = crate::failover::leader::attempt(request.headers(), &mut peer);
         let operation = route.operation;
         let is_from_manager = peer.is_manager();
         let span =
@@ -296,24 +267,25 @@ impl Proxy {
             max_body: self.settings.max_body,
             attempt,
         };
-        if exchange.peer.scope == node_scope::Scope::Node {
-            match Box::pin(node_scope::dispatch(self, exchange)).await {
+        if exchange.peer.scope == crate::server::node_scope::Scope::Node {
+            match Box::pin(crate::server::node_scope::dispatch(self, exchange)).await {
                 Ok(ControlFlow::Continue(for_cluster)) => exchange = for_cluster,
                 Ok(ControlFlow::Break(reply)) => return reply,
-                Err(error) => return reply::error(&error),
+                Err(error) => return crate::forward::reply::error(&error),
             }
         }
-        looked_up::note(self, &exchange);
+        crate::docker::lookup_history::note(self, &exchange);
         async {
             let outcome = if is_finished_without_its_client(operation) {
                 let proxy = Arc::clone(self);
-                let handling = async move { leader::change(&proxy, exchange).await };
+                let handling =
+                    async move { crate::failover::leader::change(&proxy, exchange).await };
                 let broken = || Err(ApiError::internal("the manager failed: its log says why"));
                 to_its_end(handling).await.unwrap_or_else(broken)
             } else if is_about_a_container(operation) {
-                leader::look_up_container(self, exchange).await
+                crate::failover::leader::look_up_container(self, exchange).await
             } else {
-                leader::look_up(self, exchange).await
+                crate::failover::leader::look_up(self, exchange).await
             };
             match outcome {
                 Ok(reply) => {
@@ -321,10 +293,10 @@ impl Proxy {
                     reply
                 }
                 Err(error) => {
-                    let error = repeated::for_client(error, is_from_manager);
+                    let error = crate::failover::attempt::for_client(error, is_from_manager);
                     let status = error.status.as_u16();
                     tracing::debug!(status, error = error.message, "refused");
-                    reply::error(&error)
+                    crate::forward::reply::error(&error)
                 }
             }
         }
@@ -337,9 +309,9 @@ impl Proxy {
         use Operation as O;
         match exchange.route.operation {
             O::Ping | O::PingHead | O::Version | O::Info | O::DiskUsage | O::Auth => {
-                Box::pin(system::handle(self, exchange))
+                Box::pin(crate::docker::system::handle(self, exchange))
             }
-            O::Events => Box::pin(events::handle(self, exchange)),
+            O::Events => Box::pin(crate::docker::events::handle(self, exchange)),
             O::ContainerList
             | O::ContainerCreate
             | O::ContainerPrune
@@ -368,9 +340,9 @@ impl Proxy {
             | O::CheckpointDelete
             | O::CheckpointList
             | O::CheckpointCreate
-            | O::Commit => Box::pin(containers::handle(self, exchange)),
+            | O::Commit => Box::pin(crate::docker::containers::handle(self, exchange)),
             O::ExecCreate | O::ExecStart | O::ExecResize | O::ExecInspect => {
-                Box::pin(exec::handle(self, exchange))
+                Box::pin(crate::docker::exec::handle(self, exchange))
             }
             O::ImageList
             | O::ImageSearch
@@ -384,9 +356,9 @@ impl Proxy {
             | O::ImageTag
             | O::ImagePrune
             | O::ImageRemove
-            | O::DistributionInspect => Box::pin(images::handle(self, exchange)),
+            | O::DistributionInspect => Box::pin(crate::docker::images::handle(self, exchange)),
             O::Build | O::BuildPrune | O::BuildCancel | O::Session | O::Grpc => {
-                Box::pin(build::handle(self, exchange))
+                Box::pin(crate::docker::build::handle(self, exchange))
             }
             O::NetworkList
             | O::NetworkInspect
@@ -394,13 +366,13 @@ impl Proxy {
             | O::NetworkConnect
             | O::NetworkDisconnect
             | O::NetworkPrune
-            | O::NetworkRemove => Box::pin(networks::handle(self, exchange)),
+            | O::NetworkRemove => Box::pin(crate::docker::networks::handle(self, exchange)),
             O::VolumeList
             | O::VolumeInspect
             | O::VolumeCreate
             | O::VolumePrune
             | O::VolumeUpdate
-            | O::VolumeRemove => Box::pin(volumes::handle(self, exchange)),
+            | O::VolumeRemove => Box::pin(crate::docker::volumes::handle(self, exchange)),
             O::DebugVars
             | O::DebugProfiles
             | O::PluginList
@@ -413,7 +385,7 @@ impl Proxy {
             | O::PluginPush
             | O::PluginUpgrade
             | O::PluginSet
-            | O::PluginCreate => Box::pin(unsupported::handle(self, exchange)),
+            | O::PluginCreate => Box::pin(crate::docker::unsupported::handle(self, exchange)),
             O::SwarmInspect
             | O::SwarmInit
             | O::SwarmJoin
@@ -443,13 +415,13 @@ impl Proxy {
             | O::ConfigInspect
             | O::ConfigCreate
             | O::ConfigUpdate
-            | O::ConfigRemove => Box::pin(services::handle(self, exchange)),
+            | O::ConfigRemove => Box::pin(crate::docker::swarm::handle(self, exchange)),
         }
     }
 
     /// The identity headers of a reply sent now.
     fn identity(&self) -> Identity {
-        system::identity(self)
+        crate::docker::system::identity(self)
     }
 
     /// Finds the container that `reference` names, and its node.
@@ -504,7 +476,7 @@ impl Proxy {
         let has_new_id = || self.fleet.inventory.get(&made_anew()?.container?);
         let Some(container) = found.or_else(has_new_id).or_else(by_alias) else {
             if let Some((host, _)) = self.manager.last_known(reference) {
-                host.ready().map_err(reply::from_engine)?;
+                host.ready().map_err(crate::forward::reply::from_engine)?;
                 return Err(not_listed_yet(host.info.name.as_str()));
             }
             let not_met = |view: &View<'_>| view.node_not_met(reference).map(not_listed_yet);
@@ -553,15 +525,15 @@ impl Proxy {
     ) -> Result<(Arc<Host>, Arc<Container>), ApiError> {
         self.until_container_listed(reference).await;
         let refreshed = self.manager.refresh_named(reference).await;
-        refreshed.map_err(reply::from_manager)?;
+        refreshed.map_err(crate::forward::reply::from_manager)?;
         let found = self.current_container(reference).await?;
         let confirmed = self.manager.confirm_move_of(&found.1).await;
-        if confirmed.map_err(reply::from_manager)? {
+        if confirmed.map_err(crate::forward::reply::from_manager)? {
             return Ok(found);
         }
         let found = self.current_container(reference).await?;
         let confirmed = self.manager.confirm_move_of(&found.1).await;
-        confirmed.map_err(reply::from_manager)?;
+        confirmed.map_err(crate::forward::reply::from_manager)?;
         Ok(found)
     }
 
@@ -609,7 +581,7 @@ impl Proxy {
 
     fn is_being_made_anew(&self, placement: &Placement) -> ApiError {
         match self.manager.check_former_gone(placement.request) {
-            Err(error) => reply::from_manager(error),
+            Err(error) => crate::forward::reply::from_manager(error),
             Ok(()) => ApiError::unavailable(format!(
                 "container {} is being made anew on another node: try again in a moment",
                 placement.name
@@ -619,7 +591,7 @@ impl Proxy {
 
     /// Finds the node that has an exec instance.
     pub(crate) async fn exec_host(&self, id: &str) -> Result<Arc<Host>, ApiError> {
-        exec::host(self, id).await
+        crate::docker::exec::host(self, id).await
     }
 }
 

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use super::screens::{Gathered, gather};
 use super::visitor::Visitor;
 use crate::Proxy;
-use crate::reply::Reply;
+use crate::forward::reply::Reply;
 
 /// The pause between two looks, and the shortest one between two renderings.
 const PAUSE: Duration = Duration::from_millis(400);

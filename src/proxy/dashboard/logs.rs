@@ -26,7 +26,7 @@ use tokio::time::{sleep, timeout, timeout_at};
 use super::screens::{Gathered, find_project, find_service};
 use super::visitor::Visitor;
 use crate::Proxy;
-use crate::services::ContainerLog;
+use crate::docker::swarm::ContainerLog;
 
 /// Most logs that are followed at once.
 const OPEN: usize = 64;

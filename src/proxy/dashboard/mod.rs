@@ -16,9 +16,9 @@ mod files;
 mod last_lines;
 mod live;
 mod logs;
+mod problems;
 mod screens;
 pub(super) mod team;
-mod troubles;
 mod visitor;
 
 use std::sync::Arc;
@@ -37,8 +37,8 @@ use http::header::{
 use http::{HeaderValue, Method, Request, StatusCode};
 
 use crate::Proxy;
-use crate::exchange::{Peer, read_body};
-use crate::reply::{self, Outcome, Reply};
+use crate::forward::exchange::{Peer, read_body};
+use crate::forward::reply::{self, Outcome, Reply};
 use visitor::Visitor;
 
 /// Largest form, in bytes.
@@ -49,7 +49,7 @@ const FORM_MAX_BYTES: usize = 64 << 10;
 pub(super) struct Shared {
     pages: live::Pages,
     logs: logs::Tails,
-    losses: troubles::Losses,
+    losses: crate::dashboard::problems::Losses,
     last_lines: last_lines::LastLines,
 }
 

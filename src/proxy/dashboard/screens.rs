@@ -21,7 +21,7 @@ use serde_json::json;
 
 use super::last_lines::last_lines;
 use super::visitor::{Visitor, escaped};
-use super::{files, logs, troubles};
+use super::{files, logs, problems};
 
 /// A page, or the reason why there is none.
 pub(super) type Gathered = Result<Page, ApiError>;
@@ -35,7 +35,7 @@ pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Ga
     match screen {
         "" => Ok(pool(visitor, search).await),
         "waiting" => Ok(flotilla_dashboard::waiting::page(
-            &troubles::all(&visitor.proxy).await,
+            &problems::all(&visitor.proxy).await,
             search,
         )),
         "create" => create(visitor, query, None).await,
@@ -71,10 +71,10 @@ pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Ga
 
 async fn pool(visitor: &Visitor, search: &Search) -> Page {
     let proxy = &visitor.proxy;
-    let troubles = troubles::all(proxy).await;
+    let troubles = problems::all(proxy).await;
     // Troubles take the place of the losses on the page, and the scheduler has more urgent work then.
     let losses = match troubles.is_empty() {
-        true => troubles::losses(proxy).await,
+        true => problems::losses(proxy).await,
         false => None,
     };
     proxy.manager.view(|view| {
@@ -143,8 +143,8 @@ fn node(visitor: &Visitor, name: &str) -> Gathered {
 
 async fn what_if(visitor: &Visitor, name: &str) -> Gathered {
     let node = find_node(visitor, name)?;
-    let lost = troubles::loss(&visitor.proxy, node.id, MoveReason::Lost).await?;
-    let drained = troubles::loss(&visitor.proxy, node.id, MoveReason::Planned).await?;
+    let lost = problems::loss(&visitor.proxy, node.id, MoveReason::Lost).await?;
+    let drained = problems::loss(&visitor.proxy, node.id, MoveReason::Planned).await?;
     Ok(flotilla_dashboard::node::what_if(
         &node,
         &lost,
@@ -160,7 +160,7 @@ async fn service(visitor: &Visitor, name: &str) -> Gathered {
             .cloned()
     });
     let lines = last_lines(visitor, failed.as_ref()).await;
-    let obstacle = troubles::obstacle(&visitor.proxy, &service);
+    let obstacle = problems::obstacle(&visitor.proxy, &service);
     let page = manager.view(|view| {
         flotilla_dashboard::service::page(view, &service, obstacle.as_ref(), lines, visitor.role)
     });
@@ -172,12 +172,12 @@ async fn service(visitor: &Visitor, name: &str) -> Gathered {
 async fn project(visitor: &Visitor, name: &str) -> Gathered {
     let (proxy, project) = (&visitor.proxy, find_project(visitor, name)?);
     let has_member = |node: &Node| project.containers.iter().any(|one| one.host.id == node.id);
-    let mut troubles = troubles::of_nodes(proxy, has_member).await;
+    let mut troubles = problems::of_nodes(proxy, has_member).await;
     troubles.extend(
         project
             .services
             .iter()
-            .filter_map(|one| troubles::of_service(proxy, one)),
+            .filter_map(|one| problems::of_service(proxy, one)),
     );
     let lines = last_lines(visitor, project.last_failure()).await;
     Ok(proxy

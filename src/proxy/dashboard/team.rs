@@ -33,10 +33,10 @@ use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
 use crate::Proxy;
-use crate::exchange::{Peer, read_body};
-use crate::listen::ACCEPT_PAUSE;
-use crate::reply::{self, Outcome, Reply};
-use crate::web_pages::Transport;
+use crate::forward::exchange::{Peer, read_body};
+use crate::forward::reply::{self, Outcome, Reply};
+use crate::server::cross_origin::Transport;
+use crate::server::listener::ACCEPT_PAUSE;
 
 /// The time from making a link to the end of its session.
 const SESSION: SignedDuration = SignedDuration::from_hours(12);

@@ -12,7 +12,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::exchange::Peer;
+use crate::forward::exchange::Peer;
 use crate::{Handling, Proxy};
 
 /// Largest answer that is read, in bytes.

@@ -1,0 +1,68 @@
+//! Sends a backup of the cluster.
+//!
+//! **Invariant**: the key of the cluster leaves only by the manager's unix socket, or by TLS to a client with a certificate.
+
+use api_compat::error::ApiError;
+use flotilla_transport::BoxError;
+use futures_util::stream;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, StatusCode};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
+
+use crate::Proxy;
+use crate::forward::reply::{self, Outcome};
+use crate::server::cross_origin::Transport;
+
+/// Answers with a backup, which is made while it is sent.
+pub(super) async fn send(proxy: &Proxy, transport: Transport) -> Outcome {
+    check(transport)?;
+    let managers = super::managers::managers(proxy)?;
+    let begun = managers.backup().await;
+    let source = begun.map_err(|error| ApiError::unavailable(error.to_string()))?;
+    let parts = stream::unfold(Some(source), |source| async move {
+        let mut source = source?;
+        match source.next().await {
+            Ok(bytes) => Some((Ok(Frame::data(bytes?)), Some(source))),
+            Err(error) => {
+                tracing::error!(%error, "a backup broke off");
+                Some((Err(BoxError::from(error)), None))
+            }
+        }
+    });
+    let mut reply = reply::status(StatusCode::OK);
+    let kind = HeaderValue::from_static("application/octet-stream");
+    reply.headers_mut().insert(CONTENT_TYPE, kind);
+    *reply.body_mut() = StreamBody::new(parts).boxed_unsync();
+    Ok(reply)
+}
+
+fn check(transport: Transport) -> Result<(), ApiError> {
+    match transport {
+        Transport::Unix | Transport::Tls => Ok(()),
+        Transport::Loopback | Transport::Tcp | Transport::Browser | Transport::Manager => {
+            Err(ApiError::forbidden(
+                "a backup has the key of the cluster, so it is sent only by the manager's unix socket, or by TLS to a client with a \
+             certificate",
+            ))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_key_leaves_only_to_clients_that_are_known() {
+        for (transport, expected) in [
+            (Transport::Unix, true),
+            (Transport::Tls, true),
+            (Transport::Loopback, false),
+            (Transport::Tcp, false),
+            (Transport::Manager, false),
+        ] {
+            assert_eq!(check(transport).is_ok(), expected, "{transport:?}");
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! The error for an operator whose endpoint was not accepted for a new or an existing node.
+//!
+//! **Invariant**: it names the endpoint, since the engine has no name yet.
+
+use api_compat::error::ApiError;
+use flotilla_model::Endpoint;
+
+use crate::forward::reply::from_manager;
+
+/// Turns a failed join into an error that says what to look at.
+pub(super) fn not_added(endpoint: &Endpoint, error: flotilla_control::Error) -> ApiError {
+    refused(endpoint, "cannot join", error)
+}
+
+/// The same for a failed change of a node's endpoint.
+pub(super) fn not_moved(
+    node: &str,
+    endpoint: &Endpoint,
+    error: flotilla_control::Error,
+) -> ApiError {
+    refused(endpoint, &format!("cannot be node {node}"), error)
+}
+
+fn refused(endpoint: &Endpoint, verdict: &str, error: flotilla_control::Error) -> ApiError {
+    let endpoint = endpoint.shown();
+    match error {
+        flotilla_control::Error::Engine(flotilla_engine::Error::Unreachable { source, .. }) => {
+            ApiError::unavailable(format!(
+                "the engine at {endpoint} cannot be reached: {source}"
+            ))
+        }
+        flotilla_control::Error::Engine(flotilla_engine::Error::Incompatible { why, .. }) => {
+            ApiError::conflict(format!("the engine at {endpoint} {verdict}: {why}"))
+        }
+        flotilla_control::Error::Engine(flotilla_engine::Error::InvalidResponse {
+            why, ..
+        }) => ApiError::conflict(format!(
+            "what listens at {endpoint} is no Docker Engine, or none that can be understood: {why}"
+        )),
+        flotilla_control::Error::Conflict(why) => {
+            ApiError::conflict(format!("the engine at {endpoint} {verdict}: {why}"))
+        }
+        error => from_manager(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_model::NodeName;
+
+    #[test]
+    fn the_endpoint_is_named() {
+        let endpoint: Endpoint = "tcp://10.0.0.1:2375".parse().expect("an endpoint");
+        let node: NodeName = "10.0.0.1".parse().expect("a name");
+        let check = |error: flotilla_control::Error, status: u16, expected: &str| {
+            let told = not_added(&endpoint, error);
+            assert_eq!(told.message, expected);
+            assert_eq!(told.status.as_u16(), status);
+        };
+        let refused = std::io::Error::other("connection refused");
+        let unreachable = flotilla_engine::Error::Unreachable {
+            node: node.clone(),
+            source: refused,
+        };
+        check(
+            unreachable.into(),
+            503,
+            "the engine at tcp://10.0.0.1:2375 cannot be reached: connection refused",
+        );
+        let incompatible = flotilla_engine::Error::Incompatible {
+            node,
+            why: "it is too old".to_owned(),
+        };
+        check(
+            incompatible.into(),
+            409,
+            "the engine at tcp://10.0.0.1:2375 cannot join: it is too old",
+        );
+    }
+}

@@ -1,0 +1,41 @@
+//! `GET /metrics`: this manager's figures for Prometheus.
+//!
+//! **Invariant**: the answer comes from memory. It waits for no engine and no other manager.
+
+use api_compat::error::ApiError;
+use api_compat::query::Query;
+use flotilla_control::Leader;
+use flotilla_control::metrics::{CONTENT_TYPE, Gauges};
+use http::{Method, Request, StatusCode};
+
+use crate::Proxy;
+use crate::forward::reply::{self, Outcome};
+
+/// Returns true for a request for the metrics.
+pub(crate) fn is_scrape<B>(request: &Request<B>) -> bool {
+    request.method() == Method::GET && request.uri().path() == "/metrics"
+}
+
+/// Answers with the metrics. Only the leader reports usage, so that engines are not read once for each manager.
+pub(crate) fn answer(proxy: &Proxy, query: Option<&str>) -> Outcome {
+    let query = Query::parse(query.unwrap_or_default())?;
+    let leads = proxy.manager.leader() == Leader::Me;
+    let measures = leads && query.bool_or("usage", true);
+    let used = |node| measures.then(|| proxy.fleet.used_on(node))?;
+    let mut gauges = proxy.manager.view(|view| Gauges::of(view, leads, used));
+    let cluster = proxy.manager.cluster();
+    for (id, traffic) in proxy.entry.traffic() {
+        if let Some(service) = cluster.service(id) {
+            gauges.traffic(&service.name, traffic.requests, traffic.open);
+        }
+    }
+    if leads {
+        let scaled = cluster
+            .services()
+            .filter_map(|one| proxy.manager.explain_scaling(one));
+        scaled.for_each(|decision| gauges.scaling(&decision));
+    }
+    let text = proxy.manager.metrics.text(gauges);
+    let text = text.map_err(|_| ApiError::internal("the metrics cannot be written"))?;
+    Ok(reply::with_type(StatusCode::OK, CONTENT_TYPE, text.into()))
+}

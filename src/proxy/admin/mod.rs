@@ -1,0 +1,389 @@
+//! `/flotilla/v1/…`: Flotilla's own API, on the same listeners as Docker's. `flotilla node` uses it, and so can
+//! scripts.
+//!
+//! These paths are matched before Docker's routes.
+//!
+//! **Invariant**: the answer to a change shows the change. A request that cannot be read gets a 400 that says what
+//! would be right.
+
+mod backup;
+mod certificates;
+mod endpoint_errors;
+mod managers;
+pub(crate) mod metrics;
+mod move_status;
+mod networks;
+mod render;
+mod requests;
+mod rotation;
+mod routes;
+mod validity;
+mod volume_moves;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::create::{self, check_content_type};
+use api_compat::error::ApiError;
+use api_compat::policies::Policies;
+use api_compat::query::Query;
+use api_compat::{ApiVersion, features};
+use bytes::Bytes;
+use flotilla_model::admin_api::{AskRebalance, Node};
+use flotilla_model::inventory::Container;
+use flotilla_model::policy_settings::shown_policy;
+use flotilla_model::{Caller, Endpoint, NodeId, RequestId};
+use flotilla_planner::scheduler::{CreateOrder, WithVolumes};
+use flotilla_planner::view::View;
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::to_its_end;
+use flotilla_state::MoveReason;
+use flotilla_transport::Body;
+use http::header::CONTENT_TYPE;
+use http::{Method, Request, StatusCode};
+
+use crate::Proxy;
+use crate::admin::endpoint_errors::{not_added, not_moved};
+use crate::failover::attempt::for_client;
+use crate::forward::exchange::read_body;
+use crate::forward::reply::{self, Outcome, Reply, from_manager};
+use crate::server::cross_origin::Transport;
+
+pub(super) use routes::is_ours;
+use routes::{Operation, lookup};
+
+/// Time limit for the usage figures in a list of nodes.
+const MEASURING: Duration = Duration::from_secs(2);
+
+/// Answers one request.
+pub(super) async fn answer(
+    proxy: &Arc<Proxy>,
+    mut request: Request<Body>,
+    caller: Caller,
+    transport: Transport,
+) -> Reply {
+    let uri = request.uri();
+    let Some(operation) = lookup(request.method(), uri.path()) else {
+        return reply::error(&ApiError::page_not_found());
+    };
+    tracing::debug!(?operation, "asked");
+    let query = Query::parse(uri.query().unwrap_or_default());
+    let content_type = request.headers().get(CONTENT_TYPE).cloned();
+    let content_type = content_type.as_ref().and_then(|value| value.to_str().ok());
+    let read = async {
+        let body = read_body(request.body_mut(), proxy.settings.max_body).await?;
+        if request.method() == Method::POST {
+            check_content_type(content_type, !body.is_empty())?;
+        }
+        Ok::<_, ApiError>((query?, body))
+    };
+    let outcome = match read.await {
+        Ok((query, body)) => {
+            // A change runs to its end even if the client leaves.
+            let proxy = Arc::clone(proxy);
+            let work = async move {
+                match operation {
+                    Operation::Backup => backup::send(&proxy, transport).await,
+                    operation => perform(&proxy, operation, &query, &body, caller).await,
+                }
+            };
+            let broken = || Err(ApiError::internal("the manager failed: its log says why"));
+            to_its_end(work).await.unwrap_or_else(broken)
+        }
+        Err(error) => Err(error),
+    };
+    let is_from_manager = transport == Transport::Manager;
+    outcome.unwrap_or_else(|error| reply::error(&for_client(error, is_from_manager)))
+}
+
+/// Returns true if a request is to remove a manager or a node that this manager knows.
+pub(super) fn removes_what_is_there(proxy: &Proxy, method: &Method, path: &str) -> bool {
+    match lookup(method, path) {
+        Some(Operation::RemoveManager(manager)) => {
+            managers::managers(proxy).is_ok_and(|managers| managers.knows(&manager))
+        }
+        Some(Operation::Remove(node)) => find(proxy, &node).is_ok(),
+        _ => false,
+    }
+}
+
+async fn perform(
+    proxy: &Proxy,
+    operation: Operation,
+    query: &Query,
+    body: &Bytes,
+    caller: Caller,
+) -> Outcome {
+    match operation {
+        Operation::List => {
+            let mut nodes = list(proxy);
+            if query.bool("usage") {
+                let used = proxy.fleet.measure(MEASURING).await;
+                for node in &mut nodes {
+                    let id = node.id.as_ref().and_then(|id| id.parse::<NodeId>().ok());
+                    node.used_memory_bytes = id.and_then(|id| Some(used.get(&id)?.memory_bytes));
+                }
+            }
+            reply::ok_json(&nodes)
+        }
+        Operation::Inspect(node) => reply::ok_json(&node_of(proxy, find(proxy, &node)?)?),
+        Operation::Add => add(proxy, body).await,
+        Operation::Update(node) => update(proxy, &node, body).await,
+        Operation::SetEndpoint(node) => Box::pin(set_endpoint(proxy, &node, body)).await,
+        Operation::ConfirmLost(node) => {
+            let node = find(proxy, &node)?;
+            let confirmed = proxy.manager.confirm_lost(node).await;
+            confirmed.map_err(from_manager)?;
+            reply::ok_json(&node_of(proxy, node)?)
+        }
+        Operation::Explain(container) => explain(proxy, &container).await,
+        Operation::Plan => plan(proxy, query, body).await,
+        Operation::PlanRebalance => {
+            let limit = crate::admin::requests::max_moves(query)?;
+            reply::ok_json(&proxy.manager.plan_rebalance(limit).await)
+        }
+        Operation::Rebalance => {
+            let asked: AskRebalance = crate::admin::requests::read_json(body)?;
+            let begun = proxy.manager.rebalance(asked.max_moves).await;
+            reply::ok_json(&begun.map_err(from_manager)?)
+        }
+        Operation::Settings => reply::ok_json(&shown_policy(&proxy.manager.cluster().policy())),
+        Operation::ChangeSettings => {
+            let before = proxy.manager.cluster().policy();
+            let policy = crate::admin::requests::policy(body, before)?;
+            let changed = proxy.manager.set_policy(before, policy, caller).await;
+            changed.map_err(from_manager)?;
+            reply::ok_json(&shown_policy(&policy))
+        }
+        Operation::MoveVolume(volume) => {
+            volume_moves::begin(
+                proxy,
+                &volume,
+                crate::admin::requests::read_json(body)?,
+                caller,
+            )
+            .await
+        }
+        Operation::VolumeMove(volume) => volume_moves::show(proxy, &volume),
+        Operation::StopVolumeMove(volume) => volume_moves::stop(proxy, &volume, caller).await,
+        Operation::Rotate(kind, name) => {
+            rotation::rotate(
+                proxy,
+                kind,
+                &name,
+                crate::admin::requests::read_json(body)?,
+                &caller,
+            )
+            .await
+        }
+        Operation::Certificates => certificates::list(proxy),
+        Operation::Sign => {
+            certificates::sign(proxy, crate::admin::requests::read_json(body)?, caller).await
+        }
+        Operation::Revoke(client) => certificates::revoke(proxy, &client, caller).await,
+        Operation::Networks => networks::check_all(proxy).await,
+        Operation::Network(network) => networks::check(proxy, &network).await,
+        Operation::Backup => Err(ApiError::page_not_found()),
+        Operation::Managers => managers::list(proxy),
+        Operation::JoinToken => {
+            managers::token(proxy, crate::admin::requests::read_json(body)?, caller).await
+        }
+        Operation::StepDown => managers::step_down(proxy).await,
+        Operation::RemoveManager(manager) => {
+            managers::remove(proxy, &manager, query.bool("force")).await
+        }
+        Operation::Remove(node) => {
+            let found = find(proxy, &node);
+            let removed = match joining(proxy, &node).filter(|_| found.is_err()) {
+                Some((endpoint, _)) => proxy.manager.retire_engine(&endpoint).await,
+                None => {
+                    let force = query.bool("force");
+                    proxy.manager.remove_node(found?, force).await
+                }
+            };
+            removed.map_err(from_manager)?;
+            Ok(reply::status(StatusCode::NO_CONTENT))
+        }
+    }
+}
+
+async fn explain(proxy: &Proxy, container: &str) -> Outcome {
+    let service = proxy.manager.cluster().service_named(container).cloned();
+    if let Some(decision) = service.and_then(|service| proxy.manager.explain_scaling(&service)) {
+        return reply::ok_json(&decision);
+    }
+    let found = proxy.container(container).ok().map(|(_, found)| found);
+    // The name of a superseded container may be another one's by now.
+    let is_ours = found
+        .as_ref()
+        .is_none_or(|found| found.superseded.is_none());
+    let decision = is_ours.then(|| proxy.manager.explain(container)).flatten();
+    let waits = match &found {
+        Some(found) if is_ours => waits(proxy, found).await,
+        _ => None,
+    };
+    let Some(mut decision) = decision else {
+        return Err(crate::admin::render::no_decision(
+            container,
+            found.as_deref(),
+            waits,
+        ));
+    };
+    decision.since = waits.or_else(|| {
+        let node = &found.as_ref()?.host.name;
+        let has_moved = decision.node.as_deref() != Some(node.as_str());
+        has_moved.then(|| format!("It has moved to {node} since"))
+    });
+    reply::ok_json(&decision)
+}
+
+/// The reason why a container waits for its node, if that is lost.
+async fn waits(proxy: &Proxy, container: &Container) -> Option<String> {
+    let node = &container.host;
+    if !proxy.fleet.lost().contains_key(&node.id) {
+        return None;
+    }
+    let waiting = proxy.manager.waiting_for(node.id).await;
+    let why = waiting.get(&container.name())?;
+    Some(format!("It waits for {}, which is down: {why}", node.name))
+}
+
+async fn plan(proxy: &Proxy, query: &Query, body: &Bytes) -> Outcome {
+    let asked = crate::admin::requests::plan(body)?;
+    let losing = match asked.lose {
+        Some(node) => {
+            let because = match asked.drain {
+                true => MoveReason::Planned,
+                false => MoveReason::Lost,
+            };
+            let plan = proxy.manager.node_loss_plan(find(proxy, &node)?, because);
+            let volumes = match asked.with_volumes {
+                true => WithVolumes::Leave,
+                false => WithVolumes::Stay,
+            };
+            Some(plan.await.with_volumes(volumes))
+        }
+        None => None,
+    };
+    let Some(create) = asked.create else {
+        let plan = proxy.manager.plan(None, losing.as_ref());
+        return reply::ok_json(&plan.map_err(from_manager)?);
+    };
+    let (create, count) = (create.to_string(), asked.count.unwrap_or(1));
+    let plan = order(proxy, create.as_bytes(), query.clone(), |order| {
+        proxy.manager.plan(Some((order, count)), losing.as_ref())
+    });
+    reply::ok_json(&plan?)
+}
+
+/// Reads the body of a create, for a plan that creates no container.
+fn order<T>(
+    proxy: &Proxy,
+    body: &[u8],
+    query: Query,
+    with: impl FnOnce(&CreateOrder<'_>) -> Result<T, flotilla_control::Error>,
+) -> Result<T, ApiError> {
+    let mut body = create::Body::parse(body)?;
+    let wanted = body.read()?;
+    let policies = Policies::take(&mut body)?;
+    let order = CreateOrder {
+        name: None,
+        wanted: &wanted,
+        strategy: crate::docker::containers::strategy(&policies)?,
+        policies: &policies,
+        features: features::needed(body.edit().root(), ApiVersion::MAX),
+        pins: Vec::new(),
+        body: &[],
+        // Only the node could tell whether the paths exist, and a plan does not ask it.
+        paths_must_exist: false,
+        query,
+        version: ApiVersion::MAX,
+        caller: proxy.manager.as_caller(),
+        request: RequestId::from_bytes(clock::random_bytes()),
+        is_repeated: false,
+    };
+    with(&order).map_err(from_manager)
+}
+
+async fn add(proxy: &Proxy, body: &Bytes) -> Outcome {
+    let (member, labels) = crate::admin::requests::new_node(body)?;
+    let added = proxy.manager.add_node(&member, labels).await;
+    let node = added.map_err(|error| not_added(&member.endpoint, error))?;
+    let body = serde_json::to_vec(&node_of(proxy, node)?)
+        .map_err(|error| ApiError::internal(error.to_string()))?;
+    Ok(reply::json(StatusCode::CREATED, body))
+}
+
+async fn update(proxy: &Proxy, node: &str, body: &Bytes) -> Outcome {
+    let change = crate::admin::requests::change(body)?;
+    let node = find(proxy, node)?;
+    let updated = proxy.manager.update_node(node, change).await;
+    updated.map_err(from_manager)?;
+    reply::ok_json(&node_of(proxy, node)?)
+}
+
+async fn set_endpoint(proxy: &Proxy, reference: &str, body: &Bytes) -> Outcome {
+    let (endpoint, address) = crate::admin::requests::endpoint(body)?;
+    let node = find(proxy, reference)?;
+    let changed = proxy.manager.set_node_endpoint(node, &endpoint, address);
+    changed
+        .await
+        .map_err(|error| not_moved(reference, &endpoint, error))?;
+    reply::ok_json(&node_of(proxy, node)?)
+}
+
+/// Finds a node by name or id.
+fn find(proxy: &Proxy, reference: &str) -> Result<NodeId, ApiError> {
+    let cluster = proxy.manager.cluster();
+    let by_id = || {
+        let id = reference.parse().ok()?;
+        cluster.node(id)
+    };
+    let by_name = || cluster.node_named(&reference.parse().ok()?);
+    if let Some(node) = by_id().or_else(by_name) {
+        return Ok(node.id);
+    }
+    Err(ApiError::not_found(match joining(proxy, reference) {
+        Some((endpoint, reason)) => format!(
+            "the engine at {0} is no node yet ({reason}): `flotilla node rm {0}` gives it up",
+            endpoint.shown()
+        ),
+        None => format!("No such node: {reference}"),
+    }))
+}
+
+/// Finds an engine that has not joined yet, by its endpoint or its name in the settings, and the reason.
+fn joining(proxy: &Proxy, reference: &str) -> Option<(Endpoint, String)> {
+    let is_meant = |endpoint: &Endpoint| {
+        let name = proxy.manager.given_name(endpoint);
+        endpoint.shown() == reference || name.is_some_and(|name| name.as_str() == reference)
+    };
+    let mut joining = proxy.fleet.joining().into_iter();
+    joining.find(|(endpoint, _)| is_meant(endpoint))
+}
+
+/// All nodes, sorted by name, then the engines that have not joined yet.
+fn list(proxy: &Proxy) -> Vec<Node> {
+    let health = |node: NodeId| Some(proxy.manager.health_of(&*proxy.fleet.host(&node)?));
+    let nodes = proxy
+        .manager
+        .view(|view| crate::admin::render::all(view, &health));
+    let joining = proxy.fleet.joining().into_iter();
+    let joining =
+        joining.map(|(endpoint, reason)| crate::admin::render::joining(&endpoint, reason));
+    nodes.into_iter().chain(joining).collect()
+}
+
+fn node_of(proxy: &Proxy, id: NodeId) -> Result<Node, ApiError> {
+    let health = proxy.fleet.host(&id);
+    let health = health.map(|host| proxy.manager.health_of(&host));
+    let shown = |view: &View<'_>| {
+        Some(crate::admin::render::one(
+            view,
+            view.cluster.node(id)?,
+            health,
+        ))
+    };
+    let gone = || ApiError::not_found(format!("No such node: {id}"));
+    proxy.manager.view(shown).ok_or_else(gone)
+}

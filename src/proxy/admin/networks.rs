@@ -1,0 +1,38 @@
+//! Checks networks that cross hosts.
+
+use api_compat::error::ApiError;
+use futures_util::{StreamExt as _, stream};
+
+use crate::Proxy;
+use crate::forward::reply::{self, Outcome};
+
+/// Number of networks whose switches are asked at once.
+const AT_ONCE: usize = 8;
+
+/// Checks all of them, by name.
+pub(super) async fn check_all(proxy: &Proxy) -> Outcome {
+    let cluster = proxy.manager.cluster();
+    let mut networks: Vec<_> = cluster.networks().cloned().collect();
+    networks.sort_by(|a, b| a.name.cmp(&b.name));
+    let checks = networks.iter();
+    let checks: Vec<_> = checks
+        .map(|network| proxy.manager.check_network(network))
+        .collect();
+    let checks: Vec<_> = stream::iter(checks).buffered(AT_ONCE).collect().await;
+    reply::ok_json(&checks.into_iter().flatten().collect::<Vec<_>>())
+}
+
+/// Checks one, by name or id.
+pub(super) async fn check(proxy: &Proxy, reference: &str) -> Outcome {
+    let network = proxy.manager.view(|view| view.network(reference));
+    let network =
+        network.ok_or_else(|| ApiError::not_found(format!("network {reference} not found")))?;
+    let check = proxy.manager.check_network(&network).await;
+    let check = check.ok_or_else(|| {
+        ApiError::conflict(format!(
+            "network {} does not cross hosts, so there is nothing to check: `docker network create -d overlay` makes one that does",
+            network.name
+        ))
+    })?;
+    reply::ok_json(&check)
+}

@@ -1,0 +1,86 @@
+//! `/flotilla/v1/volumes/{volume}/move`: begins, shows and gives up the move of a volume.
+//!
+//! **Invariant**: the answer to a move that began names all that goes along.
+
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use flotilla_control::VolumeMoveOrder;
+use flotilla_model::admin_api::{AskVolumeMove, VolumeMove, VolumeMoveState};
+use flotilla_model::{Caller, Realm, VolumeMove as Known};
+use http::StatusCode;
+
+use super::find;
+use super::move_status::shown;
+use crate::Proxy;
+use crate::docker::volumes;
+use crate::forward::reply::{self, Outcome, from_manager};
+
+/// Begins a move, or says what would go along.
+pub(super) async fn begin(
+    proxy: &Proxy,
+    volume: &str,
+    asked: AskVolumeMove,
+    caller: Caller,
+) -> Outcome {
+    let to = find(proxy, &asked.node)?;
+    let (volume, from) = volumes::place_of(proxy, volume)?;
+    let from = from.ok_or_else(|| {
+        ApiError::conflict(format!(
+            "volume {volume} is on no node yet: the first container that mounts it decides"
+        ))
+    })?;
+    if from == to {
+        let why = format!("volume {volume} is on node {} already", asked.node);
+        return Err(ApiError::conflict(why));
+    }
+    let order = VolumeMoveOrder { volume, from, to };
+    if asked.dry_run {
+        let departure = proxy.manager.plan_volume_move(&order).await;
+        let departure = departure.map_err(from_manager)?;
+        let name = |node| proxy.manager.view(|view| view.node_name(node));
+        return reply::ok_json(&VolumeMove {
+            id: None,
+            volumes: departure.volumes.into_iter().collect(),
+            from: name(from),
+            to: name(to),
+            containers: departure.names,
+            state: VolumeMoveState::Planned,
+            copied_bytes: None,
+            checked_bytes: None,
+            message: String::new(),
+            waiting: Vec::new(),
+            by: caller.to_string(),
+            since: None,
+        });
+    }
+    let begun = proxy.manager.begin_volume_move(&order, false, &caller);
+    begun.await.map_err(from_manager)?;
+    show(proxy, &order.volume)
+}
+
+/// Shows the latest move of a volume.
+pub(super) fn show(proxy: &Proxy, volume: &str) -> Outcome {
+    let known = latest(proxy, volume)?;
+    let mut shown = proxy.manager.view(|view| shown(view, &known));
+    if let Some(copied) = proxy.manager.volume_copied(known.id) {
+        shown.copied_bytes = Some(copied.copied);
+        shown.checked_bytes = Some(copied.checked);
+    }
+    reply::ok_json(&shown)
+}
+
+/// Gives up the move of a volume.
+pub(super) async fn stop(proxy: &Proxy, volume: &str, caller: Caller) -> Outcome {
+    let known = latest(proxy, volume)?;
+    let given_up = proxy.manager.give_up_volume_move(known.id, &caller);
+    given_up.await.map_err(from_manager)?;
+    Ok(reply::status(StatusCode::NO_CONTENT))
+}
+
+fn latest(proxy: &Proxy, volume: &str) -> Result<Arc<Known>, ApiError> {
+    let cluster = proxy.manager.cluster();
+    let name = volume.rsplit('/').next().unwrap_or(volume);
+    let known = cluster.volume_move_of(Realm::DEFAULT, name).cloned();
+    known.ok_or_else(|| ApiError::not_found(format!("volume {volume} does not move")))
+}

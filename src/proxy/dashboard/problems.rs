@@ -1,0 +1,136 @@
+//! Gathers what needs a person now, and what would if a node was lost.
+
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use flotilla_dashboard::waiting::Trouble;
+use flotilla_model::admin_api::Loss;
+use flotilla_model::{Node, NodeId, Service};
+use flotilla_planner::scheduler::Obstacle;
+use flotilla_state::MoveReason;
+
+use super::live::{Kept, REFRESH};
+use crate::Proxy;
+use crate::forward::reply::from_manager;
+
+/// The loss of every node is planned only up to so many nodes times containers, since that product is its cost.
+const PLANNED_MAX: usize = 50 * 1000;
+
+/// The latest plans for the loss of each node.
+pub(super) type Losses = Kept<Option<Arc<[Loss]>>>;
+
+/// All troubles, those of machines first.
+pub(super) async fn all(proxy: &Proxy) -> Vec<Trouble> {
+    let mut all = of_managers(proxy);
+    all.extend(of_nodes(proxy, |_| true).await);
+    let joining = proxy.fleet.joining().into_iter();
+    all.extend(joining.map(|(engine, why)| {
+        Trouble::new(&format!("{} has not joined yet", engine.shown()), &why)
+    }));
+    let networks = proxy.manager.network_warnings().into_iter();
+    all.extend(
+        networks.map(|why| Trouble::new(&why, "This says what to do: flotilla network check")),
+    );
+    all.extend(
+        proxy
+            .manager
+            .cluster()
+            .services()
+            .filter_map(|service| of_service(proxy, service)),
+    );
+    all
+}
+
+fn of_managers(proxy: &Proxy) -> Vec<Trouble> {
+    let managers = proxy.settings.managers.iter().flat_map(|all| all.list());
+    let silent = managers
+        .filter(|one| !one.reachable)
+        .map(|one| one.address.unwrap_or_else(|| one.id.to_string()));
+    let advice = "Start it again. If it is gone for good: flotilla manager rm";
+    silent
+        .map(|one| {
+            Trouble::new(
+                &format!("manager {one} does not answer"),
+                &format!("{advice} {one}"),
+            )
+        })
+        .collect()
+}
+
+/// The troubles of those nodes that are down and matter.
+pub(super) async fn of_nodes(proxy: &Proxy, matters: impl Fn(&Node) -> bool) -> Vec<Trouble> {
+    let down: Vec<_> = proxy
+        .manager
+        .cluster()
+        .nodes()
+        .filter(|node| node.is_down() && matters(node))
+        .cloned()
+        .collect();
+    let mut troubles = Vec::new();
+    for node in down {
+        let delay = proxy.manager.view(|view| view.why_containers_stay(node.id));
+        troubles.push(Trouble::of_node(
+            &node,
+            delay.as_deref(),
+            &*proxy.manager.waiting_for(node.id).await,
+        ));
+    }
+    troubles
+}
+
+pub(super) fn of_service(proxy: &Proxy, service: &Service) -> Option<Trouble> {
+    let obstacle = obstacle(proxy, service);
+    proxy
+        .manager
+        .view(|view| Trouble::of_service(view, service, obstacle.as_ref()))
+}
+
+/// What keeps tasks of a service from getting nodes.
+pub(super) fn obstacle(proxy: &Proxy, service: &Service) -> Option<Obstacle> {
+    let cluster = proxy.manager.cluster();
+    let waiting = cluster
+        .tasks_of(service.id)
+        .find(|task| task.is_waiting())?;
+    proxy.manager.task_obstacle(waiting)
+}
+
+/// What the loss or the drain of a node would do.
+pub(super) async fn loss(
+    proxy: &Proxy,
+    node: NodeId,
+    because: MoveReason,
+) -> Result<Loss, ApiError> {
+    let losing = proxy.manager.node_loss_plan(node, because).await;
+    let plan = proxy
+        .manager
+        .plan(None, Some(&losing))
+        .map_err(from_manager)?;
+    Ok(plan.loss.unwrap_or_default())
+}
+
+/// What the loss of each node would do. `None` in a cluster that is too large for that.
+pub(super) async fn losses(proxy: &Proxy) -> Option<Arc<[Loss]>> {
+    proxy
+        .dashboard
+        .losses
+        .get(proxy, REFRESH, plan_losses(proxy))
+        .await
+}
+
+async fn plan_losses(proxy: &Proxy) -> Option<Arc<[Loss]>> {
+    let cluster = proxy.manager.cluster();
+    let nodes: Vec<_> = cluster.nodes().map(|node| node.id).collect();
+    let containers: usize = nodes
+        .iter()
+        .map(|node| proxy.fleet.inventory.counts(node).containers)
+        .sum();
+    if nodes.len() * containers > PLANNED_MAX {
+        return None;
+    }
+    let mut losses = Vec::new();
+    for node in nodes {
+        losses.push(loss(proxy, node, MoveReason::Lost).await.ok()?);
+    }
+    losses.sort_by(|one, other| one.node.cmp(&other.node));
+    Some(losses.into())
+}

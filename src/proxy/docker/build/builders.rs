@@ -1,0 +1,275 @@
+//! The node on which each client builds, and the tags that builds have moved.
+//!
+//! One `docker build` is several connections. Only HTTP/2 messages inside them show that they belong together, and
+//! nobody reads those here. So the node is chosen per client, by rendezvous hash over the nodes that may build: the
+//! same client hits the same build cache, and the loss of a node moves only that node's clients. The choice holds
+//! while any of the client's connections is open, even if the nodes change meanwhile.
+//!
+//! **Invariant**: a tag that a build has moved is committed once, before any request that follows the build is
+//! answered.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use dashmap::{DashMap, Entry};
+use flotilla_control::Manager;
+use flotilla_engine::{Host, ListKind};
+use flotilla_model::inventory::Images;
+use flotilla_model::{Caller, NodeId};
+use flotilla_planner::view::moved;
+use flotilla_runtime::spawn::spawn_stream;
+
+use crate::Proxy;
+use crate::forward::exchange::Exchange;
+use crate::forward::nodes;
+use crate::server::listener::OpenGuard;
+
+/// Nodes whose engine has this label set to `false` do not build.
+const BUILDER_LABEL: &str = api_compat::labels::BUILDER;
+
+/// The node of each client with open build connections.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Builders {
+    clients: Arc<DashMap<String, Kept>>,
+    /// The images of each node that builds or has just built, as they were when its builds began. A tag that has
+    /// moved since was moved by a build. This comparison is needed because BuildKit reports its results only to its
+    /// client.
+    pictures: Arc<DashMap<NodeId, Arc<Images>>>,
+    /// Held while built tags are committed. Whoever waits for it finds the work done.
+    learning: Arc<tokio::sync::Mutex<()>>,
+}
+
+#[derive(Debug)]
+struct Kept {
+    node: NodeId,
+    connections: usize,
+}
+
+/// One open build connection.
+pub(crate) struct BuildConnection {
+    builders: Builders,
+    client: String,
+    pub(crate) host: Arc<Host>,
+    manager: Arc<Manager>,
+    caller: Caller,
+    is_open: bool,
+    _open: OpenGuard,
+}
+
+impl Builders {
+    /// Keeps a node's images as they are before a build begins there. Without its first list, all its tags would seem to have
+    /// moved since.
+    fn remember(&self, host: &Host) {
+        if !host.is_synced() {
+            return;
+        }
+        self.pictures
+            .entry(host.info.id)
+            .or_insert_with(|| host.images());
+    }
+
+    fn is_building(&self, node: NodeId) -> bool {
+        self.clients.iter().any(|kept| kept.node == node)
+    }
+
+    /// Commits the tags that builds on this node have moved.
+    pub(crate) async fn learn_from(&self, host: &Host, manager: &Manager, caller: &Caller) {
+        let _learning = self.learning.lock().await;
+        let node = host.info.id;
+        if !self.pictures.contains_key(&node) {
+            return;
+        }
+        host.reread(ListKind::Images).await;
+        let now = host.images();
+        let before = if self.is_building(node) {
+            self.pictures.insert(node, Arc::clone(&now))
+        } else {
+            self.pictures.remove(&node).map(|(_, before)| before)
+        };
+        let moved = before
+            .map(|before| moved(&before, &now))
+            .unwrap_or_default();
+        for (tag, image) in moved {
+            if let Err(error) = manager.move_tag(&tag, &image, caller).await {
+                tracing::warn!(tag, %error, "what a build made of a tag could not be committed");
+            }
+        }
+    }
+}
+
+/// Commits the tags of all builds so far, so that the next request finds the new images.
+pub(crate) async fn learn(proxy: &Proxy) {
+    learn_but(proxy, None).await;
+}
+
+/// [`learn`] for a build on this node, which finds its own images without it.
+pub(crate) async fn learn_elsewhere(proxy: &Proxy, host: &Host) {
+    host.first_lists().await;
+    proxy.builders.remember(host);
+    learn_but(proxy, Some(host.info.id)).await;
+}
+
+async fn learn_but(proxy: &Proxy, but: Option<NodeId>) {
+    let nodes = proxy.builders.pictures.iter().map(|picture| *picture.key());
+    // In order, so that a simulation repeats itself.
+    let nodes: BTreeSet<NodeId> = nodes.filter(|node| Some(*node) != but).collect();
+    // A node's picture is removed before its tags are committed, so a commit may be under way for a node that is not among these.
+    let learning = &proxy.builders.learning;
+    if learning.try_lock().is_err() {
+        drop(learning.lock().await);
+    }
+    for node in nodes {
+        match proxy.fleet.host(&node).filter(|host| host.is_up()) {
+            Some(host) => {
+                let caller = proxy.manager.as_caller();
+                let builders = &proxy.builders;
+                builders.learn_from(&host, &proxy.manager, &caller).await;
+            }
+            // The images that a lost node built exist nowhere else.
+            None => drop(proxy.builders.pictures.remove(&node)),
+        }
+    }
+}
+
+impl Drop for BuildConnection {
+    fn drop(&mut self) {
+        if self.close() {
+            self.learn_behind();
+        }
+    }
+}
+
+impl BuildConnection {
+    /// Closes the connection, and returns once the node's built tags are committed.
+    pub(crate) async fn end(mut self) {
+        self.close();
+        let builders = self.builders.clone();
+        builders
+            .learn_from(&self.host, &self.manager, &self.caller)
+            .await;
+    }
+
+    /// Closes the connection if it is open. Returns true if it was the client's last one.
+    fn close(&mut self) -> bool {
+        if !std::mem::take(&mut self.is_open) {
+            return false;
+        }
+        let removed = self
+            .builders
+            .clients
+            .remove_if_mut(&self.client, |_, kept| {
+                kept.connections -= 1;
+                kept.connections == 0
+            });
+        removed.is_some()
+    }
+
+    /// Moves on to a node that is not in `lost`, and returns true if there is one. A client with another connection
+    /// to a node that is up stays there.
+    pub(crate) fn go_on(&mut self, proxy: &Proxy, lost: &BTreeSet<NodeId>) -> bool {
+        let Some(mut entry) = self.builders.clients.get_mut(&self.client) else {
+            return false;
+        };
+        let current = proxy.fleet.host(&entry.node).filter(|host| host.is_up());
+        let next = match current {
+            // Another connection of the client has moved on already.
+            Some(host) if !lost.contains(&entry.node) => Some(host),
+            Some(_) if entry.connections > 1 => None,
+            _ => {
+                let mut others = builders(proxy);
+                others.retain(|host| !lost.contains(&host.info.id));
+                nodes::choose(&others, &self.client)
+            }
+        };
+        let Some(next) = next else { return false };
+        entry.node = next.info.id;
+        self.builders.remember(&next);
+        drop(entry);
+        self.learn_behind();
+        self.host = next;
+        true
+    }
+
+    /// Commits the built tags in the background, after the client's last connection has ended.
+    fn learn_behind(&self) {
+        let (builders, host) = (self.builders.clone(), Arc::clone(&self.host));
+        let (manager, caller) = (Arc::clone(&self.manager), self.caller.clone());
+        spawn_stream(
+            tracing::debug_span!("learn", node = %host.info.name),
+            async move {
+                builders.learn_from(&host, &manager, &caller).await;
+            },
+        );
+    }
+}
+
+/// Chooses the node on which this client builds, and keeps it while the returned value lives. With `only`, that node
+/// must build.
+pub(crate) fn keep(
+    proxy: &Proxy,
+    exchange: &Exchange,
+    only: Option<&Arc<Host>>,
+) -> Result<BuildConnection, ApiError> {
+    // A build that needs a certain node does not move the client's other builds.
+    let client = match only {
+        Some(host) => &*format!("{} on {}", exchange.peer.identity, host.info.id),
+        None => &*exchange.peer.identity,
+    };
+    let kept = proxy.builders.clients.entry(client.to_owned());
+    let current = match &kept {
+        Entry::Occupied(kept) => proxy
+            .fleet
+            .host(&kept.get().node)
+            .filter(|host| host.is_up()),
+        Entry::Vacant(_) => None,
+    };
+    if let Some(host) = only.filter(|host| !may_build(host)) {
+        return Err(ApiError::conflict(format!(
+            "what this build joins is on node {}, which builds nothing: its engine has the label {BUILDER_LABEL}=false",
+            host.info.name
+        )));
+    }
+    let host = match current.or_else(|| only.cloned()) {
+        Some(host) => host,
+        None => nodes::choose(&builders(proxy), client).ok_or_else(|| {
+            if nodes::up(proxy).is_empty() {
+                return nodes::nobody(proxy);
+            }
+            ApiError::unavailable(format!(
+                "no node can build: each is down or has the engine label {BUILDER_LABEL}=false"
+            ))
+        })?,
+    };
+    let mut entry = kept.or_insert(Kept {
+        node: host.info.id,
+        connections: 0,
+    });
+    entry.node = host.info.id;
+    entry.connections += 1;
+    proxy.builders.remember(&host);
+    Ok(BuildConnection {
+        builders: proxy.builders.clone(),
+        client: client.to_owned(),
+        host,
+        manager: Arc::clone(&proxy.manager),
+        caller: exchange.peer.caller.clone(),
+        is_open: true,
+        _open: proxy.open.enter(),
+    })
+}
+
+/// The nodes that may build.
+pub(crate) fn builders(proxy: &Proxy) -> Vec<Arc<Host>> {
+    let mut hosts = proxy.fleet.by_name();
+    hosts.retain(may_build);
+    hosts
+}
+
+pub(crate) fn may_build(host: &Arc<Host>) -> bool {
+    let facts = host.facts();
+    facts
+        .labels
+        .get(BUILDER_LABEL)
+        .is_none_or(|value| api_compat::lenient::boolean(value) != Some(false))
+}

@@ -1,0 +1,95 @@
+//! `POST /build?networkmode=…`: a classic build may join a container or a network that exists on one node only. That
+//! node then builds.
+//!
+//! BuildKit has no such modes, so its requests pass unchanged.
+//!
+//! **Invariant**: a cluster network that only a build uses stays on its node until the build is over.
+
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use api_compat::query::Query;
+use flotilla_control::Lent;
+use flotilla_engine::Host;
+use flotilla_model::NetworkId;
+
+use crate::Proxy;
+use crate::forward::reply::from_manager;
+
+/// The network that the steps of a build join.
+pub(crate) enum BuildNetwork {
+    /// A network that every node has, or that the engine refuses.
+    Anywhere,
+    /// A network or container on this node only, with its name there.
+    On(Arc<Host>, String),
+    /// A network of the cluster that is on no node yet.
+    Nowhere(NetworkId),
+    /// A network of the cluster, on its node.
+    Bound(Arc<Host>, NetworkId),
+}
+
+impl BuildNetwork {
+    /// Reads the network from a build's query. Fails if the network's node is gone.
+    pub(crate) fn asked(proxy: &Proxy, query: &Query) -> Result<Self, ApiError> {
+        let mode = query.text("networkmode");
+        if query.text("version") == "2" || is_everywhere(mode) {
+            return Ok(Self::Anywhere);
+        }
+        if let Some(reference) = mode.strip_prefix("container:") {
+            let (host, container) = proxy.container(reference)?;
+            return Ok(Self::On(host, format!("container:{}", container.id)));
+        }
+        if let Some(network) = proxy.manager.view(|view| view.network(mode)) {
+            let Some(node) = proxy.manager.view(|view| view.node_of_network(&network)) else {
+                return Ok(Self::Nowhere(network.id));
+            };
+            let gone = || {
+                ApiError::unavailable(format!(
+                    "the node of network {} is gone: try again",
+                    network.name
+                ))
+            };
+            let host = proxy.fleet.host(&node).ok_or_else(gone)?;
+            return Ok(Self::Bound(host, network.id));
+        }
+        let mut hosts = proxy.fleet.by_name().into_iter();
+        let host = hosts.find(|host| host.is_up() && host.networks().has_unmanaged(mode));
+        Ok(host.map_or(Self::Anywhere, |host| Self::On(host, mode.to_owned())))
+    }
+
+    /// The node that has to build, if the network decides it.
+    pub(crate) fn node(&self) -> Option<&Arc<Host>> {
+        match self {
+            Self::On(host, _) | Self::Bound(host, _) => Some(host),
+            Self::Anywhere | Self::Nowhere(_) => None,
+        }
+    }
+
+    /// Creates the network on the building node if needed, and puts the engine's name for it in the query. The
+    /// returned guard keeps it there.
+    pub(crate) async fn bring(
+        self,
+        proxy: &Proxy,
+        host: &Arc<Host>,
+        query: &mut Query,
+    ) -> Result<Option<Lent>, ApiError> {
+        match self {
+            Self::Anywhere => Ok(None),
+            Self::On(_, mode) => {
+                query.set("networkmode", &mode);
+                Ok(None)
+            }
+            Self::Nowhere(network) | Self::Bound(_, network) => {
+                let lent = proxy.manager.lend_network(network, host).await;
+                let lent = lent.map_err(from_manager)?;
+                query.set("networkmode", &lent.engine_id().to_string());
+                Ok(Some(lent))
+            }
+        }
+    }
+}
+
+/// Returns true for a mode that each node provides by itself.
+fn is_everywhere(mode: &str) -> bool {
+    matches!(mode, "" | "default" | "bridge" | "host" | "none")
+}

@@ -1,0 +1,151 @@
+//! `POST /containers/create`: reads what the scheduler needs, has the manager place the container, and passes back the
+//! answer of the chosen node's engine.
+
+use std::borrow::Cow;
+
+use api_compat::create::{Body, check_name};
+use api_compat::error::ApiError;
+use api_compat::json_edit::{Edit, quote};
+use api_compat::json_view::View as Json;
+use api_compat::policies::Policies;
+use api_compat::requested::Requested;
+use api_compat::restart_policy::RestartPolicy;
+use api_compat::{features, internal_objects, label_warnings, labels, volume_labels};
+use flotilla_model::{MissingBind, NoStrategy, Strategy};
+use flotilla_planner::scheduler::CreateOrder;
+use flotilla_transport::full;
+use http::header::CONTENT_LENGTH;
+use http::{HeaderValue, StatusCode};
+
+use crate::Proxy;
+use crate::docker::build::builders;
+use crate::docker::{images, projects};
+use crate::forward::exchange::Exchange;
+use crate::forward::nodes;
+use crate::forward::reply::{self, Outcome, from_manager};
+
+/// Creates a container on the node that the scheduler chooses.
+pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
+    let mut query = exchange.query()?;
+    let bytes = exchange.read_json().await?;
+    let name = query
+        .text("name")
+        .strip_prefix('/')
+        .unwrap_or(query.text("name"))
+        .to_owned();
+    let corrected;
+    let mut body = Body::parse(&bytes)?;
+    let reserved = internal_objects::clear_reserved(&mut body);
+    if volume_labels::normalise_mounts(&mut body)? || !reserved.is_empty() {
+        corrected = body.finish();
+        body = Body::parse(&corrected)?;
+    }
+    if proxy.fleet.hosts().is_empty() {
+        return Err(nodes::nobody(proxy));
+    }
+    builders::learn(proxy).await;
+    let mut wanted = body.read()?;
+    if proxy.manager.view(|view| view.needs_exclusive(&wanted)) {
+        // Its engine would try to restart it before the cluster has restarted the other one, and give up.
+        let restarts = body.restart_policy().filter(|it| *it != RestartPolicy::No);
+        wanted.exclusive = wanted.exclusive.or(restarts);
+    }
+    images::look_for(proxy, &wanted.image).await;
+    if !wanted.volumes.is_empty() {
+        // A volume that seems new may be on a node that has not listed its own yet.
+        proxy.fleet.until_listed().await;
+    }
+    if wanted.publish_all || wanted.network_mode.is_the_hosts() {
+        let exposed = proxy.manager.exposed_by(&wanted.image).await;
+        wanted.exposed.extend(exposed.into_iter().map(Cow::Owned));
+    }
+    let mut labelled = wanted.labels.iter();
+    let project = labelled.find(|(label, _)| label == labels::GROUP);
+    projects::check_single_project(proxy, project.map(|(_, project)| &**project))?;
+    let policies = Policies::take(&mut body)?;
+    let strategy = strategy(&policies)?;
+    let features = features::needed(body.edit().root(), exchange.version);
+    // The engine looks for the image first: a missing image is an error that the client can act on.
+    if !name.is_empty() && proxy.manager.image(&wanted.image).is_some() {
+        check_name(&name)?;
+    }
+    query.remove("name");
+    let sees_one_node = wanted.mounts_engine_socket() && proxy.fleet.hosts().len() > 1;
+    let missing_bind = proxy.manager.cluster().policy().missing_bind;
+    let paths_must_exist = missing_bind == MissingBind::Refuse && proxy.fleet.only().is_none();
+    let body = Requested::record_first(&bytes, body.finish());
+    let order = CreateOrder {
+        name: (!name.is_empty()).then_some(name),
+        wanted: &wanted,
+        policies: &policies,
+        strategy,
+        features,
+        pins: Vec::new(),
+        body: &body,
+        paths_must_exist,
+        query,
+        version: exchange.version,
+        caller: exchange.peer.caller.clone(),
+        request: exchange.attempt.request,
+        is_repeated: exchange.attempt.is_repeated,
+    };
+    let created = proxy.manager.create(order).await.map_err(from_manager)?;
+    let mut reply = reply::passed_on(created.reply.clone());
+    let mut warnings: Vec<String> = created.warning.iter().cloned().collect();
+    let in_vain = proxy.manager.view(|view| view.uncounted_labels(&wanted));
+    warnings.extend(in_vain.iter().map(|label| {
+        format!(
+            "the label {label} claims nothing, since no node says how much it has: `flotilla node update NODE --label-add \
+             {label}=COUNT` does"
+        )
+    }));
+    warnings.extend(reserved.into_iter().map(label_warnings::reserved));
+    warnings.extend(proxy.manager.view(|view| {
+        let node = view.inventory.node_called(created.node.as_str());
+        let image = node.and_then(|node| node.images.find(&wanted.image));
+        let image = image.and_then(|image| Json::parse(image.with_cluster_labels()?).ok());
+        label_warnings::of_container(&wanted, image)
+    }));
+    if sees_one_node {
+        warnings.push(format!(
+            "this container is given the engine socket of node {} and sees that node only: to work with the whole cluster, \
+             set DOCKER_HOST to the cluster's address in it instead",
+            created.node
+        ));
+    }
+    warnings.extend(proxy.entry.warnings(&created).await);
+    if reply.status() == StatusCode::CREATED && !warnings.is_empty() {
+        let warned = with_warnings(&created.reply.body, &warnings)?;
+        reply
+            .headers_mut()
+            .insert(CONTENT_LENGTH, HeaderValue::from(warned.len()));
+        *reply.body_mut() = full(warned);
+    }
+    Ok(reply)
+}
+
+/// The strategy that a label asks for.
+pub(crate) fn strategy(policies: &Policies) -> Result<Option<Strategy>, ApiError> {
+    let asked = policies.strategy.as_deref().map(str::parse);
+    asked.transpose().map_err(|error: NoStrategy| {
+        ApiError::bad_parameter(format!("label com.flotilla.strategy: {error}"))
+    })
+}
+
+fn with_warnings(body: &[u8], ours: &[String]) -> Result<Vec<u8>, ApiError> {
+    let unreadable =
+        |error| ApiError::internal(format!("the engine's answer cannot be read: {error}"));
+    let mut edit = Edit::new(body).map_err(unreadable)?;
+    let mut warnings: Vec<String> = edit
+        .root()
+        .get("Warnings")
+        .map(|list| {
+            list.elements()
+                .map(|warning| warning.as_json().to_owned())
+                .collect()
+        })
+        .unwrap_or_default();
+    warnings.extend(ours.iter().map(|warning| quote(warning)));
+    edit.set(&["Warnings"], &format!("[{}]", warnings.join(",")));
+    Ok(edit.finish())
+}

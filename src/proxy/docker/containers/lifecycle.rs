@@ -1,0 +1,533 @@
+//! Changes to one container: start, stop, restart, kill, pause, unpause, rename, update, remove.
+//!
+//! The engine makes the change, and its answer goes back to the client. Before that, the manager commits any reservation
+//! that the change needs. The lists show the change before the answer leaves.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::claim::Claim;
+use api_compat::create::check_name;
+use api_compat::error::ApiError;
+use api_compat::json_view::View as Json;
+use api_compat::route::Operation;
+use api_compat::{labels, restart_policy};
+use bytes::Bytes;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_model::inventory::{Container, RunState};
+use flotilla_model::{Caller, Realm, Resources};
+use flotilla_planner::view::View;
+use flotilla_runtime::clock;
+use flotilla_transport::full;
+use http::StatusCode;
+use http::header::CONTENT_LENGTH;
+use http_body::Body as _;
+
+use super::pass_to;
+use super::port_errors::blame_port;
+use super::signals::{is_deadly, is_stop};
+use super::unlink::unlink;
+use super::wait::End;
+use crate::docker::volumes::on_lost_node;
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::{self, Outcome, Reply, from_manager};
+use crate::{Proxy, is_reserved_for_another};
+
+/// What an engine says of a container that it is removing.
+const LEAVES: &str = "is marked for removal and cannot be started";
+/// What an engine says of a rename that changes nothing.
+const SAME_NAME: &str = "Renaming a container with the same name as its current name";
+/// The time for which a removal waits for one that an earlier leader began.
+const REMOVAL_PATIENCE: Duration = Duration::from_secs(30);
+/// The pause between two looks at such a removal.
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
+
+/// Changes a container.
+pub(super) async fn change(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let operation = exchange.route.operation;
+    // An engine checks the new name before it looks for the container.
+    if operation == Operation::ContainerRename && exchange.query()?.text("name").is_empty() {
+        return Err(ApiError::bad_parameter(
+            "Neither old nor new names may be empty",
+        ));
+    }
+    if operation == Operation::ContainerRemove && exchange.query()?.bool("link") {
+        return unlink(proxy, exchange).await;
+    }
+    if operation == Operation::ContainerRemove
+        && let Some((host, placement)) = proxy.manager.last_known(exchange.name())
+        && !host.is_up()
+        && exchange.query()?.bool("force")
+    {
+        let caller = &exchange.peer.caller;
+        let removed = proxy.manager.remove_last_known(&host, &placement, caller);
+        removed.await.map_err(from_manager)?;
+        return Ok(reply::status(StatusCode::NO_CONTENT));
+    }
+    let found = proxy.container_to_change(exchange.name()).await;
+    let (host, container) = found.map_err(|error| match operation {
+        Operation::ContainerKill => ApiError {
+            message: format!(
+                "cannot kill container: {}: {}",
+                exchange.name(),
+                error.message
+            ),
+            ..error
+        },
+        _ => error,
+    })?;
+    let signal = match operation {
+        Operation::ContainerKill => exchange.query()?.text("signal").to_owned(),
+        _ => String::new(),
+    };
+    if is_stop(operation, &signal) && host.is_up() {
+        // It is stopped already, and runs again at the end of the move.
+        let stays = proxy.manager.expect_volumes_stay(&container);
+        stays.map_err(from_manager)?;
+        let caller = &exchange.peer.caller;
+        let recorded = match operation == Operation::ContainerStop || is_deadly(&signal) {
+            true => proxy.manager.begin_stop(&container, caller).await,
+            false => proxy.manager.stays_stopped(&container, caller).await,
+        };
+        recorded.map_err(from_manager)?;
+    }
+    match operation {
+        Operation::ContainerRemove => remove(proxy, exchange, host, container).await,
+        Operation::ContainerRename => rename(proxy, exchange, host, container).await,
+        Operation::ContainerUpdate => update(proxy, exchange, host, container).await,
+        Operation::ContainerStart => start(proxy, exchange, host, container, "start").await,
+        Operation::ContainerStop => stop(proxy, exchange, host, container).await,
+        Operation::ContainerRestart => start(proxy, exchange, host, container, "restart").await,
+        Operation::ContainerPause => finish(proxy, exchange, host, container, Some("pause")).await,
+        Operation::ContainerUnpause => {
+            finish(proxy, exchange, host, container, Some("unpause")).await
+        }
+        Operation::ContainerKill if is_deadly(&signal) => {
+            stop(proxy, exchange, host, container).await
+        }
+        _ => finish(proxy, exchange, host, container, None).await,
+    }
+}
+
+/// Stops or kills a container, and waits until the lists show its end and the state has recorded it.
+async fn stop(
+    proxy: &Proxy,
+    exchange: Exchange,
+    host: Arc<Host>,
+    container: Arc<Container>,
+) -> Outcome {
+    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
+    let is_kill = exchange.route.operation == Operation::ContainerKill;
+    let (at, stopped) = (Arc::clone(&host), Arc::clone(&container));
+    // The event `stop` may come before `die`, and only `die` changes the container's state.
+    let mut outcome = finish(proxy, exchange, at, stopped, Some("die")).await;
+    if outcome.is_ok() {
+        // An engine answers a kill first and sends the event a little later.
+        if is_kill {
+            let inventory = &proxy.fleet.inventory;
+            End::Exit.shown(inventory, &host, &container).await;
+        }
+        let recorded = proxy.manager.record_stop(&changing).await;
+        let recorded = recorded.map_err(|error| not_recorded(&container, "stopped", error));
+        outcome = recorded.and(outcome);
+    }
+    proxy.manager.changed_by_us(changing).await;
+    outcome
+}
+
+/// The error for a start or stop that the engine has carried out, but that a rescheduling of the container would undo.
+fn not_recorded(container: &Container, done: &str, error: flotilla_control::Error) -> ApiError {
+    let (name, node) = (container.name(), &container.host.name);
+    if matches!(error, flotilla_control::Error::Rescheduled { .. }) {
+        return ApiError::unavailable(format!(
+            "container {name} was {done} on node {node}, but has been rescheduled meanwhile: run the command again for its replacement"
+        ));
+    }
+    let error = from_manager(error);
+    // The request is repeated at the next leader.
+    if error.status == StatusCode::MISDIRECTED_REQUEST {
+        return error;
+    }
+    ApiError::unavailable(format!(
+        "container {name} was {done} on node {node}, but {}",
+        error.message
+    ))
+}
+
+/// Starts or restarts a container. One that had ended reserves its resources again first.
+async fn start(
+    proxy: &Proxy,
+    exchange: Exchange,
+    host: Arc<Host>,
+    container: Arc<Container>,
+    last: &'static str,
+) -> Outcome {
+    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
+    let caller = exchange.peer.caller.clone();
+    let claimed = proxy.manager.claim_for_start(&container, &caller).await;
+    let outcome = match claimed {
+        Ok(_starting) => {
+            // The engine will now listen on the container's ports, so nobody else may hold them.
+            let cluster = proxy.manager.cluster();
+            let placement = container
+                .request
+                .and_then(|request| cluster.placement(request));
+            if let Some(placement) = placement {
+                let ports = &placement.ports;
+                proxy.manager.release_ports(host.info.id, ports).await;
+            }
+            let is_repeated = exchange.attempt.is_repeated;
+            let exchange = unwatched(exchange);
+            let (on, starting) = (Arc::clone(&host), Arc::clone(&container));
+            let started = finish(proxy, exchange, on, starting, Some(last)).await;
+            match started {
+                // It was started for an earlier leader, has ended, and leaves because of `--rm`.
+                Err(error) if is_repeated && error.message.contains(LEAVES) => {
+                    Ok(reply::status(StatusCode::NO_CONTENT))
+                }
+                Err(error) => {
+                    // After these the start may still succeed: on the engine, or repeated at the next leader.
+                    let is_undecided = matches!(
+                        error.status,
+                        StatusCode::SERVICE_UNAVAILABLE | StatusCode::MISDIRECTED_REQUEST
+                    );
+                    if !is_undecided {
+                        let stays = proxy.manager.stays_stopped(&container, &caller).await;
+                        stays.map_err(from_manager)?;
+                    }
+                    let is_alone = proxy.fleet.only().is_some();
+                    let blame = |view: &View<'_>| blame_port(view, &container, is_alone, error);
+                    Err(proxy.manager.view(blame))
+                }
+                Ok(reply) => {
+                    let recording = async {
+                        if needs_confirmation(proxy, &host, &container, last) {
+                            proxy.manager.confirm_term(&changing).await?;
+                        }
+                        proxy.manager.record_start(&changing).await
+                    };
+                    let recorded = recording.await.map(|()| reply);
+                    recorded.map_err(|error| not_recorded(&container, "started", error))
+                }
+            }
+        }
+        Err(error) => Err(from_manager(error)),
+    };
+    proxy.manager.changed_by_us(changing).await;
+    outcome.map_err(|error| blame_volume(proxy, &host, &container, error))
+}
+
+/// Returns true if a successful start must be retried when its term is over, because the next leader may have released the
+/// resources of a container that it saw as ended. A restart, or a start of a container that has ended again, would run twice.
+fn needs_confirmation(proxy: &Proxy, host: &Host, before: &Container, last: &str) -> bool {
+    let now = proxy.fleet.inventory.get(&before.id);
+    let may_run = !host.is_up() || now.is_some_and(|now| now.state.is_up());
+    last == "start" && before.state == RunState::Exited && may_run
+}
+
+/// Explains why a compose project stays on a lost node. Compose 5 inspects no volume, so the start is its first request that fails.
+fn blame_volume(proxy: &Proxy, host: &Host, container: &Container, error: ApiError) -> ApiError {
+    if error.status != StatusCode::SERVICE_UNAVAILABLE || container.label(labels::GROUP).is_none() {
+        return error;
+    }
+    let cluster = proxy.manager.cluster();
+    let placement = container
+        .request
+        .and_then(|request| cluster.placement(request));
+    let mut volumes = placement
+        .into_iter()
+        .flat_map(|placement| &placement.volumes);
+    let bound = volumes.find(|name| {
+        let volume = cluster.volume(Realm::DEFAULT, name);
+        volume.is_some_and(|volume| volume.residence.bound() == Some(host.info.id))
+    });
+    match bound {
+        Some(volume) => on_lost_node(error, host, volume),
+        None => error,
+    }
+}
+
+/// Has an engine finish a start although this manager is killed meanwhile, for the client of another one.
+///
+/// An engine gives up what it starts when the connection closes, and then removes a container that was made with `--rm`. It
+/// watches the connection only once the body has been read, and nobody reads the body of a start. It refuses long ones.
+fn unwatched(exchange: Exchange) -> Exchange {
+    let is_empty = exchange.request.body().is_end_stream();
+    match exchange.peer.is_manager() && is_empty {
+        true => exchange.again(Bytes::from_static(b"{}")),
+        false => exchange,
+    }
+}
+
+/// Passes the request on, and waits until the lists show the change. `last` is the last event of a successful change.
+async fn finish(
+    proxy: &Proxy,
+    exchange: Exchange,
+    host: Arc<Host>,
+    container: Arc<Container>,
+    last: Option<&'static str>,
+) -> Outcome {
+    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
+    let change = host.change(container.id).await;
+    let reply = pass_to(&host, exchange, &container).await;
+    // An earlier leader may have started or stopped the container, unseen by this one.
+    let is_shown = container.state.is_up() == (last == Some("start"));
+    match reply.as_ref().map(Reply::status) {
+        Ok(StatusCode::NOT_MODIFIED) if is_shown => drop(change),
+        Ok(status) if status.is_success() => change.finish(last).await,
+        // A failed start changes the container too.
+        _ => change.finish(None).await,
+    }
+    proxy.entry.follows(&container).await;
+    proxy.manager.changed_by_us(changing).await;
+    reply
+}
+
+async fn remove(
+    proxy: &Proxy,
+    exchange: Exchange,
+    host: Arc<Host>,
+    container: Arc<Container>,
+) -> Outcome {
+    let caller = exchange.peer.caller.clone();
+    proxy
+        .manager
+        .check_no_move_needs(&container)
+        .await
+        .map_err(from_manager)?;
+    let can_wait = exchange.query()?.bool("force") && container.request.is_some();
+    if can_wait && !host.is_up() {
+        return remove_later(proxy, &host, &container, &caller).await;
+    }
+    // Without a binding, a new term would create such a container again while it is being removed.
+    let cluster = proxy.manager.cluster();
+    let placement = container.request.and_then(|id| cluster.placement(id));
+    if !container.volumes.is_empty() || placement.is_some_and(|it| it.is_made_by_cluster()) {
+        let bound = proxy.manager.ensure_bound(&container).await;
+        bound.map_err(from_manager)?;
+    }
+    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
+    let change = host.change(container.id).await;
+    let reply = match exchange.attempt.is_repeated {
+        true => finish_removal(&host, exchange, &container).await,
+        false => pass_to(&host, exchange, &container).await,
+    };
+    let gone = match &reply {
+        Ok(reply) => reply.status().is_success(),
+        Err(error) => error.status == StatusCode::NOT_FOUND,
+    };
+    if gone {
+        change.removed().await;
+        proxy
+            .manager
+            .removed(&container, &caller)
+            .await
+            .map_err(from_manager)?;
+        proxy.entry.follows(&container).await;
+        return reply;
+    }
+    change.finish(None).await;
+    proxy.manager.changed_by_us(changing).await;
+    if can_wait && reply.is_err() && !host.is_up() {
+        // The node was lost meanwhile. Whether the container is gone shows when the node is back.
+        let deferred = remove_later(proxy, &host, &container, &caller).await;
+        let unknown = |error: ApiError| {
+            ApiError::unavailable(format!(
+                "the node was lost during the removal, and may have done it: {}",
+                error.message
+            ))
+        };
+        return deferred.map_err(unknown);
+    }
+    reply
+}
+
+/// Removes a container that the engine may be removing already, for an earlier leader. Waits until that is done.
+async fn finish_removal(host: &Arc<Host>, exchange: Exchange, container: &Container) -> Outcome {
+    let deadline = clock::deadline(REMOVAL_PATIENCE);
+    loop {
+        match pass_to(host, exchange.again(Bytes::new()), container).await {
+            Err(error)
+                if flotilla_control::is_at_it(error.status, &error.message)
+                    && clock::instant() < deadline =>
+            {
+                tokio::time::sleep(LOOK_AGAIN).await;
+            }
+            reply => return reply,
+        }
+    }
+}
+
+/// Defers the removal until the engine is back. Until then the container is hidden and its name is free.
+async fn remove_later(
+    proxy: &Proxy,
+    host: &Host,
+    container: &Container,
+    caller: &Caller,
+) -> Outcome {
+    let put_off = proxy.manager.remove_later(host, container, caller).await;
+    put_off.map_err(from_manager)?;
+    proxy.fleet.hide_lost(&container.id);
+    Ok(reply::status(StatusCode::NO_CONTENT))
+}
+
+async fn rename(
+    proxy: &Proxy,
+    exchange: Exchange,
+    host: Arc<Host>,
+    container: Arc<Container>,
+) -> Outcome {
+    let query = exchange.query()?;
+    let new_name = query
+        .text("name")
+        .strip_prefix('/')
+        .unwrap_or(query.text("name"))
+        .to_owned();
+    // Nothing would reserve this name, and the container may have another one by the time the engine gets the request.
+    let is_own = container.name() == new_name;
+    if is_own && !exchange.attempt.is_repeated {
+        return Err(ApiError::bad_parameter(SAME_NAME));
+    }
+    let caller = exchange.peer.caller.clone();
+    let bound = proxy.manager.ensure_bound(&container).await;
+    bound.map_err(from_manager)?;
+    // The engine refuses an invalid name, in its own words.
+    let is_valid = check_name(&new_name).is_ok();
+    let sensible = is_valid && !is_own;
+    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
+    if sensible {
+        proxy
+            .manager
+            .begin_rename(&container, &new_name, &caller)
+            .await
+            .map_err(|error| {
+                let is_taken = matches!(error, flotilla_control::Error::NameInUse { .. });
+                let mut error = from_manager(error);
+                if is_taken {
+                    error.message = format!("Error when allocating new name: {}", error.message);
+                }
+                error
+            })?;
+    }
+    let reply = finish(
+        proxy,
+        exchange,
+        Arc::clone(&host),
+        Arc::clone(&container),
+        Some("rename"),
+    )
+    .await;
+    // The container's name by now decides which of the two names is released. One that is gone releases both.
+    let is_gone = matches!(&reply, Err(error) if error.status == StatusCode::NOT_FOUND)
+        && proxy.fleet.inventory.get(&container.id).is_none();
+    let ended = match is_valid {
+        true if is_gone => proxy.manager.removed(&container, &caller).await,
+        true => proxy.manager.end_rename(&container, &caller).await,
+        false => Ok(()),
+    };
+    let ended = ended.and_then(|()| changing.expect_same_term());
+    let is_taken = is_reserved_for_another(&proxy.manager.cluster(), &container, &new_name);
+    proxy.manager.changed_by_us(changing).await;
+    let now = proxy.fleet.inventory.get(&container.id);
+    let is_as_before = now.is_some_and(|now| now.names == container.names);
+    match reply {
+        Ok(_) if sensible && is_as_before && !host.is_up() => Err(not_shown(&container, &new_name)),
+        // A concurrent rename of this container has released the name.
+        Ok(_) if is_taken => Err(ApiError::unavailable(format!(
+            "another container took the name {new_name} during the rename, which will be reverted"
+        ))),
+        Ok(reply) => ended.map(|()| reply).map_err(from_manager),
+        // A refusal says that nothing has changed, so the new name must have been released.
+        Err(error) if error.status.is_client_error() => ended.map_err(from_manager).and(Err(error)),
+        Err(error) => Err(error),
+    }
+}
+
+/// The error for a rename that lists do not show. After a success, clients would look for the new name in vain.
+fn not_shown(container: &Container, new_name: &str) -> ApiError {
+    let (node, name) = (&container.host.name, container.name());
+    ApiError::unavailable(format!(
+        "node {node} was lost while it renamed {name}: the container is called {new_name} once the node is back, if that name is still free"
+    ))
+}
+
+async fn update(
+    proxy: &Proxy,
+    mut exchange: Exchange,
+    host: Arc<Host>,
+    container: Arc<Container>,
+) -> Outcome {
+    let body = exchange.read_body().await?;
+    // Observations made before the engine has answered do not undo the new reservation.
+    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
+    // The engine of a container that must not run twice keeps the policy that it has.
+    let taken = proxy.manager.restart_policy(&container);
+    let taken = taken.and_then(|_| restart_policy::take(&body).ok());
+    let (body, policy) = match taken {
+        Some((rest, policy)) => {
+            // The length follows from the new body.
+            exchange.request.headers_mut().remove(CONTENT_LENGTH);
+            (rest.into(), policy)
+        }
+        None => (body, None),
+    };
+    let caller = exchange.peer.caller.clone();
+    let mut reply = claim_and_update(proxy, exchange, body, host, &container).await;
+    if let (Ok(_), Some(policy)) = (&reply, policy) {
+        let manager = &proxy.manager;
+        let changed = manager
+            .set_restart_policy(&container, policy, &caller)
+            .await;
+        reply = changed.map_err(from_manager).and(reply);
+    }
+    if reply.is_ok() {
+        let confirmed = proxy.manager.confirm_term(&changing).await;
+        reply = confirmed.map_err(from_manager).and(reply);
+    }
+    proxy.manager.changed_by_us(changing).await;
+    proxy.manager.until_recipe_follows(&container).await;
+    reply
+}
+
+async fn claim_and_update(
+    proxy: &Proxy,
+    mut exchange: Exchange,
+    body: Bytes,
+    host: Arc<Host>,
+    container: &Arc<Container>,
+) -> Outcome {
+    let caller = exchange.peer.caller.clone();
+    let before = proxy.manager.view(|view| view.claim_of(container));
+    if let Some(stated) = stated_after(&host, container, &body).await {
+        let claim = proxy.manager.cluster().policy().claim(stated);
+        proxy
+            .manager
+            .claim_for_update(container, claim, &caller)
+            .await
+            .map_err(from_manager)?;
+    }
+    *exchange.request.body_mut() = full(body);
+    let reply = finish(proxy, exchange, host, Arc::clone(container), Some("update")).await;
+    if !reply
+        .as_ref()
+        .is_ok_and(|reply| reply.status().is_success())
+    {
+        proxy
+            .manager
+            .claims_as_before(container, before, &caller)
+            .await;
+    }
+    reply
+}
+
+/// The resources that a managed container will request after the update. `None` if its engine does not report the
+/// present ones: the update will fail there too.
+async fn stated_after(host: &Host, container: &Container, update: &[u8]) -> Option<Resources> {
+    container.request?;
+    let update = Json::parse(update).ok()?;
+    let inspect = EngineCall::get(format!("/containers/{}/json", container.id));
+    let known = host.ask(inspect).await.ok()?.body;
+    let config = Json::parse(&known).ok()?.get("HostConfig")?;
+    let claim = Claim::of_update(update, config);
+    Some(Resources::new(claim.cpu_nanos, claim.memory_bytes))
+}

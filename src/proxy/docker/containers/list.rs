@@ -1,0 +1,282 @@
+//! `GET /containers/json`: the containers of all nodes as one list, from memory.
+//!
+//! The inventory is at most one event behind. Only `size=1` asks engines, because only they know sizes. Containers of a
+//! node that does not answer in time are shown without sizes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::container_item::Order;
+use api_compat::error::ApiError;
+use api_compat::list_filter::{ListQuery, Resolved};
+use api_compat::version::ApiVersion;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_model::inventory::{Container, superseded, tag_name};
+use flotilla_model::{ContainerId, NodeId};
+use flotilla_planner::view::Image;
+use flotilla_runtime::clock;
+use http::StatusCode;
+use http::header::USER_AGENT;
+
+use super::list_item::{Size, hides_qualified_names, with_bare_name, with_image_label, with_size};
+use super::status::Moment;
+use crate::Proxy;
+use crate::docker::build::builders;
+use crate::docker::{images, projects};
+use crate::forward::exchange::Exchange;
+use crate::forward::fan_out;
+use crate::forward::reply::{self, Outcome};
+
+/// Time limit for the engines to measure their containers.
+const SIZE_PATIENCE: Duration = Duration::from_secs(2);
+
+/// Lists containers.
+pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    proxy.fleet.until_listed().await;
+    let mut query = ListQuery::parse(&exchange.query()?)?;
+    proxy.manager.add_new_ids(query.filters_mut(), "id");
+    let project = query.compose_project();
+    projects::check_single_project(proxy, project)?;
+    if query.ancestors().next().is_some() {
+        builders::learn(proxy).await;
+    }
+    let down = proxy.fleet.lost();
+    let moment = moment(proxy, &down).await;
+    let shown = select(proxy, &query, &moment, !down.is_empty())?;
+    let mut missing = fan_out::Missing::default();
+    for host in down.values() {
+        if let Err(error) = host.ready() {
+            missing.note(host, &error);
+        }
+    }
+    let sizes = if query.size {
+        sizes(proxy, &shown, exchange.version).await
+    } else {
+        BTreeMap::new()
+    };
+    let agent = exchange.headers().get(USER_AGENT);
+    let agent = agent.and_then(|agent| agent.to_str().ok());
+    let needs_bare_names = agent.is_some_and(hides_qualified_names);
+    let mut body = Vec::with_capacity(shown.len() * 1024 + 2);
+    let mut named = Named::default();
+    body.push(b'[');
+    for container in &shown {
+        if body.len() > 1 {
+            body.push(b',');
+        }
+        let start = body.len();
+        if named.means_another(proxy, container) {
+            let (state, status) = moment.shown(container);
+            container.render_with_image_id(&mut body, exchange.version, state, &status);
+        } else {
+            moment.render(container, &mut body, exchange.version);
+        }
+        if project.is_some()
+            && let Some(image) = image_of_its_node(proxy, container)
+        {
+            let told = with_image_label(&body[start..], &image);
+            body.truncate(start);
+            body.extend_from_slice(&told);
+        }
+        if needs_bare_names && let Some(item) = with_bare_name(&body[start..]) {
+            body.truncate(start);
+            body.extend_from_slice(&item);
+        }
+        if let Some(size) = sizes.get(&container.id) {
+            let sized = with_size(&body[start..], size);
+            body.truncate(start);
+            body.extend_from_slice(&sized);
+        }
+    }
+    body.push(b']');
+    let mut reply = reply::json(StatusCode::OK, body);
+    missing.mark(&mut reply);
+    Ok(reply)
+}
+
+/// The current images of the tags that the containers of one reply were created from.
+#[derive(Default)]
+struct Named(BTreeMap<String, Option<Arc<Image>>>);
+
+impl Named {
+    /// Returns true if the tag that a container was created from now belongs to another image, or to none. An engine
+    /// then shows the image's id, but it does not know where else in the cluster a tag has moved.
+    fn means_another(&mut self, proxy: &Proxy, container: &Container) -> bool {
+        let Some((name, id)) = container.image() else {
+            return false;
+        };
+        if id.is_empty() || name == id {
+            return false;
+        }
+        if !self.0.contains_key(&name) {
+            // An id or a digest always names the same image.
+            let Some(tag) = tag_name(&name) else {
+                return false;
+            };
+            self.0.insert(name.clone(), proxy.manager.image(&tag));
+        }
+        let meant = self.0.get(&*name).and_then(Option::as_ref);
+        if meant.is_some_and(|image| image.ids.iter().any(|meant| **meant == *id)) {
+            return false;
+        }
+        let Some(host) = proxy.fleet.host(&container.host.id) else {
+            return false;
+        };
+        match meant {
+            // The other kind of image store has the image under another id, which may not be recorded yet.
+            Some(image) => {
+                let kind = |host: &Host| host.facts().images_in_containerd;
+                let mut holders = proxy.fleet.hosts_of(&image.holders).into_iter();
+                holders.any(|holder| kind(&holder) == kind(&host))
+            }
+            None => host.is_up(),
+        }
+    }
+}
+
+/// Gathers what all items of one reply share. `down` has the nodes that are down.
+async fn moment(proxy: &Proxy, down: &BTreeMap<NodeId, Arc<Host>>) -> Moment {
+    let now = clock::now();
+    let last_seen = down.iter().map(|(id, host)| (*id, host.health().last_seen));
+    let last_seen = last_seen.collect();
+    let mut waiting = BTreeMap::new();
+    for node in down.keys() {
+        waiting.insert(*node, proxy.manager.waiting_for(*node).await);
+    }
+    let moving = proxy.manager.being_moved();
+    Moment::new(now, last_seen, waiting, moving)
+}
+
+/// The containers that match the query, newest first. Some may be lost only if a node is down.
+fn select(
+    proxy: &Proxy,
+    query: &ListQuery,
+    moment: &Moment,
+    some_are_lost: bool,
+) -> Result<Vec<Arc<Container>>, ApiError> {
+    let inventory = &proxy.fleet.inventory;
+    let unfiltered = query.filters().is_empty();
+    let running = !query.shows_stopped();
+    let lost = |container: &Container| moment.is_lost(container);
+    let limit = query.limit.unwrap_or(usize::MAX);
+    let moving = moment.moving().cloned();
+    let moving = moving.filter(|container| !running || !lost(container));
+    if unfiltered && query.limit.is_none() {
+        let mut all = inventory.list(running);
+        if running && some_are_lost {
+            all.retain(|container| !lost(container));
+        }
+        all.splice(0..0, moving);
+        return Ok(all);
+    }
+    if unfiltered {
+        let others = inventory.newest(limit, running, |container| !running || !lost(container));
+        return Ok(moving.chain(others).take(limit).collect());
+    }
+    let resolved = resolve(proxy, query)?;
+    let mut scratch = Vec::new();
+    let mut wanted =
+        |container: &Container| moment.matches(container, query, &resolved, &mut scratch);
+    // The most selective filter narrows the search. The result is then checked against all filters.
+    let moving: Vec<_> = moving.filter(|container| wanted(container)).collect();
+    let candidates = if let Some(ids) = by_id(proxy, query) {
+        ids
+    } else if let Some(label) = query.labels().next() {
+        let (key, value) = label
+            .split_once('=')
+            .map_or((label, None), |(key, value)| (key, Some(value)));
+        inventory.labelled(key, value)
+    } else {
+        let others = inventory.newest(limit, running, wanted);
+        return Ok(moving.into_iter().chain(others).take(limit).collect());
+    };
+    let others = candidates.into_iter().filter(|container| wanted(container));
+    Ok(moving.into_iter().chain(others).take(limit).collect())
+}
+
+/// The containers that an `id` filter with full ids names.
+fn by_id(proxy: &Proxy, query: &ListQuery) -> Option<Vec<Arc<Container>>> {
+    let ids: Vec<ContainerId> = query
+        .ids()
+        .map(|id| id.parse().ok())
+        .collect::<Option<_>>()?;
+    if ids.is_empty() {
+        return None;
+    }
+    let mut found: Vec<_> = ids
+        .iter()
+        .flat_map(|id| [*id, superseded::alias(*id)])
+        .filter_map(|id| proxy.fleet.inventory.get(&id))
+        .collect();
+    found.sort_by_key(|container| (std::cmp::Reverse(container.created_nanos), container.id));
+    found.dedup_by_key(|container| container.id);
+    Some(found)
+}
+
+/// Looks up the objects that the filters name.
+fn resolve(proxy: &Proxy, query: &ListQuery) -> Result<Resolved, ApiError> {
+    let place = |reference: Option<&str>| {
+        let Some(reference) = reference else {
+            return Ok(None);
+        };
+        let (_, container) = proxy.container(reference)?;
+        let id = container.alias().unwrap_or(container.id).to_string();
+        Ok::<_, ApiError>(Some(Order::of(container.created_nanos, &id).into_owned()))
+    };
+    let mut images = BTreeSet::new();
+    for name in query.ancestors() {
+        match images::resolve(proxy, name) {
+            Some(image) => images.extend(image.ids.iter().cloned()),
+            // Nodes that are down may have had the image.
+            None => images.extend(proxy.fleet.hosts().values().filter_map(|host| {
+                let known = host.images();
+                known.find(name).map(|image| image.id.clone())
+            })),
+        }
+    }
+    Ok(Resolved {
+        images,
+        builtin_networks: query
+            .networks()
+            .filter_map(|network| proxy.fleet.builtin_network(network))
+            .collect(),
+        before: place(query.before())?,
+        since: place(query.since())?,
+    })
+}
+
+/// The cluster's id for a container's image, if the container uses its node's own image of that name. This matters only
+/// while other nodes have a different image of the name and nobody has decided between them.
+fn image_of_its_node(proxy: &Proxy, container: &Container) -> Option<String> {
+    let (name, id) = container.image()?;
+    let host = proxy.fleet.host(&container.host.id)?;
+    let own = proxy
+        .manager
+        .view(|view| view.own_image(&name, &host.observed()))?;
+    let meant = proxy.manager.image(&name)?;
+    (own == *id && meant.id != own).then(|| meant.id.clone())
+}
+
+async fn sizes(
+    proxy: &Proxy,
+    shown: &[Arc<Container>],
+    version: ApiVersion,
+) -> BTreeMap<ContainerId, Size> {
+    let nodes: BTreeSet<NodeId> = shown.iter().map(|container| container.host.id).collect();
+    let hosts = nodes
+        .iter()
+        .filter_map(|node| proxy.fleet.host(node))
+        .collect();
+    let call = EngineCall::get("/containers/json?all=1&size=1").at(version);
+    let parts = fan_out::ask(hosts, &call, SIZE_PATIENCE).await;
+    let mut sizes = BTreeMap::new();
+    for reply in parts.0.into_iter().filter_map(|part| part.answer.ok()) {
+        for size in serde_json::from_slice::<Vec<Size>>(&reply.body).unwrap_or_default() {
+            if let Ok(id) = size.id.parse() {
+                sizes.insert(id, size);
+            }
+        }
+    }
+    sizes
+}

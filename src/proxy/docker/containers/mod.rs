@@ -1,0 +1,134 @@
+//! `/containers/…` and `/commit`.
+
+mod create;
+mod engine_errors;
+mod inspect;
+mod last_known;
+mod lifecycle;
+mod list;
+mod list_item;
+mod port_errors;
+mod prune;
+mod prune_rules;
+mod signals;
+mod status;
+mod unlink;
+mod wait;
+
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use api_compat::route::Operation;
+use flotilla_engine::{Host, ListKind};
+use flotilla_model::inventory::Container;
+use http::{Method, StatusCode};
+
+use crate::Proxy;
+use crate::docker::{images, validation};
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::{self, Outcome};
+use crate::forward::{forward, read_error, splice, with_query};
+
+pub(crate) use crate::docker::containers::engine_errors::in_the_clients_words;
+pub(crate) use create::strategy;
+
+/// Answers requests about containers.
+pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
+    use Operation as O;
+    if let Some(error) = validation::malformed_for_container(proxy, &mut exchange).await {
+        return Err(error);
+    }
+    match exchange.route.operation {
+        O::ContainerList => list::list(proxy, exchange).await,
+        O::ContainerCreate => create::create(proxy, exchange).await,
+        O::ContainerPrune => prune::prune(proxy, exchange).await,
+        O::ContainerInspect => inspect::inspect(proxy, exchange).await,
+        O::ContainerStart
+        | O::ContainerStop
+        | O::ContainerRestart
+        | O::ContainerKill
+        | O::ContainerPause
+        | O::ContainerUnpause
+        | O::ContainerRename
+        | O::ContainerUpdate
+        | O::ContainerRemove => lifecycle::change(proxy, exchange).await,
+        O::ContainerWait => wait::wait(proxy, exchange).await,
+        O::ContainerAttach | O::ContainerAttachWebsocket
+            if splice::wants_upgrade(exchange.headers()) =>
+        {
+            attach(proxy, exchange).await
+        }
+        O::Commit => commit(proxy, exchange).await,
+        // What is written to a volume while it is copied would be lost.
+        O::ContainerExtract => {
+            let (host, container) = proxy.container(exchange.name())?;
+            let stays = proxy.manager.expect_volumes_stay(&container);
+            stays.map_err(reply::from_manager)?;
+            pass_to(&host, exchange, &container).await
+        }
+        _ => pass(proxy, exchange).await,
+    }
+}
+
+/// Passes the request to the container's engine, and the answer back.
+async fn pass(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let (host, container) = proxy.container(exchange.name())?;
+    pass_to(&host, exchange, &container).await
+}
+
+/// Passes the request to the container's engine. Errors name the container as the client did.
+async fn pass_to(host: &Arc<Host>, exchange: Exchange, container: &Container) -> Outcome {
+    let reference = exchange.name().to_owned();
+    let bodyless = exchange.request.method() == Method::HEAD;
+    let id = container.id.to_string();
+    let route = &exchange.route;
+    let path = route.operation.target(&[&id, &route.checkpoint]);
+    let target = with_query(path, exchange.raw_query());
+    let reply = forward(host, &target, exchange).await?;
+    let failed = reply.status().is_client_error() || reply.status().is_server_error();
+    if !failed || bodyless {
+        return Ok(reply);
+    }
+    let mut error = read_error(reply).await?;
+    error.message = host.info.networks.in_our_words(&error.message).into_owned();
+    Err(in_the_clients_words(error, &id, &reference))
+}
+
+/// Attaches to a container. A failure is sent as a stream, since an engine has taken the connection over by then.
+async fn attach(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let (host, container) = match proxy.container(exchange.name()) {
+        Ok(found) => found,
+        Err(error) => return Ok(reply::in_place_of_a_stream(&error)),
+    };
+    let (id, reference) = (container.id.to_string(), exchange.name().to_owned());
+    let path = exchange.route.operation.target(&[&id]);
+    let target = with_query(path, exchange.raw_query());
+    let reply = splice::upgrade(&host, &target, exchange, proxy.open.enter()).await?;
+    if !reply.status().is_client_error() {
+        return Ok(reply);
+    }
+    let mut error = read_error(reply).await?;
+    error.message = error.message.trim_end().to_owned();
+    let error = in_the_clients_words(error, &id, &reference);
+    Ok(reply::in_place_of_a_stream(&error))
+}
+
+/// `POST /commit`: the query names the container, and the new image is on its node.
+async fn commit(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let mut query = exchange.query()?;
+    if query.text("container").is_empty() {
+        return Err(ApiError::bad_parameter("invalid name or ID supplied: \"\""));
+    }
+    let (host, container) = proxy.container(query.text("container"))?;
+    query.set("container", &container.id.to_string());
+    let (repository, tag) = (query.text("repo"), query.text("tag"));
+    let name = images::joined(repository, tag);
+    let caller = exchange.peer.caller.clone();
+    let target = with_query(exchange.route.operation.target(&[]), &query.encode());
+    let reply = forward(&host, &target, exchange).await?;
+    if reply.status() == StatusCode::CREATED {
+        host.reread(ListKind::Images).await;
+        images::learn_name(proxy, &host, &name, &caller).await?;
+    }
+    Ok(reply)
+}

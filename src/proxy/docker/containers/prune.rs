@@ -1,0 +1,161 @@
+//! `POST /containers/prune`: every engine prunes its own containers, and the answers are added up.
+//!
+//! On a node with containers that the cluster starts again, the manager removes the others one by one (`pruning.rs`).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use api_compat::filters::{self, Filters};
+use api_compat::route::Operation;
+use api_compat::timestamp;
+use flotilla_engine::{EngineCall, EngineReply, Error, Host};
+use flotilla_model::NodeId;
+use flotilla_model::inventory::Container;
+use flotilla_runtime::clock;
+use futures_util::future::join_all;
+use http::{HeaderMap, StatusCode};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::prune_rules::{Stopped, needs_care};
+use crate::Proxy;
+use crate::docker::prunes::{self, PRUNE_PATIENCE};
+use crate::forward::exchange::Exchange;
+use crate::forward::fan_out::{self, Part};
+use crate::forward::reply::{Outcome, ok_json};
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Pruned {
+    containers_deleted: Option<Vec<String>>,
+    #[serde(default)]
+    space_reclaimed: u64,
+}
+
+/// Containers that stopped for a volume move run again at its end, so a prune must not take them.
+fn expect_no_volume_moves(proxy: &Proxy) -> Result<(), ApiError> {
+    let cluster = proxy.manager.cluster();
+    let mut moves = cluster.volume_moves().filter(|one| one.is_open());
+    match moves.next().and_then(|one| one.volumes.first()) {
+        Some(volume) => Err(ApiError::conflict(format!(
+            "volume {volume} is moving, and its containers have stopped for that: prune once it has moved"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Removes stopped containers on every node that the filters name.
+pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let query = exchange.query()?;
+    let wanted = Filters::parse(query.text("filters"))?;
+    wanted.validate(filters::CONTAINER_PRUNE)?;
+    expect_no_volume_moves(proxy)?;
+    let path = "/containers/prune";
+    let (hosts, call) = prunes::asked(proxy, path, &query, &wanted, exchange.version);
+    let cluster = proxy.manager.cluster();
+    let switches = switches_on(proxy, &hosts);
+    // A switch that is being replaced may exist on its engine, not yet started, before the inventory has it.
+    let replacing = nodes_without_their_switch(proxy);
+    let has_stopped_switch = |node| {
+        let is_stopped = |it: &Arc<Container>| it.host.id == node && !it.state.is_up();
+        replacing.contains(&node) || switches.iter().any(is_stopped)
+    };
+    let (careful, plain): (Vec<_>, Vec<_>) = hosts
+        .into_iter()
+        .partition(|host| needs_care(&cluster, host.info.id) || has_stopped_switch(host.info.id));
+    let until = match wanted.get("until").next().filter(|_| !careful.is_empty()) {
+        Some(until) => timestamp::parse(until, clock::now())?,
+        None => None,
+    };
+    let one_by_one = careful
+        .into_iter()
+        .map(|host| prune_one_by_one(proxy, host, &wanted, until));
+    let by_engines = fan_out::ask(plain, &call, PRUNE_PATIENCE);
+    let (mut parts, by_us) = tokio::join!(by_engines, join_all(one_by_one));
+    parts.0.extend(by_us);
+    let (answers, missing) = parts.merge()?;
+    let mut total = Pruned::default();
+    for (host, answer) in answers {
+        let pruned: Pruned = fan_out::read(&host, &answer.body)?;
+        for id in pruned.containers_deleted.unwrap_or_default() {
+            proxy.manager.observed_removal(&id).await;
+            // A switch may have stopped just now. It is made anew.
+            if switches.iter().all(|it| id.parse().ok() != Some(it.id)) {
+                total.containers_deleted.get_or_insert_default().push(id);
+            }
+        }
+        total.space_reclaimed += pruned.space_reclaimed;
+    }
+    let mut reply = ok_json(&total)?;
+    missing.report(&proxy.fleet.ring, "container prune", &mut reply);
+    Ok(reply)
+}
+
+/// The nodes that have containers of an overlay network and no switch for it.
+fn nodes_without_their_switch(proxy: &Proxy) -> BTreeSet<NodeId> {
+    proxy.manager.view(|view| {
+        let overlays = view.cluster.networks().filter(|it| it.crosses_hosts());
+        let without = overlays.flat_map(|network| {
+            let nodes = view.cluster.network_nodes(network.id);
+            nodes.filter(|node| view.inventory.switches.of(*node, network.id).is_none())
+        });
+        without.collect()
+    })
+}
+
+fn switches_on(proxy: &Proxy, hosts: &[Arc<Host>]) -> Vec<Arc<Container>> {
+    proxy.manager.view(|view| {
+        let nodes = hosts.iter().map(|host| host.info.id);
+        let switches = nodes.flat_map(|node| view.inventory.switches.on(node));
+        switches.cloned().collect()
+    })
+}
+
+/// Prunes a node as its engine would, but keeps the containers that the cluster starts again.
+async fn prune_one_by_one(
+    proxy: &Proxy,
+    host: Arc<Host>,
+    wanted: &Filters,
+    until: Option<Timestamp>,
+) -> Part {
+    let removing = remove_stopped(proxy, &host, wanted, until);
+    let removed = host.within(PRUNE_PATIENCE, removing).await;
+    let answer = removed.map(|pruned| EngineReply {
+        status: StatusCode::OK,
+        headers: HeaderMap::new(),
+        body: serde_json::to_vec(&pruned).expect("plain data").into(),
+    });
+    Part { host, answer }
+}
+
+async fn remove_stopped(
+    proxy: &Proxy,
+    host: &Host,
+    wanted: &Filters,
+    until: Option<Timestamp>,
+) -> Result<Pruned, Error> {
+    let listed = host.ask(EngineCall::get(Stopped::list())).await?;
+    let listed: Vec<Stopped> = serde_json::from_slice(&listed.body)
+        .map_err(|error| host.client.invalid_response(error))?;
+    let mut pruned = Pruned::default();
+    for container in listed {
+        // Looked up for each, since the cluster may have decided on one meanwhile.
+        if !container.is_wanted(wanted, until) || container.is_awaited(&proxy.manager.cluster()) {
+            continue;
+        }
+        let target = Operation::ContainerRemove.target(&[&container.id]);
+        // Like an engine, it goes on after a container that cannot be removed, such as one that runs again.
+        if host
+            .call(EngineCall::delete(target))
+            .await?
+            .status
+            .is_success()
+        {
+            pruned.space_reclaimed += container.size_bytes();
+            let deleted = pruned.containers_deleted.get_or_insert_default();
+            deleted.push(container.id);
+        }
+    }
+    Ok(pruned)
+}

@@ -1,0 +1,52 @@
+//! `DELETE /containers/{parent}/{alias}?link=1`: removes the name that one container has for another. Both are on one
+//! node.
+
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use api_compat::json_view::View;
+use api_compat::route::Operation;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_model::ContainerId;
+
+use super::pass_to;
+use crate::Proxy;
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::{Outcome, from_engine};
+use crate::forward::{forward, with_query};
+
+/// Removes a link. The engine refuses a container's own name.
+pub(super) async fn unlink(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let link = exchange.name().trim_start_matches('/');
+    // A container's own name may have its node in front.
+    if let Ok((host, container)) = proxy.container(link)
+        && !container.is_linked_as(link)
+    {
+        return pass_to(&host, exchange, &container).await;
+    }
+    let no_such = || ApiError::not_found(format!("No such container: {link}"));
+    let (parent, alias) = link.rsplit_once('/').ok_or_else(no_such)?;
+    let (host, parent) = proxy.container(parent).map_err(|_| no_such())?;
+    let link = format!("{}/{alias}", parent.name());
+    let linked = linked(&host, &link).await?;
+    let target = exchange.route.operation.target(&[&link]);
+    let target = with_query(target, exchange.raw_query());
+    let change = host.change(linked).await;
+    let reply = forward(&host, &target, exchange).await;
+    change.finish(None).await;
+    reply
+}
+
+/// The container that the link points to.
+async fn linked(host: &Arc<Host>, link: &str) -> Result<ContainerId, ApiError> {
+    let inspect = EngineCall::get(Operation::ContainerInspect.target(&[link]));
+    let inspected = host.ask(inspect).await.map_err(from_engine)?.body;
+    let view = View::parse(&inspected).ok();
+    let id = view.and_then(|view| view.get("Id")?.str()?.parse().ok());
+    id.ok_or_else(|| {
+        ApiError::internal(format!(
+            "node {} names no container that {link} links to",
+            host.info.name
+        ))
+    })
+}

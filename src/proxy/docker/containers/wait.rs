@@ -1,0 +1,105 @@
+//! `POST /containers/{id}/wait`: sends the headers at once and the exit code later. If the node is lost meanwhile, the
+//! wait ends with an error.
+//!
+//! **Invariant**: a client that was told of a container's end does not find it running in our lists, nor its resources
+//! still reserved. The exception is an engine that, asked again since, still lists it as running.
+
+use std::sync::Arc;
+
+use flotilla_engine::{Host, SharedInventory};
+use flotilla_model::inventory::{Container, RunState};
+use futures_util::stream;
+use http::StatusCode;
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
+
+use crate::Proxy;
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::{Outcome, Reply};
+use crate::forward::{forward_with_final_chunk, with_query};
+
+/// Most times that the engine's list is read until it shows the end. Each time, the event is awaited first.
+const LOOKS: usize = 8;
+
+/// The exit code of a container whose node is lost.
+pub(super) const LOST: i32 = 125;
+
+/// Waits on the container's engine.
+pub(super) async fn wait(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let (host, container) = proxy.container(exchange.name())?;
+    let path = exchange
+        .route
+        .operation
+        .target(&[&container.id.to_string()]);
+    let target = with_query(path, exchange.raw_query());
+    let end = End::of(exchange.query()?.text("condition"));
+    let lost = serde_json::json!({
+        "Error": { "Message": format!("node {} lost", host.info.name) },
+        "StatusCode": LOST,
+    });
+    let reply = forward_with_final_chunk(&host, &target, exchange, format!("{lost}\n")).await?;
+    if reply.status() != StatusCode::OK {
+        return Ok(reply);
+    }
+    let manager = Arc::clone(&proxy.manager);
+    let inventory = Arc::clone(&proxy.fleet.inventory);
+    let (parts, body) = reply.into_parts();
+    let told = stream::once(async move {
+        let code = body.collect().await?.to_bytes();
+        end.shown(&inventory, &host, &container).await;
+        manager.wait_until_reconciled(container.id).await;
+        Ok(Frame::data(code))
+    });
+    Ok(Reply::from_parts(
+        parts,
+        StreamBody::new(told).boxed_unsync(),
+    ))
+}
+
+/// The event that a client waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum End {
+    Exit,
+    Removal,
+}
+
+impl End {
+    fn of(condition: &str) -> Self {
+        match condition {
+            "removed" => Self::Removal,
+            _ => Self::Exit,
+        }
+    }
+
+    /// Returns once our lists show the end. An engine answers a wait a little before it sends the event, and its own
+    /// list may be older still.
+    pub(super) async fn shown(
+        self,
+        inventory: &SharedInventory,
+        host: &Host,
+        container: &Container,
+    ) {
+        let started = |known: &Container| known.since.started;
+        let first = inventory.get(&container.id).map(|known| started(&known));
+        let last = match self {
+            Self::Exit => "die",
+            Self::Removal => "destroy",
+        };
+        for _ in 0..LOOKS {
+            let Some(known) = inventory.get(&container.id) else {
+                return;
+            };
+            let is_again = first != Some(started(&known));
+            let runs = matches!(known.state, RunState::Running | RunState::Paused);
+            if self == Self::Exit && (is_again || !runs) {
+                return;
+            }
+            let settled = async { host.change(container.id).await.finish(Some(last)).await };
+            tokio::select! {
+                biased;
+                _ = host.lost() => return,
+                () = settled => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! `/containers/{id}/exec` and `/exec/…`: an exec instance lives on its container's node. Any manager can find it
+//! there.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use api_compat::error::ApiError;
+use api_compat::route::Operation;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_model::NodeId;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use http::StatusCode;
+
+use crate::Proxy;
+use crate::docker::containers::in_the_clients_words;
+use crate::docker::validation;
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::{self, Outcome, from_engine};
+use crate::forward::{forward, splice, with_query};
+
+/// Most exec instances whose node is remembered. For older ones the engines are asked.
+const REMEMBERED: usize = 10_000;
+/// Time limit for the engines to say whether they have an exec instance.
+const ASK_PATIENCE: Duration = Duration::from_secs(2);
+
+/// The nodes of the exec instances that were created through this manager.
+#[derive(Debug, Default)]
+pub(crate) struct Execs(Mutex<Remembered>);
+
+#[derive(Debug, Default)]
+struct Remembered {
+    nodes: HashMap<String, NodeId>,
+    order: VecDeque<String>,
+}
+
+impl Execs {
+    fn remember(&self, id: String, node: NodeId) {
+        let mut kept = self.lock();
+        if kept.nodes.insert(id.clone(), node).is_none() {
+            kept.order.push_back(id);
+        }
+        if kept.order.len() > REMEMBERED
+            && let Some(oldest) = kept.order.pop_front()
+        {
+            kept.nodes.remove(&oldest);
+        }
+    }
+
+    fn node(&self, id: &str) -> Option<NodeId> {
+        self.lock().nodes.get(id).copied()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Remembered> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Answers requests about exec instances.
+pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
+    if exchange.route.operation == Operation::ExecCreate {
+        if let Some(error) = validation::malformed_for_container(proxy, &mut exchange).await {
+            return Err(error);
+        }
+        return create(proxy, exchange).await;
+    }
+    let id = exchange.name().to_owned();
+    let host = match host(proxy, &id).await {
+        Ok(host) => host,
+        Err(missing) => {
+            let malformed = validation::malformed(proxy, &mut exchange).await;
+            return Err(malformed.unwrap_or(missing));
+        }
+    };
+    let target = with_query(
+        exchange.route.operation.target(&[&id]),
+        exchange.raw_query(),
+    );
+    if exchange.route.operation == Operation::ExecStart && splice::wants_upgrade(exchange.headers())
+    {
+        return splice::upgrade(&host, &target, exchange, proxy.open.enter()).await;
+    }
+    forward(&host, &target, exchange).await
+}
+
+async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
+    #[derive(serde::Deserialize)]
+    struct Created {
+        #[serde(rename = "Id")]
+        id: String,
+    }
+    let (host, container) = proxy.container(exchange.name())?;
+    let target = with_query(
+        Operation::ExecCreate.target(&[&container.id.to_string()]),
+        exchange.raw_query(),
+    );
+    let body = exchange.read_body().await?;
+    let content_type = exchange.headers().get(http::header::CONTENT_TYPE).cloned();
+    let call = EngineCall::post(target, Some(body))
+        .at(exchange.version)
+        .of_type(content_type);
+    let answer = host.call(call).await.map_err(from_engine)?;
+    if answer.status == StatusCode::CREATED
+        && let Ok(created) = serde_json::from_slice::<Created>(&answer.body)
+    {
+        proxy.execs.remember(created.id, host.info.id);
+    }
+    if answer.status.is_client_error() {
+        let error = ApiError {
+            status: answer.status,
+            message: answer.message(),
+        };
+        let id = container.id.to_string();
+        return Err(in_the_clients_words(error, &id, exchange.name()));
+    }
+    Ok(reply::passed_on(answer))
+}
+
+/// Finds the node of the exec instance `id`: from memory, or by asking all engines at once. As long as one of them does not
+/// answer, nobody is told that there is none.
+pub(crate) async fn host(proxy: &Proxy, id: &str) -> Result<Arc<Host>, ApiError> {
+    if let Some(host) = proxy
+        .execs
+        .node(id)
+        .and_then(|node| proxy.fleet.host(&node))
+    {
+        return Ok(host);
+    }
+    let target = Operation::ExecInspect.target(&[id]);
+    let mut asked: FuturesUnordered<_> = proxy
+        .fleet
+        .by_name()
+        .into_iter()
+        .map(|host| {
+            let call = EngineCall::get(target.clone());
+            async move {
+                let answer = host.within(ASK_PATIENCE, host.call(call)).await;
+                answer.map(|reply| reply.status.is_success().then_some(host))
+            }
+        })
+        .collect();
+    let mut silent = None;
+    while let Some(answer) = asked.next().await {
+        match answer {
+            Ok(Some(host)) => {
+                proxy.execs.remember(id.to_owned(), host.info.id);
+                return Ok(host);
+            }
+            Ok(None) => {}
+            Err(error) => silent = Some(error),
+        }
+    }
+    Err(match silent {
+        Some(error) => ApiError::unavailable(format!("{error}: it may have exec instance {id}")),
+        None => ApiError::not_found(format!("No such exec instance: {id}")),
+    })
+}

@@ -1,0 +1,104 @@
+//! `GET /distribution/{name}/json`: the manifest of a name in its registry, or the cluster's own if the registry cannot
+//! be reached.
+//!
+//! **Invariant**: a registry's answer is passed on, refusals included. The cluster's own knowledge is used only if no
+//! node reaches the registry, and never for a pull.
+
+use std::time::Duration;
+
+use api_compat::distribution::{Described, of_image};
+use api_compat::image_ref::ImageRef;
+use api_compat::json_view::View;
+use api_compat::route::Operation;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_planner::view::Image;
+use http::StatusCode;
+
+use crate::Proxy;
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::{self, Outcome};
+use crate::forward::{any_node, nodes};
+
+/// Time limit for an engine to describe an image.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// Asks nodes about the registry, then the cluster's own images.
+pub(crate) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let name = exchange.name().to_owned();
+    let asked = any_node::of_a_registry(proxy, exchange).await;
+    let unreached = match &asked {
+        Ok(reply) => reply.status().is_server_error(),
+        Err(error) => error.status.is_server_error(),
+    };
+    // A one-node cluster answers as its engine does.
+    if !unreached || proxy.fleet.only().is_some() {
+        return asked;
+    }
+    let known = tokio::time::timeout(PATIENCE, in_catalogue(proxy, &name)).await;
+    let Ok(Some(known)) = known else {
+        return asked;
+    };
+    tracing::debug!(
+        name,
+        digest = known.digest,
+        "no registry answers: told from the catalogue"
+    );
+    Ok(reply::json(StatusCode::OK, known.body))
+}
+
+/// Describes the image's manifest, as a node that has the image reports it.
+async fn in_catalogue(proxy: &Proxy, name: &str) -> Option<Described> {
+    let name = ImageRef::parse(name).ok()?.or_latest();
+    let reference = name.familiar();
+    let image = proxy.manager.image(&reference)?;
+    let told = told_by_registry(proxy, &image, &name);
+    for host in nodes::order_by_health(nodes::up(proxy)) {
+        let images = host.images();
+        let meant = image.id_on(&host.images());
+        // The other kind of image store has the image under another id, which may not be recorded yet.
+        let other = || images.named(&reference).map(|image| image.id.clone());
+        let Some(id) = meant.clone().or_else(other) else {
+            continue;
+        };
+        if !host.facts().images_in_containerd {
+            continue;
+        }
+        let is_it = |digest: &String| match &name.digest {
+            Some(wanted) => wanted == digest,
+            None => told.contains(digest) || (told.is_empty() && meant.is_some()),
+        };
+        let described = described_on(&host, &id).await;
+        if let Some(described) = described.filter(|described| is_it(&described.digest)) {
+            return Some(described);
+        }
+    }
+    None
+}
+
+/// The digests that the image has in its registry. Only nodes without containerd's image store are asked. That store
+/// gives every image a digest, pushed or not, and an image from an archive may get another digest than it has in the
+/// registry.
+fn told_by_registry(proxy: &Proxy, image: &Image, name: &ImageRef) -> Vec<String> {
+    let repository = format!("{}@", name.familiar_name());
+    let mut told = Vec::new();
+    for host in proxy.fleet.hosts_of(&image.holders) {
+        if host.facts().images_in_containerd {
+            continue;
+        }
+        let images = host.images();
+        let here = image.id_on(&host.images());
+        let here = here.and_then(|id| images.with_id(&id));
+        let digests = here.into_iter().flat_map(|image| &image.digests);
+        told.extend(
+            digests.filter_map(|digest| digest.strip_prefix(&repository).map(str::to_owned)),
+        );
+    }
+    told
+}
+
+async fn described_on(host: &Host, id: &str) -> Option<Described> {
+    let path = Operation::ImageInspect.target(&[id]);
+    let asked = host.ask(EngineCall::get(format!("{path}?manifests=1")));
+    let answer = asked.await.ok()?;
+    of_image(View::parse(&answer.body).ok()?)
+}

@@ -1,0 +1,140 @@
+//! `GET /images/json`: one row for each image, on however many nodes it is.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::error::ApiError;
+use api_compat::image_inspect::built_nanos;
+use api_compat::image_list::{self, Built, ImageQuery, Resolved, Row, Source};
+use api_compat::route::Operation;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_runtime::clock;
+use futures_util::future::join_all;
+use http::StatusCode;
+
+use super::resolution;
+use super::rows::{Listed, chosen, known, render, unfiltered};
+use crate::Proxy;
+use crate::forward::exchange::Exchange;
+use crate::forward::fan_out::{self, Missing, Part};
+use crate::forward::reply::{self, Outcome};
+use crate::forward::{engines_query, with_query};
+
+/// Time limit for the engines to list what is not kept here.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// Lists images. In a one-node cluster the engine answers itself. Else the lists last read are used, unless the client
+/// asks for more than they hold.
+pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let query = exchange.query()?;
+    let wanted = ImageQuery::parse(&query, exchange.version, clock::now())?;
+    let target = with_query(
+        "/images/json".to_owned(),
+        &engines_query(&query, wanted.filters()),
+    );
+    let is_wanted =
+        |host: &Host| wanted.wants_node(host.info.name.as_str(), &host.info.id.to_string());
+    if let Some(host) = proxy.fleet.only()
+        && is_wanted(&host)
+        && let Ok(answer) = host
+            .call(EngineCall::get(target).at(exchange.version))
+            .await
+    {
+        return Ok(reply::passed_on(answer));
+    }
+    let resolved = wanted.resolved(
+        built(proxy, wanted.before()).await?,
+        built(proxy, wanted.since()).await?,
+    );
+    let hosts: Vec<_> = proxy
+        .fleet
+        .by_name()
+        .into_iter()
+        .filter(|host| is_wanted(host))
+        .collect();
+    let mut missing = Missing::default();
+    for host in &hosts {
+        if let Err(error) = host.ready() {
+            missing.note(host, &error);
+        }
+    }
+    let listed = if wanted.asks_for_more() {
+        let call = EngineCall::get(unfiltered(&query)).at(exchange.version);
+        ask(&hosts, &call).await
+    } else {
+        hosts
+            .iter()
+            .map(|host| Listed::Before(host.images()))
+            .collect()
+    };
+    let sources: Vec<_> = hosts
+        .iter()
+        .zip(&listed)
+        .map(|(host, listed)| Source {
+            node: host.info.name.as_str(),
+            healthy: host.is_up(),
+            images: listed.items(),
+        })
+        .collect();
+    let (cluster, ids) = proxy
+        .manager
+        .view(|view| (Arc::clone(view.cluster), view.image_ids()));
+    let mut rows = image_list::merge(&sources, &known(&cluster, &ids));
+    look_closer(&hosts, &mut rows, &resolved).await;
+    let manager = &proxy.manager;
+    let rows = manager.view(|view| chosen(view, &ids, rows, &wanted, &resolved));
+    let mut reply = reply::json(StatusCode::OK, render(&rows, exchange.version)?);
+    missing.mark(&mut reply);
+    Ok(reply)
+}
+
+/// The build times of the named images. An unknown name is the engine's 404.
+async fn built<'a>(
+    proxy: &Proxy,
+    references: impl Iterator<Item = &'a str>,
+) -> Result<Vec<Built>, ApiError> {
+    let mut all = Vec::new();
+    for reference in references {
+        let found = resolution::resolve(proxy, reference);
+        let image = found.ok_or_else(|| resolution::nowhere(proxy, reference))?;
+        let nanos = match resolution::ask(proxy, &image, &image.id) {
+            Some((host, id)) => nanos_of(&host, &id).await,
+            None => 0,
+        };
+        all.push((image.created, nanos));
+    }
+    Ok(all)
+}
+
+/// Asks for the exact build time of images built in the same second as a filter's image. Lists have only seconds.
+async fn look_closer(hosts: &[Arc<Host>], rows: &mut [Row<'_>], resolved: &Resolved) {
+    let near = rows
+        .iter_mut()
+        .filter(|row| resolved.depends_on_nanos(row.created));
+    let asked = near.map(|row| async move {
+        let mut up = hosts.iter().filter(|host| host.is_up());
+        if let Some(host) = up.find(|host| host.images().with_id(&row.id).is_some()) {
+            row.nanos = nanos_of(host, &row.id).await;
+        }
+    });
+    join_all(asked).await;
+}
+
+/// The nanoseconds within the second in which an image was built, or 0 if its node does not answer in time.
+async fn nanos_of(host: &Host, id: &str) -> i32 {
+    let asked = host.ask(EngineCall::get(Operation::ImageInspect.target(&[id])));
+    match tokio::time::timeout(PATIENCE, asked).await {
+        Ok(Ok(inspected)) => built_nanos(&inspected.body),
+        Ok(Err(_)) | Err(_) => 0,
+    }
+}
+
+/// Asks the engines for their lists. A node that does not answer in time keeps its old list.
+async fn ask(hosts: &[Arc<Host>], call: &EngineCall) -> Vec<Listed> {
+    let parts = fan_out::ask(hosts.to_vec(), call, PATIENCE).await;
+    let now = |Part { host, answer }: Part| match answer {
+        Ok(reply) if reply.status.is_success() => Listed::Now(reply),
+        _ => Listed::Before(host.images()),
+    };
+    parts.0.into_iter().map(now).collect()
+}

@@ -1,0 +1,153 @@
+//! `/images/…` and `/distribution/…`: an image is in the cluster if any node has it.
+//!
+//! **Invariant**: an image on several nodes is shown once, under one id.
+
+mod distribution;
+mod drift;
+mod errors;
+mod list;
+mod prune;
+mod prune_rules;
+mod push;
+mod registry;
+mod removal_plan;
+mod remove;
+mod repository;
+mod resolution;
+mod rows;
+mod save;
+mod tag;
+mod transfer;
+mod unlisted;
+
+pub(crate) use crate::docker::images::registry::in_registry;
+pub(crate) use crate::docker::images::removal_plan::Record;
+pub(crate) use crate::docker::images::resolution::{joined, learn_name, resolve};
+pub(crate) use drift::warnings;
+pub(crate) use remove::would_remove;
+pub(crate) use unlisted::look_for;
+
+use std::collections::BTreeSet;
+
+use api_compat::error::ApiError;
+use api_compat::json_edit::{Edit, quote};
+use api_compat::route::Operation;
+use flotilla_engine::EngineCall;
+use flotilla_transport::full;
+use http::HeaderValue;
+use http::header::CONTENT_LENGTH;
+
+use crate::Proxy;
+use crate::docker::build::builders;
+use crate::docker::images::errors::no_such_image;
+use crate::docker::images::resolution::{ask, unknown};
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::{self, Outcome, from_engine};
+use crate::forward::{any_node, forward, with_query};
+
+/// Answers requests about images.
+pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    use Operation as O;
+    let is_of_a_registry = matches!(
+        exchange.route.operation,
+        O::ImageSearch | O::DistributionInspect
+    );
+    if !is_of_a_registry && proxy.fleet.only().is_none() {
+        proxy.fleet.until_listed().await;
+    }
+    if !matches!(
+        exchange.route.operation,
+        O::ImageSearch | O::ImageCreate | O::ImageLoad | O::DistributionInspect
+    ) {
+        builders::learn(proxy).await;
+    }
+    if matches!(
+        exchange.route.operation,
+        O::ImageInspect | O::ImageHistory | O::ImageTag | O::ImageRemove
+    ) {
+        look_for(proxy, exchange.name()).await;
+    }
+    match exchange.route.operation {
+        O::ImageList => list::list(proxy, exchange).await,
+        O::ImageInspect => inspect(proxy, exchange).await,
+        O::ImageSave | O::ImageSaveMany => save::save(proxy, exchange).await,
+        O::ImageCreate => crate::docker::images::transfer::create(proxy, exchange).await,
+        O::ImageLoad => crate::docker::images::transfer::load(proxy, exchange).await,
+        O::ImagePush => push::push(proxy, exchange).await,
+        O::ImageTag => tag::tag(proxy, exchange).await,
+        O::ImageRemove => remove::remove(proxy, exchange).await,
+        O::ImagePrune => prune::prune(proxy, exchange).await,
+        O::ImageSearch => any_node::of_a_registry(proxy, exchange).await,
+        O::DistributionInspect => distribution::inspect(proxy, exchange).await,
+        _ => from_holder(proxy, exchange).await,
+    }
+}
+
+/// Passes the request to a node that has the image. If none has, any engine gives the error: it also tells an invalid
+/// name from an unknown one.
+async fn from_holder(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let reference = exchange.name().to_owned();
+    let Some((host, name)) =
+        resolve(proxy, &reference).and_then(|found| ask(proxy, &found, &reference))
+    else {
+        return unknown(proxy, exchange).await;
+    };
+    let target = with_query(
+        exchange.route.operation.target(&[&name]),
+        exchange.raw_query(),
+    );
+    forward(&host, &target, exchange).await
+}
+
+/// Inspects an image. With several nodes, the answer names those that have it.
+async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let reference = exchange.name().to_owned();
+    let mut lost = BTreeSet::new();
+    let (found, host, answer) = loop {
+        let found = resolve(proxy, &reference).filter(|_| proxy.fleet.only().is_none());
+        let Some(found) = found else {
+            return from_holder(proxy, exchange).await;
+        };
+        let Some((host, name)) = ask(proxy, &found, &reference) else {
+            return Err(no_such_image(&reference));
+        };
+        let target = with_query(
+            exchange.route.operation.target(&[&name]),
+            exchange.raw_query(),
+        );
+        let call = EngineCall::get(target).at(exchange.version);
+        match host.call(call).await {
+            Ok(answer) => break (found, host, answer),
+            // The node was lost meanwhile. Another one may have the image too.
+            Err(_) if !host.is_up() && lost.insert(host.info.id) => {}
+            Err(error) => return Err(from_engine(error)),
+        }
+    };
+    if !answer.status.is_success() {
+        return Ok(reply::passed_on(answer));
+    }
+    let mut edit = Edit::new(&answer.body).map_err(|error| {
+        ApiError::internal(format!(
+            "[node {}] image {reference}: {error}",
+            host.info.name
+        ))
+    })?;
+    let holders = proxy.fleet.hosts_of(&found.holders);
+    let mut nodes: Vec<_> = holders
+        .iter()
+        .map(|holder| quote(holder.info.name.as_str()))
+        .collect();
+    nodes.sort_unstable();
+    edit.set(&["Nodes"], &format!("[{}]", nodes.join(",")));
+    // The other kind of image store has the image under another id.
+    if found.id_on(&host.images()).is_some_and(|id| id != found.id) {
+        edit.set(&["Id"], &quote(&found.id));
+    }
+    let body = edit.finish();
+    let mut reply = reply::passed_on(answer);
+    reply
+        .headers_mut()
+        .insert(CONTENT_LENGTH, HeaderValue::from(body.len()));
+    *reply.body_mut() = full(body);
+    Ok(reply)
+}

@@ -1,0 +1,150 @@
+//! Decides which images a prune keeps, and adds up what nodes have pruned.
+//!
+//! An engine knows only its own containers. An image that a container of another node uses is kept everywhere, because
+//! the container may have to move here if its node dies.
+//!
+//! **Invariant**: an image that any container uses or mounts stays on its nodes, even if the container is stopped or
+//! its node is down.
+
+use api_compat::filters::Filters;
+use api_compat::query::Query;
+use api_compat::route::Operation;
+use flotilla_model::inventory::Node;
+use flotilla_planner::view::View;
+use flotilla_state::ImageIds;
+use serde::{Deserialize, Serialize};
+
+use super::removal_plan::Record;
+use crate::forward::{engines_query, with_query};
+
+/// The answer to a prune, from one engine or from the cluster.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Pruned {
+    #[serde(default)]
+    pub(super) images_deleted: Option<Vec<Record>>,
+    #[serde(default)]
+    pub(super) space_reclaimed: u64,
+}
+
+impl Pruned {
+    /// Adds a node's answer. What several nodes have pruned is listed once.
+    pub(super) fn add(&mut self, other: Self) {
+        for record in other.images_deleted.unwrap_or_default() {
+            let all = self.images_deleted.get_or_insert_default();
+            if !all.contains(&record) {
+                all.push(record);
+            }
+        }
+        self.space_reclaimed += other.space_reclaimed;
+    }
+
+    /// Drops the records of images that are still on some node.
+    pub(super) fn retain_gone(&mut self, view: &View<'_>) {
+        let records = self.images_deleted.iter_mut();
+        records.for_each(|all| all.retain(|record| !record.is_left(view, &[])));
+    }
+}
+
+/// Returns true if the engine's own prune would remove an image in use. The container may be on another node. With
+/// containerd's image store it may also be one that only mounts the image.
+pub(super) fn is_careless(view: &View<'_>, node: &Node) -> bool {
+    let mounting = || view.inventory.mounting_images(&node.info.id);
+    let ids = view.image_ids();
+    let mut images = node.images.all().iter();
+    (node.facts.images_in_containerd && !mounting().is_empty())
+        || images.any(|image| {
+            !view.is_image_used(node, &image.id) && is_used_anywhere(view, &ids, &image.id)
+        })
+}
+
+/// Returns true if a container of any node uses the image with this id.
+pub(super) fn is_in_use(view: &View<'_>, image: &str) -> bool {
+    is_used_anywhere(view, &view.image_ids(), image)
+}
+
+fn is_used_anywhere(view: &View<'_>, ids: &ImageIds, image: &str) -> bool {
+    let mut nodes = view.inventory.nodes();
+    nodes.any(|node| ids.all(image).any(|id| view.is_image_used(node, id)))
+}
+
+/// The list of the images that an engine would prune by these filters if nothing used them.
+pub(super) fn candidates(wanted: &Filters) -> String {
+    let mut filters = wanted.clone();
+    let all = wanted
+        .get("dangling")
+        .any(|value| matches!(value, "false" | "0"));
+    filters.remove("dangling");
+    if !all {
+        filters.add("dangling", "true");
+    }
+    let mut query = Query::default();
+    query.set("filters", &filters.to_json());
+    let query = engines_query(&query, &filters);
+    with_query(Operation::ImageList.target(&[]), &query)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_planner::view::testing::{World, node};
+
+    fn record(id: &str) -> Record {
+        Record {
+            untagged: None,
+            deleted: Some(id.to_owned()),
+        }
+    }
+
+    #[test]
+    fn an_engine_does_not_know_the_containers_of_others() {
+        let mut world = World::with_images(&["aa=it:1 bb=it:2", "aa=it:1", "cc=it:3"]);
+        world.runs(2, 7, "aa", "exited");
+        let careless = |world: &World| -> Vec<_> {
+            let nodes = 1..=3u8;
+            let is_careless = |number: &u8| {
+                world.view(|view| {
+                    is_careless(view, view.inventory.node(node(*number)).expect("there"))
+                })
+            };
+            nodes.filter(is_careless).collect()
+        };
+        assert_eq!(careless(&world), [1]);
+        let in_use = |image: &str| world.view(|view| is_in_use(view, image));
+        assert!(in_use("sha256:aa") && !in_use("sha256:bb"));
+        world.runs(1, 8, "aa", "exited");
+        assert!(careless(&world).is_empty());
+    }
+
+    #[test]
+    fn what_is_left_somewhere_is_not_pruned() {
+        let world = World::with_images(&["aa=it:1"]);
+        let mut total = Pruned::default();
+        for ids in [["sha256:aa", "sha256:bb"], ["sha256:bb", "sha256:cc"]] {
+            total.add(Pruned {
+                images_deleted: Some(ids.map(record).into()),
+                space_reclaimed: 5,
+            });
+        }
+        world.view(|view| total.retain_gone(view));
+        let gone = ["sha256:bb", "sha256:cc"].map(record).into();
+        assert_eq!(
+            (total.images_deleted, total.space_reclaimed),
+            (Some(gone), 10)
+        );
+    }
+
+    #[test]
+    fn only_dangling_images_are_candidates_unless_all_are_asked_for() {
+        let check = |asked: &str, expected: &str| {
+            let target = candidates(&Filters::parse(asked).expect("filters"));
+            let query = Query::parse(target.split_once('?').expect("a query").1).expect("reads");
+            assert_eq!(query.text("filters"), expected, "{asked}");
+        };
+        let dangling = r#"{"dangling":{"true":true}}"#;
+        check("", dangling);
+        check(r#"{"dangling":["true"],"node":["host1"]}"#, dangling);
+        let label = r#"{"label":{"a=b":true}}"#;
+        check(r#"{"dangling":["false"],"label":["a=b"]}"#, label);
+    }
+}

@@ -1,0 +1,193 @@
+//! Resolves a tag in its registry at the beginning of a pull, so that nodes which pull at different moments get the same
+//! image.
+//!
+//! **Invariant**: a pull never depends on this. Without an answer, each node resolves the tag itself.
+
+use std::time::Duration;
+
+use api_compat::image_ref::ImageRef;
+use api_compat::json_view::View;
+use api_compat::query::Query;
+use api_compat::route::Operation;
+use api_compat::version::ApiVersion;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_model::Platform;
+use flotilla_transport::empty;
+use http::header::HeaderName;
+use http::{HeaderValue, Method, Request};
+use http_body_util::{BodyExt as _, Limited};
+
+use super::resolution;
+use super::tag::TAG_PATIENCE;
+use crate::Proxy;
+use crate::forward::{nodes, with_query};
+
+/// Time limit for the registry's answer, and so the longest delay of a pull.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// Largest answer of a registry about one image.
+const ANSWER_MAX_BYTES: usize = 1 << 20;
+/// Header with the client's registry credentials.
+pub(super) const REGISTRY_AUTH: HeaderName = HeaderName::from_static("x-registry-auth");
+
+/// A tag as its registry describes it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct InRegistry {
+    name: ImageRef,
+    /// The digest of its manifest.
+    pub(crate) digest: String,
+    /// The image's platforms. Empty if the registry does not name them.
+    pub(super) platforms: Vec<Platform>,
+}
+
+/// Instructions for a node to end up with the same image under the tag as the first one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Follow {
+    repository: String,
+    tag: String,
+    digest: String,
+    /// The request that pulls the digest, whatever the tag means by then.
+    pub(super) by_digest: String,
+}
+
+/// Asks one node to resolve the pulled tag in its registry. `None` if the name is no tag, or there is no answer in time.
+pub(crate) async fn in_registry(
+    proxy: &Proxy,
+    query: &Query,
+    version: ApiVersion,
+    auth: Option<HeaderValue>,
+) -> Option<InRegistry> {
+    let name = resolution::joined(query.text("fromImage"), query.text("tag"));
+    // Without a tag, all tags are pulled.
+    let name = ImageRef::parse(&name)
+        .ok()
+        .filter(|name| name.tag.is_some() && name.digest.is_none())?;
+    let host = nodes::order_by_health(nodes::up(proxy))
+        .into_iter()
+        .next()?;
+    let target = Operation::DistributionInspect.target(&[&name.familiar()]);
+    let mut request = Request::new(empty());
+    *request.method_mut() = Method::GET;
+    if let Some(auth) = auth {
+        request.headers_mut().insert(REGISTRY_AUTH, auth);
+    }
+    let answer = async {
+        let reply = host.send(version, &target, request).await.ok()?;
+        let body = reply.status().is_success().then(|| reply.into_body())?;
+        let body = Limited::new(body, ANSWER_MAX_BYTES).collect().await.ok()?;
+        InRegistry::read(name, &body.to_bytes())
+    };
+    tokio::time::timeout(PATIENCE, answer).await.ok()?
+}
+
+impl InRegistry {
+    fn read(name: ImageRef, body: &[u8]) -> Option<Self> {
+        let view = View::parse(body).ok()?;
+        let digest = view.get("Descriptor")?.text_of("digest").into_owned();
+        let platforms = view.get("Platforms");
+        let platforms = platforms.into_iter().flat_map(|all| all.elements());
+        let platform = |platform: View<'_>| Platform {
+            os: platform.text_of("os").into_owned(),
+            arch: platform.text_of("architecture").into_owned(),
+        };
+        Some(Self {
+            name,
+            digest,
+            platforms: platforms
+                .map(platform)
+                .filter(|platform| !platform.os.is_empty() && !platform.arch.is_empty())
+                .collect(),
+        })
+    }
+
+    /// Prepares the requests for the other nodes, when the first one pulls by `query`.
+    pub(super) fn follow(self, query: &Query) -> Option<Follow> {
+        let repository = self.name.familiar_name();
+        let mut query = query.clone();
+        query.set("fromImage", &repository);
+        query.set("tag", &self.digest);
+        Some(Follow {
+            repository,
+            tag: self.name.tag?,
+            digest: self.digest,
+            by_digest: with_query(Operation::ImageCreate.target(&[]), &query.encode()),
+        })
+    }
+}
+
+impl Follow {
+    /// The pull request for another node, when the first one gets `by_tag`. With containerd's image store that is the
+    /// tag as well: there a digest is a name like any other, and an image pulled by digest would never be dangling and
+    /// never pruned.
+    pub(super) fn target(&self, host: &Host, by_tag: &str) -> String {
+        if host.facts().images_in_containerd {
+            by_tag.to_owned()
+        } else {
+            self.by_digest.clone()
+        }
+    }
+
+    /// Returns true if the node has the digest under the tag.
+    pub(super) fn is_done(&self, host: &Host) -> bool {
+        let images = host.images();
+        let there = images.named(&resolution::joined(&self.repository, &self.tag));
+        let digest = resolution::joined(&self.repository, &self.digest);
+        there.is_some_and(|image| image.digests.contains(&digest))
+    }
+
+    /// Gives the image that was pulled by digest its tag.
+    pub(super) async fn tag_on(&self, host: &Host) -> Result<(), String> {
+        let mut query = Query::default();
+        query.set("repo", &self.repository);
+        query.set("tag", &self.tag);
+        let name = resolution::joined(&self.repository, &self.digest);
+        let target = with_query(Operation::ImageTag.target(&[&name]), &query.encode());
+        let tagged = host.ask(EngineCall::post(target, None));
+        host.within(TAG_PATIENCE, tagged)
+            .await
+            .map(drop)
+            .map_err(|error| error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn name(text: &str) -> ImageRef {
+        ImageRef::parse(text).expect(text)
+    }
+
+    #[test]
+    fn the_others_pull_the_digest_and_what_else_was_asked_stays() {
+        let body = r#"{"Descriptor":{"mediaType":"m","digest":"sha256:aa","size":1},
+            "Platforms":[{"architecture":"amd64","os":"linux"},{"architecture":"arm64","os":"linux","variant":"v8"},{}]}"#;
+        let found = InRegistry::read(name("host:5000/some/it:1"), body.as_bytes()).expect("reads");
+        let platforms: Vec<_> = found.platforms.iter().map(ToString::to_string).collect();
+        assert_eq!(platforms, ["linux/amd64", "linux/arm64"]);
+        let query =
+            Query::parse("fromImage=host%3A5000%2Fsome%2Fit&tag=1&platform=linux").expect("reads");
+        let follow = found.follow(&query).expect("a tag");
+        let by_digest =
+            "/images/create?fromImage=host%3A5000%2Fsome%2Fit&tag=sha256%3Aaa&platform=linux";
+        assert_eq!(
+            follow,
+            Follow {
+                repository: "host:5000/some/it".to_owned(),
+                tag: "1".to_owned(),
+                digest: "sha256:aa".to_owned(),
+                by_digest: by_digest.to_owned(),
+            }
+        );
+    }
+
+    #[test]
+    fn an_answer_that_names_no_digest_is_none() {
+        for body in ["", "{}", r#"{"message":"no"}"#, "[]"] {
+            assert_eq!(
+                InRegistry::read(name("it:1"), body.as_bytes()),
+                None,
+                "{body}"
+            );
+        }
+    }
+}

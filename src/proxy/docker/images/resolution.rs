@@ -1,0 +1,89 @@
+//! Resolves a client's image reference, finds a node that has the image, and builds the error if none has.
+//!
+//! `view::Image` decides which image a reference names when nodes differ, and `absent.rs` words the errors.
+
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use flotilla_engine::Host;
+use flotilla_model::Caller;
+use flotilla_model::inventory::tag_name;
+use flotilla_planner::view::Image;
+use http::StatusCode;
+
+use super::errors::{self, Down};
+use crate::Proxy;
+use crate::forward::any_node;
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::{Outcome, from_engine, from_manager};
+
+/// Finds the image that `reference` names in the cluster, or `node/reference` on one node. `None` if no node that is up
+/// has it.
+pub(crate) fn resolve(proxy: &Proxy, reference: &str) -> Option<Arc<Image>> {
+    let own = || proxy.manager.view(|view| view.image_of_node(reference));
+    let found = proxy.manager.image(reference);
+    found.or_else(|| own().map(Arc::new))
+}
+
+/// Chooses a node to ask about this image, and the name to use there.
+pub(super) fn ask(proxy: &Proxy, image: &Image, reference: &str) -> Option<(Arc<Host>, String)> {
+    let (node, name) = proxy
+        .manager
+        .view(|view| view.ask_about(image, reference))?;
+    Some((proxy.fleet.host(&node)?, name))
+}
+
+/// The error when no node that is up has the image.
+pub(super) fn nowhere(proxy: &Proxy, reference: &str) -> ApiError {
+    let down = down(proxy);
+    let manager = &proxy.manager;
+    manager.view(|view| errors::nowhere(view, &down, reference))
+}
+
+/// The error of a failed pull. It says if a node that is down has the image.
+pub(super) fn pulled_in_vain(proxy: &Proxy, reference: &str, failure: ApiError) -> ApiError {
+    if resolve(proxy, reference).is_some() {
+        return failure;
+    }
+    let down = down(proxy);
+    let manager = &proxy.manager;
+    manager.view(|view| errors::pulled_in_vain(view, &down, reference, failure))
+}
+
+fn down(proxy: &Proxy) -> Vec<Down> {
+    let hosts = proxy.fleet.by_name().into_iter();
+    let down = hosts.filter_map(|host| Some((host.info.id, from_engine(host.ready().err()?))));
+    down.collect()
+}
+
+pub(super) async fn unknown(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let error = nowhere(proxy, exchange.name());
+    if error.status == StatusCode::SERVICE_UNAVAILABLE {
+        return Err(error);
+    }
+    any_node::any_node(proxy, exchange).await
+}
+
+/// Joins `repository:tag`, or `repository@digest` if the tag is a digest.
+pub(crate) fn joined(repository: &str, tag: &str) -> String {
+    match tag {
+        "" => repository.to_owned(),
+        digest if digest.contains(':') => format!("{repository}@{digest}"),
+        tag => format!("{repository}:{tag}"),
+    }
+}
+
+/// Commits a name that a node has just given to an image. From now on the name means that image in the whole cluster.
+pub(crate) async fn learn_name(
+    proxy: &Proxy,
+    host: &Host,
+    name: &str,
+    caller: &Caller,
+) -> Result<(), ApiError> {
+    let images = host.images();
+    let Some(image) = tag_name(name).and_then(|tag| images.named(&tag)) else {
+        return Ok(());
+    };
+    let pointed = proxy.manager.move_tag(name, &image.id, caller).await;
+    pointed.map_err(from_manager)
+}

@@ -1,0 +1,188 @@
+//! `GET /images/{name}/get` and `/images/get`: images as one archive. Only a node that has all of them can write it. If
+//! none has, the missing images are transferred to the node that has most.
+//!
+//! **Invariant**: a node that is lost before it sent anything is replaced. One that is lost later ends the archive with
+//! an error, so that an incomplete archive never looks whole.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use api_compat::query::Query;
+use api_compat::route::Operation;
+use bytes::Bytes;
+use flotilla_engine::Host;
+use flotilla_model::{Caller, NodeId};
+use flotilla_planner::view::Image;
+use futures_util::{StreamExt as _, stream};
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
+
+use super::{look_for, repository, resolution};
+use crate::Proxy;
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::{Outcome, Reply, from_manager};
+use crate::forward::{any_node, forward, nodes, with_query};
+
+/// Saves images from a node that has the cluster's own image of each name.
+pub(super) async fn save(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let mut query = exchange.query()?;
+    let asked: Vec<String> = match exchange.route.operation {
+        Operation::ImageSave => vec![exchange.name().to_owned()],
+        _ => query.all("names").map(str::to_owned).collect(),
+    };
+    let as_asked = with_query(
+        exchange.route.operation.target(&[exchange.name()]),
+        exchange.raw_query(),
+    );
+    query.remove("names");
+    for name in &asked {
+        look_for(proxy, name).await;
+    }
+    let names = each_image(proxy, &asked);
+    let caller = exchange.peer.caller.clone();
+    let mut lost = Lost::default();
+    loop {
+        let mut found = Vec::new();
+        for name in &names {
+            match resolution::resolve(proxy, name) {
+                Some(image) => found.push((name, lost.without(&image))),
+                None => return nobody_has(proxy, exchange, name, lost).await,
+            }
+        }
+        let Some((_, first)) = found.first() else {
+            return any_node::any_node(proxy, exchange).await;
+        };
+        let has_all = |host: &&Arc<Host>| {
+            let mut all = found.iter();
+            all.all(|(name, image)| image.is_meant_on(&host.images(), name))
+        };
+        let (host, target) = match proxy.fleet.hosts_of(&first.holders).iter().find(has_all) {
+            Some(host) if names == asked => (Arc::clone(host), as_asked.clone()),
+            Some(host) => (Arc::clone(host), by_names(query.clone(), &names)),
+            None => match most_of(proxy, &found) {
+                Some(host) => {
+                    let gathered = gather(proxy, &host, &found, &caller).await;
+                    match lost.unless(&host, gathered) {
+                        Some(names) => (host, by_names(query.clone(), &names)),
+                        None => continue,
+                    }
+                }
+                None => return Err(lost.error.unwrap_or_else(|| nodes::nobody(proxy))),
+            },
+        };
+        let question = exchange.again(Bytes::new());
+        if let Some(reply) = lost.unless(&host, begin(&host, &target, question).await) {
+            return Ok(reply);
+        }
+    }
+}
+
+/// Replaces each repository by the names of all its images, since each node may have only a part.
+fn each_image(proxy: &Proxy, asked: &[String]) -> Vec<String> {
+    if proxy.fleet.only().is_some() {
+        return asked.to_vec();
+    }
+    let each = |name: &String| match repository::named(proxy, name) {
+        Some(all) => all.tags.into_iter().chain(all.digests).collect(),
+        None => vec![name.clone()],
+    };
+    asked.iter().flat_map(each).collect()
+}
+
+fn by_names(mut query: Query, names: &[String]) -> String {
+    names.iter().for_each(|name| query.add("names", name));
+    with_query(Operation::ImageSaveMany.target(&[]), &query.encode())
+}
+
+/// The error for a name that no node has. Any engine can write it.
+async fn nobody_has(proxy: &Proxy, exchange: Exchange, name: &str, lost: Lost) -> Outcome {
+    let error = resolution::nowhere(proxy, name);
+    match lost.error {
+        Some(lost) => Err(lost),
+        None if error.status.is_server_error() => Err(error),
+        None => any_node::any_node(proxy, exchange).await,
+    }
+}
+
+/// The nodes that were lost before they sent anything, and the first one's error.
+#[derive(Default)]
+struct Lost {
+    nodes: BTreeSet<NodeId>,
+    error: Option<ApiError>,
+}
+
+impl Lost {
+    /// The image without the lost nodes among its holders.
+    fn without(&self, image: &Image) -> Image {
+        let mut image = image.clone();
+        image.holders.retain(|node| !self.nodes.contains(node));
+        image
+    }
+
+    /// Returns the node's result. If it failed, returns `None` and the node is not asked again.
+    fn unless<T>(&mut self, host: &Host, outcome: Result<T, ApiError>) -> Option<T> {
+        match outcome {
+            Ok(given) => Some(given),
+            Err(error) => {
+                tracing::info!(node = %host.info.name, error = error.message, "another node is to save");
+                self.nodes.insert(host.info.id);
+                self.error.get_or_insert(error);
+                None
+            }
+        }
+    }
+}
+
+/// Returns the answer once its first part is here: until then another node can take over. A refusal is an answer too.
+async fn begin(host: &Arc<Host>, target: &str, question: Exchange) -> Outcome {
+    let reply = forward(host, target, question).await?;
+    if !reply.status().is_success() {
+        return Ok(reply);
+    }
+    let nothing = |why: &str| {
+        let node = &host.info.name;
+        ApiError::unavailable(format!("node {node} sent nothing of the archive: {why}"))
+    };
+    let (parts, mut body) = reply.into_parts();
+    let first = match body.frame().await {
+        Some(first) => first.map_err(|error| nothing(&error.to_string()))?,
+        None => return Err(nothing("its answer was empty")),
+    };
+    let whole = stream::iter([Ok(first)]).chain(BodyStream::new(body));
+    let body = StreamBody::new(whole).boxed_unsync();
+    Ok(Reply::from_parts(parts, body))
+}
+
+/// The node that has most of the images.
+fn most_of(proxy: &Proxy, found: &[(&String, Image)]) -> Option<Arc<Host>> {
+    let count = |host: &Arc<Host>| {
+        let has = |(name, image): &&(&String, Image)| image.is_meant_on(&host.images(), name);
+        found.iter().filter(has).count()
+    };
+    let holders = found.iter();
+    let holders = holders.flat_map(|(_, image)| proxy.fleet.hosts_of(&image.holders));
+    holders.max_by_key(|host| count(host))
+}
+
+/// Transfers all of the images to the node. Returns their names there.
+async fn gather(
+    proxy: &Proxy,
+    host: &Arc<Host>,
+    found: &[(&String, Image)],
+    caller: &Caller,
+) -> Result<Vec<String>, ApiError> {
+    let mut names = Vec::new();
+    for (name, image) in found {
+        let known_as = match image.id_on(&host.images()) {
+            _ if image.is_meant_on(&host.images(), name) => None,
+            // The id suffices if no tag would have to be moved for the name.
+            Some(id) if image.tag.is_none() => Some(id),
+            _ => {
+                let brought = proxy.manager.ensure_image(name, host, caller).await;
+                brought.map_err(from_manager)?
+            }
+        };
+        names.push(known_as.unwrap_or_else(|| (*name).clone()));
+    }
+    Ok(names)
+}

@@ -1,0 +1,681 @@
+//! `POST /images/create` and `/images/load`: a pull and a load bring an image to the nodes that may need it.
+//!
+//! One task per node does the work and reports, and the reports are merged into one stream. Nodes that are down are
+//! skipped and named. An import runs on one node only, since two nodes would give the image two ids.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::error::{ApiError, JSON_CONTENT_TYPE};
+use api_compat::json_edit::quote;
+use api_compat::progress::{self, Merger};
+use api_compat::route::Operation;
+use api_compat::version::ApiVersion;
+use bytes::{Bytes, BytesMut};
+use flotilla_control::Manager;
+use flotilla_engine::{EngineReply, Error, Host, ListKind};
+use flotilla_model::inventory::{Images, tag_name};
+use flotilla_model::{Availability, Caller, Platform, RequestId};
+use flotilla_planner::scheduler::{self, Receiver};
+use flotilla_planner::view::moved;
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::spawn_stream;
+use flotilla_transport::{Body, BoxError, empty};
+use futures_util::future::join_all;
+use futures_util::stream;
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, Limited, StreamBody};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+
+use super::registry::{self, Follow};
+use super::resolution;
+use crate::Proxy;
+use crate::forward::delayed_end::result_after;
+use crate::forward::exchange::Exchange;
+use crate::forward::fan_out::{Part, Parts};
+use crate::forward::reply::{self, Outcome, strip_hop_by_hop};
+use crate::forward::{forward_progress, nodes, with_query};
+
+/// With more nodes than this, not all pull at once: they share a registry and the network to it.
+const ALL_AT_ONCE: usize = 16;
+/// Nodes that pull at once in that case.
+const AT_ONCE: usize = 8;
+/// Capacity of the queue of reports.
+const REPORTS_WAITING: usize = 64;
+/// Archive parts queued per node. Hyper reads a body in parts of up to some hundred kilobytes.
+const PARTS_WAITING: usize = 32;
+/// Time after which a node that accepts no archive data is dropped from the load.
+const STALL: Duration = Duration::from_secs(30);
+/// Longest line of progress.
+const LINE_MAX_BYTES: usize = 1 << 20;
+/// Longest error body.
+const REFUSAL_MAX_BYTES: usize = 1 << 20;
+
+/// Pulls an image, or imports one if no image is named.
+pub(super) async fn create(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let query = exchange.query()?;
+    let target = with_query(Operation::ImageCreate.target(&[]), exchange.raw_query());
+    if query.text("fromImage").is_empty() {
+        let name = resolution::joined(query.text("repo"), query.text("tag"));
+        let host = nodes::choose(&nodes::up(proxy), &name).ok_or_else(|| nodes::nobody(proxy))?;
+        // During an upload an engine sends nothing until the image exists. Some clients wait for nothing more than that.
+        let told = match query.text("fromSrc") {
+            "-" => Told::Done,
+            _ => Told::Progress,
+        };
+        return on_one(proxy, host, &target, &name, told, exchange).await;
+    }
+    let name = resolution::joined(query.text("fromImage"), query.text("tag"));
+    if proxy.fleet.hosts().len() <= 1 {
+        return on_one(
+            proxy,
+            only(proxy)?,
+            &target,
+            &name,
+            Told::Progress,
+            exchange,
+        )
+        .await;
+    }
+    let order = Order {
+        target,
+        version: exchange.version,
+        headers: headers(exchange.headers()),
+        follow: None,
+    };
+    let auth = exchange.headers().get(&registry::REGISTRY_AUTH).cloned();
+    let found = registry::in_registry(proxy, &query, exchange.version, auth).await;
+    let asked = Platform::asked(query.text("platform"));
+    let platforms = match (&asked, &found) {
+        (Some(asked), _) => std::slice::from_ref(asked),
+        (None, Some(found)) => &found.platforms,
+        (None, None) => &[],
+    };
+    let hosts = receivers(proxy, &name, platforms);
+    // The first node pulls the tag as the client named it. The others pull the digest that the tag has now, so all get
+    // the same image.
+    let follow = found.and_then(|found| found.follow(&query));
+    let at_once = at_once(hosts.len());
+    let turns = Arc::new(Semaphore::new(at_once));
+    let works = hosts.iter().enumerate().map(|(index, host)| {
+        let order = match &follow {
+            Some(follow) if index > 0 => Order {
+                target: follow.target(host, &order.target),
+                follow: Some(follow.clone()),
+                ..order.clone()
+            },
+            _ => order.clone(),
+        };
+        Work::pull(order, &turns)
+    });
+    let works = works.collect();
+    let names = hosts.iter().map(|host| host.info.name.to_string());
+    let merger = Merger::pull(names, at_once);
+    let skipped = skipped(proxy, |name, why| {
+        format!(
+            "{{\"status\":{},\"id\":{}}}",
+            quote(&format!("Skipped: {why}")),
+            quote(name)
+        )
+    });
+    let learning = Learning::new(proxy, &hosts, &exchange, name.clone());
+    drop(exchange);
+    let pulled = on_all(proxy, hosts, works, merger, skipped, learning).await;
+    pulled.map_err(|failure| resolution::pulled_in_vain(proxy, &name, failure))
+}
+
+/// The number of nodes that pull at once.
+fn at_once(nodes: usize) -> usize {
+    if nodes > ALL_AT_ONCE { AT_ONCE } else { nodes }
+}
+
+/// Streams an archive to all nodes at once, at the speed of the slowest.
+pub(super) async fn load(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let target = with_query(Operation::ImageLoad.target(&[]), exchange.raw_query());
+    if proxy.fleet.hosts().len() <= 1 {
+        return on_one(proxy, only(proxy)?, &target, "", Told::Progress, exchange).await;
+    }
+    // The archive's content is not known yet. A random name spreads archives over the nodes.
+    let name = RequestId::from_bytes(clock::random_bytes()).to_string();
+    let hosts = receivers(proxy, &name, &[]);
+    let merger = Merger::load(hosts.iter().map(|host| host.info.name.to_string()));
+    let order = Order {
+        target,
+        version: exchange.version,
+        headers: headers(exchange.headers()),
+        follow: None,
+    };
+    let skipped = skipped(proxy, |name, why| {
+        format!(
+            "{{\"stream\":{}}}",
+            quote(&format!("Skipped {name}: {why}\n"))
+        )
+    });
+    let mut works = Vec::with_capacity(hosts.len());
+    let mut takers = Vec::with_capacity(hosts.len());
+    for _ in &hosts {
+        let (parts, receiver) = mpsc::channel(PARTS_WAITING);
+        let (leave, left) = oneshot::channel();
+        works.push(Work {
+            order: order.clone(),
+            body: streamed(receiver),
+            leave: Some(left),
+            turn: Turn::None,
+        });
+        takers.push(Taker { parts, leave });
+    }
+    let learning = Learning::new(proxy, &hosts, &exchange, String::new());
+    let archive = exchange.request.into_body();
+    spawn_stream(tracing::debug_span!("load"), share(archive, takers));
+    on_all(proxy, hosts, works, merger, skipped, learning).await
+}
+
+/// The node of a one-node cluster.
+fn only(proxy: &Proxy) -> Result<Arc<Host>, ApiError> {
+    let up = nodes::up(proxy).into_iter().next();
+    up.ok_or_else(|| nodes::nobody(proxy))
+}
+
+/// The nodes that get an image, sorted by name.
+fn receivers(proxy: &Proxy, name: &str, platforms: &[Platform]) -> Vec<Arc<Host>> {
+    let cluster = proxy.manager.cluster();
+    let mut hosts = nodes::up(proxy);
+    let all: Vec<_> = hosts
+        .iter()
+        .map(|host| {
+            let node = cluster.node(host.info.id);
+            let facts = host.facts();
+            Receiver {
+                node: host.info.id,
+                availability: node.map_or(Availability::Active, |node| node.availability),
+                platform: Some(Platform {
+                    os: facts.os.clone(),
+                    arch: facts.arch.clone(),
+                }),
+            }
+        })
+        .collect();
+    let chosen = scheduler::receivers(proxy.settings.pull_to, name, platforms, &all);
+    hosts.retain(|host| chosen.contains(&host.info.id));
+    hosts
+}
+
+/// The moment at which an engine begins to answer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Told {
+    /// While it works.
+    Progress,
+    /// Once it is done.
+    Done,
+}
+
+/// Has one node do the work, and passes its stream on.
+async fn on_one(
+    proxy: &Proxy,
+    host: Arc<Host>,
+    target: &str,
+    name: &str,
+    told: Told,
+    exchange: Exchange,
+) -> Outcome {
+    let guard = proxy.open.enter();
+    let hosts = [Arc::clone(&host)];
+    let learning = Learning::new(proxy, &hosts, &exchange, name.to_owned());
+    let reply = forward_progress(&host, target, exchange).await?;
+    if !reply.status().is_success() {
+        return Ok(reply);
+    }
+    let shown = async move {
+        host.reread(ListKind::Images).await;
+        learning.learn().await;
+    };
+    if told == Told::Done {
+        shown.await;
+        return Ok(reply);
+    }
+    Ok(reply.map(|body| result_after(body, shown, guard).boxed_unsync()))
+}
+
+/// Commits the tags that the work has moved. From then on they hold for the whole cluster.
+struct Learning {
+    manager: Arc<Manager>,
+    caller: Caller,
+    /// The requested name, or empty.
+    name: String,
+    /// The nodes, each with its images from before the work. `None` if it had not listed them yet: all its tags would seem to
+    /// have moved.
+    before: Vec<(Arc<Host>, Option<Arc<Images>>)>,
+}
+
+impl Learning {
+    fn new(proxy: &Proxy, hosts: &[Arc<Host>], exchange: &Exchange, name: String) -> Self {
+        let known = |host: &Host| host.is_synced().then(|| host.images());
+        let before = hosts.iter().map(|host| (Arc::clone(host), known(host)));
+        Self {
+            manager: Arc::clone(&proxy.manager),
+            caller: exchange.peer.caller.clone(),
+            name,
+            before: before.collect(),
+        }
+    }
+
+    async fn learn(self) {
+        let hosts = self.before.iter().rev();
+        let moves: Vec<_> = hosts
+            .filter_map(|(host, before)| Some(moved(before.as_ref()?, &host.images())))
+            .collect();
+        // Where nodes differ, the first one counts.
+        let mut tags: BTreeMap<_, _> = moves.iter().flatten().collect();
+        // An image that the node already had has not moved there. The cluster may still have used another image for the
+        // tag.
+        let named = self.before.iter().find_map(|(host, _)| {
+            let tag = tag_name(&self.name)?;
+            let id = host.images().named(&tag)?.id.clone();
+            Some((tag, id))
+        });
+        tags.extend(named.iter().map(|(tag, id)| (tag, id)));
+        for (tag, image) in tags {
+            let mut pointed = self.manager.move_tag(tag, image, &self.caller).await;
+            // One archive brings the same image to all nodes. A pulled image is recognised by its digest instead.
+            if self.name.is_empty() && self.is_mixed() && pointed.is_ok() {
+                let ids = moves.iter().filter_map(|moved| moved.get(tag).cloned());
+                let ids: Vec<_> = ids.collect();
+                pointed = self
+                    .manager
+                    .add_alternate_ids(tag, &ids, &self.caller)
+                    .await;
+            }
+            if let Err(error) = pointed {
+                tracing::warn!(tag, %error, "what a tag means now could not be committed");
+            }
+        }
+    }
+
+    /// Returns true if the nodes keep images in different kinds of stores.
+    fn is_mixed(&self) -> bool {
+        let in_containerd = |(host, _): &(Arc<Host>, _)| host.facts().images_in_containerd;
+        let mut all = self.before.iter().map(in_containerd);
+        let first = all.next();
+        all.any(|other| Some(other) != first)
+    }
+}
+
+fn headers(client: &HeaderMap) -> HeaderMap {
+    let mut headers = client.clone();
+    strip_hop_by_hop(&mut headers);
+    headers.remove(CONTENT_LENGTH);
+    headers
+}
+
+/// Writes a line for each node that is down.
+fn skipped(proxy: &Proxy, line: impl Fn(&str, &str) -> String) -> Vec<String> {
+    let down = proxy.fleet.by_name().into_iter();
+    down.filter_map(|host| {
+        Some(line(
+            host.info.name.as_str(),
+            &host.ready().err()?.to_string(),
+        ))
+    })
+    .collect()
+}
+
+/// One node's share of an archive that goes to several.
+struct Taker {
+    parts: mpsc::Sender<Result<Bytes, BoxError>>,
+    /// Tells the node's task why it gets no more data.
+    leave: oneshot::Sender<String>,
+}
+
+/// Reads the archive once, and gives each part to all nodes that still accept it.
+async fn share(mut archive: Body, mut takers: Vec<Taker>) {
+    while !takers.is_empty() {
+        let part = match archive.frame().await {
+            None => return,
+            Some(Ok(frame)) => match frame.into_data() {
+                Ok(part) => part,
+                // Trailers, which no archive has.
+                Err(_) => continue,
+            },
+            Some(Err(error)) => {
+                let why = format!("the archive broke off: {error}");
+                takers
+                    .into_iter()
+                    .for_each(|taker| taker.leave_behind(&why));
+                return;
+            }
+        };
+        let given = takers.into_iter().map(|taker| taker.give(part.clone()));
+        takers = join_all(given).await.into_iter().flatten().collect();
+    }
+}
+
+impl Taker {
+    /// Gives one part to the node. Returns the taker if the node goes on.
+    async fn give(mut self, part: Bytes) -> Option<Self> {
+        let why = tokio::select! {
+            biased;
+            sent = tokio::time::timeout(STALL, self.parts.send(Ok(part))) => match sent {
+                Ok(Ok(())) => return Some(self),
+                Ok(Err(_)) => return None,
+                Err(_) => format!("it took nothing of the archive for {}s", STALL.as_secs()),
+            },
+            // The node's task has ended and has reported why.
+            () = self.leave.closed() => String::new(),
+        };
+        self.leave_behind(&why);
+        None
+    }
+
+    /// Tells the node's task why it gets no more data. The channel stays open until the task stops reading, or the
+    /// archive would seem to end here.
+    fn leave_behind(self, why: &str) {
+        let Self { parts, leave } = self;
+        // If the task has ended, it has reported the reason itself.
+        let _ = leave.send(why.to_owned());
+        spawn_stream(tracing::debug_span!("left behind"), async move {
+            let _ = tokio::time::timeout(STALL, parts.closed()).await;
+        });
+    }
+}
+
+fn streamed(parts: mpsc::Receiver<Result<Bytes, BoxError>>) -> Body {
+    let frames = stream::unfold(parts, |mut parts| async move {
+        let part = parts.recv().await?;
+        Some((part.map(Frame::data), parts))
+    });
+    StreamBody::new(frames).boxed_unsync()
+}
+
+/// The request for one node.
+#[derive(Clone)]
+struct Order {
+    target: String,
+    version: ApiVersion,
+    headers: HeaderMap,
+    follow: Option<Follow>,
+}
+
+/// A report from one node's task. The number is the node's index.
+enum Report {
+    /// The engine has begun to answer without an error.
+    Began(usize),
+    /// One line of progress.
+    Line(usize, Bytes),
+    /// The work is done and the lists show it, or it failed after it had begun.
+    Ended(usize, Result<(), String>),
+    /// The work did not begin.
+    Refused(usize, Result<EngineReply, Error>),
+}
+
+/// The work of one node.
+struct Work {
+    order: Order,
+    body: Body,
+    leave: Option<oneshot::Receiver<String>>,
+    turn: Turn,
+}
+
+/// The permission for a node to begin.
+enum Turn {
+    /// No permission is needed.
+    None,
+    /// The node may begin now.
+    Now(OwnedSemaphorePermit),
+    /// The node waits for its turn.
+    Later(Arc<Semaphore>),
+}
+
+impl Work {
+    /// Creates a pull. The first ones created get their turns at once.
+    fn pull(order: Order, turns: &Arc<Semaphore>) -> Self {
+        let now = Arc::clone(turns).try_acquire_owned();
+        Self {
+            order,
+            body: empty(),
+            leave: None,
+            turn: now.map_or_else(|_| Turn::Later(Arc::clone(turns)), Turn::Now),
+        }
+    }
+}
+
+impl Turn {
+    /// Waits for the turn. The turn ends when the returned permit is dropped.
+    async fn come(self) -> Option<OwnedSemaphorePermit> {
+        match self {
+            Self::None => None,
+            Self::Now(turn) => Some(turn),
+            // The semaphore is never closed.
+            Self::Later(turns) => turns.acquire_owned().await.ok(),
+        }
+    }
+}
+
+/// Runs the work on all nodes. If no node begins, the merged error is the answer. Else the reports follow as a stream.
+async fn on_all(
+    proxy: &Proxy,
+    hosts: Vec<Arc<Host>>,
+    works: Vec<Work>,
+    mut merger: Merger,
+    skipped: Vec<String>,
+    learning: Learning,
+) -> Outcome {
+    if hosts.is_empty() {
+        return Err(nodes::nobody(proxy));
+    }
+    let (reports, mut reported) = mpsc::channel(REPORTS_WAITING);
+    for (node, (host, work)) in hosts.iter().zip(works).enumerate() {
+        let worker = Worker {
+            node,
+            host: Arc::clone(host),
+            reports: reports.clone(),
+        };
+        let span = tracing::debug_span!("bring", node = %host.info.name);
+        spawn_stream(span, worker.run(work));
+    }
+    drop(reports);
+    let mut refused = Vec::new();
+    let begun = loop {
+        match reported.recv().await {
+            Some(Report::Refused(node, answer)) => refused.push((node, answer)),
+            Some(report) => break report,
+            None => {
+                let part = |(node, answer): (usize, _)| Part {
+                    host: Arc::clone(&hosts[node]),
+                    answer,
+                };
+                let answered = Parts(refused.into_iter().map(part).collect()).merge();
+                return Err(answered
+                    .err()
+                    .unwrap_or_else(|| ApiError::internal("no node answered")));
+            }
+        }
+    };
+    let mut first = skipped;
+    first.extend(merger.begin());
+    first.extend(tell(&mut merger, begun));
+    for (node, answer) in refused {
+        first.extend(merger.ended(node, Err(words(answer))));
+    }
+    let guard = proxy.open.enter();
+    let all = Some((reported, merger, first, learning, guard));
+    let told = stream::unfold(all, |state| async move {
+        let (mut reported, mut merger, first, learning, guard) = state?;
+        if !first.is_empty() {
+            let rest = (reported, merger, Vec::new(), learning, guard);
+            return Some((data(&first), Some(rest)));
+        }
+        while let Some(report) = reported.recv().await {
+            let lines = tell(&mut merger, report);
+            if !lines.is_empty() {
+                let rest = (reported, merger, Vec::new(), learning, guard);
+                return Some((data(&lines), Some(rest)));
+            }
+        }
+        learning.learn().await;
+        let (last, error) = merger.finish();
+        let mut bytes = joined(&last);
+        if let Some(error) = error {
+            bytes.extend_from_slice(&ApiError::internal(error).stream_error_line());
+        }
+        (!bytes.is_empty()).then(|| (Ok(Frame::data(bytes.freeze())), None))
+    });
+    let mut reply = reply::status(StatusCode::OK);
+    reply
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(JSON_CONTENT_TYPE));
+    *reply.body_mut() = StreamBody::new(told).boxed_unsync();
+    Ok(reply)
+}
+
+/// Turns a report into lines for the client.
+fn tell(merger: &mut Merger, report: Report) -> Vec<String> {
+    match report {
+        Report::Began(node) => merger.began(node).into_iter().collect(),
+        Report::Line(node, line) => merger.line(node, &line),
+        Report::Ended(node, outcome) => merger.ended(node, outcome),
+        Report::Refused(node, answer) => merger.ended(node, Err(words(answer))),
+    }
+}
+
+fn data(lines: &[String]) -> Result<Frame<Bytes>, BoxError> {
+    Ok(Frame::data(joined(lines).freeze()))
+}
+
+fn joined(lines: &[String]) -> BytesMut {
+    let mut bytes = BytesMut::new();
+    for line in lines {
+        bytes.extend_from_slice(line.as_bytes());
+        bytes.extend_from_slice(b"\r\n");
+    }
+    bytes
+}
+
+fn words(answer: Result<EngineReply, Error>) -> String {
+    answer.map_or_else(|error| error.to_string(), |reply| reply.message())
+}
+
+/// The task that works for one node.
+struct Worker {
+    node: usize,
+    host: Arc<Host>,
+    reports: mpsc::Sender<Report>,
+}
+
+impl Worker {
+    /// Runs the work. It ends at once when the client leaves, and the engine then stops too.
+    async fn run(self, work: Work) {
+        let Work {
+            order,
+            body,
+            leave,
+            turn,
+        } = work;
+        let left_behind = async {
+            match leave {
+                Some(leave) => match leave.await {
+                    Ok(why) => why,
+                    // The archive has been read to its end.
+                    Err(_) => std::future::pending().await,
+                },
+                None => std::future::pending().await,
+            }
+        };
+        let report = tokio::select! {
+            biased;
+            () = self.reports.closed() => return,
+            why = left_behind => Report::Ended(self.node, Err(why)),
+            report = async {
+                let _turn = turn.come().await;
+                self.work(order, body).await
+            } => report,
+        };
+        // Nobody reads the report if the client has left.
+        let _ = self.reports.send(report).await;
+    }
+
+    async fn work(&self, order: Order, body: Body) -> Report {
+        let mut request = Request::new(body);
+        *request.method_mut() = Method::POST;
+        *request.headers_mut() = order.headers.clone();
+        let response = match self.host.send(order.version, &order.target, request).await {
+            Ok(response) => response,
+            Err(error) => return Report::Refused(self.node, Err(error)),
+        };
+        let (parts, body) = response.into_parts();
+        if !parts.status.is_success() {
+            let body = Limited::new(body, REFUSAL_MAX_BYTES).collect().await;
+            let body = body.map(|whole| whole.to_bytes()).unwrap_or_default();
+            return Report::Refused(
+                self.node,
+                Ok(EngineReply {
+                    status: parts.status,
+                    headers: parts.headers,
+                    body,
+                }),
+            );
+        }
+        let _ = self.reports.send(Report::Began(self.node)).await;
+        let mut outcome = tokio::select! {
+            biased;
+            outcome = self.pass_lines(body, order.follow.is_some()) => outcome,
+            lost = self.host.lost() => Err(lost.to_string()),
+        };
+        let follow = order.follow.as_ref().filter(|_| outcome.is_ok());
+        let by_digest = follow.filter(|follow| follow.by_digest == order.target);
+        if let Some(follow) = by_digest {
+            outcome = follow.tag_on(&self.host).await;
+        }
+        if outcome.is_ok() {
+            self.host.reread(ListKind::Images).await;
+        }
+        match follow.filter(|follow| by_digest.is_none() && !follow.is_done(&self.host)) {
+            // The registry's tag has moved meanwhile.
+            Some(follow) => {
+                let order = Order {
+                    target: follow.by_digest.clone(),
+                    ..order.clone()
+                };
+                Box::pin(self.work(order, empty())).await
+            }
+            None => Report::Ended(self.node, outcome),
+        }
+    }
+
+    /// Passes progress lines on. From a node that follows another, only lines about layers and errors are passed: the
+    /// first node names the image.
+    async fn pass_lines(
+        &self,
+        mut body: hyper::body::Incoming,
+        follows: bool,
+    ) -> Result<(), String> {
+        let mut kept = BytesMut::new();
+        while let Some(frame) = body.frame().await {
+            let frame = frame.map_err(|error| format!("the engine's answer broke off: {error}"))?;
+            let Ok(part) = frame.into_data() else {
+                continue;
+            };
+            kept.extend_from_slice(&part);
+            while let Some(end) = kept.iter().position(|byte| *byte == b'\n') {
+                let line = kept.split_to(end + 1).freeze();
+                if follows && !progress::is_of_a_layer_or_an_error(&line) {
+                    continue;
+                }
+                // The send fails if the client has left. The whole task then ends.
+                let _ = self.reports.send(Report::Line(self.node, line)).await;
+            }
+            if kept.len() > LINE_MAX_BYTES {
+                return Err("the engine's answer has a line that does not end".to_owned());
+            }
+        }
+        if !kept.is_empty() {
+            let _ = self
+                .reports
+                .send(Report::Line(self.node, kept.freeze()))
+                .await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,47 @@
+//! Images that engines have and this manager does not know: the intermediate ones of the classic builder, which are listed by no
+//! engine, and what another manager has just built.
+
+use std::time::Duration;
+
+use api_compat::image_inspect::identity;
+use api_compat::image_ref::is_id_prefix;
+use api_compat::route::Operation;
+use flotilla_engine::{EngineCall, ListKind};
+use futures_util::future::join_all;
+
+use crate::Proxy;
+use crate::forward::fan_out::{self, Part};
+use crate::forward::nodes;
+
+/// Time limit for the engines to look for an image.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// Asks the engines for an image that none of them lists, if the reference may be an id. The nodes that have it are then
+/// recorded as its holders.
+pub(crate) async fn look_for(proxy: &Proxy, reference: &str) {
+    let resolved = proxy.manager.image(reference);
+    if resolved.is_none_or(|image| proxy.manager.is_substitute(reference, &image)) {
+        proxy.fleet.until_listed().await;
+    }
+    if !proxy.manager.is_alone() && proxy.manager.view(|view| view.is_tag_ahead(reference)) {
+        list_again(proxy).await;
+    }
+    if !is_id_prefix(reference) || proxy.manager.image(reference).is_some() {
+        return;
+    }
+    let call = EngineCall::get(Operation::ImageInspect.target(&[reference]));
+    let parts = fan_out::ask(nodes::up(proxy), &call, PATIENCE).await;
+    for Part { host, answer } in parts.0 {
+        let answer = answer.ok().filter(|answer| answer.status.is_success());
+        if let Some((id, created)) = answer.and_then(|answer| identity(&answer.body)) {
+            host.note_unlisted(id, created);
+        }
+    }
+}
+
+/// Lists the images of all nodes.
+async fn list_again(proxy: &Proxy) {
+    let up = nodes::up(proxy);
+    let lists = join_all(up.iter().map(|host| host.reread(ListKind::Images)));
+    let _ = tokio::time::timeout(PATIENCE, lists).await;
+}

@@ -1,0 +1,290 @@
+//! `POST /networks/{id}/connect` and `/disconnect`: both happen on the container's node.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use api_compat::network_members::{Change, Member, with_ids};
+use api_compat::route::Operation;
+use api_compat::version::ApiVersion;
+use bytes::Bytes;
+use flotilla_engine::{EngineCall, EngineReply, Host};
+use flotilla_model::inventory::Container;
+use flotilla_model::{Caller, Placement};
+use http::StatusCode;
+
+use super::lookup::{Meant, find};
+use super::membership::{self, LastPlace, not_connected};
+use crate::Proxy;
+use crate::failover::attempt::status_of;
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::{self, Outcome, from_engine, from_manager};
+use crate::forward::{nodes, with_query};
+
+/// The most characters of a client's network reference that are written to the log.
+const MAX_NAME: usize = 255;
+
+/// A request for a container to join or leave a network.
+struct Asked {
+    operation: Operation,
+    version: ApiVersion,
+    query: String,
+    caller: Caller,
+    is_repeated: bool,
+    body: Bytes,
+    network: String,
+    container: String,
+    forced: bool,
+    address: Option<Ipv4Addr>,
+    aliases: Vec<String>,
+}
+
+impl Asked {
+    async fn read(mut exchange: Exchange) -> Result<Self, ApiError> {
+        let body = exchange.read_json().await?;
+        let operation = exchange.route.operation;
+        let Member {
+            container,
+            forced,
+            address,
+            aliases,
+        } = member_in(operation, &body)?;
+        Ok(Self {
+            operation,
+            version: exchange.version,
+            query: exchange.raw_query().to_owned(),
+            caller: exchange.peer.caller.clone(),
+            is_repeated: exchange.attempt.is_repeated,
+            body,
+            network: exchange.route.name.clone(),
+            container,
+            forced,
+            address,
+            aliases,
+        })
+    }
+
+    fn joins(&self) -> bool {
+        self.operation == Operation::NetworkConnect
+    }
+
+    /// Returns true if the container is to leave even when its engine cannot be asked.
+    fn cuts_off(&self) -> bool {
+        self.forced && !self.joins()
+    }
+
+    /// The call for an engine that knows the network by this id.
+    fn call(&self, network: &str, body: Bytes) -> EngineCall {
+        let target = with_query(self.operation.target(&[network]), &self.query);
+        EngineCall::post(target, Some(body)).at(self.version)
+    }
+}
+
+fn member_in(operation: Operation, body: &[u8]) -> Result<Member, ApiError> {
+    match operation {
+        Operation::NetworkConnect => Change::Connect.read(body),
+        _ => Change::Disconnect.read(body),
+    }
+}
+
+/// True if the container of a request is in its network. `None` if this manager does not know both.
+pub(crate) fn membership_of(proxy: &Proxy, exchange: &Exchange, body: &[u8]) -> Option<bool> {
+    let member = member_in(exchange.route.operation, body).ok()?;
+    let (_, container) = proxy.container(&member.container).ok()?;
+    let network = proxy.manager.view(|view| find(view, exchange.name()));
+    Some(membership::is_in(&container, &network.ok()?))
+}
+
+pub(super) async fn join_or_leave(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let asked = Asked::read(exchange).await?;
+    let unseen = proxy.manager.last_known(&asked.container);
+    if let Some((host, placement)) = unseen.filter(|(host, _)| asked.cuts_off() && !host.is_up()) {
+        return leave_later(proxy, &asked, &host, Some(placement)).await;
+    }
+    let (host, container) = match proxy.container_to_change(&asked.container).await {
+        Ok(found) => found,
+        Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => return Err(error),
+        Err(_) if asked.cuts_off() => return cut_off_what_is_left(proxy, &asked).await,
+        Err(error) => return Err(error),
+    };
+    let bound = proxy.manager.ensure_bound(&container).await;
+    bound.map_err(from_manager)?;
+    let placement = || {
+        let manager = &proxy.manager;
+        manager.view(|view| view.placement_of(&container).cloned())
+    };
+    if !asked.joins() && !host.is_up() {
+        if asked.forced {
+            return leave_later(proxy, &asked, &host, placement()).await;
+        }
+        let is_of_cluster = placement().is_some();
+        return Err(membership::cannot_leave_now(down(&host), is_of_cluster));
+    }
+    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
+    let mut outcome = change(proxy, &asked, &host, &container).await;
+    if status_of(&outcome).is_success() {
+        let confirmed = proxy.manager.confirm_term(&changing).await;
+        outcome = confirmed.map_err(from_manager).and(outcome);
+    }
+    proxy.manager.changed_by_us(changing).await;
+    proxy.manager.until_recipe_follows(&container).await;
+    if asked.cuts_off() && outcome.is_err() && !host.is_up() {
+        // The node was lost meanwhile. Whether the container has left shows when the node is back.
+        return leave_later(proxy, &asked, &host, placement()).await;
+    }
+    outcome
+}
+
+/// Has the container's engine make the change.
+async fn change(proxy: &Proxy, asked: &Asked, host: &Arc<Host>, container: &Container) -> Outcome {
+    let manager = &proxy.manager;
+    let ours = match manager.view(|view| find(view, &asked.network)) {
+        Ok(Meant::Cluster(network)) => Some(network),
+        // The engine would accept this for a container that does not run, and then fail each start.
+        Err(error)
+            if error.status == StatusCode::NOT_FOUND
+                && asked.joins()
+                && manager.view(|view| view.is_started_by_cluster(container)) =>
+        {
+            return Err(error);
+        }
+        Ok(Meant::Engines(_)) | Err(_) => None,
+    };
+    let joining = match &ours {
+        Some(network) if asked.joins() => {
+            let why = asked.address.and_then(|address| {
+                manager.view(|view| view.why_not_at(network, address, container))
+            });
+            if let Some(why) = why {
+                return Err(ApiError::conflict(why));
+            }
+            let aliases = asked.aliases.clone();
+            let joining = manager.join_network(network.id, host, container, aliases, &asked.caller);
+            let cannot = |error| membership::cannot_join(error, &container.name(), &network.name);
+            Some(joining.await.map_err(cannot)?)
+        }
+        Some(_) | None => None,
+    };
+    let network = match (&ours, &joining) {
+        (_, Some(joining)) => joining.engine_id.to_string(),
+        (Some(network), None) => {
+            // A container cannot be in a network that its node does not have.
+            let here = host.info.networks.of(network.id);
+            let here = here.ok_or_else(|| not_connected(&container.id, &network.name))?;
+            here.engine_id.to_string()
+        }
+        (None, None) => {
+            manager.view(|view| membership::id_for_its_engine(view, &asked.network, container))?
+        }
+    };
+    if ours.is_none() {
+        // Placements record only the cluster's networks.
+        let leaves = (!asked.joins()).then(|| asked.network.chars().take(MAX_NAME).collect());
+        let outdated = manager.outdate_recipe(container, leaves, &asked.caller);
+        outdated.await.map_err(from_manager)?;
+    }
+    let answer = ask(asked, host, container, &network).await?;
+    if answer.status.is_success() {
+        manager.until_names_follow(container).await;
+    }
+    let Some(ours) = &ours else {
+        return Ok(reply::passed_on(answer));
+    };
+    if asked.joins()
+        && answer.status.is_success()
+        && manager.failed_redirects(ours.id).contains(&container.id)
+    {
+        let warning = membership::warning(container, ours);
+        return reply::ok_json(&serde_json::json!({"Warnings": [warning]}));
+    }
+    // The network's last container has just left, and so the network was removed from its node.
+    let is_gone = !asked.joins() && answer.status == StatusCode::NOT_FOUND;
+    told_by_name(answer, &network, &ours.name).map_err(|error| match is_gone {
+        true => not_connected(&container.id, &ours.name),
+        false => error,
+    })
+}
+
+/// Asks the container's engine, and returns once the lists show the change. `network` is the engine's id.
+async fn ask(
+    asked: &Asked,
+    host: &Host,
+    container: &Container,
+    network: &str,
+) -> Result<EngineReply, ApiError> {
+    let body = with_ids(&asked.body, &container.id.to_string(), network)?;
+    let call = asked.call(network, Bytes::from(body));
+    let change = host.change(container.id).await;
+    let answer = match host.call(call).await {
+        Ok(answer) => answer,
+        Err(error) => {
+            // The container's state shows whether the change was made, or the node is lost.
+            change.finish(None).await;
+            return Err(from_engine(error));
+        }
+    };
+    if answer.status.is_success() {
+        let last = if asked.joins() {
+            "connect"
+        } else {
+            "disconnect"
+        };
+        // For a container that does not run, the engine only notes the change and sends no event.
+        let runs = container.state.is_up();
+        change.finish(runs.then_some(last)).await;
+    } else if asked.is_repeated {
+        // An earlier leader may have made the change, unseen by this one.
+        change.finish(None).await;
+    }
+    Ok(answer)
+}
+
+/// With `force`, an engine also disconnects the endpoint of a container that is gone.
+async fn cut_off_what_is_left(proxy: &Proxy, asked: &Asked) -> Outcome {
+    let no_endpoint = || ApiError::not_found(format!("endpoint {} not found", asked.container));
+    let manager = &proxy.manager;
+    let place = manager.view(|view| membership::last_place(view, &asked.network))?;
+    let LastPlace { node, id, ours } = place.ok_or_else(no_endpoint)?;
+    let call = asked.call(&id, asked.body.clone());
+    let answer = nodes::host(proxy, &node)?.call(call).await;
+    let answer = answer.map_err(from_engine)?;
+    let Some(network) = ours else {
+        return Ok(reply::passed_on(answer));
+    };
+    told_by_name(answer, &id, &network.name).map_err(|error| {
+        let is_gone = error.status == StatusCode::NOT_FOUND;
+        if is_gone { no_endpoint() } else { error }
+    })
+}
+
+/// Disconnects a container of a node that is down from a network of the cluster. The engine is told when it is back.
+async fn leave_later(
+    proxy: &Proxy,
+    asked: &Asked,
+    host: &Host,
+    placement: Option<Arc<Placement>>,
+) -> Outcome {
+    let (manager, down) = (&proxy.manager, down(host));
+    let left = manager.view(|view| membership::left_later(view, &asked.network, placement, down));
+    let (placement, network) = left?;
+    let later = manager.leave_network_later(network, &placement, &asked.caller);
+    later.await.map_err(from_manager)?;
+    Ok(reply::status(StatusCode::OK))
+}
+
+/// Passes an engine's answer about a network of the cluster. Errors name the network as clients do, since no client
+/// knows the engine's id.
+fn told_by_name(answer: EngineReply, engine_id: &str, name: &str) -> Outcome {
+    match membership::told_by_name(answer.status, &answer.message(), engine_id, name) {
+        Some(error) => Err(error),
+        None => Ok(reply::passed_on(answer)),
+    }
+}
+
+/// The error for a request that must wait because the container's node is down.
+fn down(host: &Host) -> ApiError {
+    let down = host.ready().err().map(from_engine);
+    down.unwrap_or_else(|| {
+        ApiError::unavailable(format!("node {} was lost for a moment", host.info.name))
+    })
+}

@@ -1,0 +1,64 @@
+//! `POST /networks/create`.
+
+use api_compat::labels;
+use api_compat::network_create::Create;
+use api_compat::network_overlay::{from_swarm_scope, names_overlay_driver};
+use api_compat::route::Operation;
+use flotilla_engine::ListKind;
+use http::StatusCode;
+
+use super::{driver, new_network, passes_through};
+use crate::Proxy;
+use crate::docker::projects;
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::{self, Outcome, from_manager};
+use crate::forward::{forward, nodes, with_query};
+
+const SWARM_SCOPE_WARNING: &str =
+    "a swarm-scoped bridge network connects its containers across nodes, like an overlay network";
+
+/// Records a network, whose first container decides on its node. `node/name` decides at once.
+pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
+    let alone = passes_through(proxy);
+    let body = match &alone {
+        Some(_) => exchange.read_body().await?,
+        None => exchange.read_json().await?,
+    };
+    // Also with a single engine: a network with internal labels would pass for one of the cluster.
+    for (label, _) in Create::read(&body).iter().flat_map(|asked| &asked.labels) {
+        labels::check_of_network(label)?;
+    }
+    let manager = &proxy.manager;
+    let rewritten = match manager.cluster().swarm() {
+        Some(_) => from_swarm_scope(&body)?,
+        None => None,
+    };
+    let warning = rewritten.as_ref().map_or("", |_| SWARM_SCOPE_WARNING);
+    let body = rewritten.map_or(body, Into::into);
+    // An engine would refuse any overlay network because it is not in a swarm, and hide the real error.
+    let crosses_hosts = names_overlay_driver(&body)
+        || Create::read(&body)
+            .is_ok_and(|asked| manager.view(|view| driver::crosses_hosts(view, &asked, &body)));
+    if let Some(host) = alone.filter(|_| !crosses_hosts) {
+        let exchange = exchange.again(body);
+        let target = with_query(Operation::NetworkCreate.target(&[]), exchange.raw_query());
+        let reply = forward(&host, &target, exchange).await?;
+        if reply.status().is_success() {
+            host.reread(ListKind::Networks).await;
+        }
+        return Ok(reply);
+    }
+    if proxy.fleet.hosts().is_empty() {
+        return Err(nodes::nobody(proxy));
+    }
+    let asked = Create::read(&body)?;
+    let managers = manager.manager_addresses();
+    let place = manager.view(|view| new_network::place(view, &managers, &asked, crosses_hosts))?;
+    projects::check_single_project(proxy, asked.label(labels::GROUP))?;
+    let new = manager.view(|view| new_network::record(view, &asked, place, &body))?;
+    let request = exchange.attempt.request;
+    let made = manager.create_network(new, request, &exchange.peer.caller);
+    let id = made.await.map_err(from_manager)?;
+    let made = format!("{{\"Id\":\"{id}\",\"Warning\":\"{warning}\"}}\n");
+    Ok(reply::json(StatusCode::CREATED, made))
+}

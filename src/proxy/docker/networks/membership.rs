@@ -1,0 +1,300 @@
+//! Decides how a container joins or leaves a network: which network its engine is asked about, what happens while the
+//! node is down, and the words of a refusal.
+//!
+//! **Invariant**: no client is told an engine's own id of a network of the cluster.
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use api_compat::ApiVersion;
+use api_compat::error::ApiError;
+use api_compat::network_list::{self, Found};
+use flotilla_model::inventory::{Container, NodeInfo};
+use flotilla_model::{Network, NetworkId, Placement};
+use flotilla_planner::view::View;
+use flotilla_state::Refusal;
+use http::StatusCode;
+
+use super::lookup::{Meant, find, its_place};
+use super::rows::{gather, networks};
+use crate::forward::reply::from_manager;
+
+/// The id by which the container's engine knows a network that is not the cluster's own. If no engine has the network,
+/// the reference itself is returned and the container's engine gives the error.
+pub(super) fn id_for_its_engine(
+    view: &View<'_>,
+    reference: &str,
+    container: &Container,
+) -> Result<String, ApiError> {
+    let gathered = gather(view);
+    let all = networks(view.settings.cluster, &gathered, &[]);
+    let is_node = |text: &str, node: usize| gathered.nodes[node].info.is(text);
+    let is_here = |node: usize| gathered.nodes[node].info.id == container.host.id;
+    let here = all.iter().filter(|network| is_here(network.node));
+    let here: Vec<_> = here.cloned().collect();
+    if let Found::One(found) = network_list::find(&here, reference, is_node)
+        && let Some(network) = found.first()
+    {
+        return Ok(network.id.to_string());
+    }
+    let found = match network_list::find(&all, reference, is_node) {
+        Found::One(found) | Found::SameName(found) => found,
+        Found::None | Found::SamePrefix(_) => return Ok(reference.to_owned()),
+    };
+    // A builtin network that was named by its id on another node.
+    if let Some(network) = found.iter().find(|network| is_here(network.node)) {
+        return Ok(network.id.to_string());
+    }
+    let elsewhere: Vec<_> = found.iter().map(|n| gathered.names()[n.node]).collect();
+    let name = container.name();
+    Err(ApiError::conflict(format!(
+        "container {name} is on node {}, and network {reference} is only on {}: a network of one host cannot reach \
+         another; connect it to a network of its own node, or make it again there: docker run --name {name} --network {}/{} ...",
+        container.host.name,
+        elsewhere.join(" and "),
+        elsewhere[0],
+        found[0].name,
+    )))
+}
+
+/// Returns true if the container is listed with the network.
+pub(super) fn is_in(container: &Container, network: &Meant) -> bool {
+    let places = match network {
+        Meant::Cluster(network) => return container.networks.contains(&network.id),
+        Meant::Engines(places) => places,
+    };
+    let mut item = Vec::new();
+    container.render(&mut item, ApiVersion::MAX, "", "");
+    let item: serde_json::Value = serde_json::from_slice(&item).unwrap_or_default();
+    let joined = &item["NetworkSettings"]["Networks"];
+    places.iter().any(|place| joined.get(&place.name).is_some())
+}
+
+/// The warning for a container that has joined an overlay network, and whose `resolv.conf` could not be pointed at a switch.
+pub(super) fn warning(container: &Container, network: &Network) -> String {
+    let (name, network) = (container.name(), &network.name);
+    format!(
+        "container {name} reaches all addresses of network {network}, but finds no names of other hosts: recreate it with \
+         --network {network}"
+    )
+}
+
+/// A network on the engine that may still have the endpoint of a container that is gone.
+pub(super) struct LastPlace {
+    pub(super) node: Arc<NodeInfo>,
+    /// The engine's id for the network.
+    pub(super) id: String,
+    /// The network, if it is the cluster's own.
+    pub(super) ours: Option<Arc<Network>>,
+}
+
+/// Finds the engine to ask about the endpoint of a container that is gone. A network on no node has no endpoints.
+pub(super) fn last_place(view: &View<'_>, reference: &str) -> Result<Option<LastPlace>, ApiError> {
+    Ok(match find(view, reference)? {
+        Meant::Cluster(network) => its_place(view, &network).map(|(node, id)| LastPlace {
+            node,
+            id: id.to_string(),
+            ours: Some(network),
+        }),
+        Meant::Engines(places) => places.into_iter().next().map(|place| LastPlace {
+            node: place.node,
+            id: place.id,
+            ours: None,
+        }),
+    })
+}
+
+/// The container and the network that it leaves although its node is down: the engine is told later. That can be
+/// recorded for containers and networks of the cluster only. `down` is the error that says that the node is down.
+pub(super) fn left_later(
+    view: &View<'_>,
+    reference: &str,
+    placement: Option<Arc<Placement>>,
+    down: ApiError,
+) -> Result<(Arc<Placement>, NetworkId), ApiError> {
+    let Some(placement) = placement else {
+        let way_out = "only what the cluster made can be cut off later";
+        return Err(with_way_out(down, way_out));
+    };
+    let Meant::Cluster(network) = find(view, reference)? else {
+        let way_out = "only from networks of the cluster can it be cut off later";
+        return Err(with_way_out(down, way_out));
+    };
+    if !placement.networks.contains(&network.id) {
+        let container = placement.container.map(|id| id.to_string());
+        let container = container.unwrap_or_else(|| placement.name.clone());
+        return Err(not_connected(&container, &network.name));
+    }
+    Ok((placement, network.id))
+}
+
+/// The error for a container that cannot leave because its node is down, with what to do about it.
+pub(super) fn cannot_leave_now(down: ApiError, is_of_cluster: bool) -> ApiError {
+    let way_out = match is_of_cluster {
+        true => "with force (-f) it is cut off when the node is back",
+        false => "try again when the node is back",
+    };
+    with_way_out(down, way_out)
+}
+
+fn with_way_out(error: ApiError, way_out: &str) -> ApiError {
+    let message = format!("{}: {way_out}", error.message);
+    ApiError { message, ..error }
+}
+
+/// An engine's refusal with the network's name in place of the engine's id. `None` if it does not have that id.
+pub(super) fn told_by_name(
+    status: StatusCode,
+    message: &str,
+    engine_id: &str,
+    name: &str,
+) -> Option<ApiError> {
+    let has_id = !status.is_success() && message.contains(engine_id);
+    has_id.then(|| ApiError {
+        status,
+        message: message.replace(engine_id, name),
+    })
+}
+
+/// The engine's error for a container that is not in the network.
+pub(super) fn not_connected(container: &dyn Display, network: &str) -> ApiError {
+    ApiError::internal(format!(
+        "container {container} is not connected to network {network}"
+    ))
+}
+
+/// The error of a container that cannot join a network. If the network is on another node, the error ends with the
+/// command to type.
+pub(super) fn cannot_join(
+    error: flotilla_control::Error,
+    container: &str,
+    network: &str,
+) -> ApiError {
+    let is_elsewhere = matches!(
+        error,
+        flotilla_control::Error::Refused(Refusal::NetworkElsewhere { .. })
+    );
+    let error = from_manager(error);
+    if !is_elsewhere {
+        return error;
+    }
+    let message = format!(
+        "{}; make {container} again there: docker run --name {container} --network {network} ...",
+        error.message
+    );
+    ApiError { message, ..error }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use flotilla_planner::view::testing::{World, network, node};
+    use flotilla_state::Command;
+
+    #[test]
+    fn an_engine_is_asked_about_its_own_network() {
+        let mut world = World::new(2);
+        let bridge = |id: &str| json!({"Id": id, "Name": "bridge"});
+        let own = |id: &str, name: &str| json!({"Id": id, "Name": name});
+        world.lists_networks(
+            1,
+            &json!([bridge("b1"), own("f1", "both"), own("f2", "here")]),
+        );
+        world.lists_networks(
+            2,
+            &json!([bridge("b2"), own("f3", "both"), own("f4", "there")]),
+        );
+        let web = world.lists_container(1, &json!({"Id": "c".repeat(64), "Names": ["/web"]}));
+        let check = |reference: &str, expected: &str| {
+            let id = world.view(|view| id_for_its_engine(view, reference, &web));
+            let said = id.unwrap_or_else(|error| error.message);
+            assert!(said.starts_with(expected), "{reference}: {said}");
+        };
+        check("both", "f1");
+        check("here", "f2");
+        check("bridge", "b1");
+        check("b2", "b1");
+        check("nowhere", "nowhere");
+        check(
+            "there",
+            "container web is on node host1, and network there is only on host2",
+        );
+    }
+
+    #[test]
+    fn a_container_leaves_later_only_what_it_is_in() {
+        let mut world = World::new(1);
+        for (number, name) in [(1, "front"), (2, "back")] {
+            world.apply(Command::AddNetwork {
+                network: network(number),
+                name: name.to_owned(),
+                spec: "{}".to_owned(),
+                group: None,
+                node: Some(node(1)),
+                overlay: None,
+            });
+        }
+        world.lists_networks(1, &json!([{"Id": "f1", "Name": "own"}]));
+        let web = world.reserves(1, "web", &[1], &[]);
+        let check = |reference: &str, placement: Option<&Arc<Placement>>, expected: &str| {
+            let down = ApiError::unavailable("node host1 is down");
+            let left = world.view(|view| left_later(view, reference, placement.cloned(), down));
+            let said = match left {
+                Ok((placement, left)) => {
+                    format!("{} leaves {}", placement.name, left == network(1))
+                }
+                Err(error) => error.message,
+            };
+            assert_eq!(said, expected, "{reference}");
+        };
+        check("front", Some(&web), "web leaves true");
+        check(
+            "back",
+            Some(&web),
+            "container web is not connected to network back",
+        );
+        check("none", Some(&web), "network none not found");
+        let only = "node host1 is down: only";
+        let networks = "from networks of the cluster can it be cut off later";
+        check("own", Some(&web), &format!("{only} {networks}"));
+        check(
+            "front",
+            None,
+            &format!("{only} what the cluster made can be cut off later"),
+        );
+    }
+
+    #[test]
+    fn the_engines_own_id_of_a_network_is_told_to_nobody() {
+        let check = |status: StatusCode, message: &str, expected: &str| {
+            let told = told_by_name(status, message, "0a1b", "front");
+            let told = told.map_or("passed on".to_owned(), |error| error.message);
+            assert_eq!(told, expected);
+        };
+        let missing = StatusCode::NOT_FOUND;
+        check(missing, "network 0a1b not found", "network front not found");
+        check(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "container c is not connected to the network 0a1b",
+            "container c is not connected to the network front",
+        );
+        check(missing, "No such container: c", "passed on");
+        check(StatusCode::OK, "0a1b", "passed on");
+    }
+
+    #[test]
+    fn a_container_on_another_node_is_to_be_made_again() {
+        let elsewhere = flotilla_control::Error::Refused(Refusal::NetworkElsewhere {
+            network: "front".to_owned(),
+            bound: "host1".to_owned(),
+            node: "host2".parse().expect("a name"),
+        });
+        let error = cannot_join(elsewhere, "web", "front");
+        let way_out = "; make web again there: docker run --name web --network front ...";
+        assert!(error.message.ends_with(way_out), "{error}");
+        let busy = flotilla_control::Error::Conflict("busy".to_owned());
+        assert_eq!(cannot_join(busy, "web", "front").message, "busy");
+    }
+}

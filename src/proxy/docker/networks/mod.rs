@@ -1,0 +1,82 @@
+//! `/networks/…`: networks of the cluster, of single engines, and the builtin ones.
+//!
+//! The cluster's networks are shown from the state, or by their node's engine if they are on one. Unmanaged networks
+//! belong to their engines. The builtin ones, which every engine has, are shown as one.
+
+mod connect;
+mod create;
+mod driver;
+mod inspect;
+mod list;
+pub(crate) mod lookup;
+mod membership;
+mod new_network;
+mod overlay;
+mod prune;
+mod prune_rules;
+mod remove;
+mod rows;
+mod services;
+
+use std::sync::Arc;
+
+use api_compat::route::Operation;
+use flotilla_engine::Host;
+use http::StatusCode;
+
+use crate::Proxy;
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::Outcome;
+
+pub(crate) use crate::docker::networks::connect::membership_of;
+
+/// Answers requests about networks.
+pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    // These resolve a reference from the lists, even if there is only one node.
+    let needs_lists = matches!(
+        exchange.route.operation,
+        Operation::NetworkRemove | Operation::NetworkConnect | Operation::NetworkDisconnect
+    );
+    if needs_lists || proxy.fleet.only().is_none() {
+        proxy.fleet.until_listed().await;
+    }
+    match exchange.route.operation {
+        Operation::NetworkList => list::list(proxy, exchange).await,
+        Operation::NetworkCreate => create::create(proxy, exchange).await,
+        Operation::NetworkConnect | Operation::NetworkDisconnect => {
+            crate::docker::networks::connect::join_or_leave(proxy, exchange).await
+        }
+        Operation::NetworkRemove => remove::remove(proxy, exchange).await,
+        Operation::NetworkPrune => prune::prune(proxy, exchange).await,
+        _ => inspect::inspect(proxy, exchange).await,
+    }
+}
+
+/// Returns true if this manager knows a network that the reference may name.
+pub(crate) fn is_known(proxy: &Proxy, reference: &str) -> bool {
+    let found = proxy
+        .manager
+        .view(|view| crate::docker::networks::lookup::find(view, reference));
+    found.map_or_else(|error| error.status != StatusCode::NOT_FOUND, |_| true)
+}
+
+/// The id of the network that the reference resolves to.
+pub(crate) fn id_of(proxy: &Proxy, reference: &str) -> Option<String> {
+    match proxy
+        .manager
+        .view(|view| crate::docker::networks::lookup::find(view, reference))
+        .ok()?
+    {
+        crate::docker::networks::lookup::Meant::Cluster(network) => Some(network.id.to_string()),
+        crate::docker::networks::lookup::Meant::Engines(places) => {
+            places.into_iter().next().map(|place| place.id)
+        }
+    }
+}
+
+/// The only engine, if it can answer for the cluster: one node, and no networks of the cluster's own.
+fn passes_through(proxy: &Proxy) -> Option<Arc<Host>> {
+    let only = proxy.fleet.only()?;
+    let has_own = proxy.manager.cluster().networks().next().is_some();
+    (!has_own).then_some(only)
+}

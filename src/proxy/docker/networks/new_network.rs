@@ -1,0 +1,237 @@
+//! Decides on a new network: whether a node could create it, its name, and its node if the client named one.
+//!
+//! **Invariant**: nothing is recorded that no engine of the cluster could create.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use api_compat::labels;
+use api_compat::network_create::{Create, check_name, knows_driver};
+use flotilla_control::NewNetwork;
+use flotilla_model::NodeId;
+use flotilla_model::inventory::Node;
+use flotilla_planner::view::View;
+
+use super::overlay;
+use super::rows::{gather, networks};
+
+/// The name of a new network, and the node that `node/name` asks for.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Place<'a> {
+    node: Option<NodeId>,
+    name: &'a str,
+    crosses_hosts: bool,
+}
+
+/// Splits `node/name`. Refuses a network that no node could create.
+pub(super) fn place<'a>(
+    view: &View<'_>,
+    managers: &[Ipv4Addr],
+    asked: &'a Create<'_>,
+    crosses_hosts: bool,
+) -> Result<Place<'a>, ApiError> {
+    let pinned = asked
+        .name
+        .split_once('/')
+        .and_then(|(node, name)| Some((view.inventory.node_called(node)?, name)));
+    let (node, name) = match pinned {
+        Some((node, name)) => (Some(node), name),
+        None => (None, &*asked.name),
+    };
+    check_name(name)?;
+    check_supported(asked)?;
+    check_subnet(view, managers, asked)?;
+    if !crosses_hosts {
+        check_driver(view, asked, node)?;
+    } else if node.is_some() {
+        return Err(ApiError::bad_parameter(format!(
+            "network {name} crosses hosts, so it cannot be made on one node: leave the node's name out"
+        )));
+    }
+    let node = node.map(|node| node.info.id);
+    Ok(Place {
+        node,
+        name,
+        crosses_hosts,
+    })
+}
+
+/// The record to commit. Refuses a name that an unmanaged network of an engine has.
+pub(super) fn record(
+    view: &View<'_>,
+    asked: &Create<'_>,
+    place: Place<'_>,
+    body: &[u8],
+) -> Result<NewNetwork, ApiError> {
+    let Place {
+        node,
+        name,
+        crosses_hosts,
+    } = place;
+    let gathered = gather(view);
+    let unmanaged = networks(view.settings.cluster, &gathered, &[]);
+    if unmanaged.iter().any(|network| network.name == name) {
+        let why = format!("network with name {name} already exists");
+        return Err(ApiError::conflict(why));
+    }
+    let spec = String::from_utf8(body.to_vec())
+        .map_err(|error| ApiError::bad_parameter(format!("invalid JSON: {error}")))?;
+    let overlay = crosses_hosts.then(|| overlay::wanted(body));
+    Ok(NewNetwork {
+        name: name.to_owned(),
+        spec,
+        group: asked.label(labels::GROUP).map(str::to_owned),
+        node,
+        overlay: overlay.transpose()?,
+    })
+}
+
+fn check_supported(asked: &Create<'_>) -> Result<(), ApiError> {
+    if asked.is_config {
+        return Err(ApiError::not_implemented(
+            "configuration networks are not supported on a cluster endpoint: an engine that makes a network from one refuses \
+             labels, by which the cluster knows its networks; give each network its options and subnets in its own create",
+        ));
+    }
+    Ok(())
+}
+
+/// Refuses a driver that the node lacks, or that all nodes lack.
+fn check_driver(
+    view: &View<'_>,
+    asked: &Create<'_>,
+    node: Option<&Arc<Node>>,
+) -> Result<(), ApiError> {
+    let driver = &asked.driver;
+    let knows = |node: &Arc<Node>| knows_driver(&node.facts.info, driver);
+    let is_known = match node {
+        Some(node) => knows(node),
+        None => view.inventory.nodes().any(knows),
+    };
+    let unknown = || ApiError::not_found(format!("plugin {driver:?} not found"));
+    is_known.then_some(()).ok_or_else(unknown)
+}
+
+/// Refuses a subnet that contains the address of a node or manager: the host with that network would look for it inside.
+fn check_subnet(
+    view: &View<'_>,
+    managers: &[Ipv4Addr],
+    asked: &Create<'_>,
+) -> Result<(), ApiError> {
+    for address in managers {
+        if let Some(subnet) = asked.subnet_around((*address).into()) {
+            return Err(ApiError::bad_parameter(format!(
+                "subnet {subnet} holds {address}, the address of a manager, which the network would cut off: choose another subnet"
+            )));
+        }
+    }
+    for node in view.inventory.nodes_by_name() {
+        let info = &node.info;
+        let known = [info.address.as_deref(), info.endpoint.published_address()];
+        let numeric = known.into_iter().flatten();
+        for address in numeric.filter_map(|address| address.parse().ok()) {
+            if let Some(subnet) = asked.subnet_around(address) {
+                return Err(ApiError::bad_parameter(format!(
+                    "subnet {subnet} holds {address}, the address of node {}, which the network would cut off: choose another \
+                     subnet",
+                    info.name
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::docker::networks::driver;
+    use flotilla_model::inventory::Facts;
+    use flotilla_planner::view::testing::World;
+
+    /// Host1 and host2. Only host2 has the driver `macvlan`, and an unmanaged network `own`.
+    fn world() -> World {
+        let mut world = World::new(2);
+        for (number, drivers) in [(1, json!(["bridge"])), (2, json!(["bridge", "macvlan"]))] {
+            let info = json!({"Plugins": {"Network": drivers}}).to_string();
+            world.sees(number, |node| {
+                node.facts = Arc::new(Facts {
+                    info: info.into(),
+                    ..Facts::clone(&node.facts)
+                });
+            });
+        }
+        world.lists_networks(2, &json!([{"Id": "f1", "Name": "own"}]));
+        world
+    }
+
+    #[test]
+    fn a_network_is_recorded_if_a_node_can_create_it() {
+        let world = world();
+        let check = |body: serde_json::Value, expected: &str| {
+            let body = body.to_string();
+            let said = world.view(|view| {
+                let asked = Create::read(body.as_bytes())?;
+                let crosses_hosts = driver::crosses_hosts(view, &asked, body.as_bytes());
+                let place = place(view, &[], &asked, crosses_hosts)?;
+                record(view, &asked, place, body.as_bytes())
+            });
+            let said = match said {
+                Ok(new) => {
+                    let node = new.node.map_or("any".to_owned(), |node| {
+                        world.view(|view| view.node_name(node))
+                    });
+                    format!("{} on {node}", new.name)
+                }
+                Err(error) => format!("{} {}", error.status.as_u16(), error.message),
+            };
+            assert!(said.starts_with(expected), "{said}");
+        };
+        let subnet = |subnet: &str| json!({"Name": "a", "IPAM": {"Config": [{"Subnet": subnet}]}});
+        check(json!({"Name": "front"}), "front on any");
+        check(json!({"Name": "host1/front"}), "front on host1");
+        check(json!({"Name": "host9/front"}), "host9/front on any");
+        check(
+            json!({"Name": "host1/bridge"}),
+            "403 operation is not permitted",
+        );
+        check(json!({"Name": "a", "Driver": "macvlan"}), "a on any");
+        check(
+            json!({"Name": "host2/a", "Driver": "macvlan"}),
+            "a on host2",
+        );
+        check(
+            json!({"Name": "host1/a", "Driver": "macvlan"}),
+            "404 plugin \"macvlan\" not found",
+        );
+        check(
+            json!({"Name": "a", "Driver": "ipvlan"}),
+            "404 plugin \"ipvlan\" not found",
+        );
+        check(json!({"Name": "a", "Driver": "overlay"}), "a on any");
+        check(
+            json!({"Name": "host1/a", "Driver": "overlay"}),
+            "400 network a crosses hosts",
+        );
+        check(
+            json!({"Name": "a", "Driver": "overlay", "Options": {"encrypted": "true"}}),
+            "501 a network that crosses hosts is not encrypted",
+        );
+        check(
+            json!({"Name": "a", "ConfigOnly": true}),
+            "501 configuration networks",
+        );
+        check(subnet("10.1.0.0/16"), "a on any");
+        check(
+            subnet("10.0.0.0/24"),
+            "400 subnet 10.0.0.0/24 holds 10.0.0.1, the address of node host1",
+        );
+        check(
+            json!({"Name": "own"}),
+            "409 network with name own already exists",
+        );
+    }
+}

@@ -1,0 +1,148 @@
+//! Networks that cross hosts: what a create may ask for, and how they are shown.
+//!
+//! **Invariant**: such a network is shown from its record, never as one engine knows its own part.
+
+use std::time::Duration;
+
+use api_compat::error::ApiError;
+use api_compat::json_edit::quote;
+use api_compat::json_view::View as Json;
+use api_compat::network_overlay::{AskedAddresses, shown_crossing};
+use flotilla_engine::EngineCall;
+use flotilla_model::{Division, Indivisible, Network, NodeId};
+use flotilla_planner::view::{DEFAULT_MTU, WantedOverlay};
+use http::StatusCode;
+
+use super::lookup::not_found;
+use super::rows::unreadable;
+use super::services::with_services;
+use crate::Proxy;
+use crate::forward::exchange::Exchange;
+use crate::forward::fan_out;
+use crate::forward::reply::{self, Outcome};
+
+/// Time limit for a node to say which containers are in its part.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// Reads what a create asks for, and refuses what the cluster cannot give.
+pub(super) fn wanted(body: &[u8]) -> Result<WantedOverlay, ApiError> {
+    let AskedAddresses { subnet, range, mtu } = AskedAddresses::read(body)?;
+    let parsed = |text: Option<String>| text.map(|text| text.parse()).transpose();
+    let bad =
+        |error: flotilla_switch::subnet::BadSubnet| ApiError::bad_parameter(error.to_string());
+    let subnet = parsed(subnet).map_err(bad)?;
+    let range = parsed(range).map_err(bad)?;
+    let wanted = WantedOverlay {
+        subnet,
+        range,
+        mtu: mtu.unwrap_or(DEFAULT_MTU),
+    };
+    let Some(subnet) = subnet else {
+        let why = "an IP range needs a subnet: give --subnet too";
+        return match range {
+            Some(_) => Err(ApiError::bad_parameter(why)),
+            None => Ok(wanted),
+        };
+    };
+    let unfit = |error: Indivisible| ApiError::bad_parameter(error.to_string());
+    Division::new(subnet, range).map_err(unfit)?;
+    Ok(wanted)
+}
+
+/// The network without its containers, as lists show it.
+pub(super) fn listed(network: &Network, members: &[String]) -> Result<Vec<u8>, ApiError> {
+    let subnet = network.overlay.as_ref().map(|overlay| overlay.subnet);
+    let subnet = subnet.map(|subnet| subnet.to_string()).unwrap_or_default();
+    let (spec, name) = (network.spec.as_bytes(), &network.name);
+    shown_crossing(spec, name, network.id, network.created, subnet, members)
+        .map(String::into_bytes)
+        .map_err(|error| unreadable(network, &error))
+}
+
+/// Shows a network with its containers on all nodes.
+pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange, network: &Network) -> Outcome {
+    let scope = exchange.query()?.text("scope").to_owned();
+    if !matches!(&*scope, "" | "swarm") {
+        return Err(not_found(exchange.name()));
+    }
+    let cluster = proxy.manager.cluster();
+    let nodes: Vec<NodeId> = cluster.network_nodes(network.id).collect();
+    // All engines know their part by the same name.
+    let path = exchange.route.operation.target(&[&network.name]);
+    let call = EngineCall::get(path).at(exchange.version);
+    let mut members = Vec::new();
+    let mut missing = fan_out::Missing::default();
+    if !nodes.is_empty() {
+        let asked = fan_out::ask(proxy.fleet.hosts_of(&nodes), &call, PATIENCE).await;
+        // A node may not have made its part yet.
+        if let Ok((answers, silent)) = asked.merge() {
+            missing = silent;
+            for (_, answer) in &answers {
+                members.extend(proxy.manager.view(|view| {
+                    let is_switch = |id: &str| {
+                        let id = id.parse().ok();
+                        id.is_some_and(|id| view.inventory.switches.contains(&id))
+                    };
+                    containers(&answer.body, is_switch)
+                }));
+            }
+        }
+    }
+    let mut shown = listed(network, &members)?;
+    if exchange.query()?.bool("verbose") {
+        let verbose = proxy
+            .manager
+            .view(|view| with_services(view, network, &shown));
+        shown = verbose.map_err(|error| unreadable(network, &error))?;
+    }
+    let mut reply = reply::json(StatusCode::OK, shown);
+    missing.mark(&mut reply);
+    Ok(reply)
+}
+
+/// The members of `Containers` in an engine's answer, without switches.
+fn containers(answer: &[u8], is_switch: impl Fn(&str) -> bool) -> Vec<String> {
+    let all = Json::parse(answer)
+        .ok()
+        .and_then(|part| part.get("Containers"));
+    let all = all.iter().flat_map(Json::members);
+    let users = all.filter(|member| !is_switch(&member.key));
+    users
+        .map(|member| format!("{}:{}", quote(&member.key), member.value.as_json()))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_needs_a_subnet_that_is_large_enough() {
+        let check = |config: &str, expected: &str| {
+            let body = format!(r#"{{"IPAM":{{"Config":[{config}]}}}}"#);
+            let said = match wanted(body.as_bytes()) {
+                Ok(wanted) => wanted
+                    .subnet
+                    .map(|subnet| subnet.to_string())
+                    .unwrap_or_default(),
+                Err(error) => error.message,
+            };
+            assert!(said.starts_with(expected), "{config}: {said}");
+        };
+        check("", "");
+        check(r#"{"Subnet":"10.1.0.0/16"}"#, "10.1.0.0/16");
+        check(r#"{"IPRange":"10.1.0.0/16"}"#, "an IP range needs a subnet");
+        check(
+            r#"{"Subnet":"10.1.0.0/28"}"#,
+            "10.1.0.0/28 has too few addresses",
+        );
+        check(r#"{"Subnet":"fd00::/64"}"#, "`fd00::/64` is no IPv4 subnet");
+    }
+
+    #[test]
+    fn switches_are_not_among_the_containers() {
+        let answer = br#"{"Containers":{"c1":{"Name":"web"},"s1":{"Name":"flotilla-switch"}}}"#;
+        let found = containers(answer, |id| id == "s1");
+        assert_eq!(found, [r#""c1":{"Name":"web"}"#]);
+    }
+}

@@ -1,0 +1,72 @@
+//! `POST /networks/prune`.
+
+use api_compat::error::ApiError;
+use api_compat::filters::{self, Filters};
+use flotilla_engine::ListKind;
+use flotilla_model::Caller;
+use serde::{Deserialize, Serialize};
+
+use super::{passes_through, prune_rules};
+use crate::Proxy;
+use crate::docker::prunes::{self, PRUNE_PATIENCE};
+use crate::forward::exchange::Exchange;
+use crate::forward::fan_out;
+use crate::forward::reply::{Outcome, ok_json};
+
+pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(rename_all = "PascalCase")]
+    struct Pruned {
+        #[serde(default)]
+        networks_deleted: Option<Vec<String>>,
+    }
+    let mut query = exchange.query()?;
+    let wanted = Filters::parse(query.text("filters"))?;
+    wanted.validate(filters::NETWORK_PRUNE)?;
+    let ours = prune_ours(proxy, &exchange.peer.caller, &wanted).await?;
+    let alone = passes_through(proxy).is_some();
+    let theirs = match alone {
+        true => wanted.clone(),
+        false => prune_rules::for_engines(&wanted),
+    };
+    if !alone {
+        query.set("filters", &theirs.to_json());
+    }
+    let (mut hosts, call) =
+        prunes::asked(proxy, "/networks/prune", &query, &theirs, exchange.version);
+    hosts.retain(|host| alone || prune_rules::may_prune(&host.info, &wanted));
+    let (answers, missing) = if !alone && hosts.is_empty() {
+        Default::default()
+    } else {
+        fan_out::ask(hosts, &call, PRUNE_PATIENCE).await.merge()?
+    };
+    let mut total = Pruned {
+        networks_deleted: (!ours.is_empty()).then_some(ours),
+    };
+    for (host, answer) in answers {
+        let pruned: Pruned = fan_out::read(&host, &answer.body)?;
+        if let Some(names) = pruned.networks_deleted {
+            total.networks_deleted.get_or_insert_default().extend(names);
+            host.reread(ListKind::Networks).await;
+        }
+    }
+    let mut reply = ok_json(&total)?;
+    missing.report(&proxy.fleet.ring, "network prune", &mut reply);
+    Ok(reply)
+}
+
+/// Removes the cluster's unused networks that pass the filters, and returns their names.
+async fn prune_ours(
+    proxy: &Proxy,
+    caller: &Caller,
+    wanted: &Filters,
+) -> Result<Vec<String>, ApiError> {
+    let mut pruned = Vec::new();
+    let manager = &proxy.manager;
+    for network in manager.view(|view| prune_rules::unused(view, wanted))? {
+        // The removal fails if a container or a service has joined meanwhile.
+        let removed = manager.remove_network(network.id, caller).await;
+        pruned.extend(removed.is_ok().then(|| network.name.clone()));
+    }
+    Ok(pruned)
+}

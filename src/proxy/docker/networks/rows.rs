@@ -1,0 +1,232 @@
+//! Networks as clients see them: the cluster's own under our ids, and unmanaged ones unchanged.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use api_compat::json_view::{Malformed, View as Json};
+use api_compat::labels::project_in;
+use api_compat::network_create::{shown, with_our_id};
+use api_compat::network_list::{self, Network, NetworkQuery};
+use flotilla_model::inventory::OwnNetwork;
+use flotilla_model::{ClusterId, NetworkId};
+use flotilla_planner::view::View;
+
+use super::overlay;
+use crate::docker::node_lists::Gathered;
+
+/// The networks that the nodes last listed.
+pub(super) fn gather(view: &View<'_>) -> Gathered {
+    Gathered::kept(view, |node| &node.networks.items)
+}
+
+/// The body of a list. Each of `lists` has the same nodes in the same order. The first one says which networks there
+/// are; the others have those of the cluster that engines leave out because of a filter.
+pub(super) fn list(
+    view: &View<'_>,
+    wanted: &NetworkQuery,
+    lists: &[Gathered],
+) -> Result<Vec<u8>, ApiError> {
+    let Some(first) = lists.first() else {
+        return Ok(b"[]".to_vec());
+    };
+    let ours = ours(view, lists)?;
+    let mut all = networks(view.settings.cluster, first, &ours);
+    retain_wanted(view, wanted, first, &mut all);
+    let mut body = vec![b'['];
+    for (network, shown_as) in network_list::rows(&all, &first.names()) {
+        if wanted.matches(&network, &shown_as) {
+            if body.len() > 1 {
+                body.push(b',');
+            }
+            network_list::render(&mut body, &network, &shown_as)
+                .map_err(|error| ApiError::internal(error.to_string()))?;
+        }
+    }
+    body.push(b']');
+    Ok(body)
+}
+
+/// Applies the filters by node, by project and by use.
+fn retain_wanted(
+    view: &View<'_>,
+    wanted: &NetworkQuery,
+    lists: &Gathered,
+    all: &mut Vec<Network<'_>>,
+) {
+    let project = project_in(wanted.filters());
+    let its_nodes = project.and_then(|project| view.project_nodes(project));
+    let is_joined = |id: &str| id.parse().is_ok_and(|id| view.is_joined(id));
+    all.retain(|network| {
+        let node = lists.nodes.get(network.node).map(|node| &node.info);
+        let is_here = node.map_or(wanted.wants_any_node(), |node| {
+            wanted.wants_node(node.name.as_str(), &node.id.to_string())
+        });
+        let is_its = match (&its_nodes, node) {
+            (Some(nodes), Some(node)) => network.of_cluster || nodes.contains(&node.id),
+            (None, _) | (_, None) => true,
+        };
+        let dangling = wanted.dangling().filter(|_| network.of_cluster);
+        let has_use = || dangling.is_none_or(|dangling| dangling != is_joined(&network.id));
+        is_here && is_its && has_use()
+    });
+}
+
+/// A network of the cluster, as clients see it.
+pub(super) struct Ours {
+    pub(super) network: Arc<flotilla_model::Network>,
+    json: Vec<u8>,
+    /// The index of its node in the lists, or `usize::MAX` if it is on none.
+    node: usize,
+}
+
+/// The cluster's networks. Each is in its engine's words if an engine has it, taken from the first list that names it.
+pub(super) fn ours(view: &View<'_>, lists: &[Gathered]) -> Result<Vec<Ours>, ApiError> {
+    let told: Vec<_> = lists.iter().map(|list| there(view, list)).collect();
+    let all = view.cluster.networks();
+    all.map(|network| {
+        if network.crosses_hosts() {
+            return Ok(Ours {
+                network: Arc::clone(network),
+                json: overlay::listed(network, &[])?,
+                node: usize::MAX,
+            });
+        }
+        let mut found = told.iter().filter_map(|told| told.get(&network.id));
+        let (node, json) = match found.next() {
+            Some((node, json)) => (*node, with_our_id(*json, network.id)),
+            None => (usize::MAX, not_there(network).map(String::into_bytes)),
+        };
+        Ok(Ours {
+            network: Arc::clone(network),
+            json: json.map_err(|error| unreadable(network, &error))?,
+            node,
+        })
+    })
+    .collect()
+}
+
+/// The cluster's networks as engines list them, each from the engine of its node.
+fn there<'a>(view: &View<'_>, list: &'a Gathered) -> BTreeMap<NetworkId, (usize, Json<'a>)> {
+    let all = list.views().filter_map(|(node, json)| {
+        let own = OwnNetwork::read(json, view.settings.cluster)?;
+        let network = view.cluster.network(own.id)?;
+        let is_there = view.is_network_on(network, list.nodes[node].info.id);
+        is_there.then_some((own.id, (node, json)))
+    });
+    all.collect()
+}
+
+/// The description of a network that no engine has.
+pub(super) fn not_there(network: &flotilla_model::Network) -> Result<String, Malformed> {
+    let (spec, name) = (network.spec.as_bytes(), &network.name);
+    shown(spec, name, network.id, network.created)
+}
+
+pub(super) fn unreadable(network: &flotilla_model::Network, error: &Malformed) -> ApiError {
+    ApiError::internal(format!("network {}: {error}", network.name))
+}
+
+/// All networks: unmanaged ones from the engines, then the cluster's own.
+pub(super) fn networks<'a>(
+    cluster: ClusterId,
+    gathered: &'a Gathered,
+    ours: &'a [Ours],
+) -> Vec<Network<'a>> {
+    let unmanaged = gathered
+        .views()
+        .filter(|(_, json)| OwnNetwork::read(*json, cluster).is_none())
+        .map(|(node, json)| Network::of(json, node));
+    let ours = ours.iter().filter_map(|network| {
+        let json = Json::parse(&network.json).ok()?;
+        Some(Network::of_cluster(json, network.node))
+    });
+    unmanaged.chain(ours).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use api_compat::query::Query;
+    use serde_json::json;
+
+    use super::*;
+    use flotilla_planner::view::testing::{CLUSTER, World, network, node};
+    use flotilla_state::Command;
+
+    /// `front` is on host1 and `back` on no node. Both hosts have a network `own`, that of host1 for the project `app`.
+    fn world() -> World {
+        let mut world = World::new(2);
+        for (number, name, at) in [(1, "front", Some(node(1))), (2, "back", None)] {
+            world.apply(Command::AddNetwork {
+                network: network(number),
+                name: name.to_owned(),
+                spec: format!(
+                    r#"{{"Name":"{name}","Labels":{{"com.docker.compose.project":"app"}}}}"#
+                ),
+                group: None,
+                node: at,
+                overlay: None,
+            });
+        }
+        let front = json!({
+            "Id": network(0x81), "Name": "front", "Driver": "bridge",
+            "Labels": {"com.flotilla.network": network(1), "com.flotilla.cluster": CLUSTER, "com.docker.compose.project": "app"},
+        });
+        let project = json!({"com.docker.compose.project": "app"});
+        let own = |id: &str| json!({"Id": id, "Name": "own", "Labels": project});
+        world.lists_networks(1, &json!([own("a1"), front]));
+        world.lists_networks(2, &json!([own("a2")]));
+        let container = json!({
+            "Id": "c".repeat(64), "Names": ["/app"], "Labels": project,
+        });
+        world.lists_container(1, &container);
+        world
+    }
+
+    #[test]
+    fn filters_by_node_project_and_use_need_the_cluster() {
+        let world = world();
+        let check = |filters: &str, expected: &str| {
+            let mut query = Query::default();
+            query.set("filters", filters);
+            let wanted = NetworkQuery::parse(&query).expect("filters");
+            let body = world.view(|view| list(view, &wanted, &[gather(view)]));
+            let body = body.expect("a list");
+            let names = Json::parse(&body).expect("JSON");
+            let names = names.elements().map(|one| one.text_of("Name").into_owned());
+            assert_eq!(names.collect::<Vec<_>>().join(" "), expected, "{filters}");
+        };
+        check("", "host1/own host2/own front back");
+        check(r#"{"node":["host1"]}"#, "own front");
+        check(r#"{"node":["host2"]}"#, "own");
+        // The project is on host1. The network of the same name on host2 belongs to another one.
+        let project = r#"{"label":["com.docker.compose.project=app"]}"#;
+        check(project, "own front back");
+        check(r#"{"dangling":["true"]}"#, "host1/own host2/own front back");
+        check(r#"{"dangling":["false"]}"#, "host1/own host2/own");
+    }
+
+    #[test]
+    fn a_network_of_the_cluster_is_shown_with_our_id_wherever_it_is() {
+        let world = world();
+        let shown = world.view(|view| {
+            let ours = ours(view, &[gather(view)]).expect("networks");
+            let ours = ours.iter().map(|one| {
+                let json = String::from_utf8_lossy(&one.json).into_owned();
+                let has_our_id = json.contains(&format!(r#""Id":"{}""#, one.network.id));
+                (
+                    one.network.name.clone(),
+                    one.node,
+                    has_our_id,
+                    json.contains("com.flotilla"),
+                )
+            });
+            ours.collect::<Vec<_>>()
+        });
+        let expected = [("front", 0, true, false), ("back", usize::MAX, true, false)];
+        assert_eq!(
+            shown,
+            expected.map(|(name, node, ours, hidden)| (name.to_owned(), node, ours, hidden))
+        );
+    }
+}

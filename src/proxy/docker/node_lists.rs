@@ -1,0 +1,79 @@
+//! The common part of networks and volumes: the short lists of several nodes, as one.
+//!
+//! **Invariant**: ready nodes come first, so their word counts where nodes differ.
+
+use std::sync::Arc;
+
+use api_compat::json_view::View as Json;
+use flotilla_model::NodeId;
+use flotilla_model::inventory::Node;
+use flotilla_planner::view::View;
+use serde_json::value::RawValue;
+
+/// The elements of one node's list.
+pub(crate) type List = Arc<Vec<Box<RawValue>>>;
+
+/// The lists of several nodes.
+#[derive(Debug, Clone)]
+pub(crate) struct Gathered {
+    pub(crate) nodes: Vec<Arc<Node>>,
+    lists: Vec<List>,
+}
+
+impl Gathered {
+    /// Gathers the lists that the nodes last sent.
+    pub(crate) fn kept(view: &View<'_>, list: impl Fn(&Node) -> &List) -> Self {
+        let nodes = view.nodes_by_health();
+        let lists = nodes.iter().map(|node| Arc::clone(list(node))).collect();
+        Self { nodes, lists }
+    }
+
+    /// Replaces the list of a node.
+    pub(crate) fn put(&mut self, node: NodeId, list: List) {
+        let at = self.nodes.iter().position(|known| known.info.id == node);
+        if let Some(old) = at.and_then(|at| self.lists.get_mut(at)) {
+            *old = list;
+        }
+    }
+
+    /// All elements, each with the index of its node in [`Self::nodes`].
+    pub(crate) fn views(&self) -> impl Iterator<Item = (usize, Json<'_>)> {
+        let lists = self.lists.iter().enumerate();
+        lists
+            .flat_map(|(node, list)| list.iter().map(move |item| (node, item)))
+            .filter_map(|(node, item)| Some((node, Json::parse(item.get().as_bytes()).ok()?)))
+    }
+
+    pub(crate) fn names(&self) -> Vec<&str> {
+        let nodes = self.nodes.iter();
+        nodes.map(|node| node.info.name.as_str()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use flotilla_planner::view::testing::{World, node};
+
+    #[test]
+    fn ready_nodes_come_first_and_a_fresh_list_replaces_its_own() {
+        let mut world = World::new(3);
+        world.loses(1);
+        for number in 1..=3 {
+            world.lists_volumes(number, &json!([{ "Name": format!("v{number}") }]));
+        }
+        let mut gathered = world.view(|view| Gathered::kept(view, |node| &node.volumes.items));
+        let said = |gathered: &Gathered| {
+            let names = gathered.names();
+            let all = gathered.views();
+            let all = all.map(|(node, item)| format!("{}/{}", names[node], item.text_of("Name")));
+            all.collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(said(&gathered), "host2/v2 host3/v3 host1/v1");
+        gathered.put(node(3), Arc::default());
+        gathered.put(node(7), Arc::default());
+        assert_eq!(said(&gathered), "host2/v2 host1/v1");
+    }
+}

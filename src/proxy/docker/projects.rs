@@ -1,0 +1,55 @@
+//! Refuses compose commands for a project that exists on several nodes as separate projects.
+//!
+//! **Invariant**: a command that names no node changes nothing of such a project.
+
+use std::collections::BTreeSet;
+
+use api_compat::error::ApiError;
+use flotilla_engine::Host;
+use flotilla_model::NodeId;
+use flotilla_planner::view::ProjectHome;
+
+use crate::Proxy;
+use crate::server::node_sockets;
+
+/// Refuses a request about a project that exists on several nodes. This stops compose in time: it looks for a project's
+/// containers before it changes any, and labels everything that it creates.
+pub(crate) fn check_single_project(proxy: &Proxy, project: Option<&str>) -> Result<(), ApiError> {
+    let Some(project) = project.filter(|_| proxy.fleet.only().is_none()) else {
+        return Ok(());
+    };
+    match proxy.manager.view(|view| view.project_home(project)) {
+        ProjectHome::Several(nodes) => Err(several(proxy, project, &nodes)),
+        ProjectHome::Anywhere | ProjectHome::Node(_) => Ok(()),
+    }
+}
+
+fn several(proxy: &Proxy, project: &str, nodes: &BTreeSet<NodeId>) -> ApiError {
+    let mut hosts = proxy.fleet.by_name();
+    hosts.retain(|host| nodes.contains(&host.info.id));
+    let names: Vec<_> = hosts.iter().map(|host| host.info.name.as_str()).collect();
+    let way = hosts.first().map(|host| way_to(proxy, host));
+    ApiError::conflict(format!(
+        "project {project} exists on {}, and is a different one on each: {}",
+        names.join(" and "),
+        way.unwrap_or_default()
+    ))
+}
+
+/// Tells a user of compose how to choose this node: by the node's socket, or by its engine if the manager has no
+/// sockets.
+pub(crate) fn way_to(proxy: &Proxy, host: &Host) -> String {
+    let socket = proxy.settings.socket.as_ref();
+    let socket = socket.map(|pool| node_sockets::beside(pool, &host.info.name));
+    let (endpoint, place) = match socket.filter(|socket| socket.exists()) {
+        Some(socket) => (
+            format!("unix://{}", socket.display()),
+            " on the manager's machine",
+        ),
+        None => (host.info.endpoint.to_string(), ""),
+    };
+    format!(
+        "for that of {} use `DOCKER_HOST={endpoint} docker compose …`{place}",
+        host.info.name
+    )
+}

@@ -1,0 +1,34 @@
+//! The common part of all prunes: the nodes to ask, the request, and the time limit.
+//!
+//! **Invariant**: engines never see Flotilla's own filters.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::filters::Filters;
+use api_compat::query::Query;
+use api_compat::version::ApiVersion;
+use flotilla_engine::{EngineCall, Host};
+
+use crate::Proxy;
+use crate::forward::{engines_query, with_query};
+
+/// Time limit for one node's prune.
+pub(crate) const PRUNE_PATIENCE: Duration = Duration::from_secs(300);
+
+/// Returns the nodes that are to prune, and the request for them.
+pub(crate) fn asked(
+    proxy: &Proxy,
+    path: &str,
+    query: &Query,
+    filters: &Filters,
+    version: ApiVersion,
+) -> (Vec<Arc<Host>>, EngineCall) {
+    let wanted = |host: &Arc<Host>| {
+        filters.exact_match("node", host.info.name.as_str())
+            || filters.exact_match("node", &host.info.id.to_string())
+    };
+    let hosts = proxy.fleet.by_name().into_iter().filter(wanted).collect();
+    let target = with_query(path.to_owned(), &engines_query(query, filters));
+    (hosts, EngineCall::post(target, None).at(version))
+}

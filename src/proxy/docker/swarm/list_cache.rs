@@ -1,0 +1,100 @@
+//! The list of services. Between two requests, only those are rendered anew that have changed.
+//!
+//! **Invariant**: a list shows one state of the cluster, whoever has asked before.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api_compat::swarm::filter;
+use flotilla_control::Manager;
+use flotilla_model::{Service, ServiceId};
+use flotilla_planner::view::View;
+use flotilla_state::Cluster;
+use parking_lot::Mutex;
+
+use super::render;
+
+/// The services as the last list with or without their numbers of tasks had them.
+#[derive(Debug, Default)]
+pub(crate) struct Listed {
+    plain: Mutex<Known>,
+    with_status: Mutex<Known>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    seen: Arc<Cluster>,
+    items: BTreeMap<ServiceId, Item>,
+}
+
+/// A service, and what filters ask of it.
+#[derive(Debug)]
+struct Item {
+    id: String,
+    name: String,
+    /// Its labels and mode. `None` if its spec cannot be read, so that no filter hides it.
+    facts: Option<(BTreeMap<String, String>, &'static str)>,
+    text: String,
+}
+
+impl Listed {
+    /// The services that a client wants to see.
+    pub(super) fn services(
+        &self,
+        manager: &Manager,
+        wanted: &filter::Services,
+        with_status: bool,
+    ) -> String {
+        let known = match with_status {
+            true => &self.with_status,
+            false => &self.plain,
+        };
+        let mut known = known.lock();
+        manager.view(|view| known.follow(view, with_status));
+        known.matching(wanted)
+    }
+}
+
+impl Known {
+    fn follow(&mut self, view: &View<'_>, with_status: bool) {
+        for id in view.cluster.services_changed_since(&self.seen) {
+            match view.cluster.service(id) {
+                Some(service) => {
+                    let item = Item::of(view, service, with_status);
+                    self.items.insert(id, item);
+                }
+                None => drop(self.items.remove(&id)),
+            }
+        }
+        self.seen = Arc::clone(view.cluster);
+    }
+
+    fn matching(&self, wanted: &filter::Services) -> String {
+        let is_wanted = |item: &&Item| {
+            let facts = item.facts.as_ref();
+            facts.is_none_or(|(labels, mode)| {
+                wanted.matches(&filter::Service {
+                    id: &item.id,
+                    name: &item.name,
+                    labels,
+                    mode,
+                })
+            })
+        };
+        let texts = self.items.values().filter(is_wanted);
+        let texts: Vec<_> = texts.map(|item| item.text.as_str()).collect();
+        format!("[{}]", texts.join(","))
+    }
+}
+
+impl Item {
+    fn of(view: &View<'_>, service: &Service, with_status: bool) -> Self {
+        let spec = service.spec.read().ok();
+        Self {
+            id: service.id.to_string(),
+            name: service.name.clone(),
+            facts: spec.map(|spec| (spec.labels, spec.mode.name())),
+            text: render::service(view, service, with_status),
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! `GET /services/{id}/logs` and `GET /tasks/{id}/logs`: the logs of all containers of a service, as one.
+//!
+//! Tasks that have ended are part of it as long as their containers are kept. A client that follows gets new tasks too.
+//!
+//! **Invariant**: the end of one container's log never ends the whole.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::error::ApiError;
+use api_compat::headers::{MULTIPLEXED_STREAM, RAW_STREAM};
+use api_compat::json_view;
+use api_compat::query::Query;
+use api_compat::route::Operation;
+use api_compat::task_logs::{Form, Line, Writer};
+use api_compat::version::ApiVersion;
+use bytes::Bytes;
+use flotilla_control::Manager;
+use flotilla_engine::Fleet;
+use flotilla_model::inventory::RunState;
+use flotilla_model::{ContainerId, ServiceId, Task, TaskId};
+use flotilla_planner::view::View;
+use flotilla_runtime::spawn::Stopping;
+use flotilla_transport::BoxError;
+use futures_util::stream;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, StatusCode};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
+use tokio::time::Instant;
+
+use super::container_log::ContainerLog;
+use super::list::{find_service, find_task};
+use super::log_merge::Merged;
+use crate::Proxy;
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::{self, Outcome};
+
+/// The pause between two looks for containers that have started since.
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
+
+/// The tasks whose logs a client wants.
+#[derive(Debug, Clone, Copy)]
+struct Wanted {
+    service: ServiceId,
+    /// The only task, if one is named.
+    task: Option<TaskId>,
+}
+
+/// One client's stream.
+struct Logs {
+    wanted: Wanted,
+    query: Query,
+    follows: bool,
+    has_terminal: bool,
+    manager: Arc<Manager>,
+    fleet: Arc<Fleet>,
+    known: BTreeSet<ContainerId>,
+    merged: Merged<Writer>,
+    /// The time of the next look for new containers.
+    look_at: Instant,
+    stopping: Stopping,
+}
+
+/// Answers with the logs.
+pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let query = exchange.query()?;
+    if !query.bool("stdout") && !query.bool("stderr") {
+        return Err(ApiError::internal(
+            "Bad parameters: you must choose at least one stream",
+        ));
+    }
+    let (wanted, has_terminal) = proxy.manager.view(|view| find(view, &exchange))?;
+    let form = Form {
+        timestamps: query.bool("timestamps"),
+        details: query.bool("details"),
+        framed: !has_terminal,
+    };
+    let follows = query.bool("follow");
+    let mut logs = Logs {
+        wanted,
+        query: for_engines(&query),
+        follows,
+        has_terminal,
+        manager: Arc::clone(&proxy.manager),
+        fleet: Arc::clone(&proxy.fleet),
+        known: BTreeSet::new(),
+        merged: Merged::new(follows),
+        look_at: Instant::now(),
+        stopping: proxy.fleet.stopping(),
+    };
+    logs.join_new();
+    // The client wants the last lines of what was there, and all of what is new.
+    logs.query.remove("tail");
+    let lines = stream::unfold(logs, move |mut logs| async move {
+        let (writer, line) = logs.next().await?;
+        let line = Bytes::from(line.write(&writer, form));
+        Some((Ok::<_, BoxError>(Frame::data(line)), logs))
+    });
+    let mut reply = reply::status(StatusCode::OK);
+    let content_type = match form.framed && exchange.version >= ApiVersion::new(1, 42) {
+        true => MULTIPLEXED_STREAM,
+        false => RAW_STREAM,
+    };
+    let headers = reply.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    *reply.body_mut() = StreamBody::new(lines).boxed_unsync();
+    Ok(reply)
+}
+
+/// Finds the tasks, and whether they have a terminal.
+fn find(view: &View<'_>, exchange: &Exchange) -> Result<(Wanted, bool), ApiError> {
+    let name = exchange.name();
+    let (wanted, spec) = match exchange.route.operation {
+        Operation::TaskLogs => {
+            let task = find_task(view, name)?;
+            let wanted = Wanted {
+                service: task.service,
+                task: Some(task.id),
+            };
+            (wanted, view.cluster.spec_of(task).unwrap_or_default())
+        }
+        _ => {
+            let service = find_service(view, name)?;
+            let wanted = Wanted {
+                service: service.id,
+                task: None,
+            };
+            (wanted, &*service.spec.text)
+        }
+    };
+    let spec = json_view::View::parse(spec.as_bytes()).ok();
+    let container = spec.and_then(|spec| {
+        let template = spec.get_folded("TaskTemplate")?;
+        template.get_folded("ContainerSpec")
+    });
+    let terminal = container.and_then(|container| container.get_folded("TTY")?.bool());
+    Ok((wanted, terminal == Some(true)))
+}
+
+/// The query for each engine. Time and details are always needed.
+fn for_engines(query: &Query) -> Query {
+    let mut asked = Query::default();
+    for key in ["stdout", "stderr", "follow", "since", "tail"] {
+        if query.contains(key) {
+            asked.set(key, query.text(key));
+        }
+    }
+    asked.set("timestamps", "1");
+    asked.set("details", "1");
+    asked
+}
+
+impl Logs {
+    /// Returns the next line and its writer, or `None` when the stream is over.
+    async fn next(&mut self) -> Option<(Writer, Line)> {
+        if !self.follows {
+            return self.merged.next().await;
+        }
+        loop {
+            let has_logs = !self.merged.is_empty();
+            if !has_logs && self.is_over() {
+                return None;
+            }
+            tokio::select! {
+                biased;
+                () = self.stopping.wait() => return None,
+                () = tokio::time::sleep_until(self.look_at) => self.join_new(),
+                line = self.merged.next(), if has_logs => if line.is_some() {
+                    return line;
+                },
+            }
+        }
+    }
+
+    /// Returns true if nothing can follow: the service is gone, or the only task has ended.
+    fn is_over(&self) -> bool {
+        let cluster = self.manager.cluster();
+        match self.wanted.task {
+            None => cluster.service(self.wanted.service).is_none(),
+            Some(task) => {
+                let task = cluster.task(self.wanted.service, task);
+                task.is_none_or(|task| task.has_ended())
+            }
+        }
+    }
+
+    /// Adds the logs of containers that have started since.
+    fn join_new(&mut self) {
+        self.look_at = Instant::now() + LOOK_AGAIN;
+        for (container, writer) in self.manager.view(|view| self.started(view)) {
+            if !self.known.insert(container) {
+                continue;
+            }
+            let log = ContainerLog::new(
+                Arc::clone(&self.fleet),
+                container,
+                self.query.clone(),
+                self.follows,
+                self.has_terminal,
+            );
+            self.merged.add(writer, log.lines());
+        }
+    }
+
+    /// The containers that have a log.
+    fn started(&self, view: &View<'_>) -> Vec<(ContainerId, Writer)> {
+        let is_wanted = |task: &&Arc<Task>| self.wanted.task.is_none_or(|only| only == task.id);
+        let tasks = view.cluster.tasks_of(self.wanted.service);
+        let started = tasks.filter(is_wanted).filter_map(|task| {
+            let container = view.container_of_task(task)?;
+            let writer = Writer {
+                node: container.host.id.to_string(),
+                service: task.service.to_string(),
+                task: task.id.to_string(),
+            };
+            (container.state != RunState::Created).then_some((container.id, writer))
+        });
+        started.collect()
+    }
+}

@@ -1,0 +1,201 @@
+//! Creates, changes and removes services.
+
+use api_compat::error::ApiError;
+use api_compat::swarm::service_spec::{PortConfig, PublishMode, ServiceSpec};
+use api_compat::swarm::{kept, normalize};
+use flotilla_control::ServiceOrder;
+use flotilla_model::ServiceId;
+use flotilla_planner::view::View;
+use flotilla_state::Cluster;
+use http::StatusCode;
+
+use super::files::check_references;
+use super::image_pinning::pinned;
+use super::list::find_service;
+use super::{missing_networks, version_in};
+use crate::Proxy;
+use crate::docker::networks::lookup::find_for_service;
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::{self, Outcome, from_manager};
+
+/// The header with the credentials for the image's registry.
+const REGISTRY_AUTH: &str = "x-registry-auth";
+
+/// `POST /services/create`.
+pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
+    let spec = spec_in(proxy, &mut exchange).await?;
+    let spec = with_network_ids(proxy, &spec)?;
+    let given = exchange.headers().get(REGISTRY_AUTH).cloned();
+    let (spec, not_pinned) = pinned(proxy, spec, exchange.version, given).await?;
+    let (auth, request) = (registry_auth(&exchange), exchange.attempt.request);
+    let created = proxy
+        .manager
+        .create_service(spec, auth, request, &exchange.peer.caller);
+    let id = created.await.map_err(from_manager)?;
+    let warnings = warnings(proxy, id, not_pinned.into_iter().collect()).await;
+    let body = serde_json::json!({"ID": id, "Warnings": warnings});
+    Ok(reply::json(StatusCode::CREATED, body.to_string()))
+}
+
+/// `POST /services/{id}/update`.
+pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
+    let version = version_in(&exchange, "service")?;
+    let query = exchange.query()?;
+    let id = id_of(proxy, &exchange)?;
+    let mut of_spec = Vec::new();
+    let order = match query.text("rollback") {
+        "" | "none" => {
+            let (spec, repaired) = changed_spec_in(proxy, &mut exchange, id).await?;
+            let given = exchange.headers().get(REGISTRY_AUTH).cloned();
+            let (text, warning) = pinned(proxy, spec, exchange.version, given).await?;
+            of_spec.extend(repaired.into_iter().chain(warning));
+            ServiceOrder::Spec {
+                text,
+                registry_auth: registry_auth(&exchange),
+                auth_from_previous: query.text("registryAuthFrom") == "previous-spec",
+            }
+        }
+        "previous" => ServiceOrder::Rollback,
+        _ => {
+            return Err(ApiError::bad_parameter(
+                "unrecognized rollback option, must be 'none' or 'previous'",
+            ));
+        }
+    };
+    let asked = match &order {
+        ServiceOrder::Spec { text, .. } => Some(text.clone()),
+        ServiceOrder::Rollback => None,
+    };
+    let (request, caller) = (exchange.attempt.request, &exchange.peer.caller);
+    let updated = proxy
+        .manager
+        .update_service(id, version, order, request, caller);
+    let updated = updated.await;
+    let service = proxy.manager.cluster().service(id).cloned();
+    let is_as_asked = service
+        .zip(asked)
+        .is_some_and(|(service, asked)| service.spec.is_result_of(&asked));
+    let updated = exchange.attempt.updated(updated, is_as_asked);
+    updated.map_err(from_manager)?;
+    let warnings = warnings(proxy, id, of_spec).await;
+    reply::ok_json(&serde_json::json!({"Warnings": warnings}))
+}
+
+/// A rollback that a client asks for. The request does not say to which spec, so the next leader cannot tell whether it is done.
+#[derive(Debug)]
+pub(crate) struct Rollback {
+    service: ServiceId,
+    version: u64,
+    spec: String,
+}
+
+impl Rollback {
+    /// Reads an update. `None` unless it rolls back the version that this manager has.
+    pub(crate) fn asked(proxy: &Proxy, exchange: &Exchange) -> Option<Self> {
+        if exchange.query().ok()?.text("rollback") != "previous" {
+            return None;
+        }
+        let service = id_of(proxy, exchange).ok()?;
+        let version = version_in(exchange, "service").ok()?;
+        let cluster = proxy.manager.cluster();
+        let known = cluster
+            .service(service)
+            .filter(|it| it.version == version)?;
+        let spec = known.previous.clone()?.restored_after(&known.spec).text;
+        Some(Self {
+            service,
+            version,
+            spec,
+        })
+    }
+
+    /// Returns true if the service has gone back.
+    pub(crate) fn is_done(&self, cluster: &Cluster) -> bool {
+        let now = cluster.service(self.service);
+        now.is_some_and(|now| now.version != self.version && *now.spec.text == *self.spec)
+    }
+}
+
+/// Adds the warnings about the ports and sockets of a changed service.
+async fn warnings(proxy: &Proxy, id: ServiceId, mut warnings: Vec<String>) -> Vec<String> {
+    let service = proxy.manager.cluster().service(id).cloned();
+    if let Some(service) = service {
+        warnings.extend(proxy.entry.service_warnings(&service).await);
+        warnings.extend(proxy.manager.socket_warning(&service));
+        let spec = service.spec.read();
+        warnings.extend(spec.iter().flat_map(api_compat::label_warnings::of_service));
+    }
+    warnings
+}
+
+/// `DELETE /services/{id}`.
+pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let id = id_of(proxy, &exchange)?;
+    let removed = proxy.manager.remove_service(id, &exchange.peer.caller);
+    removed.await.map_err(from_manager)?;
+    Ok(reply::status(StatusCode::OK))
+}
+
+fn id_of(proxy: &Proxy, exchange: &Exchange) -> Result<ServiceId, ApiError> {
+    let find = |view: &View<'_>| Ok::<_, ApiError>(find_service(view, exchange.name())?.id);
+    proxy.manager.view(find)
+}
+
+/// The credentials that a client sends along. An empty set of them is none.
+fn registry_auth(exchange: &Exchange) -> Option<String> {
+    let auth = exchange.headers().get(REGISTRY_AUTH)?.to_str().ok()?;
+    (!auth.is_empty()).then(|| auth.to_owned())
+}
+
+/// Reads the spec in the body of an update, and returns it with warnings. Refuses what can only be decided when a service is
+/// created.
+async fn changed_spec_in(
+    proxy: &Proxy,
+    exchange: &mut Exchange,
+    id: ServiceId,
+) -> Result<(String, Vec<String>), ApiError> {
+    let text = spec_in(proxy, exchange).await?;
+    let cluster = proxy.manager.cluster();
+    let Some(service) = cluster.service(id) else {
+        return Ok((with_network_ids(proxy, &text)?, Vec::new()));
+    };
+    let (text, warnings) = missing_networks::repair(&cluster, service, text)?;
+    let text = with_network_ids(proxy, &text)?;
+    let current = service.spec.read()?;
+    current.check_change(&ServiceSpec::parse(&text)?)?;
+    Ok((text, warnings))
+}
+
+fn with_network_ids(proxy: &Proxy, text: &str) -> Result<String, ApiError> {
+    proxy
+        .manager
+        .view(|view| kept::with_network_ids(text, |network| find_for_service(view, network)))
+}
+
+/// Reads the spec in a body. Refuses ports that nobody would open.
+async fn spec_in(proxy: &Proxy, exchange: &mut Exchange) -> Result<String, ApiError> {
+    let body = exchange.read_json().await?;
+    let text = String::from_utf8(body.to_vec())
+        .map_err(|_| ApiError::bad_parameter("invalid JSON: it is not UTF-8"))?;
+    let spec = ServiceSpec::parse(&text)?;
+    let mut ports = spec.ports.iter();
+    let ingress = ports.find(|port| port.mode == PublishMode::Ingress);
+    if let Some(port) = ingress.filter(|_| !proxy.entry.is_open()) {
+        return Err(ApiError::bad_parameter(format!(
+            "port {} cannot be published for all nodes, because the managers listen on no ports (--entry-point=off): publish it on \
+             the tasks' own nodes with mode=host",
+            port.target
+        )));
+    }
+    let is_sctp = |port: &&PortConfig| port.protocol == "sctp" && port.mode == PublishMode::Ingress;
+    if let Some(port) = spec.ports.iter().find(is_sctp) {
+        return Err(ApiError::not_implemented(format!(
+            "the managers do not pass SCTP on: publish port {} on the tasks' own nodes with mode=host",
+            port.target
+        )));
+    }
+    check_references(&proxy.manager.cluster(), &spec)?;
+    let text = kept::for_version(&text, exchange.version)?;
+    normalize::check(&text)?;
+    Ok(text)
+}

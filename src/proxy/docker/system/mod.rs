@@ -1,0 +1,323 @@
+//! `/_ping`, `/version`, `/info`, `/system/df`, `/auth`: the cluster as one engine.
+
+mod cluster_info;
+mod versions;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use api_compat::disk_usage::{self, Usage};
+use api_compat::error::ApiError;
+use api_compat::headers::Identity;
+use api_compat::info::{self, Pool};
+use api_compat::json_view::{Malformed, View as Json};
+use api_compat::route::Operation;
+use api_compat::version::ApiVersion;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_model::NO_NODES;
+use flotilla_model::inventory::{Container, Liveness};
+use flotilla_planner::view::View;
+use flotilla_runtime::clock;
+use flotilla_transport::full;
+use http::header::{CONTENT_LENGTH, USER_AGENT};
+use http::{HeaderValue, StatusCode};
+
+use crate::Proxy;
+use crate::docker::{swarm, volumes};
+use crate::forward::exchange::{Exchange, Peer};
+use crate::forward::nodes::order_by_health;
+use crate::forward::reply::{self, Outcome, Reply};
+use crate::forward::{any_node, fan_out, with_query};
+use crate::server::tls;
+
+/// Time for which the advertised version is kept. It is recomputed earlier if a node comes or goes.
+const ADVERTISED_FOR: Duration = Duration::from_secs(1);
+/// Time limit for the engine of a one-node cluster. After that its last known answer is used.
+const ONE_ENGINE_PATIENCE: Duration = Duration::from_secs(2);
+/// Time limit for disk usage: engines walk all their volumes for it.
+const DISK_USAGE_PATIENCE: Duration = Duration::from_secs(30);
+
+/// The identity in replies, and the newest API version that any reply has named. That version never drops while the
+/// manager runs, or long-lived clients would break when an older node joins.
+#[derive(Debug, Default)]
+pub(crate) struct Advertised(Mutex<Kept>);
+
+#[derive(Debug, Default)]
+struct Kept {
+    newest: Option<ApiVersion>,
+    identity: Option<(Instant, usize, Identity)>,
+}
+
+/// The identity headers of a reply sent now.
+pub(crate) fn identity(proxy: &Proxy) -> Identity {
+    let hosts = proxy.fleet.hosts();
+    let now = clock::instant();
+    let mut kept = proxy
+        .versions
+        .0
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
+    if let Some((at, count, identity)) = &kept.identity
+        && *count == hosts.len()
+        && now.duration_since(*at) < ADVERTISED_FOR
+    {
+        return identity.clone();
+    }
+    let engines = hosts.values();
+    let engines: Vec<_> = engines
+        .map(|host| (host.is_up(), host.client.window().max))
+        .collect();
+    let found = versions::advertised(&engines, kept.newest);
+    kept.newest = found.or(kept.newest);
+    let version = proxy.settings.advertise.or(found);
+    let facts: Vec<_> = hosts.values().map(|host| host.facts()).collect();
+    let identity = versions::identity(&facts, version.unwrap_or(ApiVersion::MAX));
+    kept.identity = Some((now, hosts.len(), identity.clone()));
+    identity
+}
+
+/// Answers requests about the system as a whole.
+pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let agent = exchange.headers().get(USER_AGENT);
+    let is_cli = agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Docker-Client/"));
+    match exchange.route.operation {
+        Operation::Ping | Operation::PingHead => Ok(ping(proxy, exchange.route.operation)),
+        Operation::Version => version(proxy, exchange.version).await,
+        Operation::Info => system_info(proxy, exchange.version, &exchange.peer, is_cli).await,
+        Operation::DiskUsage => disk_usage(proxy, exchange).await,
+        _ => any_node::any_node(proxy, exchange).await,
+    }
+}
+
+fn ping(proxy: &Proxy, operation: Operation) -> Reply {
+    let body: &'static [u8] = if operation == Operation::Ping {
+        b"OK"
+    } else {
+        b""
+    };
+    let mut reply = reply::status(StatusCode::OK);
+    *reply.body_mut() = full(body);
+    let swarm = match proxy.manager.cluster().swarm() {
+        Some(_) => "active/manager",
+        None => "inactive",
+    };
+    identity(proxy).put_ping(reply.headers_mut(), swarm);
+    reply
+        .headers_mut()
+        .insert(CONTENT_LENGTH, HeaderValue::from(body.len()));
+    reply
+}
+
+/// `GET /version`: with one node, its engine's own answer plus a component for Flotilla.
+async fn version(proxy: &Proxy, client: ApiVersion) -> Outcome {
+    let identity = identity(proxy);
+    let ours = our_component(proxy);
+    if let Some(host) = proxy.fleet.only()
+        && let Some(body) = ask_only(&host, "/version", client).await
+        && let Ok(body) = versions::of_one(&body, &identity, &ours)
+    {
+        return Ok(reply::json(StatusCode::OK, body));
+    }
+    let hosts = proxy.fleet.hosts();
+    let facts = hosts.values().map(|host| host.facts());
+    let platform = versions::majority(facts.map(|facts| (facts.os.clone(), facts.arch.clone())));
+    let body = versions::of_all(&identity, &platform, &ours);
+    Ok(reply::json(StatusCode::OK, body))
+}
+
+fn our_component(proxy: &Proxy) -> String {
+    let hosts = proxy.fleet.hosts();
+    let manager = &proxy.manager;
+    let is_ready =
+        |host: &&Arc<Host>| host.health().liveness == Liveness::Ready && manager.takes_work(host);
+    let ready = hosts.values().filter(is_ready).count();
+    versions::component(hosts.len(), ready, proxy.fleet.joining().len())
+}
+
+/// Asks the only engine. Returns `None` if it does not answer in time.
+async fn ask_only(host: &Arc<Host>, path: &str, client: ApiVersion) -> Option<bytes::Bytes> {
+    let asked = host.ask(EngineCall::get(path).at(client));
+    tokio::time::timeout(ONE_ENGINE_PATIENCE, asked)
+        .await
+        .ok()?
+        .ok()
+        .map(|answer| answer.body)
+}
+
+/// `GET /info`: with one node, its engine's own answer. With several, their last known answers, so that no node delays
+/// it.
+async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer, is_cli: bool) -> Outcome {
+    let invalid_response =
+        |error: Malformed| ApiError::internal(format!("an engine's info: {error}"));
+    let swarm = swarm::in_info(proxy).await;
+    let certificates = flotilla_ingress::certificate_failures(&proxy.manager.cluster());
+    if let Some(host) = proxy.fleet.only()
+        && let Some(body) = ask_only(&host, "/info", client).await
+    {
+        let body = info::with_warnings(&body, &certificates).map_err(invalid_response)?;
+        return Ok(reply::json(
+            StatusCode::OK,
+            info::of_one(&body, swarm.as_ref()).map_err(invalid_response)?,
+        ));
+    }
+    let hosts = proxy.fleet.by_name();
+    let facts: Vec<_> = order_by_health(hosts.clone())
+        .iter()
+        .map(|host| host.facts())
+        .collect();
+    let views: Vec<_> = facts
+        .iter()
+        .filter_map(|facts| Json::parse(&facts.info).ok())
+        .collect();
+    let mut pool = pool(proxy, &hosts);
+    pool.swarm = swarm;
+    pool.warnings.extend(tls::expiry_warning(proxy, peer));
+    pool.warnings.extend(certificates);
+    let networks = proxy.manager.network_warnings().into_iter();
+    pool.warnings.extend(
+        networks.map(|why| format!("WARNING: {why} (`flotilla network check` says what to do)")),
+    );
+    let advice = proxy.manager.rebalance_advice().await;
+    pool.warnings.extend(advice.map(|why| {
+        format!("WARNING: {why}: `flotilla rebalance` evens that out (--dry-run shows how)")
+    }));
+    for host in proxy.fleet.lost().values() {
+        let waiting = proxy.manager.waiting_for(host.info.id).await;
+        if !waiting.is_empty() {
+            pool.warnings.push(format!(
+                "WARNING: containers wait for node {}: {}",
+                host.info.name,
+                by_reason(&waiting)
+            ));
+        }
+    }
+    let merged = info::merge(&views, &pool).map_err(invalid_response)?;
+    let mut body = info::for_version(&merged, client).map_err(invalid_response)?;
+    if is_cli {
+        body = info::for_cli(&body).map_err(invalid_response)?;
+    }
+    Ok(reply::json(StatusCode::OK, body))
+}
+
+/// The names of containers that wait, with a reason for all that have the same one.
+fn by_reason(waiting: &BTreeMap<String, String>) -> String {
+    let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (name, why) in waiting {
+        reasons.entry(why).or_default().push(name);
+    }
+    let told = reasons
+        .iter()
+        .map(|(why, names)| format!("{} ({why})", names.join(", ")));
+    told.collect::<Vec<_>>().join("; ")
+}
+
+fn pool(proxy: &Proxy, hosts: &[Arc<Host>]) -> Pool {
+    let joining = proxy.fleet.joining();
+    let now = clock::now();
+    let mut images = BTreeSet::new();
+    let mut pool = Pool {
+        name: proxy.settings.cluster_name.clone(),
+        server_version: identity(proxy).engine_version,
+        ..cluster_info::begin(&proxy.manager.cluster(), hosts.len(), joining.len(), now)
+    };
+    let managers = proxy.settings.managers.as_ref();
+    let managers = managers.map_or_else(Vec::new, |all| all.list());
+    cluster_info::add_managers(&mut pool, &managers);
+    for host in hosts {
+        let (seen, health) = (host.observed(), proxy.manager.health_of(host));
+        images.extend(seen.images.all().iter().map(|image| image.id.clone()));
+        let add = |view: &View<'_>| cluster_info::add_node(&mut pool, view, &seen, &health, now);
+        proxy.manager.view(add);
+    }
+    if hosts.is_empty() && joining.is_empty() {
+        pool.warnings.push(format!("WARNING: {NO_NODES}"));
+    }
+    for (endpoint, reason) in joining {
+        cluster_info::add_joining(&mut pool, &endpoint, &reason);
+    }
+    pool.images = images.len();
+    pool.warnings.extend(crate::docker::images::warnings(proxy));
+    pool
+}
+
+/// `GET /system/df`: the disk usage of all nodes, added up.
+async fn disk_usage(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let query = exchange.query()?;
+    let kinds: Vec<&str> = if exchange.version < ApiVersion::new(1, 42) {
+        Vec::new()
+    } else {
+        query.all("type").collect()
+    };
+    if let Some(unknown) = kinds.iter().find(|kind| !disk_usage::KINDS.contains(kind)) {
+        return Err(ApiError::bad_parameter(format!(
+            "unknown object type: {unknown}"
+        )));
+    }
+    let asks = |kind| kinds.is_empty() || kinds.contains(&kind);
+    let target = with_query("/system/df".to_owned(), exchange.raw_query());
+    let call = EngineCall::get(target).at(exchange.version);
+    let (answers, missing) = fan_out::ask(proxy.fleet.by_name(), &call, DISK_USAGE_PATIENCE)
+        .await
+        .merge()?;
+    let invalid_response = |host: &Host, error: &dyn std::fmt::Display| {
+        ApiError::internal(format!(
+            "[node {}] its answer cannot be read: {error}",
+            host.info.name
+        ))
+    };
+    let mut usages = Vec::with_capacity(answers.len());
+    for (host, answer) in &answers {
+        let body = Json::parse(&answer.body).map_err(|error| invalid_response(host, &error))?;
+        let containers = match body.get("Containers").filter(|_| asks("container")) {
+            Some(list) => Some(
+                shown_containers(list, host, exchange.version)
+                    .map_err(|error| invalid_response(host, &error))?,
+            ),
+            None => None,
+        };
+        usages.push(Usage {
+            node: host.info.name.as_str(),
+            body,
+            containers,
+        });
+    }
+    let unmade = match asks("volume") {
+        true => volumes::unmade(&proxy.manager.cluster())?,
+        false => Vec::new(),
+    };
+    let internal = |error: Malformed| ApiError::internal(error.to_string());
+    let unmade: Result<Vec<_>, _> = unmade.iter().map(|volume| Json::parse(volume)).collect();
+    let merged = disk_usage::merge(&usages, &unmade.map_err(internal)?).map_err(internal)?;
+    let mut reply = reply::json(StatusCode::OK, merged);
+    missing.mark(&mut reply);
+    Ok(reply)
+}
+
+/// One node's containers, rendered as in lists.
+fn shown_containers(
+    list: Json<'_>,
+    host: &Host,
+    version: ApiVersion,
+) -> Result<Vec<String>, String> {
+    list.elements()
+        .filter_map(|item| {
+            let read = Container::read(item.as_json().as_bytes(), &host.info);
+            let container = match read {
+                Ok(container) if container.switch_of.is_some() || container.is_helper() => {
+                    return None;
+                }
+                Ok(container) => container,
+                Err(error) => return Some(Err(error.to_string())),
+            };
+            let mut shown = Vec::new();
+            container.render(
+                &mut shown,
+                version,
+                &item.text_of("State"),
+                &item.text_of("Status"),
+            );
+            Some(Ok(String::from_utf8_lossy(&shown).into_owned()))
+        })
+        .collect()
+}

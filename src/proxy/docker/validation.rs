@@ -1,0 +1,123 @@
+//! Finds what is wrong with a request about a container or an exec instance that does not exist.
+//!
+//! An engine checks a request before it looks for the object, so a malformed one is a 400 even then. Its rules are many
+//! and change with its versions. So one engine gets the same request about an id that nothing has. Its error is the
+//! answer, unless it only misses the object too.
+//!
+//! **Invariant**: the question changes nothing on the engine, and delays no request for long.
+
+use std::time::Duration;
+
+use api_compat::error::ApiError;
+use api_compat::route::Operation;
+use flotilla_engine::EngineCall;
+use flotilla_model::ContainerId;
+use flotilla_runtime::clock;
+use flotilla_transport::full;
+use http::header::CONTENT_TYPE;
+use http::{Method, StatusCode};
+
+use crate::Proxy;
+use crate::forward::exchange::Exchange;
+use crate::forward::{nodes, with_query};
+
+/// Time limit for the engine. Without its answer, the object is simply missing.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// Returns the engine's error for a malformed request about a missing container. Returns `None` if the container exists
+/// or nothing else is wrong.
+pub(crate) async fn malformed_for_container(
+    proxy: &Proxy,
+    exchange: &mut Exchange,
+) -> Option<ApiError> {
+    if !is_judged_first(exchange) {
+        return None;
+    }
+    let query = exchange.query().ok()?;
+    let name = match exchange.route.operation {
+        Operation::Commit => query.text("container"),
+        _ => exchange.name(),
+    };
+    let is_missing = |error: &ApiError| error.status == StatusCode::NOT_FOUND;
+    let missing = proxy.container(name).err().filter(is_missing);
+    missing.as_ref()?;
+    malformed(proxy, exchange).await
+}
+
+/// Returns the engine's error for a malformed request about a missing object. Returns `None` if nothing else is wrong.
+pub(crate) async fn malformed(proxy: &Proxy, exchange: &mut Exchange) -> Option<ApiError> {
+    if !is_judged_first(exchange) {
+        return None;
+    }
+    let body = match exchange.route.operation {
+        Operation::Commit
+        | Operation::ContainerUpdate
+        | Operation::ExecCreate
+        | Operation::ExecStart => match exchange.read_json().await {
+            Ok(body) => Some(body),
+            Err(error) => return Some(error),
+        },
+        _ => None,
+    };
+    if let Some(body) = &body {
+        *exchange.request.body_mut() = full(body.clone());
+    }
+    let nothing = ContainerId::from_bytes(clock::random_bytes()).to_string();
+    let (operation, mut query) = (exchange.route.operation, exchange.query().ok()?);
+    let target = if operation == Operation::Commit {
+        query.set("container", &nothing);
+        with_query(operation.target(&[]), &query.encode())
+    } else {
+        let path = operation.target(&[&nothing, &exchange.route.checkpoint]);
+        with_query(path, exchange.raw_query())
+    };
+    let call = EngineCall {
+        // The answer to a `HEAD` has no message.
+        method: match exchange.request.method() {
+            &Method::HEAD => Method::GET,
+            method => method.clone(),
+        },
+        body: body.filter(|body| !body.is_empty()),
+        ..EngineCall::get(target)
+    };
+    let call = call
+        .at(exchange.version)
+        .of_type(exchange.headers().get(CONTENT_TYPE).cloned());
+    let host = nodes::order_by_health(nodes::up(proxy))
+        .into_iter()
+        .next()?;
+    let answer = tokio::time::timeout(PATIENCE, host.call(call)).await;
+    let answer = answer.ok()?.ok()?;
+    let is_judged = answer.status != StatusCode::NOT_FOUND
+        && (answer.status.is_client_error() || answer.status.is_server_error());
+    is_judged.then(|| ApiError {
+        status: answer.status,
+        message: answer.message().replace(&nothing, exchange.name()),
+    })
+}
+
+/// Returns true if the request has a part that an engine checks before it looks for the object.
+fn is_judged_first(exchange: &Exchange) -> bool {
+    use Operation as O;
+    match exchange.route.operation {
+        O::ContainerLogs
+        | O::ContainerStatPath
+        | O::ContainerArchive
+        | O::ContainerExtract
+        | O::ContainerResize
+        | O::ContainerUpdate
+        | O::CheckpointList
+        | O::CheckpointCreate
+        | O::CheckpointDelete
+        | O::Commit
+        | O::ExecCreate
+        | O::ExecStart
+        | O::ExecResize => true,
+        O::ContainerStart
+        | O::ContainerStop
+        | O::ContainerRestart
+        | O::ContainerKill
+        | O::ContainerWait => !exchange.raw_query().is_empty(),
+        _ => false,
+    }
+}

@@ -1,0 +1,150 @@
+//! `POST /volumes/create`: records a volume. The first container that mounts it binds it to a node.
+
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use api_compat::labels::GROUP;
+use api_compat::route::Operation;
+use api_compat::volume_create::VolumeCreate;
+use api_compat::volume_labels;
+use bytes::Bytes;
+use flotilla_engine::{EngineReply, Host, ListKind};
+use flotilla_model::{Caller, NodeId, VolumeSpec};
+use flotilla_runtime::clock;
+use flotilla_state::Refusal;
+use http::StatusCode;
+
+use super::new_volume::{NewVolume, check_supported, new_volume};
+use super::show;
+use crate::Proxy;
+use crate::docker::projects;
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::{Outcome, from_engine, from_manager};
+use crate::forward::{forward, nodes, with_query};
+
+/// Creates a volume, or a record of one.
+pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
+    if proxy.fleet.hosts().is_empty() {
+        return Err(nodes::nobody(proxy));
+    }
+    let cluster = proxy.manager.cluster();
+    let only = proxy.fleet.only();
+    let only = only.filter(|_| !cluster.has_superseded_volumes() && !cluster.has_deferred());
+    let body = match &only {
+        Some(_) => exchange.read_body().await?,
+        None => exchange.read_json().await?,
+    };
+    let body = volume_labels::normalise_create(&body)?.map_or(body, Into::into);
+    if let Some(host) = only {
+        return make_on_the_only_one(proxy, &host, exchange, body).await;
+    }
+    let wanted = VolumeCreate::parse(&body)?;
+    check_supported(&wanted)?;
+    let labels = wanted.labels.as_ref();
+    let project = labels.and_then(|labels| labels.get(GROUP));
+    projects::check_single_project(proxy, project.map(String::as_str))?;
+    let manager = &proxy.manager;
+    let caller = &exchange.peer.caller;
+    let resolved = manager.resolve_missing_volume(&wanted.name, caller).await;
+    check_created(&wanted.name, resolved)?;
+    let decide = || manager.view(|view| new_volume(view, wanted.clone(), made_up_name()));
+    let mut new = decide()?;
+    // The node's list may still show a volume that has just been removed. Its record would be forgotten again.
+    if let NewVolume::Record(_, Some(node)) = new
+        && let Some(host) = proxy.fleet.host(&node).filter(|host| host.is_up())
+    {
+        host.reread(ListKind::Volumes).await;
+        new = decide()?;
+    }
+    let name = match new {
+        NewVolume::MakeOn(node, spec) => make_there(proxy, spec, node, caller).await?,
+        NewVolume::Record(spec, has_it) => {
+            let name = spec.name.clone();
+            let added = manager.add_volume(spec, has_it, caller).await;
+            added.map_err(|error| in_a_create(&name, error))?;
+            name
+        }
+    };
+    let mut reply = show(proxy, &name, exchange.version).await?;
+    if reply.status() == StatusCode::OK {
+        *reply.status_mut() = StatusCode::CREATED;
+    }
+    Ok(reply)
+}
+
+async fn make_on_the_only_one(
+    proxy: &Proxy,
+    host: &Arc<Host>,
+    exchange: Exchange,
+    body: Bytes,
+) -> Outcome {
+    let name = VolumeCreate::parse(&body).map(|wanted| wanted.name);
+    let target = with_query(Operation::VolumeCreate.target(&[]), exchange.raw_query());
+    let _turn = proxy.manager.volume_creation_turn(host.info.id).await;
+    let reply = forward(host, &target, exchange.again(body)).await?;
+    if reply.status().is_success() {
+        host.reread(ListKind::Volumes).await;
+        if let Some(name) = name.ok().filter(|name| !name.is_empty()) {
+            record(proxy, host, &name, &exchange.peer.caller).await?;
+        }
+    }
+    Ok(reply)
+}
+
+/// Records a volume that the engine has created. Without a record it could be taken for a stray, and a manager that starts while
+/// the node is down would not know of it.
+async fn record(proxy: &Proxy, host: &Host, name: &str, caller: &Caller) -> Result<(), ApiError> {
+    let Some(spec) = host.volumes().spec(name) else {
+        // The node was lost before it listed the volume, or somebody has removed it on the engine.
+        return host.ready().map_err(from_engine);
+    };
+    let added = proxy.manager.add_volume(spec, Some(host.info.id), caller);
+    added.await.map_err(|error| in_a_create(name, error))
+}
+
+/// Creates a name as engines do: 64 hexadecimal digits.
+fn made_up_name() -> String {
+    let bytes: [u8; 32] = clock::random_bytes();
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Creates the volume of `node/name` at once, on that node. Returns its name.
+async fn make_there(
+    proxy: &Proxy,
+    spec: VolumeSpec,
+    node: NodeId,
+    caller: &Caller,
+) -> Result<String, ApiError> {
+    let name = spec.name.clone();
+    let made = match proxy.fleet.host(&node) {
+        Some(host) => proxy.manager.add_volume_on(spec, &host, caller).await,
+        None => Err(flotilla_control::Error::Refused(Refusal::NoSuchNode {
+            node,
+        })),
+    };
+    check_created(&name, made)?;
+    Ok(name)
+}
+
+/// Turns a failed create, or an engine's refusal of it, into the client's error.
+fn check_created(
+    name: &str,
+    outcome: Result<Option<EngineReply>, flotilla_control::Error>,
+) -> Result<(), ApiError> {
+    match outcome.map_err(|error| in_a_create(name, error))? {
+        None => Ok(()),
+        Some(refused) => Err(ApiError {
+            status: refused.status,
+            message: refused.message(),
+        }),
+    }
+}
+
+/// Adds the prefix that an engine puts before its refusal of a create.
+fn in_a_create(name: &str, error: flotilla_control::Error) -> ApiError {
+    let error = from_manager(error);
+    if error.status == StatusCode::CONFLICT {
+        return ApiError::conflict(format!("create {name}: {}", error.message));
+    }
+    error
+}

@@ -1,0 +1,350 @@
+//! Decides which volumes a list shows.
+//!
+//! **Invariant**: a volume that a compose project's list shows belongs to that project. Compose removes what it finds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use api_compat::json_edit::quote;
+use api_compat::json_view::{Malformed, View as Json};
+use api_compat::labels::project_in;
+use api_compat::volume_list::{Volume as Listed, VolumeQuery};
+use flotilla_model::inventory::NodeInfo;
+use flotilla_model::{NodeId, Realm, Residence, Volume, VolumeKind};
+use flotilla_state::Cluster;
+
+use super::records::rendered;
+use super::rows::{Place, Row, Source, rows};
+use crate::docker::node_lists::Gathered;
+
+/// A request for a list, with all that is known to answer it.
+pub(super) struct Listing<'a> {
+    pub(super) cluster: &'a Cluster,
+    pub(super) wanted: &'a VolumeQuery,
+    /// The lists that the nodes last sent.
+    pub(super) kept: &'a Gathered,
+    /// The engines' own answers, if only they know which volumes are in use.
+    pub(super) asked: Option<&'a Gathered>,
+    /// The nodes whose volumes belong to the compose project in the filters, or `None` for all nodes.
+    pub(super) project_nodes: Option<BTreeSet<NodeId>>,
+}
+
+/// The volumes of a list by node and name.
+type ByPlace<'a> = Vec<((usize, String), Listed<'a>)>;
+
+impl Listing<'_> {
+    /// The body of the list. `silent` says why nodes cannot be asked: their volumes are shown as last seen.
+    pub(super) fn body(&self, silent: &[String]) -> Result<Vec<u8>, ApiError> {
+        let mut body = br#"{"Volumes":["#.to_vec();
+        body.extend_from_slice(&self.items()?.join(&b','));
+        body.extend_from_slice(b"],\"Warnings\":");
+        body.extend_from_slice(warnings(silent).as_bytes());
+        body.push(b'}');
+        Ok(body)
+    }
+
+    fn items(&self) -> Result<Vec<Vec<u8>>, ApiError> {
+        let present = by_place(self.kept);
+        let asked = self.asked.map(by_place);
+        // Compose 5 recreates a container whose mount is not named as the project's list names the volume, so a project on one
+        // node gets no `node/` before its names.
+        let is_one_node = self
+            .project_nodes
+            .as_ref()
+            .is_some_and(|nodes| nodes.len() == 1);
+        let mut items = Vec::new();
+        for Row { source, shown_as } in self.rows(&present) {
+            let Source::Listed(at) = source else {
+                items.extend(self.recorded(&shown_as)?);
+                continue;
+            };
+            let (place, volume) = &present[at];
+            let has_it = |asked: &ByPlace<'_>| {
+                let found = asked.binary_search_by(|(other, _)| other.cmp(place));
+                found.is_ok()
+            };
+            let is_kept = asked.as_ref().is_none_or(has_it);
+            if self.shows(volume, is_kept) {
+                let name: &str = if is_one_node { &volume.name } else { &shown_as };
+                items.extend(shown(self.wanted, volume, name)?);
+            }
+        }
+        Ok(items)
+    }
+
+    /// Returns true if the volume passes the filters by node, project and use. `is_kept` is the engine's word.
+    fn shows(&self, volume: &Listed<'_>, is_kept: bool) -> bool {
+        let node = &self.kept.nodes[volume.node].info;
+        let record = self.cluster.volume(Realm::DEFAULT, &volume.name);
+        // A client that looks for a project's volumes wants those that replaced the superseded ones.
+        let is_superseded = self.cluster.is_superseded_volume(node.id, &volume.name);
+        if is_superseded && self.wanted.filters().contains("label") {
+            return false;
+        }
+        let is_shared = record.is_some_and(|record| record.spec.kind() == VolumeKind::Shared);
+        let is_used = record.map(|record| self.is_in_use(record));
+        use_is_wanted(self.wanted.dangling(), is_kept, is_used, is_shared)
+            && self.wants(node)
+            && self.is_of_project(node, record)
+    }
+
+    /// Returns true if the node's volume belongs to the project in the filters, if there is one.
+    fn is_of_project(&self, node: &NodeInfo, record: Option<&Arc<Volume>>) -> bool {
+        let home = record.and_then(|record| record.residence.bound());
+        let nodes = self.project_nodes.as_ref();
+        nodes.is_none_or(|nodes| nodes.contains(&node.id))
+            && (project_in(self.wanted.filters()).is_none()
+                || home.is_none_or(|home| home == node.id))
+    }
+
+    /// The volume of a record that no node lists, if it passes the filters.
+    fn recorded(&self, name: &str) -> Result<Option<Vec<u8>>, ApiError> {
+        let Some(record) = self.cluster.volume(Realm::DEFAULT, name) else {
+            return Ok(None);
+        };
+        let home = record.residence.bound();
+        let home = home.and_then(|home| self.kept.nodes.iter().find(|node| node.info.id == home));
+        let is_here = match home {
+            Some(node) => self.wants(&node.info),
+            None => !self.wanted.filters().contains("node"),
+        };
+        let is_used = Some(self.is_in_use(record));
+        if !is_here || !use_is_wanted(self.wanted.dangling(), false, is_used, true) {
+            return Ok(None);
+        }
+        let json = rendered(record)?;
+        let json = Json::parse(&json).map_err(unreadable)?;
+        shown(self.wanted, &Listed::of(json, usize::MAX), name)
+    }
+
+    fn wants(&self, node: &NodeInfo) -> bool {
+        let id = node.id.to_string();
+        self.wanted.wants_node(node.name.as_str(), &id)
+    }
+
+    fn is_in_use(&self, volume: &Volume) -> bool {
+        self.cluster.volume_users(volume.realm, &volume.spec.name) > 0
+    }
+
+    /// The rows of the whole list. Strays and volumes with a deferred removal are left out.
+    fn rows(&self, present: &ByPlace<'_>) -> Vec<Row> {
+        let nodes = || self.kept.nodes.iter().enumerate();
+        let due: BTreeSet<(usize, &str)> = nodes()
+            .flat_map(|(at, node)| {
+                let id = node.info.id;
+                let watched = self.cluster.watched_volumes_on(id).map(|(name, _)| name);
+                let strays = watched.filter(move |name| self.cluster.is_stray_volume(id, name));
+                let due = self.cluster.deferred_volumes_on(id).chain(strays);
+                due.map(move |name| (at, name))
+            })
+            .collect();
+        let superseded: BTreeSet<(usize, &str)> = nodes()
+            .flat_map(|(at, node)| {
+                let superseded = self.cluster.superseded_volumes_on(node.info.id);
+                superseded.map(move |name| (at, name))
+            })
+            .collect();
+        let listed = present.iter();
+        let listed: Vec<_> = listed
+            .map(|((node, name), _)| (*node, name.as_str()))
+            .collect();
+        let (names, places) = (self.kept.names(), self.places());
+        rows(&listed, &due, &superseded, &names, &places)
+    }
+
+    /// The places of the volumes that have a record, by name.
+    fn places(&self) -> BTreeMap<&str, Place> {
+        let index = |id| self.kept.nodes.iter().position(|node| node.info.id == id);
+        let places = self.cluster.volumes().map(|volume| {
+            let place = match &volume.residence {
+                Residence::Unbound => Place::Unbound,
+                Residence::On { node, .. } => Place::On(index(*node)),
+                Residence::Shared { .. } => Place::Shared,
+                Residence::PerNode { .. } => Place::PerNode,
+            };
+            (volume.spec.name.as_str(), place)
+        });
+        places.collect()
+    }
+}
+
+/// All volumes that the nodes list, sorted by node index and name.
+fn by_place(gathered: &Gathered) -> ByPlace<'_> {
+    let mut all: Vec<_> = gathered
+        .views()
+        .map(|(node, json)| Listed::of(json, node))
+        .map(|volume| ((volume.node, volume.name.clone().into_owned()), volume))
+        .collect();
+    all.sort_by(|(one, _), (other, _)| one.cmp(other));
+    all
+}
+
+/// Renders the volume under this name, if it passes the filters.
+fn shown(
+    wanted: &VolumeQuery,
+    volume: &Listed<'_>,
+    shown_as: &str,
+) -> Result<Option<Vec<u8>>, ApiError> {
+    if !wanted.matches(volume, shown_as) {
+        return Ok(None);
+    }
+    let mut item = Vec::new();
+    volume.render(&mut item, shown_as).map_err(unreadable)?;
+    Ok(Some(item))
+}
+
+fn unreadable(error: Malformed) -> ApiError {
+    ApiError::internal(error.to_string())
+}
+
+fn warnings(silent: &[String]) -> String {
+    if silent.is_empty() {
+        return "null".to_owned();
+    }
+    let warnings = silent.iter();
+    let warnings = warnings.map(|why| quote(&format!("{why}: its volumes are shown as last seen")));
+    format!("[{}]", warnings.collect::<Vec<_>>().join(","))
+}
+
+/// Returns true if a volume's use matches the `dangling` filter. `is_kept` is the engine's word, which knows only its
+/// own containers. `is_used` comes from the reservations on all nodes, if the volume has a record. Only `is_used` counts
+/// if the volume is on `several` nodes or on none.
+fn use_is_wanted(
+    dangling: Option<bool>,
+    is_kept: bool,
+    is_used: Option<bool>,
+    several: bool,
+) -> bool {
+    match (dangling, is_used) {
+        (None, _) => true,
+        (Some(dangling), Some(is_used)) if several => dangling != is_used,
+        (Some(true), Some(true)) => false,
+        (Some(_), _) => is_kept,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api_compat::query::Query;
+    use serde_json::json;
+
+    use super::*;
+    use flotilla_model::VolumeSpec;
+    use flotilla_planner::view::testing::{World, node};
+    use flotilla_state::Command;
+
+    /// `data` of the cluster is on host1, `late` on no node. Each host has an `own` of the project `app`, which is on
+    /// host1.
+    fn world() -> World {
+        let mut world = World::new(2);
+        for (name, on) in [("data", Some(node(1))), ("late", None)] {
+            let spec = VolumeSpec::plain(name);
+            world.apply(Command::AddVolume {
+                spec,
+                on,
+                made: true,
+            });
+        }
+        let project = json!({"com.docker.compose.project": "app"});
+        let own = json!({"Name": "own", "Driver": "local", "Labels": project});
+        let data = json!({"Name": "data", "Driver": "local"});
+        world.lists_volumes(1, &json!([own, data]));
+        world.lists_volumes(2, &json!([own]));
+        world.lists_container(
+            1,
+            &json!({"Id": "c".repeat(64), "Names": ["/a"], "Labels": project}),
+        );
+        world
+    }
+
+    /// `unused` is what the engine of host1 says to the filter `dangling`.
+    #[track_caller]
+    fn check(world: &World, filters: &str, unused: Option<&[&str]>, expected: &str) {
+        let mut query = Query::default();
+        query.set("filters", filters);
+        let wanted = VolumeQuery::parse(&query).expect("filters");
+        let kept = world.view(|view| Gathered::kept(view, |node| &node.volumes.items));
+        let asked = unused.map(|names| {
+            let items = names.iter().map(|name| json!({ "Name": name }).to_string());
+            let items = items.map(serde_json::value::RawValue::from_string);
+            let mut asked = kept.clone();
+            asked.put(
+                node(1),
+                Arc::new(items.map(|item| item.expect("JSON")).collect()),
+            );
+            asked
+        });
+        let project = project_in(wanted.filters());
+        let listing = Listing {
+            cluster: &world.cluster,
+            wanted: &wanted,
+            kept: &kept,
+            asked: asked.as_ref(),
+            project_nodes: project.and_then(|app| world.view(|view| view.project_nodes(app))),
+        };
+        let body = listing.body(&[]).expect("a list");
+        let body = Json::parse(&body).expect("JSON");
+        let volumes = body.get("Volumes").expect("a list");
+        let names = volumes
+            .elements()
+            .map(|one| one.text_of("Name").into_owned());
+        assert_eq!(names.collect::<Vec<_>>().join(" "), expected, "{filters}");
+    }
+
+    #[test]
+    fn filters_by_node_and_project_need_the_cluster() {
+        let world = world();
+        check(&world, "", None, "data host1/own host2/own late");
+        check(&world, r#"{"node":["host1"]}"#, None, "data host1/own");
+        check(&world, r#"{"node":["host2"]}"#, None, "host2/own");
+        check(&world, r#"{"name":["own"]}"#, None, "host1/own host2/own");
+        // Host2 has another project of that name.
+        let project = r#"{"label":["com.docker.compose.project=app"]}"#;
+        check(&world, project, None, "own");
+    }
+
+    #[test]
+    fn the_engine_and_the_reservations_say_what_is_in_use() {
+        let mut world = world();
+        let unused = r#"{"dangling":["true"]}"#;
+        check(
+            &world,
+            unused,
+            Some(&["data", "own"]),
+            "data host1/own host2/own late",
+        );
+        check(&world, unused, Some(&["own"]), "host1/own host2/own late");
+        world.reserves(1, "web", &[], &["data"]);
+        check(
+            &world,
+            unused,
+            Some(&["data", "own"]),
+            "host1/own host2/own late",
+        );
+    }
+
+    #[test]
+    fn a_list_says_whose_volumes_may_have_changed() {
+        assert_eq!(warnings(&[]), "null");
+        let why = ["node host1 is down".to_owned()];
+        let warning = r#"["node host1 is down: its volumes are shown as last seen"]"#;
+        assert_eq!(warnings(&why), warning);
+    }
+
+    #[test]
+    fn a_volume_is_unused_if_no_node_uses_it() {
+        // No filter.
+        assert!(use_is_wanted(None, false, Some(true), false));
+        // On one node its engine knows, except for a container that is just being created.
+        assert!(use_is_wanted(Some(true), true, Some(false), false));
+        assert!(!use_is_wanted(Some(true), true, Some(true), false));
+        assert!(!use_is_wanted(Some(true), false, Some(false), false));
+        assert!(use_is_wanted(Some(false), true, None, false));
+        // On several nodes or none, only the reservations of all nodes tell.
+        assert!(use_is_wanted(Some(true), false, Some(false), true));
+        assert!(!use_is_wanted(Some(true), true, Some(true), true));
+        assert!(use_is_wanted(Some(false), false, Some(true), true));
+        assert!(!use_is_wanted(Some(false), false, Some(false), true));
+    }
+}

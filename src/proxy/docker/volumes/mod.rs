@@ -1,0 +1,189 @@
+//! `/volumes/…`: the volumes of all nodes as one list, and the records of volumes that are on no node yet.
+//!
+//! A node's volume is shown in its engine's own bytes. A record is shown as an engine shows a new volume, without a
+//! mount point.
+
+mod create;
+mod listing;
+mod lookup;
+mod new_volume;
+mod prune_rules;
+mod records;
+mod remove;
+mod rows;
+
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use api_compat::labels::project_in;
+use api_compat::route::Operation;
+use api_compat::version::ApiVersion;
+use api_compat::volume_list::VolumeQuery;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_model::NodeId;
+use flotilla_model::inventory::Volumes;
+use http::StatusCode;
+
+use crate::Proxy;
+use crate::docker::node_lists::Gathered;
+use crate::docker::volumes::lookup::{Ambiguous, Found, find};
+use crate::docker::{list_refresh, projects};
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::{self, Outcome, from_engine};
+use crate::forward::{engines_query, forward, nodes, with_query};
+use listing::Listing;
+use records::{is_nowhere, rendered};
+use remove::no_such_volume;
+
+pub(crate) use records::unmade;
+
+/// Answers requests about volumes.
+pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    if proxy.fleet.only().is_none() {
+        proxy.fleet.until_listed().await;
+    }
+    match exchange.route.operation {
+        Operation::VolumeList => list(proxy, exchange).await,
+        Operation::VolumeCreate => create::create(proxy, exchange).await,
+        Operation::VolumeRemove => remove::remove(proxy, exchange).await,
+        Operation::VolumePrune => remove::prune_all(proxy, exchange).await,
+        Operation::VolumeUpdate if proxy.fleet.only().is_none() => Err(ApiError::unavailable(
+            "volume update only valid for cluster volumes, but swarm is unavailable",
+        )),
+        _ => pass(proxy, exchange).await,
+    }
+}
+
+/// Returns true if this manager knows a volume that the reference may name.
+pub(crate) fn is_known(proxy: &Proxy, reference: &str) -> bool {
+    !proxy
+        .manager
+        .view(|view| find(view, reference))
+        .is_nothing()
+}
+
+/// The name of the volume that a reference means, and its node.
+pub(crate) fn place_of(
+    proxy: &Proxy,
+    reference: &str,
+) -> Result<(String, Option<NodeId>), ApiError> {
+    proxy.manager.view(|view| {
+        let found = find(view, reference);
+        if found.is_nothing() {
+            return Err(no_such_volume(reference));
+        }
+        let node = found.one(view, reference);
+        let node = node.map_err(|ambiguous| ambiguous.error)?;
+        Ok((found.name, node))
+    })
+}
+
+/// Lists volumes. In a one-node cluster the engine answers itself, unless there are records that it does not know, or
+/// volumes with secrets, which nobody is shown. Else the lists last read are used, unless only the engines know the answer.
+async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let query = exchange.query()?;
+    let wanted = VolumeQuery::parse(&query)?;
+    let query = engines_query(&query, wanted.filters());
+    let call = EngineCall::get(with_query("/volumes".to_owned(), &query)).at(exchange.version);
+    let cluster = proxy.manager.cluster();
+    if let Some(host) = proxy.fleet.only()
+        && wanted.wants_node(host.info.name.as_str(), &host.info.id.to_string())
+        && !cluster.volumes().any(|volume| is_nowhere(volume))
+        && !cluster.has_superseded_volumes()
+        && host.volumes().with_files.is_empty()
+        && let Ok(answer) = host.call(call.clone()).await
+    {
+        return Ok(reply::passed_on(answer));
+    }
+    let silent = nodes::silent(proxy);
+    let project = project_in(wanted.filters());
+    let (kept, project_nodes) = proxy.manager.view(|view| {
+        let kept = Gathered::kept(view, |node| &node.volumes.items);
+        (
+            kept,
+            project.and_then(|project| view.project_nodes(project)),
+        )
+    });
+    let asked = match wanted.dangling() {
+        Some(_) => {
+            let read = |body: &[u8]| Volumes::read(body).map(|volumes| volumes.items);
+            Some(list_refresh::ask(proxy, kept.clone(), call, read).await)
+        }
+        None => None,
+    };
+    let listing = Listing {
+        cluster: &cluster,
+        wanted: &wanted,
+        kept: &kept,
+        asked: asked.as_ref(),
+        project_nodes,
+    };
+    let reasons: Vec<_> = silent.iter().map(|(_, why)| why.to_string()).collect();
+    let mut reply = reply::json(StatusCode::OK, listing.body(&reasons)?);
+    nodes::mark_silent(&silent, &mut reply);
+    Ok(reply)
+}
+
+/// Passes the request to the volume's engine. Records are shown from memory.
+async fn pass(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let reference = exchange.name().to_owned();
+    let found = proxy.manager.view(|view| find(view, &reference));
+    if exchange.route.operation == Operation::VolumeInspect && found.record.is_some() {
+        return show(proxy, &reference, exchange.version).await;
+    }
+    let host = its_host(proxy, &found, &reference)?;
+    let Some(host) = host.or_else(|| proxy.fleet.only()) else {
+        return Err(no_such_volume(&reference));
+    };
+    let path = exchange.route.operation.target(&[&found.name]);
+    let target = with_query(path, exchange.raw_query());
+    forward(&host, &target, exchange).await
+}
+
+/// Shows a volume as its engine does, else from its record.
+async fn show(proxy: &Proxy, reference: &str, version: ApiVersion) -> Outcome {
+    let found = proxy.manager.view(|view| find(view, reference));
+    if let Some(host) = its_host(proxy, &found, reference)? {
+        let target = Operation::VolumeInspect.target(&[&found.name]);
+        let call = EngineCall::get(target).at(version);
+        let answer = host
+            .call(call)
+            .await
+            .map_err(|error| on_lost_node(from_engine(error), &host, &found.name))?;
+        // A volume that is only reserved for the node is created with its container.
+        if answer.status != StatusCode::NOT_FOUND || found.record.is_none() {
+            return Ok(reply::passed_on(answer));
+        }
+    }
+    match &found.record {
+        Some(record) => Ok(reply::json(StatusCode::OK, rendered(record)?)),
+        None => Err(no_such_volume(reference)),
+    }
+}
+
+/// The engine to ask about a volume; see [`Found::one`].
+fn its_host(proxy: &Proxy, found: &Found, reference: &str) -> Result<Option<Arc<Host>>, ApiError> {
+    let one = proxy.manager.view(|view| found.one(view, reference));
+    let one = one.map_err(|Ambiguous { error, of_project }| {
+        let host = of_project.and_then(|node| proxy.fleet.host(&node));
+        let way = host.map(|host| format!("; {}", projects::way_to(proxy, &host)));
+        ApiError {
+            message: error.message + &way.unwrap_or_default(),
+            ..error
+        }
+    })?;
+    Ok(one.and_then(|node| proxy.fleet.host(&node)))
+}
+
+/// The error for a volume whose node cannot be asked. Compose 2 inspects a project's volumes first, so here it learns
+/// why the project cannot start.
+pub(crate) fn on_lost_node(mut error: ApiError, host: &Host, volume: &str) -> ApiError {
+    if !host.is_up() {
+        error.message = format!(
+            "{}: volume {volume} is on it, so what mounts the volume stays there until the node is back; to begin anew without its \
+             data take another name (`docker compose -p NAME up`)",
+            error.message
+        );
+    }
+    error
+}

@@ -1,0 +1,217 @@
+//! Decides on a new volume: its name, whether it can be created, and whether an existing volume is meant.
+//!
+//! **Invariant**: as on an engine, a create whose volume exists returns that volume.
+
+use api_compat::error::ApiError;
+use api_compat::volume_create::{
+    ANONYMOUS_LABEL, VolumeCreate, check_local_name, check_local_options, unknown_driver,
+};
+use flotilla_model::inventory::Node;
+use flotilla_model::{LOCAL_DRIVER, NodeId, VolumeKind, VolumeSpec};
+use flotilla_planner::view::View;
+
+use super::lookup::{ambiguous, find};
+
+/// The next step of a create.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum NewVolume {
+    /// Record the volume. The second value is the node that already has it, if there is one.
+    Record(VolumeSpec, Option<NodeId>),
+    /// Create it on this node now, because the client named the node.
+    MakeOn(NodeId, VolumeSpec),
+}
+
+/// Decides on a create. Fails as an engine would. `made_up_name` is for a volume without a name.
+pub(super) fn new_volume(
+    view: &View<'_>,
+    wanted: VolumeCreate,
+    made_up_name: String,
+) -> Result<NewVolume, ApiError> {
+    let named = wanted.name.split_once('/');
+    let named = named.and_then(|(node, name)| {
+        let node = view.inventory.node_called(node)?;
+        Some((node, name.to_owned()))
+    });
+    let (node, name) = match named {
+        Some((node, name)) => (Some(node), name),
+        None => (None, wanted.name.clone()),
+    };
+    let spec = spec(view, wanted, name, made_up_name)?;
+    match node {
+        Some(node) => Ok(NewVolume::MakeOn(node.info.id, made_on(view, spec, node)?)),
+        None => recorded(view, spec),
+    }
+}
+
+/// The refusal of a volume that only a swarm can have.
+pub(super) fn check_supported(wanted: &VolumeCreate) -> Result<(), ApiError> {
+    if wanted.is_cluster_volume {
+        return Err(ApiError::not_implemented(
+            "cluster volumes (CSI) are not supported on a cluster endpoint: use a volume driver that reaches the storage \
+             from each node, and the label com.flotilla.volume=shared",
+        ));
+    }
+    Ok(())
+}
+
+/// The spec of the volume. Refuses one that no node could create.
+fn spec(
+    view: &View<'_>,
+    wanted: VolumeCreate,
+    name: String,
+    made_up_name: String,
+) -> Result<VolumeSpec, ApiError> {
+    let mut labels = wanted.labels;
+    let name = if name.is_empty() {
+        let anonymous = labels.get_or_insert_default();
+        anonymous.insert(ANONYMOUS_LABEL.to_owned(), String::new());
+        made_up_name
+    } else {
+        name
+    };
+    let driver = match wanted.driver.as_str() {
+        "" => LOCAL_DRIVER.to_owned(),
+        _ => wanted.driver,
+    };
+    let spec = VolumeSpec {
+        name,
+        driver,
+        options: wanted.options,
+        labels,
+    };
+    check_driver(view, &spec)?;
+    Ok(spec)
+}
+
+fn check_driver(view: &View<'_>, spec: &VolumeSpec) -> Result<(), ApiError> {
+    let VolumeSpec { name, driver, .. } = spec;
+    if driver != LOCAL_DRIVER {
+        let mut nodes = view.inventory.nodes();
+        let is_known = nodes.any(|node| node.has_volume_driver(driver));
+        let unknown = || unknown_driver(name, driver);
+        return is_known.then_some(()).ok_or_else(unknown);
+    }
+    check_local_name(name)?;
+    // An engine returns a volume that it already has, and ignores the options.
+    if !find(view, name).is_nothing() {
+        return Ok(());
+    }
+    check_local_options(name, spec.options.as_ref().unwrap_or(&Default::default()))
+}
+
+/// The volume to record. If a node already has one of that name, that one is recorded.
+fn recorded(view: &View<'_>, spec: VolumeSpec) -> Result<NewVolume, ApiError> {
+    let name = &spec.name;
+    let found = find(view, name);
+    match (&found.record, found.nodes.as_slice()) {
+        (None, [node]) => match node.volumes.spec(name) {
+            Some(listed) if listed.driver == spec.driver => {
+                Ok(NewVolume::Record(listed, Some(node.info.id)))
+            }
+            Some(listed) => Err(has_another_driver(name, &listed.driver)),
+            None => Ok(NewVolume::Record(spec, None)),
+        },
+        (None, [_, _, ..]) => Err(ambiguous(name, &found.nodes)),
+        _ => Ok(NewVolume::Record(spec, None)),
+    }
+}
+
+/// The volume to create on this node. If the node has one of that name, that one is meant. A superseded volume comes back
+/// into use this way.
+fn made_on(view: &View<'_>, spec: VolumeSpec, node: &Node) -> Result<VolumeSpec, ApiError> {
+    let name = &spec.name;
+    let found = find(view, name).nodes;
+    let elsewhere = found.iter().find(|other| other.info.id != node.info.id);
+    if let Some(other) = elsewhere.filter(|_| spec.kind() == VolumeKind::OneNode) {
+        return Err(ApiError::conflict(format!(
+            "create {name}: volume {name} is on node {} already",
+            other.info.name
+        )));
+    }
+    let listed = node.volumes.spec(name);
+    let listed = listed.filter(|listed| listed.driver == spec.driver);
+    Ok(listed.unwrap_or(spec))
+}
+
+fn has_another_driver(name: &str, driver: &str) -> ApiError {
+    ApiError::conflict(format!(
+        "create {name}: driver '{driver}' already has volume '{name}': volume name must be unique"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use flotilla_planner::view::testing::World;
+
+    #[test]
+    fn a_create_returns_a_volume_that_exists() {
+        let mut world = World::new(2);
+        let own = |name: &str, driver: &str| json!({"Name": name, "Driver": driver, "Options": {"a": "b"}});
+        world.lists_volumes(
+            1,
+            &json!([
+                own("data", "local"),
+                own("both", "local"),
+                own("far", "nfs")
+            ]),
+        );
+        world.lists_volumes(2, &json!([own("both", "local")]));
+        let check = |body: serde_json::Value, expected: &str| {
+            let wanted = VolumeCreate::parse(body.to_string().as_bytes()).expect("a body");
+            let new = world.view(|view| new_volume(view, wanted, "f00".to_owned()));
+            let name = |node: &NodeId| world.view(|view| view.node_name(*node));
+            let said = match &new {
+                Ok(NewVolume::Record(spec, has_it)) => {
+                    let has_it = has_it.as_ref().map_or("nowhere".to_owned(), name);
+                    format!("record {} {} {has_it}", spec.name, spec.options.is_some())
+                }
+                Ok(NewVolume::MakeOn(node, spec)) => {
+                    format!(
+                        "make {} {} {}",
+                        spec.name,
+                        spec.options.is_some(),
+                        name(node)
+                    )
+                }
+                Err(error) => format!("{} {}", error.status.as_u16(), error.message),
+            };
+            assert!(said.starts_with(expected), "{body}: {said}");
+        };
+        check(json!({"Name": "new"}), "record new false nowhere");
+        check(json!({}), "record f00 false nowhere");
+        check(json!({"Name": "data"}), "record data true host1");
+        check(
+            json!({"Name": "both"}),
+            "400 volume both exists on host1 and host2",
+        );
+        check(
+            json!({"Name": "far"}),
+            "409 create far: driver 'nfs' already has volume 'far'",
+        );
+        check(json!({"Name": "host2/new"}), "make new false host2");
+        check(json!({"Name": "host1/data"}), "make data true host1");
+        check(
+            json!({"Name": "host2/data"}),
+            "409 create data: volume data is on node host1 already",
+        );
+        check(
+            json!({"Name": "host9/data"}),
+            "400 create host9/data: \"host9/data\" includes invalid characters",
+        );
+        check(
+            json!({"Name": "new", "Driver": "nfs"}),
+            "404 create new: error looking up volume plugin nfs",
+        );
+        check(
+            json!({"Name": "new", "DriverOpts": {"x": "y"}}),
+            "400 create new: invalid option",
+        );
+        check(
+            json!({"Name": "data", "DriverOpts": {"x": "y"}}),
+            "record data true host1",
+        );
+    }
+}

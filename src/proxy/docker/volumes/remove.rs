@@ -1,0 +1,146 @@
+//! `DELETE /volumes/{name}` and `POST /volumes/prune`.
+
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use api_compat::filters::{self, Filters};
+use api_compat::route::Operation;
+use api_compat::version::ApiVersion;
+use flotilla_control::{VolumeRemoval, VolumeRemovalOrder};
+use flotilla_engine::{EngineCall, Host, ListKind};
+use flotilla_model::Caller;
+use futures_util::future::join_all;
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+
+use super::lookup::{ambiguous, find};
+use super::prune_rules::unused_records;
+use crate::Proxy;
+use crate::docker::prunes::{self, PRUNE_PATIENCE};
+use crate::forward::exchange::Exchange;
+use crate::forward::fan_out::{self, Parts};
+use crate::forward::reply::{self, Outcome, from_manager, ok_json};
+use crate::forward::with_query;
+
+/// Removes a volume. A name that stands for different volumes on several nodes is refused, even with force: the client
+/// must choose the data to delete by `node/name`.
+pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let reference = exchange.name();
+    let forced = exchange.query()?.bool("force");
+    let found = proxy.manager.view(|view| find(view, reference));
+    if !found.is_one_volume() {
+        return Err(ambiguous(reference, &found.nodes));
+    }
+    let hosts = match proxy.fleet.only().filter(|_| found.is_nothing()) {
+        Some(host) => vec![host],
+        None if !found.is_nothing() => proxy.fleet.hosts_of(&found.node_ids()),
+        None if forced => return Ok(reply::status(StatusCode::NO_CONTENT)),
+        None => return Err(no_such_volume(reference)),
+    };
+    let path = Operation::VolumeRemove.target(&[&found.name]);
+    let target = with_query(path, exchange.raw_query());
+    let is_gone_if_missing = found.record.is_some() || forced;
+    let order = VolumeRemovalOrder {
+        name: &found.name,
+        hosts,
+        in_part: found.in_part,
+        call: EngineCall::delete(target).at(exchange.version),
+        force: forced,
+    };
+    let caller = &exchange.peer.caller;
+    let removed = proxy.manager.remove_volume(order, caller).await;
+    match removed.map_err(from_manager)? {
+        VolumeRemoval::Done => Ok(reply::status(StatusCode::NO_CONTENT)),
+        VolumeRemoval::Missing if is_gone_if_missing => Ok(reply::status(StatusCode::NO_CONTENT)),
+        VolumeRemoval::Missing => Err(no_such_volume(reference)),
+        VolumeRemoval::Refused(refused) => Ok(reply::passed_on(refused)),
+    }
+}
+
+/// The engine's error for a volume that it does not have.
+pub(super) fn no_such_volume(reference: &str) -> ApiError {
+    ApiError::not_found(format!("get {reference}: no such volume"))
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Pruned {
+    #[serde(default)]
+    volumes_deleted: Option<Vec<String>>,
+    #[serde(default)]
+    space_reclaimed: u64,
+}
+
+/// Fails if a container is being made anew that has volumes. They look unused until it is there.
+fn expect_none_awaited(proxy: &Proxy) -> Result<(), ApiError> {
+    let cluster = proxy.manager.cluster();
+    let mut awaited = cluster.being_made();
+    match awaited.find(|placement| !placement.volumes.is_empty()) {
+        Some(placement) => Err(ApiError::conflict(format!(
+            "container {} is being made anew, and its volumes are not in use until then: prune once it is there",
+            placement.name
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Has every node prune its own volumes. Records that no node has a volume for follow the same rules.
+pub(super) async fn prune_all(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let mut query = exchange.query()?;
+    let mut wanted = Filters::parse(query.text("filters"))?;
+    wanted.validate(filters::VOLUME_PRUNE)?;
+    if exchange.version < ApiVersion::new(1, 42) && !wanted.contains("all") {
+        // The rule of older clients, spelt out for engines that are called at a newer version.
+        wanted.add("all", "true");
+        query.set("filters", &wanted.to_json());
+    }
+    if wanted.contains("all") {
+        expect_none_awaited(proxy)?;
+    }
+    let (hosts, call) = prunes::asked(proxy, "/volumes/prune", &query, &wanted, exchange.version);
+    let caller = &exchange.peer.caller;
+    let pruned = hosts
+        .into_iter()
+        .map(|host| prune_one(proxy, host, &call, caller));
+    let (parts, gone): (Vec<_>, Vec<_>) = join_all(pruned).await.into_iter().unzip();
+    let parts = Parts(parts.into_iter().flat_map(|parts| parts.0).collect());
+    let (answers, missing) = parts.merge()?;
+    let mut total = Pruned::default();
+    for (host, answer) in answers {
+        total.space_reclaimed += fan_out::read::<Pruned>(&host, &answer.body)?.space_reclaimed;
+    }
+    let mut names: Vec<_> = gone.into_iter().flatten().collect();
+    let manager = &proxy.manager;
+    let unused = manager.view(|view| unused_records(view, &wanted))?;
+    names.extend(manager.prune_records(unused, caller).await);
+    total.volumes_deleted = Some(names);
+    let mut reply = ok_json(&total)?;
+    missing.report(&proxy.fleet.ring, "volume prune", &mut reply);
+    Ok(reply)
+}
+
+/// Prunes one node, while no container gets volumes there. The second value names the removed volumes.
+async fn prune_one(
+    proxy: &Proxy,
+    host: Arc<Host>,
+    call: &EngineCall,
+    caller: &Caller,
+) -> (Parts, Vec<String>) {
+    let _turn = proxy.manager.volume_removal_turn(host.info.id).await;
+    let cluster = proxy.manager.cluster();
+    let mut awaited = cluster.being_made();
+    if awaited.any(|placement| placement.node == host.info.id && !placement.volumes.is_empty()) {
+        return (Parts(Vec::new()), Vec::new());
+    }
+    let parts = fan_out::ask(vec![Arc::clone(&host)], call, PRUNE_PATIENCE).await;
+    let mut gone = Vec::new();
+    for answer in parts.0.iter().filter_map(|part| part.answer.as_ref().ok()) {
+        let pruned = fan_out::read::<Pruned>(&host, &answer.body).unwrap_or_default();
+        let names = pruned.volumes_deleted.unwrap_or_default();
+        if answer.status.is_success() && !names.is_empty() {
+            host.reread(ListKind::Volumes).await;
+            gone = proxy.manager.volumes_pruned(&host, &names, caller).await;
+        }
+    }
+    (parts, gone)
+}

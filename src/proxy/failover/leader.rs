@@ -1,0 +1,486 @@
+//! Changes of the cluster, which only the leader makes: this manager passes them on, or makes them itself if it leads.
+//!
+//! The first manager that a client asks chooses the id of the request. If the leader is lost, the same request goes to the
+//! next one, which continues what was begun.
+//!
+//! **Invariant**: the client of any manager finds its change there once it has the answer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::error::ApiError;
+use api_compat::route::Operation;
+use bytes::Bytes;
+use flotilla_control::{Leader, as_forwarded};
+use flotilla_engine::{Change, Host};
+use flotilla_model::inventory::Container;
+use flotilla_model::{ContainerId, ManagerId, RequestId, admin_api};
+use flotilla_runtime::clock;
+use flotilla_transport::{Body, full};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+use hyper::body::Incoming;
+
+use crate::docker::build::builders;
+use crate::failover::attempt::{Attempt, says_not_leader, status_of};
+use crate::failover::leader_wait::LeaderWait;
+use crate::failover::name_reuse::ReuseGuard;
+use crate::failover::operations::{Effect, effect, goes_by_images, is_about_the_state};
+use crate::failover::peer_api::CONTAINERS_PATH;
+use crate::failover::precondition::Before;
+use crate::forward::exchange::{Exchange, Peer, read_body};
+use crate::forward::reply::{self, Outcome};
+use crate::{Proxy, admin, is_id_of};
+
+/// The time for which a client waits until this manager has observed a container that the leader has made.
+const UNTIL_SHOWN: Duration = Duration::from_secs(10);
+/// The time after which the event of such a container counts as lost.
+const UNTIL_TOLD: Duration = Duration::from_secs(1);
+/// The time that the leader has for saying whether there is a container.
+pub(crate) const UNTIL_FOUND: Duration = Duration::from_secs(2);
+/// The pause between two looks at the inventory.
+pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(5);
+
+/// The paths that each manager answers itself: the list of managers as it sees them, and a backup, which is large.
+const OWN_PATHS: [&str; 2] = [admin_api::MANAGERS, admin_api::BACKUP];
+
+/// Reads which attempt a request is, and its caller.
+pub(crate) fn attempt(headers: &HeaderMap, peer: &mut Peer) -> Attempt {
+    Attempt::of(headers, peer, new_request())
+}
+
+fn new_request() -> RequestId {
+    RequestId::from_bytes(clock::random_bytes())
+}
+
+/// Makes a change, wherever the leader is.
+pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
+    if proxy.manager.is_alone() {
+        return proxy.handle(exchange).await;
+    }
+    if exchange.peer.is_manager() {
+        return as_forwarded(Box::pin(change_here(proxy, exchange))).await;
+    }
+    let body = exchange.read_body().await?;
+    let mut reuse = ReuseGuard::default();
+    let mut before = Before::default();
+    let mut patience = LeaderWait::default();
+    loop {
+        let attempt = before.by_id(exchange.again(body.clone()));
+        let operation = attempt.route.operation;
+        before.look(proxy, &exchange, &body);
+        let leader = proxy.manager.leader();
+        let is_repeated = exchange.attempt.is_repeated;
+        if !before.catch_up(proxy, operation, is_repeated, leader).await {
+            patience.wait(leader).await?;
+            continue;
+        }
+        before.look(proxy, &exchange, &body);
+        reuse.check(proxy, &exchange)?;
+        if leader != Leader::Nobody && before.is_rename_begun(proxy, &exchange) {
+            return before.wait_for_rename(proxy, exchange).await;
+        }
+        if is_repeated && leader != Leader::Nobody && before.is_stop_pending(proxy, operation) {
+            let timeout = exchange.query()?.text("t").parse().ok();
+            before.wait_for_stop(proxy, operation, timeout).await?;
+            continue;
+        }
+        let outcome = match leader {
+            _ if before.is_name_reused(proxy, &exchange) => {
+                let message = format!("No such container: {}", exchange.name());
+                Some(Err(ApiError::not_found(message)))
+            }
+            Leader::Me => Some(change_here(proxy, attempt).await),
+            Leader::Other(member) => {
+                if goes_by_images(operation) {
+                    builders::learn(proxy).await;
+                }
+                let seen = Seen::before(proxy, operation, exchange.name()).await;
+                let unbound = unbound_container(proxy, operation, exchange.name());
+                let reply = pass_on(
+                    proxy,
+                    member,
+                    attempt.request,
+                    &attempt.peer,
+                    attempt.attempt,
+                );
+                let reply = reply.await;
+                if let Some(reply) = &reply {
+                    seen.after(proxy, reply).await;
+                    if let Some(container) = unbound
+                        && reply.status() == StatusCode::NOT_FOUND
+                        && wait_for_binding(proxy, &container).await?
+                    {
+                        continue;
+                    }
+                }
+                reply.map(|reply| Ok(reply.map(full)))
+            }
+            Leader::Nobody => None,
+        };
+        match outcome {
+            Some(outcome) if !says_not_leader(&outcome) => {
+                return match exchange.attempt.is_repeated {
+                    true => before.answer(proxy, exchange, outcome).await,
+                    false => outcome,
+                };
+            }
+            _ => {
+                // Whoever was asked may have begun, also if it says now that it leads no more.
+                exchange.attempt.is_repeated |= leader != Leader::Nobody;
+                patience.wait(leader).await?;
+            }
+        }
+    }
+}
+
+/// The container that an operation changes, if this manager lists it and its ID is not in the state. The leader may not know it.
+fn unbound_container(proxy: &Proxy, operation: Operation, name: &str) -> Option<Arc<Container>> {
+    effect(operation).filter(|effect| !matches!(effect, Effect::Creates))?;
+    let (_, container) = proxy.container(name).ok()?;
+    let is_bound = proxy.manager.cluster().placement_of(container.id).is_some();
+    (!is_bound).then_some(container)
+}
+
+/// Waits for the outcome of a container's create. Returns true if the state has the container then, so that the leader finds it.
+async fn wait_for_binding(proxy: &Proxy, container: &Container) -> Result<bool, ApiError> {
+    let manager = &proxy.manager;
+    if let Some(request) = container.request
+        && !manager.until_bound(request, UNTIL_SHOWN).await
+    {
+        return Err(ApiError::unavailable(format!(
+            "container {} is still being created: try again",
+            container.name()
+        )));
+    }
+    Ok(manager.cluster().placement_of(container.id).is_some())
+}
+
+/// Makes a change as the leader of several managers. A refusal commits nothing, so only a quorum can confirm that it does not
+/// rest on the outdated state of a leader that has been replaced.
+async fn change_here(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let leadership = proxy.manager.leadership();
+    let outcome = proxy.handle(exchange).await;
+    if matches!(
+        status_of(&outcome),
+        StatusCode::FORBIDDEN | StatusCode::NOT_FOUND | StatusCode::CONFLICT
+    ) {
+        let confirmed = proxy.manager.confirm_unchanged(&leadership).await;
+        confirmed.map_err(reply::from_manager)?;
+    }
+    outcome
+}
+
+/// Passes a request for the cluster's own API on to the leader, which knows the reasons of its decisions. `None` if this
+/// manager has to answer it. Sets `is_repeated` if an earlier leader may have carried the request out.
+pub(crate) async fn answer_elsewhere(
+    proxy: &Proxy,
+    request: &mut Request<Body>,
+    peer: &Peer,
+    is_repeated: &mut bool,
+) -> Option<Outcome> {
+    let is_own = request.method() == Method::GET && OWN_PATHS.contains(&request.uri().path());
+    if proxy.manager.is_alone() || peer.is_manager() || is_own || asks_for_link(request) {
+        return None;
+    }
+    let body = read_body(request.body_mut(), proxy.settings.max_body).await;
+    let body = match body {
+        Ok(body) => body,
+        Err(error) => return Some(Err(error)),
+    };
+    let mut attempt = Attempt::first(new_request());
+    let is_removal = admin::removes_what_is_there(proxy, request.method(), request.uri().path());
+    let is_step_down = request.uri().path() == format!("{}/step-down", admin_api::MANAGERS);
+    let mut asked = Leader::Nobody;
+    let mut patience = LeaderWait::default();
+    loop {
+        let leader = proxy.manager.leader();
+        // Whoever was to step down leads no more.
+        if is_step_down && ![asked, leader].contains(&Leader::Nobody) && asked != leader {
+            return Some(Ok(reply::status(StatusCode::NO_CONTENT)));
+        }
+        if leader != Leader::Nobody {
+            asked = leader;
+        }
+        if let Leader::Other(member) = leader {
+            let again = copy(request, &body);
+            if let Some(reply) = pass_on(proxy, member, again, peer, attempt).await {
+                let is_gone = is_removal && reply.status() == StatusCode::NOT_FOUND;
+                if is_gone && attempt.is_repeated {
+                    return Some(Ok(reply::status(StatusCode::NO_CONTENT)));
+                }
+                let outcome = Ok(reply.map(full));
+                if !says_not_leader(&outcome) {
+                    return Some(outcome);
+                }
+            }
+            // It may have been done all the same.
+            attempt.is_repeated = true;
+            *is_repeated = true;
+        }
+        // Any manager can answer questions, if only from what it knows itself.
+        if leader == Leader::Me || request.method() == Method::GET {
+            let (method, path) = (request.method(), request.uri().path());
+            let is_done = is_removal && attempt.is_repeated;
+            if is_done && !admin::removes_what_is_there(proxy, method, path) {
+                return Some(Ok(reply::status(StatusCode::NO_CONTENT)));
+            }
+            *request.body_mut() = full(body);
+            return None;
+        }
+        if let Err(error) = patience.wait(leader).await {
+            return Some(Err(error));
+        }
+    }
+}
+
+/// Returns true for a request for a link to the dashboard. It leads to the manager that is asked, which therefore makes it.
+pub(crate) fn asks_for_link(request: &Request<Body>) -> bool {
+    request.method() == Method::POST && request.uri().path() == admin_api::LINKS
+}
+
+fn copy(request: &Request<Body>, body: &Bytes) -> Request<Body> {
+    let mut again = Request::new(full(body.clone()));
+    *again.method_mut() = request.method().clone();
+    *again.uri_mut() = request.uri().clone();
+    *again.headers_mut() = request.headers().clone();
+    again.headers_mut().remove(http::header::CONTENT_LENGTH);
+    again
+}
+
+/// Sends a request to the leader and reads its answer. `None` if it did not answer as long as it led.
+async fn pass_on(
+    proxy: &Proxy,
+    leader: ManagerId,
+    mut request: Request<Body>,
+    peer: &Peer,
+    attempt: Attempt,
+) -> Option<Response<Bytes>> {
+    attempt.put(request.headers_mut(), &peer.caller);
+    let target = request.uri().path_and_query()?.to_string();
+    let manager = &proxy.manager;
+    let reply = async {
+        let reply = manager.ask_manager(leader, &target, request).await;
+        let reply: Response<Incoming> = reply
+            .inspect_err(|error| tracing::debug!(%error, "the leader did not answer"))
+            .ok()?;
+        let (mut parts, body) = reply.into_parts();
+        let body = Limited::new(body, proxy.settings.max_body).collect().await;
+        reply::strip_hop_by_hop(&mut parts.headers);
+        Some(Response::from_parts(parts, body.ok()?.to_bytes()))
+    };
+    let reply = tokio::select! {
+        biased;
+        reply = reply => reply?,
+        () = manager.until_not_led_by(Leader::Other(leader)) => return None,
+    };
+    manager.catch_up_with(&reply).await;
+    Some(reply)
+}
+
+/// What this manager waits to observe, so that its client finds what the leader has changed.
+enum Seen {
+    Nothing,
+    /// A container that is being created.
+    Created,
+    /// A container that changes, as it was before, and the last event of the change.
+    Changed(Arc<Container>, Change, Option<&'static str>),
+    /// A container that is being removed.
+    Removed(Change),
+}
+
+impl Seen {
+    async fn before(proxy: &Proxy, operation: Operation, name: &str) -> Self {
+        let effect = match effect(operation) {
+            None => return Self::Nothing,
+            Some(Effect::Creates) => return Self::Created,
+            Some(effect) => effect,
+        };
+        let Ok((host, container)) = proxy.container(name) else {
+            return Self::Nothing;
+        };
+        let change = host.change(container.id).await;
+        match effect {
+            Effect::Changes(last) => Self::Changed(container, change, last),
+            _ => Self::Removed(change),
+        }
+    }
+
+    async fn after(self, proxy: &Proxy, reply: &Response<Bytes>) {
+        if !reply.status().is_success() {
+            return;
+        }
+        match self {
+            Self::Nothing => {}
+            Self::Changed(container, change, last) => {
+                change.finish(last).await;
+                proxy.entry.follows(&container).await;
+            }
+            Self::Removed(change) => change.removed().await,
+            Self::Created => {
+                if let Some(id) = container_in(reply) {
+                    until_shown(proxy, id).await;
+                }
+            }
+        }
+    }
+}
+
+fn container_in(reply: &Response<Bytes>) -> Option<ContainerId> {
+    let body = api_compat::json_view::View::parse(reply.body()).ok()?;
+    body.text_of("Id").parse().ok()
+}
+
+/// The node on which the cluster has placed a container.
+fn host_of(proxy: &Proxy, container: ContainerId) -> Option<Arc<Host>> {
+    let node = proxy.manager.cluster().placement_of(container)?.node;
+    proxy.fleet.host(&node)
+}
+
+/// Asks the engine about a container from time to time, in case its event was lost. Never returns.
+async fn keep_reading(proxy: &Proxy, container: ContainerId) {
+    loop {
+        tokio::time::sleep(UNTIL_TOLD).await;
+        if let Some(host) = host_of(proxy, container) {
+            host.change(container).await.finish(None).await;
+        }
+    }
+}
+
+/// Waits until the inventory has a container, if this manager reaches its node.
+async fn until_shown(proxy: &Proxy, container: ContainerId) {
+    // Without a host, this manager is about to meet the node.
+    let is_out_of_reach = || host_of(proxy, container).is_some_and(|host| !host.is_up());
+    let shown = async {
+        while proxy.fleet.inventory.get(&container).is_none() && !is_out_of_reach() {
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = tokio::time::timeout(UNTIL_SHOWN, shown) => {}
+        () = keep_reading(proxy, container) => {}
+    }
+}
+
+/// Answers a question. Another manager may have made what it is about a moment ago, so this one catches up with the leader before
+/// the client is told that there is none.
+pub(crate) async fn look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    if proxy.manager.is_alone() || !is_about_the_state(exchange.route.operation) {
+        return proxy.handle(exchange).await;
+    }
+    let again = exchange.again(Bytes::new());
+    let outcome = proxy.handle(exchange).await;
+    let is_missing = status_of(&outcome) == StatusCode::NOT_FOUND;
+    let caught_up = tokio::time::timeout(UNTIL_FOUND, proxy.manager.has_caught_up());
+    match is_missing && caught_up.await == Ok(true) {
+        true => proxy.handle(again).await,
+        false => outcome,
+    }
+}
+
+/// Answers a question about one container. If this manager has missed events, a name may still resolve to a removed or renamed
+/// container while a new one has it. So an inspect that fails with 404 resolves the name again. So does one whose container has
+/// passed its name on to a replacement while the engine was asked.
+pub(crate) async fn look_up_container(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let is_inspect = exchange.route.operation == Operation::ContainerInspect;
+    let found = is_inspect.then(|| proxy.container(exchange.name()));
+    let found = found.and_then(Result::ok);
+    let by_name = found.filter(|(_, container)| !is_id_of(container, exchange.name()));
+    let retry = by_name.map(|found| (found, exchange.again(Bytes::new())));
+    let outcome = find_and_look_up(proxy, exchange).await;
+    let is_missing = status_of(&outcome) == StatusCode::NOT_FOUND && !proxy.manager.is_alone();
+    match retry {
+        Some(((_, found), again)) if is_replaced(proxy, found.id, again.name()) => {
+            find_and_look_up(proxy, again).await
+        }
+        Some(((host, gone), again)) if is_missing => {
+            host.change(gone.id).await.finish(None).await;
+            find_and_look_up(proxy, again).await
+        }
+        _ => outcome,
+    }
+}
+
+/// Returns true if a container was rescheduled, and the name no longer resolves to it.
+fn is_replaced(proxy: &Proxy, id: ContainerId, name: &str) -> bool {
+    proxy.manager.cluster().replacement_of(id).is_some()
+        && !proxy.container(name).is_ok_and(|(_, now)| now.id == id)
+}
+
+async fn find_and_look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let (name, peer) = (exchange.name().to_owned(), exchange.peer.clone());
+    let is_sure = look_for_container(proxy, &name, &peer).await;
+    let outcome = look_up(proxy, exchange).await;
+    match is_sure {
+        true => outcome,
+        false => unless_missing(&name, outcome),
+    }
+}
+
+/// Asks the leader about a container that this manager does not know, before the client is told that there is none.
+/// Another manager may have created it a moment ago. Returns false if the leader cannot be asked, or knows one
+/// that this manager fails to observe.
+pub(crate) async fn look_for_container(proxy: &Proxy, name: &str, peer: &Peer) -> bool {
+    proxy.until_container_listed(name).await;
+    if proxy.manager.refresh_named(name).await.is_err() {
+        return false;
+    }
+    let is_missing = |error: ApiError| error.status == StatusCode::NOT_FOUND;
+    let is_unknown = || {
+        matches!(proxy.fleet.inventory.find(name).sole(name), Ok(None))
+            || proxy.container(name).is_err_and(is_missing)
+    };
+    if is_unknown() {
+        proxy.manager.until_made_anew(name).await;
+    }
+    if name.is_empty() || peer.is_manager() || !is_unknown() {
+        return true;
+    }
+    let leader = match proxy.manager.leader() {
+        Leader::Me => return catch_up_on(proxy, name).await,
+        Leader::Nobody => return false,
+        Leader::Other(leader) => leader,
+    };
+    let mut request = Request::new(full(Bytes::new()));
+    match format!("{CONTAINERS_PATH}{name}").parse() {
+        Ok(uri) => *request.uri_mut() = uri,
+        Err(_) => return true,
+    }
+    let asked = pass_on(proxy, leader, request, peer, Attempt::first(new_request()));
+    let Ok(Some(reply)) = tokio::time::timeout(UNTIL_FOUND, asked).await else {
+        return false;
+    };
+    let Some(id) = container_in(&reply) else {
+        return reply.status() != StatusCode::SERVICE_UNAVAILABLE;
+    };
+    if !catch_up_on(proxy, name).await {
+        return false;
+    }
+    // The container may be an unmanaged one, which the state does not have.
+    if is_unknown() {
+        until_shown(proxy, id).await;
+    }
+    proxy.container(name).is_ok() || host_of(proxy, id).is_none()
+}
+
+/// Catches up with the log, and then with the engines, about a container. A leader may have been replaced without knowing it.
+/// Returns false if that fails.
+pub(crate) async fn catch_up_on(proxy: &Proxy, name: &str) -> bool {
+    let manager = &proxy.manager;
+    if manager.is_alone() {
+        return true;
+    }
+    let caught_up = tokio::time::timeout(UNTIL_FOUND, manager.has_caught_up()).await;
+    caught_up == Ok(true) && manager.refresh_named(name).await.is_ok()
+}
+
+/// The answer if a container was not found, and may be there all the same.
+fn unless_missing(name: &str, outcome: Outcome) -> Outcome {
+    if status_of(&outcome) != StatusCode::NOT_FOUND {
+        return outcome;
+    }
+    Err(ApiError::unavailable(format!(
+        "this manager does not reach the one that leads, or a node, and may not have heard of container {name} yet: try again"
+    )))
+}

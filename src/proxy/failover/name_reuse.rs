@@ -1,0 +1,41 @@
+//! Keeps a repeated removal of a volume or an image from reaching a new one with the same name. Neither has an id that the retry
+//! could use instead.
+//!
+//! **Invariant**: a first attempt is never refused.
+
+use api_compat::error::ApiError;
+use api_compat::route::Operation;
+use flotilla_model::Realm;
+use jiff::Timestamp;
+
+use crate::Proxy;
+use crate::forward::exchange::Exchange;
+
+/// The time at which the name was assigned, as known before the first attempt.
+#[derive(Debug, Default)]
+pub(crate) struct ReuseGuard(Option<Timestamp>);
+
+impl ReuseGuard {
+    /// Call it before each attempt. Fails if the name has been assigned again since the first one. The outcome is unknown then:
+    /// this manager's state may have been behind, so that the client did refer to the new object.
+    pub(crate) fn check(&mut self, proxy: &Proxy, exchange: &Exchange) -> Result<(), ApiError> {
+        let name = exchange.name();
+        let assigned = match exchange.route.operation {
+            Operation::VolumeRemove => {
+                let cluster = proxy.manager.cluster();
+                cluster.volume(Realm::DEFAULT, name).map(|it| it.created)
+            }
+            Operation::ImageRemove => proxy.manager.tag_before(name).map(|tag| tag.at),
+            _ => None,
+        };
+        if !exchange.attempt.is_repeated {
+            self.0 = assigned;
+        }
+        if assigned.is_none() || assigned == self.0 {
+            return Ok(());
+        }
+        Err(ApiError::unavailable(format!(
+            "the leader changed during this request, which may have taken effect; it was not retried because the name {name} has been reused"
+        )))
+    }
+}

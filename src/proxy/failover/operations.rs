@@ -1,0 +1,151 @@
+//! Sorts Docker's operations by what several managers must do about them.
+//!
+//! **Invariant**: the operation alone decides. Nothing here looks at a request or at the cluster.
+
+use api_compat::route::Operation;
+
+/// Returns true for operations of several steps that must all happen. If the client leaves between two of them, no
+/// name may stay reserved and no change half recorded.
+pub(crate) fn is_finished_without_its_client(operation: Operation) -> bool {
+    use Operation as O;
+    matches!(
+        operation,
+        O::ContainerCreate
+            | O::ContainerStart
+            | O::ContainerStop
+            | O::ContainerRestart
+            | O::ContainerKill
+            | O::ContainerPause
+            | O::ContainerUnpause
+            | O::ContainerRename
+            | O::ContainerUpdate
+            | O::ContainerRemove
+            | O::ContainerPrune
+            | O::Commit
+            | O::ImageTag
+            | O::ImageRemove
+            | O::NetworkCreate
+            | O::NetworkConnect
+            | O::NetworkDisconnect
+            | O::NetworkRemove
+            | O::NetworkPrune
+            | O::VolumeCreate
+            | O::VolumeRemove
+            | O::VolumePrune
+            | O::SwarmInit
+            | O::SwarmLeave
+            | O::SwarmUpdate
+            | O::ServiceCreate
+            | O::ServiceUpdate
+            | O::ServiceRemove
+            | O::NodeUpdate
+            | O::NodeRemove
+            | O::SecretCreate
+            | O::SecretUpdate
+            | O::SecretRemove
+            | O::ConfigCreate
+            | O::ConfigUpdate
+            | O::ConfigRemove
+    )
+}
+
+/// Returns true for operations that name a container and leave it as it is.
+pub(crate) fn is_about_a_container(operation: Operation) -> bool {
+    use Operation as O;
+    matches!(
+        operation,
+        O::ContainerInspect
+            | O::ContainerTop
+            | O::ContainerLogs
+            | O::ContainerChanges
+            | O::ContainerExport
+            | O::ContainerStats
+            | O::ContainerAttachWebsocket
+            | O::ContainerStatPath
+            | O::ContainerArchive
+            | O::ContainerExtract
+            | O::ContainerWait
+            | O::ContainerResize
+            | O::ContainerAttach
+            | O::ExecCreate
+    )
+}
+
+/// Returns true for questions about one object that the replicated state has.
+pub(crate) fn is_about_the_state(operation: Operation) -> bool {
+    use Operation as O;
+    matches!(
+        operation,
+        O::NetworkInspect
+            | O::VolumeInspect
+            | O::ServiceInspect
+            | O::TaskInspect
+            | O::SecretInspect
+            | O::ConfigInspect
+            | O::NodeInspect
+    )
+}
+
+/// Returns true for removals of objects that the replicated state has.
+pub(crate) fn removes_from_the_state(operation: Operation) -> bool {
+    use Operation as O;
+    matches!(
+        operation,
+        O::ContainerRemove
+            | O::NetworkRemove
+            | O::VolumeRemove
+            | O::ServiceRemove
+            | O::NodeRemove
+            | O::SecretRemove
+            | O::ConfigRemove
+    )
+}
+
+/// Returns true if the leader must know first what this manager's builds have done to tags.
+pub(crate) fn goes_by_images(operation: Operation) -> bool {
+    use Operation as O;
+    matches!(
+        operation,
+        O::ContainerCreate
+            | O::ImageTag
+            | O::ImageRemove
+            | O::ImagePrune
+            | O::ServiceCreate
+            | O::ServiceUpdate
+    )
+}
+
+/// Returns true if the operation starts or stops a container.
+pub(crate) fn is_start_or_stop(operation: Operation) -> bool {
+    use Operation as O;
+    matches!(
+        operation,
+        O::ContainerStart | O::ContainerStop | O::ContainerRestart
+    )
+}
+
+/// The effect of an operation on a container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Effect {
+    Creates,
+    /// Has the engine's last event of the change, if that is always the same.
+    Changes(Option<&'static str>),
+    Removes,
+}
+
+/// The effect that a manager must have observed before it answers its client.
+pub(crate) fn effect(operation: Operation) -> Option<Effect> {
+    use Operation as O;
+    Some(match operation {
+        O::ContainerCreate => Effect::Creates,
+        O::ContainerStart => Effect::Changes(Some("start")),
+        O::ContainerRestart => Effect::Changes(Some("restart")),
+        O::ContainerStop => Effect::Changes(Some("die")),
+        O::ContainerPause => Effect::Changes(Some("pause")),
+        O::ContainerUnpause => Effect::Changes(Some("unpause")),
+        O::ContainerRename => Effect::Changes(Some("rename")),
+        O::ContainerKill | O::ContainerUpdate => Effect::Changes(None),
+        O::ContainerRemove => Effect::Removes,
+        _ => return None,
+    })
+}

@@ -1,0 +1,109 @@
+//! What managers ask of each other besides what their clients ask: to commit a command, to free a port, which ports
+//! are taken, whether a node is reached.
+//!
+//! **Invariant**: only a manager of the cluster is answered here.
+
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use flotilla_control::{
+    APPLIED, COMMANDS_PATH, CONNECTIONS_PATH, HINTS_PATH, PORTS_PATH, REACHED_PATH, TRAFFIC_PATH,
+    WAKE_PATH,
+};
+use flotilla_ingress::TAKEN_PORTS_PATH;
+use flotilla_transport::Body;
+use http::{HeaderValue, Request, StatusCode};
+
+use crate::Proxy;
+use crate::forward::exchange::{Peer, read_body};
+use crate::forward::reply::{self, Outcome, Reply, from_manager};
+
+/// The path by which a manager asks which container the name that follows means.
+pub(crate) const CONTAINERS_PATH: &str = "/flotilla/v1/managers/containers/";
+
+async fn take_hint(proxy: &Proxy, body: &mut Body) -> Outcome {
+    let body = read_body(body, proxy.settings.max_body).await?;
+    proxy.manager.take_hint(&body).map_err(from_manager)?;
+    Ok(reply::status(StatusCode::NO_CONTENT))
+}
+
+async fn release(proxy: &Proxy, body: &mut Body) -> Outcome {
+    let body = read_body(body, proxy.settings.max_body).await?;
+    let released = proxy.manager.release_ports_for(&body).await;
+    released.map_err(from_manager)?;
+    Ok(reply::status(StatusCode::NO_CONTENT))
+}
+
+/// Answers another manager, and says how much of the log this answer rests on.
+pub(crate) async fn answer_manager(
+    proxy: &Arc<Proxy>,
+    mut request: Request<Body>,
+    peer: Peer,
+) -> Reply {
+    let outcome = match request.uri().path() {
+        COMMANDS_PATH => commit(proxy, request.body_mut()).await,
+        HINTS_PATH => take_hint(proxy, request.body_mut()).await,
+        TAKEN_PORTS_PATH => reply::ok_json(&proxy.entry.taken_ports()),
+        PORTS_PATH => release(proxy, request.body_mut()).await,
+        TRAFFIC_PATH => reply::ok_json(&proxy.entry.traffic()),
+        path if path.starts_with(WAKE_PATH) => wake(proxy, path),
+        path if path.starts_with(REACHED_PATH) => Ok(is_reached(proxy, path)),
+        path if path.starts_with(CONNECTIONS_PATH) => leads_to(proxy, path),
+        path if path.starts_with(CONTAINERS_PATH) => find_container(proxy, path).await,
+        _ => Ok(proxy.answer_client(request, peer).await),
+    };
+    let mut reply = outcome.unwrap_or_else(|error| reply::error(&error));
+    let applied = HeaderValue::from(proxy.manager.applied());
+    reply.headers_mut().insert(APPLIED, applied);
+    reply
+}
+
+async fn commit(proxy: &Proxy, body: &mut Body) -> Outcome {
+    let body = read_body(body, proxy.settings.max_body).await?;
+    let outcome = proxy.manager.commit_passed_on(&body).await;
+    reply::ok_json(&outcome.map_err(from_manager)?)
+}
+
+/// Says whether clients of this manager are, or may be, connected to the container that the path names.
+fn leads_to(proxy: &Proxy, path: &str) -> Outcome {
+    let id = path.strip_prefix(CONNECTIONS_PATH).unwrap_or_default();
+    let id = id
+        .parse()
+        .map_err(|_| ApiError::bad_parameter(format!("{id} is no container id")))?;
+    reply::ok_json(&proxy.manager.leads_clients_to(id))
+}
+
+/// Wakes the service that the path names.
+fn wake(proxy: &Proxy, path: &str) -> Outcome {
+    let id = path.strip_prefix(WAKE_PATH).unwrap_or_default();
+    let id = id
+        .parse()
+        .map_err(|_| ApiError::bad_parameter(format!("{id} is no service id")))?;
+    proxy.manager.wake(id);
+    Ok(reply::status(StatusCode::NO_CONTENT))
+}
+
+/// Answers with the id of the container that the path names.
+async fn find_container(proxy: &Proxy, path: &str) -> Outcome {
+    let name = path.strip_prefix(CONTAINERS_PATH).unwrap_or_default();
+    let refreshed = proxy.manager.refresh_named(name).await;
+    refreshed.map_err(from_manager)?;
+    if proxy.container(name).is_err() && !crate::failover::leader::catch_up_on(proxy, name).await {
+        return Err(ApiError::unavailable(
+            "this manager's state may be outdated",
+        ));
+    }
+    let (_, container) = proxy.container(name)?;
+    reply::ok_json(&serde_json::json!({ "Id": container.id }))
+}
+
+/// Says whether this manager reaches the node in the path.
+fn is_reached(proxy: &Proxy, path: &str) -> Reply {
+    let node = path.strip_prefix(REACHED_PATH);
+    let node = node.and_then(|node| node.parse().ok());
+    let is_reached = node.is_some_and(|node| proxy.manager.reaches(node));
+    reply::status(match is_reached {
+        true => StatusCode::NO_CONTENT,
+        false => StatusCode::NOT_FOUND,
+    })
+}

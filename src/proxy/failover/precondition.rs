@@ -1,0 +1,396 @@
+//! Keeps what a manager knew of an object before it passed a change on. If the change is repeated and refused, `verdict.rs`
+//! decides by this whether an earlier leader has made it.
+//!
+//! **Invariant**: of a leader's responses, only a refusal is ever replaced.
+
+use std::time::Duration;
+
+use api_compat::error::ApiError;
+use api_compat::json_view::View as Json;
+use api_compat::route::Operation;
+use flotilla_control::Leader;
+use flotilla_model::{ContainerId, RequestId};
+use flotilla_transport::full;
+use http::StatusCode;
+
+use crate::Proxy;
+use crate::docker::{images, networks, swarm, volumes};
+use crate::failover::attempt::status_of;
+use crate::failover::leader::{LOOK_AGAIN, UNTIL_FOUND};
+use crate::failover::operations::{effect, is_start_or_stop, removes_from_the_state};
+use crate::failover::verdict::{Refused, is_inconclusive, lost_status};
+use crate::forward::exchange::{Exchange, read_body};
+use crate::forward::reply::{self, Outcome, Reply};
+
+/// The time in which this manager observes that a container is gone.
+const UNTIL_GONE: Duration = Duration::from_secs(1);
+/// The time for which a request waits to observe a rename, stop or removal that an earlier leader may have sent to the engine.
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time after which an engine kills a container that does not stop, unless another one is set.
+const DEFAULT_STOP_SECONDS: u32 = 10;
+/// The interval at which a request checks whether a removal or stop has taken effect.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The object of a change, before that is made.
+#[derive(Debug, Default)]
+pub(crate) struct Before {
+    was_due: bool,
+    /// This manager's state may have been too old to have the object.
+    was_behind: bool,
+    container: Option<ContainerId>,
+    /// That container has `--rm`, or was not inspected yet. Otherwise its absence is no sign that it has run.
+    may_auto_remove: bool,
+    /// The placement of that container, if it has one.
+    request: Option<RequestId>,
+    /// The version of that placement, if the change is a rename.
+    version: Option<u64>,
+    /// The id of the network that is to be removed.
+    network: Option<String>,
+    rollback: Option<swarm::Rollback>,
+    /// The names and ids that go with an image.
+    removed: Option<Vec<images::Record>>,
+}
+
+impl Before {
+    /// Looks at the object before an attempt, until there is something to do: another manager may have created it a moment
+    /// before the client asked.
+    pub(crate) fn look(&mut self, proxy: &Proxy, exchange: &Exchange, body: &[u8]) {
+        use Operation as O;
+        if self.was_due {
+            return;
+        }
+        let (operation, name) = (exchange.route.operation, exchange.name());
+        self.was_due = match operation {
+            O::NetworkRemove => {
+                self.network = networks::id_of(proxy, name);
+                networks::is_known(proxy, name)
+            }
+            O::NetworkConnect => networks::membership_of(proxy, exchange, body) == Some(false),
+            O::NetworkDisconnect => networks::membership_of(proxy, exchange, body) == Some(true),
+            O::VolumeRemove => volumes::is_known(proxy, name),
+            O::ServiceRemove | O::NodeRemove | O::SecretRemove | O::ConfigRemove => {
+                swarm::is_known(proxy, operation, name)
+            }
+            O::SwarmLeave => proxy.manager.cluster().swarm().is_some(),
+            O::ServiceUpdate => {
+                self.rollback = swarm::Rollback::asked(proxy, exchange);
+                self.rollback.is_some()
+            }
+            O::ImageRemove => {
+                self.removed = images::would_remove(proxy, name);
+                self.removed.is_some()
+            }
+            _ => effect(operation).is_some() && self.note_container(proxy, operation, name),
+        };
+    }
+
+    /// Catches up with the leader before an unknown object is removed: it may be unknown only here. Also before a rename or
+    /// stop is repeated, which an earlier leader may have begun. Returns false if the attempt has to wait.
+    pub(crate) async fn catch_up(
+        &mut self,
+        proxy: &Proxy,
+        operation: Operation,
+        is_repeated: bool,
+        leader: Leader,
+    ) -> bool {
+        let is_follower = matches!(leader, Leader::Other(_));
+        let may_be_behind = !self.was_due && is_follower && removes_from_the_state(operation);
+        let is_recorded = self.version.is_some() || self.stopped_placement(operation).is_some();
+        let may_have_begun = is_recorded && is_repeated && leader != Leader::Nobody;
+        if !may_be_behind && !may_have_begun {
+            return true;
+        }
+        let manager = &proxy.manager;
+        let caught_up = tokio::select! {
+            biased;
+            () = manager.until_not_led_by(leader) => return false,
+            caught_up = tokio::time::timeout(UNTIL_FOUND, manager.has_caught_up()) => caught_up,
+        };
+        if may_have_begun {
+            return caught_up == Ok(true);
+        }
+        self.was_behind |= caught_up != Ok(true);
+        true
+    }
+
+    /// Returns true if an earlier attempt at a rename may have reserved the name, and so may have been sent to the engine.
+    pub(crate) fn is_rename_begun(&self, proxy: &Proxy, exchange: &Exchange) -> bool {
+        let versions = self.version.zip(self.current_version(proxy));
+        exchange.attempt.is_repeated && versions.is_some_and(|(before, now)| before != now)
+    }
+
+    /// Waits for the outcome of a rename that has begun. It is not sent again: the first request could arrive after the second was
+    /// acknowledged, and undo a later rename.
+    pub(crate) async fn wait_for_rename(self, proxy: &Proxy, exchange: Exchange) -> Outcome {
+        let request = self.request;
+        let query = exchange.query()?;
+        let new = query.text("name").trim_start_matches('/');
+        let is_renamed = || {
+            let cluster = proxy.manager.cluster();
+            let placement = request.and_then(|request| cluster.placement(request));
+            placement.is_some_and(|placement| placement.name == new)
+        };
+        let renamed = async {
+            while !is_renamed() {
+                tokio::time::sleep(LOOK_AGAIN).await;
+            }
+            proxy.manager.refresh_named(new).await
+        };
+        match tokio::time::timeout(OUTCOME_TIMEOUT, renamed).await {
+            Ok(Ok(())) => Ok(reply::status(StatusCode::NO_CONTENT)),
+            _ => Err(ApiError::unavailable(
+                "the leader changed during this rename, which may still take effect",
+            )),
+        }
+    }
+
+    /// Returns true if an earlier attempt at a stop or kill may have been sent to the engine, and has not taken effect yet.
+    pub(crate) fn is_stop_pending(&self, proxy: &Proxy, operation: Operation) -> bool {
+        let cluster = proxy.manager.cluster();
+        let request = self.stopped_placement(operation);
+        let placement = request.and_then(|request| cluster.placement(request));
+        placement.is_some_and(|placement| placement.restarts.is_stopped)
+    }
+
+    /// Waits until a pending stop has taken effect. It must not be repeated before: the first request could arrive after the second
+    /// was acknowledged, and undo a later start. `requested` is the client's stop timeout in seconds.
+    pub(crate) async fn wait_for_stop(
+        &self,
+        proxy: &Proxy,
+        operation: Operation,
+        requested: Option<u32>,
+    ) -> Result<(), ApiError> {
+        let container = self.container.and_then(|id| proxy.fleet.inventory.get(&id));
+        let configured = container.and_then(|it| it.details.as_ref()?.stop_timeout);
+        let seconds = requested.or(configured).unwrap_or(DEFAULT_STOP_SECONDS);
+        let timeout = Duration::from_secs(seconds.into()) + OUTCOME_TIMEOUT;
+        let stopped = async {
+            while self.is_stop_pending(proxy, operation) {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(timeout, stopped).await.map_err(|_| {
+            ApiError::unavailable(
+                "the leader changed during this stop, which may still take effect: try again",
+            )
+        })
+    }
+
+    fn stopped_placement(&self, operation: Operation) -> Option<RequestId> {
+        use Operation as O;
+        self.request
+            .filter(|_| matches!(operation, O::ContainerStop | O::ContainerKill))
+    }
+
+    fn current_version(&self, proxy: &Proxy) -> Option<u64> {
+        Some(proxy.manager.cluster().placement(self.request?)?.version)
+    }
+
+    /// Notes the container. Returns true if the operation has something to do there.
+    fn note_container(&mut self, proxy: &Proxy, operation: Operation, name: &str) -> bool {
+        let Ok((_, container)) = proxy.container(name) else {
+            // The leader may reach a node that this manager does not, or have seen the container earlier.
+            let placement = proxy.manager.view(|view| {
+                let last_known = view.last_known(name).map(|(_, placement)| placement);
+                last_known.or_else(|| view.recorded(name).filter(|it| it.container.is_some()))
+            });
+            self.request = placement.map(|placement| placement.request);
+            return operation == Operation::ContainerRemove && self.request.is_some();
+        };
+        self.container = Some(container.id);
+        self.may_auto_remove = container.details.as_ref().is_none_or(|it| it.auto_remove);
+        self.request = proxy.manager.promised_for(&container);
+        if operation == Operation::ContainerRename {
+            self.version = self.current_version(proxy);
+        }
+        match operation {
+            Operation::ContainerPause => !container.state.is_paused(),
+            Operation::ContainerUnpause => container.state.is_paused(),
+            _ => true,
+        }
+    }
+
+    /// Returns true if the container is gone and a new one has its name. A repeated request must not reach the new one.
+    pub(crate) fn is_name_reused(&self, proxy: &Proxy, exchange: &Exchange) -> bool {
+        let Some(id) = self.container.filter(|_| exchange.attempt.is_repeated) else {
+            return false;
+        };
+        // The id of a rescheduled container still resolves, to its replacement.
+        let is_gone = |error: ApiError| error.status == StatusCode::NOT_FOUND;
+        let named = proxy.container(exchange.name());
+        named.is_ok_and(|(_, container)| container.id != id)
+            && proxy.container(&id.to_string()).is_err_and(is_gone)
+    }
+
+    /// Makes a repeated removal refer to its network by id, so that it cannot reach a new network with the same name.
+    pub(crate) fn by_id(&self, mut exchange: Exchange) -> Exchange {
+        let Some(id) = self
+            .network
+            .clone()
+            .filter(|_| exchange.attempt.is_repeated)
+        else {
+            return exchange;
+        };
+        let path = exchange.route.operation.target(&[&id]);
+        if let Ok(uri) = format!("/v{}{path}", exchange.version).parse() {
+            *exchange.request.uri_mut() = uri;
+            exchange.route.name = id;
+        }
+        exchange
+    }
+
+    /// Turns the answer to a repeated request into the first one's, if an earlier leader has carried it out.
+    pub(crate) async fn answer(
+        self,
+        proxy: &Proxy,
+        exchange: Exchange,
+        mut outcome: Outcome,
+    ) -> Outcome {
+        let (operation, status) = (exchange.route.operation, status_of(&outcome));
+        if status < StatusCode::BAD_REQUEST {
+            return outcome;
+        }
+        let is_shown = match is_start_or_stop(operation) {
+            true => {
+                status == StatusCode::NOT_FOUND
+                    && self.may_auto_remove
+                    && !stays(proxy, self.container).await
+            }
+            false => self.is_shown(proxy, &exchange),
+        };
+        let message = &message_of(&mut outcome, exchange.max_body).await;
+        let refused = Refused {
+            status,
+            message,
+            was_due: self.was_due,
+            was_behind: self.was_behind,
+            is_shown,
+        };
+        let unknown = || Err(unknown_outcome(message));
+        let lost_status = lost_status(operation, refused);
+        if lost_status.is_some() {
+            let name = exchange.name().to_owned();
+            let removed = async {
+                while self.remains(proxy, operation, &name) {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+            };
+            if tokio::time::timeout(OUTCOME_TIMEOUT, removed)
+                .await
+                .is_err()
+            {
+                return unknown();
+            }
+        }
+        match (lost_status, operation) {
+            (None, _) if is_inconclusive(operation, refused) => unknown(),
+            (Some(_), Operation::ContainerRename) if self.lacks_new_name(proxy, &exchange) => {
+                unknown()
+            }
+            (None, _) => outcome,
+            (Some(status), Operation::ContainerRemove) if let Some(request) = self.request => {
+                let released = proxy.manager.wait_until_released(request).await;
+                released.map_err(reply::from_manager)?;
+                Ok(reply::status(status))
+            }
+            (Some(_), Operation::ImageRemove) => reply::ok_json(&self.removed),
+            (Some(status), Operation::ServiceUpdate) => {
+                Ok(reply::json(status, r#"{"Warnings":[]}"#))
+            }
+            (Some(status), _) => Ok(reply::status(status)),
+        }
+    }
+
+    /// Returns true if this manager still lists the object of a removal. The leader's 404 proves nothing then: unless the object
+    /// is in the state, a leader knows it only from its node's lists, which it may not have read.
+    fn remains(&self, proxy: &Proxy, operation: Operation, name: &str) -> bool {
+        match operation {
+            Operation::NetworkRemove => {
+                networks::is_known(proxy, self.network.as_deref().unwrap_or(name))
+            }
+            Operation::VolumeRemove => volumes::is_known(proxy, name),
+            Operation::ImageRemove => images::would_remove(proxy, name).is_some(),
+            Operation::ContainerRemove => {
+                let unmanaged = self.container.filter(|_| self.request.is_none());
+                unmanaged.is_some_and(|id| proxy.fleet.inventory.get(&id).is_some())
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns true if the rename is not complete in the state. Then it may be reverted, or the old name may stay taken.
+    fn lacks_new_name(&self, proxy: &Proxy, exchange: &Exchange) -> bool {
+        let cluster = proxy.manager.cluster();
+        let placement = self.request.and_then(|request| cluster.placement(request));
+        let (Some(placement), Ok(query)) = (placement, exchange.query()) else {
+            return false;
+        };
+        let new = query.text("name").trim_start_matches('/');
+        placement.name != new
+    }
+
+    fn is_shown(&self, proxy: &Proxy, exchange: &Exchange) -> bool {
+        let cluster = proxy.manager.cluster();
+        match exchange.route.operation {
+            Operation::ContainerRename => has_new_name(proxy, self.container, exchange),
+            Operation::SwarmLeave => cluster.swarm().is_none(),
+            _ => self
+                .rollback
+                .as_ref()
+                .is_some_and(|it| it.is_done(&cluster)),
+        }
+    }
+}
+
+/// The reply to a repeated change of the cluster's own API. A conflict may be one with the first attempt.
+pub(crate) async fn unknown_if_conflict(reply: Reply, max_body: usize) -> Reply {
+    if reply.status() != StatusCode::CONFLICT {
+        return reply;
+    }
+    let message = message_of(&mut Ok(reply), max_body).await;
+    reply::error(&unknown_outcome(&message))
+}
+
+/// The error for a request whose retry was refused for a reason that proves nothing about the first attempt.
+fn unknown_outcome(refusal: &str) -> ApiError {
+    ApiError::unavailable(format!(
+        "the leader changed during this request, which may have taken effect; the retry was refused: {refusal}"
+    ))
+}
+
+/// The words of a refusal, which keeps its body.
+async fn message_of(outcome: &mut Outcome, max: usize) -> String {
+    let reply = match outcome {
+        Ok(reply) => reply,
+        Err(error) => return error.message.clone(),
+    };
+    let body = read_body(reply.body_mut(), max).await.unwrap_or_default();
+    *reply.body_mut() = full(body.clone());
+    match Json::parse(&body) {
+        Ok(error) => error.text_of("message").into_owned(),
+        Err(_) => String::from_utf8_lossy(&body).into_owned(),
+    }
+}
+
+/// Returns true if the container of a rename has its new name.
+fn has_new_name(proxy: &Proxy, container: Option<ContainerId>, exchange: &Exchange) -> bool {
+    let Ok(query) = exchange.query() else {
+        return false;
+    };
+    let new = query.text("name").trim_start_matches('/');
+    let container = container.and_then(|container| proxy.fleet.inventory.get(&container));
+    container.is_some_and(|container| container.name() == new)
+}
+
+/// Waits a moment for a container to leave the inventory. Returns true if it does not.
+async fn stays(proxy: &Proxy, container: Option<ContainerId>) -> bool {
+    let Some(container) = container else {
+        return false;
+    };
+    let gone = async {
+        while proxy.fleet.inventory.get(&container).is_some() {
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+    };
+    tokio::time::timeout(UNTIL_GONE, gone).await.is_err()
+}

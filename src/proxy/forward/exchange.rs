@@ -1,0 +1,140 @@
+//! One request being handled: its content, its client and its API version.
+
+use api_compat::create::check_content_type;
+use api_compat::error::ApiError;
+use api_compat::query::Query;
+use api_compat::route::Match;
+use api_compat::version::ApiVersion;
+use bytes::Bytes;
+use flotilla_model::{Caller, ManagerId, Serial};
+use flotilla_transport::{Body, NotWhole, empty, full, read_whole};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use http::{HeaderMap, Request};
+
+use crate::docker::lookup_history::LookedUp;
+use crate::failover::attempt::Attempt;
+use crate::server::cross_origin::Transport;
+use crate::server::node_scope::Scope;
+
+/// The client at the other end of a connection.
+#[derive(Debug, Clone)]
+pub(crate) struct Peer {
+    /// The client's identity for the cluster.
+    pub(crate) caller: Caller,
+    /// The key by which builds of one client stay on one node.
+    pub(crate) identity: String,
+    /// The way the client came in.
+    pub(crate) transport: Transport,
+    /// The certificate that the cluster gave the client, if it came in with one.
+    pub(crate) certificate: Option<Serial>,
+    /// The networks, volumes and projects that the client has looked for.
+    pub(crate) looked_up: LookedUp,
+    /// What its requests refer to.
+    pub(crate) scope: Scope,
+}
+
+impl Peer {
+    /// Creates a client that came in without a certificate.
+    pub(crate) fn new(caller: Caller, identity: String, transport: Transport) -> Self {
+        Self {
+            caller,
+            identity,
+            transport,
+            certificate: None,
+            looked_up: LookedUp::default(),
+            scope: Scope::Cluster,
+        }
+    }
+
+    /// Another manager.
+    pub(crate) fn manager(id: ManagerId) -> Self {
+        let caller = Caller::manager(id);
+        Self::new(caller.clone(), caller.identity, Transport::Manager)
+    }
+
+    /// Returns true for another manager, which passes on what a client asks.
+    pub(crate) fn is_manager(&self) -> bool {
+        self.transport == Transport::Manager
+    }
+}
+
+/// One request being handled.
+#[derive(Debug)]
+pub(crate) struct Exchange {
+    /// The request. Its body has not been read.
+    pub(crate) request: Request<Body>,
+    /// The matched operation and its path parameters.
+    pub(crate) route: Match,
+    /// The API version of the answer.
+    pub(crate) version: ApiVersion,
+    /// The client.
+    pub(crate) peer: Peer,
+    /// Largest body, in bytes, that is read whole.
+    pub(crate) max_body: usize,
+    /// The id of the request.
+    pub(crate) attempt: Attempt,
+}
+
+impl Exchange {
+    /// The object named in the path.
+    pub(crate) fn name(&self) -> &str {
+        &self.route.name
+    }
+
+    /// The query, parsed as the engine parses it. Malformed pairs are a 400.
+    pub(crate) fn query(&self) -> Result<Query, ApiError> {
+        Query::parse(self.raw_query())
+    }
+
+    /// The query as it stands in the request.
+    pub(crate) fn raw_query(&self) -> &str {
+        self.request.uri().query().unwrap_or_default()
+    }
+
+    pub(crate) fn headers(&self) -> &HeaderMap {
+        self.request.headers()
+    }
+
+    /// Takes the body and reads it whole.
+    pub(crate) async fn read_body(&mut self) -> Result<Bytes, ApiError> {
+        read_body(self.request.body_mut(), self.max_body).await
+    }
+
+    /// Reads the body of a call that takes JSON, as [`Self::read_body`] does. Refuses other content types.
+    pub(crate) async fn read_json(&mut self) -> Result<Bytes, ApiError> {
+        let body = self.read_body().await?;
+        let content_type = self.headers().get(CONTENT_TYPE);
+        let content_type = content_type.and_then(|value| value.to_str().ok());
+        check_content_type(content_type, !body.is_empty())?;
+        Ok(body)
+    }
+
+    /// Copies the request with this body, to send it once more.
+    pub(crate) fn again(&self, body: Bytes) -> Self {
+        let mut request = Request::new(full(body));
+        *request.method_mut() = self.request.method().clone();
+        *request.uri_mut() = self.request.uri().clone();
+        *request.headers_mut() = self.request.headers().clone();
+        // The length follows from the new body.
+        request.headers_mut().remove(CONTENT_LENGTH);
+        Self {
+            request,
+            route: self.route.clone(),
+            version: self.version,
+            peer: self.peer.clone(),
+            max_body: self.max_body,
+            attempt: self.attempt,
+        }
+    }
+}
+
+/// Takes a body and reads it whole, up to `max` bytes.
+pub(crate) async fn read_body(body: &mut Body, max: usize) -> Result<Bytes, ApiError> {
+    let body = std::mem::replace(body, empty());
+    read_whole(body, max).await.map_err(|error| match error {
+        NotWhole::TooLong => ApiError::too_large(format!(
+            "the request body is larger than {max} bytes, the most this manager reads whole (--max-body)"
+        )),
+        NotWhole::Broken(error) => ApiError::bad_parameter(format!("the request body broke off: {error}")),
+    })
+}

@@ -1,0 +1,273 @@
+//! Passes a request to one engine, and its reply back. Both are streams, unchanged except for Flotilla's own headers.
+
+pub(crate) mod any_node;
+pub(crate) mod delayed_end;
+pub(crate) mod exchange;
+pub(crate) mod fan_out;
+pub(crate) mod nodes;
+pub(crate) mod reply;
+pub(crate) mod splice;
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use api_compat::error::ApiError;
+use api_compat::filters::Filters;
+use api_compat::older_client::OlderClient;
+use api_compat::query::Query;
+use api_compat::route::Operation;
+use bytes::Bytes;
+use flotilla_engine::{EngineReply, Error, Host};
+use flotilla_transport::{BoxError, NotWhole, full, read_whole};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use http::{HeaderValue, Request};
+use http_body::{Body as HttpBody, Frame, SizeHint};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use tokio::time::Sleep;
+
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::{Outcome, Reply, from_engine, strip_hop_by_hop};
+
+/// Passes the request on under another path. `target` is the path and the query.
+pub(crate) async fn forward(host: &Arc<Host>, target: &str, exchange: Exchange) -> Outcome {
+    pass(host, target, exchange, None).await
+}
+
+/// Like [`forward`], but if the node is lost the reply ends with `final_chunk` instead of breaking off.
+pub(crate) async fn forward_with_final_chunk(
+    host: &Arc<Host>,
+    target: &str,
+    exchange: Exchange,
+    final_chunk: impl Into<Bytes>,
+) -> Outcome {
+    pass(host, target, exchange, Some(final_chunk.into())).await
+}
+
+/// Like [`forward`], for replies that are lines of progress. If the node is lost, the last line says so.
+pub(crate) async fn forward_progress(
+    host: &Arc<Host>,
+    target: &str,
+    exchange: Exchange,
+) -> Outcome {
+    let lost = ApiError::unavailable(format!(
+        "node {} was lost before this was done: try again",
+        host.info.name
+    ));
+    forward_with_final_chunk(host, target, exchange, lost.stream_error_line()).await
+}
+
+/// Requests with a longer body get a connection of their own.
+const SHORT_BYTES: u64 = 64 << 10;
+
+async fn pass(
+    host: &Arc<Host>,
+    target: &str,
+    mut exchange: Exchange,
+    final_chunk: Option<Bytes>,
+) -> Outcome {
+    let operation = exchange.route.operation;
+    let older = host.client.older_client(exchange.version);
+    if let Some(older) = older.filter(|older| older.changes_body(operation)) {
+        let body = exchange.read_body().await?;
+        let body = older.body(operation, &body)?;
+        exchange.request.headers_mut().remove(CONTENT_LENGTH);
+        *exchange.request.body_mut() = full(body);
+    }
+    let reply = stream(host, target, exchange, final_chunk).await?;
+    match older {
+        Some(older) => for_older_client(older, operation, reply).await,
+        None => Ok(reply),
+    }
+}
+
+/// Largest reply that can be rewritten for an older client.
+const CHANGED_MAX_BYTES: usize = 16 << 20;
+
+/// Rewrites a reply whose engine no longer speaks the client's version.
+async fn for_older_client(older: OlderClient, operation: Operation, mut reply: Reply) -> Outcome {
+    let media_type = reply.headers().get(CONTENT_TYPE);
+    let media_type = media_type.and_then(|value| older.media_type(value.to_str().ok()?));
+    if let Some(media_type) = media_type {
+        let value = HeaderValue::from_static(media_type);
+        reply.headers_mut().insert(CONTENT_TYPE, value);
+    }
+    if !reply.status().is_success() || !older.changes_reply(operation) {
+        return Ok(reply);
+    }
+    let (mut parts, body) = reply.into_parts();
+    let unreadable = |why: &str| ApiError::internal(format!("the engine's answer {why}"));
+    let body = read_whole(body, CHANGED_MAX_BYTES).await;
+    let body = body.map_err(|error| match error {
+        NotWhole::TooLong => unreadable("is too long"),
+        NotWhole::Broken(error) => unreadable(&format!("broke off: {error}")),
+    })?;
+    let body = older.reply(operation, &body);
+    let body = body.map_err(|error| unreadable(&format!("cannot be read: {error}")))?;
+    parts
+        .headers
+        .insert(CONTENT_LENGTH, HeaderValue::from(body.len()));
+    Ok(Reply::from_parts(parts, full(body)))
+}
+
+async fn stream(
+    host: &Arc<Host>,
+    target: &str,
+    exchange: Exchange,
+    final_chunk: Option<Bytes>,
+) -> Outcome {
+    let (parts, body) = exchange.request.into_parts();
+    let mut request = Request::new(body);
+    *request.method_mut() = parts.method;
+    *request.headers_mut() = parts.headers;
+    strip_hop_by_hop(request.headers_mut());
+    let length = request.body().size_hint().upper();
+    let response = if length.is_some_and(|bytes| bytes <= SHORT_BYTES) {
+        host.send(exchange.version, target, request).await
+    } else {
+        host.send_long(exchange.version, target, request).await
+    };
+    let response = response.map_err(from_engine)?;
+    let (mut parts, body) = response.into_parts();
+    strip_hop_by_hop(&mut parts.headers);
+    let body = WhileUp::new(body, host, final_chunk);
+    Ok(http::Response::from_parts(parts, body.boxed_unsync()))
+}
+
+/// Largest error body that is read from an engine.
+const ERROR_MAX_BYTES: usize = 1 << 20;
+
+/// Reads the error from an engine's refusal whose body is still streaming.
+pub(crate) async fn read_error(reply: Reply) -> Result<ApiError, ApiError> {
+    let (parts, body) = reply.into_parts();
+    let body = read_whole(body, ERROR_MAX_BYTES)
+        .await
+        .map_err(|error| match error {
+            NotWhole::TooLong => {
+                ApiError::internal("the engine's error is longer than any sentence")
+            }
+            NotWhole::Broken(error) => {
+                ApiError::internal(format!("the engine's error broke off: {error}"))
+            }
+        })?;
+    let answer = EngineReply {
+        status: parts.status,
+        headers: parts.headers,
+        body,
+    };
+    Ok(ApiError {
+        status: answer.status,
+        message: answer.message(),
+    })
+}
+
+/// Joins a path and a query, which may be empty.
+pub(crate) fn with_query(path: String, query: &str) -> String {
+    if query.is_empty() {
+        path
+    } else {
+        format!("{path}?{query}")
+    }
+}
+
+/// The query for one engine, without Flotilla's own filters.
+pub(crate) fn engines_query(query: &Query, filters: &Filters) -> String {
+    let mut query = query.clone();
+    if query.contains("filters") {
+        let mut filters = filters.clone();
+        filters.remove("node");
+        query.set("filters", &filters.to_json());
+    }
+    query.encode()
+}
+
+/// Time in which a broken connection may turn out to be a lost node. The connections of a killed engine break a little
+/// before the node counts as lost.
+const LOSS_NOTICED: Duration = Duration::from_secs(5);
+
+/// A reply's body that ends when its node is lost. Without this the client would wait for ever, since a lost node closes
+/// nothing.
+struct WhileUp {
+    state: State,
+    final_chunk: Option<Bytes>,
+    lost: Pin<Box<dyn Future<Output = Error> + Send>>,
+}
+
+enum State {
+    Streaming(Incoming),
+    /// The stream broke off. Whether the node is lost is known soon.
+    Broken(Option<hyper::Error>, Pin<Box<Sleep>>),
+    Ended,
+}
+
+impl WhileUp {
+    fn new(body: Incoming, host: &Arc<Host>, final_chunk: Option<Bytes>) -> Self {
+        let host = Arc::clone(host);
+        Self {
+            state: State::Streaming(body),
+            final_chunk,
+            lost: Box::pin(async move { host.lost().await }),
+        }
+    }
+}
+
+impl HttpBody for WhileUp {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        loop {
+            let this = &mut *self;
+            match &mut this.state {
+                State::Ended => return Poll::Ready(None),
+                State::Streaming(body) => match Pin::new(body).poll_frame(cx) {
+                    Poll::Ready(Some(Err(error))) if this.final_chunk.is_some() => {
+                        let soon = Box::pin(tokio::time::sleep(LOSS_NOTICED));
+                        this.state = State::Broken(Some(error), soon);
+                        continue;
+                    }
+                    Poll::Ready(frame) => {
+                        return Poll::Ready(frame.map(|frame| frame.map_err(Into::into)));
+                    }
+                    Poll::Pending => {}
+                },
+                State::Broken(error, soon) => {
+                    if soon.as_mut().poll(cx).is_ready() {
+                        let error = error.take();
+                        this.state = State::Ended;
+                        return Poll::Ready(error.map(|error| Err(error.into())));
+                    }
+                }
+            }
+            let lost = std::task::ready!(this.lost.as_mut().poll(cx));
+            this.state = State::Ended;
+            return Poll::Ready(Some(
+                this.final_chunk
+                    .take()
+                    .map(Frame::data)
+                    .ok_or_else(|| lost.into()),
+            ));
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match &self.state {
+            State::Streaming(body) => body.is_end_stream(),
+            State::Broken(..) => false,
+            State::Ended => true,
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.state {
+            // The announced length is wrong once a final chunk may follow.
+            State::Streaming(body) if self.final_chunk.is_none() => body.size_hint(),
+            _ => SizeHint::default(),
+        }
+    }
+}

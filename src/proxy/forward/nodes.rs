@@ -1,0 +1,99 @@
+//! Chooses the nodes to ask and their order, and the error if there is none.
+//!
+//! **Invariant**: nothing here awaits. Decisions use what is known of the nodes now.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use flotilla_engine::{Error, Host};
+use flotilla_model::NO_NODES;
+use flotilla_model::inventory::{Liveness, NodeInfo};
+
+use crate::Proxy;
+use crate::forward::fan_out::Missing;
+use crate::forward::reply::{Reply, from_engine};
+
+/// The nodes that are not down, sorted by name.
+pub(crate) fn up(proxy: &Proxy) -> Vec<Arc<Host>> {
+    proxy
+        .fleet
+        .by_name()
+        .into_iter()
+        .filter(|host| host.is_up())
+        .collect()
+}
+
+/// Sorts ready nodes first, then suspect ones, then the others.
+pub(crate) fn order_by_health(mut hosts: Vec<Arc<Host>>) -> Vec<Arc<Host>> {
+    hosts.sort_by_key(|host| host.health().liveness);
+    hosts
+}
+
+/// Chooses a node for this client by rendezvous hash: the highest score among the nodes that are up. Ready nodes go
+/// first.
+pub(crate) fn choose(hosts: &[Arc<Host>], client: &str) -> Option<Arc<Host>> {
+    let score = |host: &Arc<Host>| {
+        let mut hasher = DefaultHasher::new();
+        (client, host.info.name.as_str()).hash(&mut hasher);
+        hasher.finish()
+    };
+    hosts
+        .iter()
+        .filter(|host| host.is_up())
+        .max_by_key(|host| (host.health().liveness == Liveness::Ready, score(host)))
+        .cloned()
+}
+
+/// The engine of a node that a decision names. The node may have left the cluster since.
+pub(crate) fn host(proxy: &Proxy, node: &NodeInfo) -> Result<Arc<Host>, ApiError> {
+    let gone = || ApiError::unavailable(format!("node {} has left the cluster", node.name));
+    proxy.fleet.host(&node.id).ok_or_else(gone)
+}
+
+/// The nodes that cannot be asked now, with the reason. Lists show them as they were last seen.
+pub(crate) fn silent(proxy: &Proxy) -> Vec<(Arc<Host>, Error)> {
+    let hosts = order_by_health(proxy.fleet.by_name()).into_iter();
+    let silent = hosts.filter_map(|host| host.ready().err().map(|error| (host, error)));
+    silent.collect()
+}
+
+/// Names these nodes in a header of a list.
+pub(crate) fn mark_silent(silent: &[(Arc<Host>, Error)], reply: &mut Reply) {
+    let mut missing = Missing::default();
+    for (host, error) in silent {
+        missing.note(host, error);
+    }
+    missing.mark(reply);
+}
+
+/// The error when no node is up.
+pub(crate) fn nobody(proxy: &Proxy) -> ApiError {
+    let down: Vec<_> = proxy
+        .fleet
+        .by_name()
+        .iter()
+        .filter_map(|host| host.ready().err())
+        .map(|error| from_engine(error).message)
+        .chain(proxy.fleet.joining().iter().map(|(endpoint, why)| {
+            format!(
+                "the engine at {} has not joined yet: {why}",
+                endpoint.shown()
+            )
+        }))
+        .collect();
+    if down.is_empty() {
+        return ApiError::unavailable(NO_NODES);
+    }
+    ApiError::unavailable(down.join("; "))
+}
+
+/// A node's labels: its engine's, overridden by those that an operator set.
+pub(crate) fn labels(proxy: &Proxy, host: &Host) -> BTreeMap<String, String> {
+    let mut labels = host.facts().labels.clone();
+    if let Some(node) = proxy.manager.cluster().node(host.info.id) {
+        labels.extend(node.labels.clone());
+    }
+    labels
+}

@@ -1,0 +1,399 @@
+//! Listens for clients: accepts, looks at the first request of each connection, and serves HTTP/1.1 or HTTP/2.
+//!
+//! Old clients take over an attach or exec connection without asking for an upgrade, which no HTTP library supports. So
+//! the head of each connection's first request is read here, and such a request is spliced as raw bytes. Everything else
+//! goes to hyper, with those bytes put back.
+
+use std::fs::Permissions;
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use api_compat::error::ApiError;
+use bytes::BytesMut;
+use flotilla_model::{Caller, ManagerId};
+use flotilla_runtime::fd_budget::{as_stranger, is_one_too_many};
+use flotilla_runtime::spawn::{Stopping, spawn_stream};
+use flotilla_transport::{Connection, keep_alive};
+use futures_util::FutureExt as _;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use raft_store::watch;
+use tokio::io::{AsyncReadExt as _, DuplexStream};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+
+use crate::Proxy;
+use crate::forward::exchange::Peer;
+use crate::server::body_drain::CutOff;
+use crate::server::cross_origin::Transport;
+use crate::server::linger::Lingering;
+use crate::server::node_scope::Scope;
+use crate::server::read_ahead::Rewound;
+use crate::server::repoll::Eager;
+use crate::server::tls::{self, Met};
+use crate::server::{http2, raw_hijack, raw_http};
+
+/// Largest request head, as in Go's servers.
+const HEAD_MAX_BYTES: usize = (1 << 20) + 4096;
+/// Most header lines of a request.
+const HEADERS_MAX: usize = 1024;
+/// Time limit for the rest of a request's head, once the client has begun it.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// The buffer of each direction of a connection within the process.
+const PIPE_BYTES: usize = 256 << 10;
+/// Pause after a failed accept, which mostly means too many open files.
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Pause after an accept while open files are scarce. Without it connections come in faster than their tasks refuse them.
+pub(crate) const CROWDED_PAUSE: Duration = Duration::from_millis(1);
+
+/// A socket that clients connect to.
+#[derive(Debug)]
+pub enum Listener {
+    /// A unix socket and its path. The file is removed when the listener is dropped.
+    Unix(UnixListener, SocketFile),
+    /// Unencrypted TCP.
+    Tcp(TcpListener),
+    /// TCP with TLS and client certificates.
+    Tls(TcpListener),
+}
+
+impl Listener {
+    /// Listens on a unix socket. Replaces a socket that nobody answers on: a manager that was killed left it behind.
+    pub async fn unix(path: &Path) -> io::Result<Self> {
+        if let Some(parent) = path.parent() {
+            std::fs::create_dir_all(parent)?;
+        }
+        match UnixStream::connect(path).await {
+            Ok(_) => {
+                return Err(io::Error::new(
+                    io::ErrorKind::AddrInUse,
+                    "another process listens there",
+                ));
+            }
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                std::fs::remove_file(path)?
+            }
+            Err(_) => {}
+        }
+        let listener = UnixListener::bind(path)?;
+        // The same mode as dockerd's socket: whoever may open it is root on every node.
+        std::fs::set_permissions(path, Permissions::from_mode(0o660))?;
+        Ok(Self::Unix(listener, SocketFile(path.to_owned())))
+    }
+
+    /// The socket where other managers come in too.
+    pub fn tls(&self) -> Option<&TcpListener> {
+        match self {
+            Self::Tls(listener) => Some(listener),
+            Self::Unix(..) | Self::Tcp(_) => None,
+        }
+    }
+}
+
+/// The file of a unix socket, removed when dropped.
+#[derive(Debug)]
+pub struct SocketFile(pub PathBuf);
+
+impl Drop for SocketFile {
+    fn drop(&mut self) {
+        // Another process may have removed the file already.
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+/// Counts the open connections, so that a shutdown can wait for them.
+#[derive(Debug, Clone)]
+pub struct Open(Arc<watch::Sender<usize>>);
+
+impl Default for Open {
+    fn default() -> Self {
+        Self(Arc::new(watch::Sender::new(0)))
+    }
+}
+
+/// One open connection or stream.
+#[derive(Debug)]
+pub(crate) struct OpenGuard(Open);
+
+impl Open {
+    /// Counts one more connection until the guard is dropped.
+    pub(crate) fn enter(&self) -> OpenGuard {
+        self.0.send_modify(|open| *open += 1);
+        OpenGuard(self.clone())
+    }
+
+    /// Resolves once no connection is open.
+    pub async fn none(&self) {
+        let _ = self.0.subscribe().wait_for(|open| *open == 0).await;
+    }
+
+    /// The number of open connections.
+    pub fn count(&self) -> usize {
+        *self.0.borrow()
+    }
+}
+
+impl Drop for OpenGuard {
+    fn drop(&mut self) {
+        self.0.0.send_modify(|open| *open -= 1);
+    }
+}
+
+/// Serves the clients of one listener until the manager stops.
+pub async fn serve(listener: Listener, proxy: Arc<Proxy>, stopping: Stopping) {
+    serve_scoped(listener, Scope::Cluster, proxy, stopping).await;
+}
+
+/// Like [`serve`], for a local socket whose requests have this scope.
+pub(crate) async fn serve_scoped(
+    listener: Listener,
+    scope: Scope,
+    proxy: Arc<Proxy>,
+    stopping: Stopping,
+) {
+    let mut stop = stopping.clone();
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = stop.wait() => return,
+            accepted = accept(&listener, &proxy.open) => accepted,
+        };
+        match accepted {
+            Ok((mut client, is_too_many)) => {
+                if let Client::Known(_, peer) = &mut client {
+                    peer.scope = scope;
+                }
+                let (proxy, stopping, guard) =
+                    (Arc::clone(&proxy), stopping.clone(), proxy.open.enter());
+                spawn_stream(tracing::debug_span!("client", peer = %client), async move {
+                    let _guard = guard;
+                    client.serve(is_too_many, proxy, stopping).await;
+                });
+                if is_too_many {
+                    tokio::time::sleep(CROWDED_PAUSE).await;
+                }
+            }
+            Err(error) => {
+                tracing::warn!(%error, "a client's connection could not be accepted");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Serves one client that came without a [`Listener`], until it leaves or the manager stops.
+pub async fn serve_one(
+    connection: Connection,
+    identity: String,
+    proxy: Arc<Proxy>,
+    stopping: Stopping,
+) {
+    let _guard = proxy.open.enter();
+    let peer = Peer::new(Caller::local(), identity, Transport::Unix);
+    serve_connection(connection, peer, proxy, stopping).await;
+}
+
+/// Serves another manager that came without a [`Listener`].
+pub async fn serve_manager(
+    connection: Connection,
+    manager: ManagerId,
+    proxy: Arc<Proxy>,
+    stopping: Stopping,
+) {
+    let _guard = proxy.open.enter();
+    serve_connection(connection, Peer::manager(manager), proxy, stopping).await;
+}
+
+/// Opens a connection to the API within the process, on behalf of a client that is connected already.
+pub(crate) fn connect_as(peer: Peer, proxy: Arc<Proxy>, stopping: Stopping) -> DuplexStream {
+    let (client, server) = tokio::io::duplex(PIPE_BYTES);
+    let serving = serve_connection(Box::new(server), peer, proxy, stopping);
+    spawn_stream(tracing::debug_span!("relayed client"), serving);
+    client
+}
+
+/// A client that has connected.
+enum Client {
+    Known(Connection, Peer),
+    /// Its handshake has not begun.
+    Tls(TcpStream, SocketAddr),
+}
+
+impl fmt::Display for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Known(_, peer) => f.write_str(&peer.identity),
+            Self::Tls(_, address) => write!(f, "{}", address.ip()),
+        }
+    }
+}
+
+impl Client {
+    /// Other managers come in even if there are too many clients.
+    async fn serve(self, is_too_many: bool, proxy: Arc<Proxy>, mut stopping: Stopping) {
+        let (connection, peer) = match self {
+            Self::Known(connection, peer) => (connection, peer),
+            Self::Tls(stream, address) => {
+                let met = tokio::select! {
+                    biased;
+                    () = stopping.wait() => return,
+                    met = as_stranger(Box::pin(tls::meet(stream, &proxy))) => met,
+                };
+                match met {
+                    Ok(Met::Client(connection, peer)) => (connection, peer),
+                    Ok(Met::Manager(managers, visit)) => match managers.receive(visit) {
+                        Some((connection, id)) => (connection, Peer::manager(id)),
+                        None => return,
+                    },
+                    Err(why) => return tracing::info!(%address, %why, "a client was turned away"),
+                }
+            }
+        };
+        if is_too_many && !peer.is_manager() {
+            return refuse_as_too_many(connection, proxy).await;
+        }
+        serve_connection(connection, peer, proxy, stopping).await;
+    }
+}
+
+/// Tells a client that the manager has no room for its connection.
+pub(crate) async fn refuse_as_too_many(connection: Connection, proxy: Arc<Proxy>) {
+    let error = ApiError::unavailable(
+        "this manager has too many connections: close some, or raise its limit of open files (LimitNOFILE, ulimit -n)",
+    );
+    tracing::info!(why = error.message, "a client was turned away");
+    let identity = proxy.identity();
+    let refusing = Box::pin(raw_hijack::refuse_client(connection, &error, &identity));
+    // If it is pushed out before it has asked, it gets no answer.
+    let _ = as_stranger(refusing.map(Ok)).await;
+}
+
+/// Returns the next client, and true if there is no room for it.
+async fn accept(listener: &Listener, open: &Open) -> io::Result<(Client, bool)> {
+    let (stream, address) = match listener {
+        Listener::Unix(listener, _) => {
+            let (stream, _) = listener.accept().await?;
+            let user = stream
+                .peer_cred()
+                .map(|peer| peer.uid())
+                .unwrap_or(u32::MAX);
+            let identity = format!("local user {user}");
+            let peer = Peer::new(Caller::local(), identity, Transport::Unix);
+            let is_too_many = is_one_too_many(&stream, open.count());
+            return Ok((Client::Known(Box::new(stream), peer), is_too_many));
+        }
+        Listener::Tcp(listener) | Listener::Tls(listener) => listener.accept().await?,
+    };
+    stream.set_nodelay(true)?;
+    keep_alive(&stream)?;
+    let is_too_many = is_one_too_many(&stream, open.count());
+    if matches!(listener, Listener::Tls(_)) {
+        return Ok((Client::Tls(stream, address), is_too_many));
+    }
+    let ip = address.ip().to_canonical();
+    let (caller, transport) = match ip.is_loopback() {
+        true => (Caller::local(), Transport::Loopback),
+        false => (Caller::client_at(ip), Transport::Tcp),
+    };
+    let peer = Peer::new(caller, ip.to_string(), transport);
+    Ok((Client::Known(Box::new(stream), peer), is_too_many))
+}
+
+async fn serve_connection(
+    mut connection: Connection,
+    peer: Peer,
+    proxy: Arc<Proxy>,
+    mut stopping: Stopping,
+) {
+    let first = tokio::select! {
+        biased;
+        () = stopping.wait() => return,
+        first = read_first_head(&mut connection) => first,
+    };
+    let first = match first {
+        Ok(first) if first.is_empty() => return,
+        Ok(first) => first,
+        Err(error) => return tracing::debug!(%error, "a client left before its first request"),
+    };
+    let mut connection = Rewound {
+        first: first.freeze(),
+        connection,
+    };
+    if connection.first.starts_with(http2::PREFACE) {
+        return Box::pin(http2::serve(connection, peer, proxy, stopping)).await;
+    }
+    if let Some(hijack) = raw_http::recognise(&connection.first, peer.transport) {
+        match raw_hijack::take_over(&proxy, &peer, hijack, &mut connection).await {
+            raw_hijack::Taken::Done => return,
+            raw_hijack::Taken::NotOurs => {}
+        }
+    }
+    let cut_off = CutOff::default();
+    let connection = Lingering::new(connection, cut_off.clone());
+    let service_proxy = Arc::clone(&proxy);
+    let service = hyper::service::service_fn(move |request| {
+        let (proxy, peer) = (Arc::clone(&service_proxy), peer.clone());
+        let cut_off = cut_off.clone();
+        async move { Ok::<_, std::convert::Infallible>(proxy.answer(request, peer, cut_off).await) }
+    });
+    let serving = hyper::server::conn::http1::Builder::new()
+        .preserve_header_case(true)
+        .title_case_headers(true)
+        .max_buf_size(HEAD_MAX_BYTES)
+        .max_headers(HEADERS_MAX)
+        .timer(TokioTimer::new())
+        .header_read_timeout(None)
+        .serve_connection(TokioIo::new(connection), service)
+        .with_upgrades();
+    tokio::pin!(serving);
+    let result = tokio::select! {
+        biased;
+        result = Eager::new(serving.as_mut()) => result,
+        () = stopping.wait() => {
+            // The current request is finished, and no further one is accepted on this connection.
+            serving.as_mut().graceful_shutdown();
+            serving.await
+        }
+    };
+    if let Err(error) = result {
+        tracing::debug!(%error, "a client's connection broke off");
+    }
+}
+
+/// Reads until it is clear whether the first request may be a raw hijack or HTTP/2. For a POST that takes the whole head, else the
+/// first bytes suffice.
+async fn read_first_head(connection: &mut Connection) -> io::Result<BytesMut> {
+    let mut head = BytesMut::with_capacity(8 << 10);
+    if connection.read_buf(&mut head).await? == 0 {
+        return Ok(head);
+    }
+    let rest = async {
+        while (may_become_hijack(&head) || may_become_preface(&head)) && head.len() < HEAD_MAX_BYTES
+        {
+            if connection.read_buf(&mut head).await? == 0 {
+                break;
+            }
+        }
+        Ok(())
+    };
+    match tokio::time::timeout(HEAD_TIMEOUT, rest).await {
+        Ok(result) => result.map(|()| head),
+        Err(_) => Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            "the request's head did not end",
+        )),
+    }
+}
+
+fn may_become_preface(head: &[u8]) -> bool {
+    head.len() < http2::PREFACE.len() && http2::PREFACE.starts_with(head)
+}
+
+/// Returns true for a POST whose head is not complete yet.
+fn may_become_hijack(head: &[u8]) -> bool {
+    let post = b"POST ";
+    let known = head.len().min(post.len());
+    head[..known] == post[..known] && memchr::memmem::find(head, b"\r\n\r\n").is_none()
+}

@@ -1,0 +1,15 @@
+//! The HTTP server: listeners, TLS, connection handling and request dispatch.
+
+pub(crate) mod body_drain;
+pub(crate) mod cross_origin;
+pub(crate) mod http2;
+pub(crate) mod linger;
+pub(crate) mod listener;
+pub(crate) mod local_node;
+pub(crate) mod node_scope;
+pub(crate) mod node_sockets;
+pub(crate) mod raw_hijack;
+pub(crate) mod raw_http;
+pub(crate) mod read_ahead;
+pub(crate) mod repoll;
+pub(crate) mod tls;

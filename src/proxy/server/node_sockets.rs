@@ -1,0 +1,124 @@
+//! A unix socket for each node, beside the cluster's. Whatever arrives there goes to the node's own engine, byte for
+//! byte.
+//!
+//! Clients use it to choose a node where names do not suffice. `docker compose` knows a project only by its name, and
+//! several hosts may have had a project of that name before they joined. The cluster notices changes made this way as it
+//! notices all changes made on an engine directly.
+//!
+//! **Invariant**: nothing is read here, unless the engine cannot be reached.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use flotilla_engine::Host;
+use flotilla_model::{NodeId, NodeName};
+use flotilla_runtime::fd_budget::is_one_too_many;
+use flotilla_runtime::spawn::{Stopping, spawn_stream};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::net::UnixStream;
+
+use crate::Proxy;
+use crate::forward::reply::from_engine;
+use crate::forward::splice;
+use crate::server::listener::{ACCEPT_PAUSE, CROWDED_PAUSE, Listener, refuse_as_too_many};
+use crate::server::raw_hijack;
+
+/// The path of a node's socket: `/run/flotilla-host1.sock` beside `/run/flotilla.sock`.
+pub(crate) fn beside(pool: &Path, node: &NodeName) -> PathBuf {
+    let file = pool.file_name().unwrap_or_default().to_string_lossy();
+    let (stem, ending) = match file.strip_suffix(".sock") {
+        Some(stem) => (stem, ".sock"),
+        None => (&*file, ""),
+    };
+    pool.with_file_name(format!("{stem}-{node}{ending}"))
+}
+
+/// Listens for each node of a cluster of several, while the node is a member and until the manager stops.
+pub async fn serve_nodes(pool: PathBuf, proxy: Arc<Proxy>, mut stopping: Stopping) {
+    let mut nodes = proxy.fleet.watch_nodes();
+    let mut served: BTreeSet<NodeId> = BTreeSet::new();
+    let mut sockets = FuturesUnordered::new();
+    loop {
+        let hosts = proxy.fleet.hosts();
+        if hosts.len() > 1 {
+            for host in hosts.values().filter(|host| !host.has_left()) {
+                if served.insert(host.info.id) {
+                    sockets.push(serve_node(&pool, &proxy, Arc::clone(host)));
+                }
+            }
+        }
+        tokio::select! {
+            biased;
+            () = stopping.wait() => return,
+            Some(gone) = sockets.next() => drop(served.remove(&gone)),
+            changed = nodes.changed() => if changed.is_err() { return },
+        }
+    }
+}
+
+/// Serves the clients of one node until the node has left, and returns the node's id.
+async fn serve_node(pool: &Path, proxy: &Arc<Proxy>, host: Arc<Host>) -> NodeId {
+    let path = beside(pool, &host.info.name);
+    let listener = match Listener::unix(&path).await {
+        Ok(listener) => listener,
+        Err(error) => {
+            let path = path.display();
+            tracing::warn!(node = %host.info.name, %path, %error, "the node gets no socket of its own");
+            host.until_left().await;
+            return host.info.id;
+        }
+    };
+    let Listener::Unix(socket, _file) = &listener else {
+        return host.info.id;
+    };
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = host.until_left() => return host.info.id,
+            accepted = socket.accept() => accepted,
+        };
+        match accepted {
+            // These clients are not counted, so none of them is among the first few.
+            Ok((client, _)) if is_one_too_many(&client, usize::MAX) => {
+                let refusing = refuse_as_too_many(Box::new(client), Arc::clone(proxy));
+                spawn_stream(tracing::debug_span!("client"), refusing);
+                tokio::time::sleep(CROWDED_PAUSE).await;
+            }
+            Ok((client, _)) => {
+                let span = tracing::debug_span!("client", node = %host.info.name);
+                spawn_stream(span, pass(Arc::clone(proxy), Arc::clone(&host), client));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "a client's connection could not be accepted");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Joins a client's connection with one to the engine.
+async fn pass(proxy: Arc<Proxy>, host: Arc<Host>, client: UnixStream) {
+    match host.dial().await {
+        Ok(engine) => splice::join(&host, client, engine).await,
+        Err(error) => {
+            raw_hijack::refuse_client(client, &from_engine(error), &proxy.identity()).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_nodes_socket_is_beside_the_pools() {
+        let check = |pool: &str, expected: &str| {
+            let node = "host1".parse().expect("a name");
+            assert_eq!(beside(Path::new(pool), &node), Path::new(expected));
+        };
+        check("/run/flotilla.sock", "/run/flotilla-host1.sock");
+        check("/run/flotilla/docker", "/run/flotilla/docker-host1");
+    }
+}

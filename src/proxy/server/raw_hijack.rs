@@ -1,0 +1,129 @@
+//! Attach and exec for clients that take the connection over without asking: a POST without `Upgrade` that the engine
+//! answers with a 200 and raw bytes.
+
+use std::time::Duration;
+
+use api_compat::error::ApiError;
+use api_compat::headers::{Identity, RAW_STREAM};
+use api_compat::route::Operation;
+use bytes::Bytes;
+use http::Method;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+
+use crate::Proxy;
+use crate::failover::leader;
+use crate::forward::exchange::Peer;
+use crate::forward::reply::from_engine;
+use crate::forward::{splice, with_query};
+use crate::server::node_scope::{Scope, own_host};
+use crate::server::raw_http::{Hijack, as_a_reply, is_detached};
+use crate::server::read_ahead::Rewound;
+
+/// Time limit for the request of a client that is refused in any case.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The result of [`take_over`].
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Taken {
+    /// The connection is over.
+    Done,
+    /// The request is an ordinary one after all. Nothing was read from the connection.
+    NotOurs,
+}
+
+/// Serves the request to its end on `connection`, which starts with the request's own bytes.
+pub(crate) async fn take_over(
+    proxy: &Proxy,
+    peer: &Peer,
+    hijack: Hijack,
+    connection: &mut Rewound,
+) -> Taken {
+    let Ok(body) = read_body(&hijack, connection).await else {
+        return Taken::Done;
+    };
+    if hijack.route.operation == Operation::ExecStart && is_detached(&body) {
+        return Taken::NotOurs;
+    }
+    tracing::debug!(
+        operation = hijack.route.operation.name(),
+        peer = peer.identity,
+        "raw hijack"
+    );
+    let found = match hijack.route.operation {
+        _ if peer.scope == Scope::Node => {
+            own_host(proxy).map(|host| (host, hijack.route.name.clone()))
+        }
+        Operation::ExecStart => proxy
+            .exec_host(&hijack.route.name)
+            .await
+            .map(|host| (host, hijack.route.name.clone())),
+        _ => {
+            leader::look_for_container(proxy, &hijack.route.name, peer).await;
+            proxy
+                .container(&hijack.route.name)
+                .map(|(host, container)| (host, container.id.to_string()))
+        }
+    };
+    let (host, id) = match found {
+        Ok(found) => found,
+        Err(error) => return refuse(proxy, connection, &hijack, &error).await,
+    };
+    let mut engine = match host.dial().await {
+        Ok(engine) => engine,
+        Err(error) => return refuse(proxy, connection, &hijack, &from_engine(error)).await,
+    };
+    let target = with_query(hijack.route.operation.target(&[&id]), &hijack.query);
+    let target = host
+        .client
+        .versioned(&Method::POST, hijack.version, &target);
+    let request = hijack.for_engine(&target, &body);
+    connection.first = connection
+        .first
+        .slice(hijack.head_bytes + hijack.body_bytes..);
+    if engine.write_all(&request).await.is_ok() {
+        splice::join(&host, connection, &mut engine).await;
+    }
+    Taken::Done
+}
+
+/// Reads until the whole body is among the bytes put back, and returns it.
+async fn read_body(hijack: &Hijack, connection: &mut Rewound) -> std::io::Result<Bytes> {
+    let end = hijack.head_bytes + hijack.body_bytes;
+    if connection.first.len() < end {
+        let mut all = vec![0; end];
+        connection.read_exact(&mut all).await?;
+        connection.first = all.into();
+    }
+    Ok(connection.first.slice(hijack.head_bytes..end))
+}
+
+async fn refuse(
+    proxy: &Proxy,
+    connection: &mut Rewound,
+    hijack: &Hijack,
+    error: &ApiError,
+) -> Taken {
+    let reply = match hijack.route.operation {
+        // An engine takes the connection over before it looks for the container.
+        Operation::ContainerAttach => error.hijacked_reply(RAW_STREAM),
+        _ => as_a_reply(error, &proxy.identity()),
+    };
+    // The client may have left. Then nobody needs the answer.
+    let _ = connection.write_all(&reply).await;
+    let _ = connection.shutdown().await;
+    Taken::Done
+}
+
+/// Answers the first request of a client that cannot be served.
+pub(crate) async fn refuse_client(
+    mut client: impl AsyncRead + AsyncWrite + Unpin,
+    error: &ApiError,
+    identity: &Identity,
+) {
+    // Clients ignore an answer that comes before their request.
+    let mut question = [0; 4096];
+    let _ = tokio::time::timeout(QUESTION_TIMEOUT, client.read(&mut question)).await;
+    // The client may have left. Then nobody needs the answer.
+    let _ = client.write_all(&as_a_reply(error, identity)).await;
+    let _ = client.shutdown().await;
+}

@@ -1,0 +1,270 @@
+//! Clients that come in by TLS, and other managers, which use the same port.
+//!
+//! **Invariant**: once a client's certificate is revoked, its connections end, and no request of it is answered.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use api_compat::error::ApiError;
+use flotilla_model::{Caller, ClientCertificate, ClientName, Serial};
+use flotilla_peers::{Managers, Purpose, Visit};
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::Stopping;
+use flotilla_state::Cluster;
+use flotilla_transport::Connection;
+use flotilla_transport::certificates::{HostNames, Subject};
+use jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
+use rustix::net::{Shutdown, shutdown};
+use rustls::server::Acceptor;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::server::TlsStream;
+
+use crate::Proxy;
+use crate::forward::exchange::Peer;
+use crate::server::cross_origin::Transport;
+use crate::server::raw_hijack;
+
+/// Time limit for a client's handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time before the end of a certificate from which its client is warned.
+const WARNED_BEFORE: SignedDuration = SignedDuration::from_hours(30 * 24);
+/// The name of HTTP/2 in ALPN.
+const HTTP2: &[u8] = b"h2";
+/// The first byte of a TLS connection.
+const HANDSHAKE: u8 = 22;
+
+/// The open connections of clients with certificates of the cluster.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Admitted(Arc<Mutex<BTreeMap<u64, (Serial, OwnedFd)>>>);
+
+impl Admitted {
+    fn enter(&self, serial: Serial, stream: &TcpStream) -> io::Result<Entry> {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let socket = stream.as_fd().try_clone_to_owned()?;
+        self.0.lock().insert(number, (serial, socket));
+        Ok(Entry {
+            number,
+            admitted: self.clone(),
+        })
+    }
+
+    /// Ends the connections whose certificates are not valid any more.
+    fn end_revoked(&self, cluster: &Cluster) {
+        for (serial, socket) in self.0.lock().values() {
+            if !cluster.admits(*serial) {
+                // It may have ended by itself.
+                let _ = shutdown(socket, Shutdown::Both);
+            }
+        }
+    }
+}
+
+/// One connection in the list, until it is dropped.
+struct Entry {
+    number: u64,
+    admitted: Admitted,
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        self.admitted.0.lock().remove(&self.number);
+    }
+}
+
+/// Ends the connections of clients whose certificates are revoked, until the manager stops.
+pub async fn end_revoked(proxy: Arc<Proxy>, mut stopping: Stopping) {
+    let mut changes = proxy.manager.watch();
+    let mut seen = proxy.manager.cluster();
+    loop {
+        tokio::select! {
+            biased;
+            () = stopping.wait() => return,
+            changed = changes.changed() => if changed.is_err() { return },
+        }
+        let now = proxy.manager.cluster();
+        if now.certificates_differ(&seen) {
+            proxy.admitted.end_revoked(&now);
+        }
+        seen = now;
+    }
+}
+
+/// Whoever came in by TLS.
+pub(crate) enum Met {
+    /// A client.
+    Client(Connection, Peer),
+    /// Another manager, or a machine that wants to become one.
+    Manager(Arc<Managers>, Visit),
+}
+
+/// Meets a client or a manager by TLS. An error is the reason why it does not come in.
+pub(crate) async fn meet(stream: TcpStream, proxy: &Proxy) -> io::Result<Met> {
+    let none = || io::Error::other("there are no certificates");
+    let server = proxy.settings.tls.as_ref().ok_or_else(none)?;
+    let meeting = async {
+        let mut first = [0];
+        if stream.peek(&mut first).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        if first[0] != HANDSHAKE {
+            let error = ApiError::bad_parameter(
+                "this port takes TLS with a client certificate: `flotilla client-cert NAME`, run where the manager is, makes one \
+                 and says how to use it",
+            );
+            raw_hijack::refuse_client(stream, &error, &proxy.identity()).await;
+            return Err(io::Error::other("it speaks no TLS"));
+        }
+        let (local, address) = (stream.local_addr()?.ip(), stream.peer_addr()?.ip());
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        if let Some(purpose) = Purpose::of(&start.client_hello())
+            && let Some(managers) = &proxy.settings.managers
+        {
+            let visit = managers.meet(start, purpose).await?;
+            return Ok(Met::Manager(Arc::clone(managers), visit));
+        }
+        let serial = Serial::from_random(clock::random_bytes());
+        let config = server.config(&HostNames::of_this_machine(), local, serial, clock::now());
+        let mut config = config.map_err(io::Error::other)?;
+        // Only for clients that offer it: the handshake fails if both sides name protocols and none is common.
+        let offered = start
+            .client_hello()
+            .alpn()
+            .into_iter()
+            .flatten()
+            .any(|name| name == HTTP2);
+        if offered {
+            Arc::make_mut(&mut config).alpn_protocols = vec![HTTP2.to_vec()];
+        }
+        let stream = start.into_stream(config).await?;
+        let certificate = stream.get_ref().1.peer_certificates();
+        let subject = certificate.and_then(|all| Subject::of(all.first()?));
+        let subject = subject.ok_or_else(|| io::Error::other("its certificate has no subject"))?;
+        // Another authority may give names that mean somebody else here.
+        let caller = match subject.name.parse::<ClientName>() {
+            Ok(name) => Caller::client(&name),
+            Err(_) => Caller::client_at(address),
+        };
+        let certificate = subject.serial.filter(|_| server.is_the_clusters());
+        let entry = certificate.map(|serial| proxy.admitted.enter(serial, stream.get_ref().0));
+        let connection = Admission {
+            stream,
+            _entry: entry.transpose()?,
+        };
+        // A revocation from now on finds the entry. One before it shows here.
+        if certificate.is_some_and(|serial| !proxy.manager.cluster().admits(serial)) {
+            return Err(io::Error::other("its certificate was revoked"));
+        }
+        let peer = Peer {
+            certificate,
+            ..Peer::new(caller.clone(), caller.identity, Transport::Tls)
+        };
+        Ok(Met::Client(Box::new(connection), peer))
+    };
+    let late = |_| {
+        Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            "its handshake did not end",
+        ))
+    };
+    tokio::time::timeout(HANDSHAKE_TIMEOUT, meeting)
+        .await
+        .unwrap_or_else(late)
+}
+
+/// The warning for a client whose certificate expires soon.
+pub(crate) fn expiry_warning(proxy: &Proxy, peer: &Peer) -> Option<String> {
+    let cluster = proxy.manager.cluster();
+    expires_soon(cluster.certificate(peer.certificate?)?, clock::now())
+}
+
+fn expires_soon(certificate: &ClientCertificate, now: Timestamp) -> Option<String> {
+    let ClientCertificate { name, expires, .. } = certificate;
+    let is_soon = expires.duration_since(now) < WARNED_BEFORE;
+    is_soon.then(|| {
+        let day = expires.strftime("%Y-%m-%d");
+        format!(
+            "WARNING: your certificate expires on {day}: `flotilla client-cert {name} --force` makes the next one"
+        )
+    })
+}
+
+/// The connection of a client that came in by TLS.
+struct Admission {
+    stream: TlsStream<TcpStream>,
+    _entry: Option<Entry>,
+}
+
+impl AsyncRead for Admission {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match std::task::ready!(Pin::new(&mut self.stream).poll_read(cx, buf)) {
+            // Many clients leave without a TLS close. Over plain TCP that would be an ordinary end as well.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
+            read => Poll::Ready(read),
+        }
+    }
+}
+
+impl AsyncWrite for Admission {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_is_warned_a_month_before_its_certificate_ends() {
+        let day = |number: i64| Timestamp::from_second(number * 86_400).expect("a time");
+        let certificate = ClientCertificate {
+            serial: Serial::from_bytes([1; 16]),
+            name: "alice".parse().expect("a name"),
+            issued_by: "local".to_owned(),
+            issued: day(0),
+            expires: day(365),
+            revoked: None,
+        };
+        assert_eq!(expires_soon(&certificate, day(300)), None);
+        let warning = expires_soon(&certificate, day(340)).unwrap_or_default();
+        assert!(warning.contains("expires on 1971-01-01: `flotilla client-cert alice"));
+    }
+}
