@@ -20,6 +20,7 @@ use flotilla_runtime::spawn::{Stopping, spawn_stream};
 use flotilla_transport::certificates::BrowserServer;
 use flotilla_transport::{Body, full, keep_alive};
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use http::Request;
 use http::request::Parts;
 use http_body::Body as _;
@@ -82,33 +83,35 @@ impl Team {
     }
 
     /// Serves browsers until the manager stops.
-    pub async fn serve(
+    pub fn serve(
         self: Arc<Self>,
         listener: TcpListener,
         proxy: Arc<Proxy>,
         mut stopping: Stopping,
-    ) {
-        let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        loop {
-            let accepted = tokio::select! {
-                biased;
-                () = stopping.wait() => return,
-                accepted = listener.accept() => accepted,
-            };
-            let (Ok((stream, address)), Ok(place)) =
-                (accepted, Arc::clone(&room).try_acquire_owned())
-            else {
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-                continue;
-            };
-            let (team, proxy) = (Arc::clone(&self), Arc::clone(&proxy));
-            spawn_stream(tracing::debug_span!("browser", %address), async move {
-                let _place = place;
-                if let Err(error) = team.serve_connection(stream, &proxy).await {
-                    tracing::debug!(%error, "a browser's connection broke off");
-                }
-            });
-        }
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+            loop {
+                let accepted = tokio::select! {
+                    biased;
+                    () = stopping.wait() => return,
+                    accepted = listener.accept() => accepted,
+                };
+                let (Ok((stream, address)), Ok(place)) =
+                    (accepted, Arc::clone(&room).try_acquire_owned())
+                else {
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    continue;
+                };
+                let (team, proxy) = (Arc::clone(&self), Arc::clone(&proxy));
+                spawn_stream(tracing::debug_span!("browser", %address), async move {
+                    let _place = place;
+                    if let Err(error) = team.serve_connection(stream, &proxy).await {
+                        tracing::debug!(%error, "a browser's connection broke off");
+                    }
+                });
+            }
+        })
     }
 
     async fn serve_connection(&self, stream: TcpStream, proxy: &Arc<Proxy>) -> io::Result<()> {

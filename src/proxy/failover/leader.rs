@@ -22,6 +22,7 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 
 use crate::docker::build::builders;
+use crate::docker::containers::lookup::is_id_of;
 use crate::failover::attempt::{Attempt, says_not_leader, status_of};
 use crate::failover::leader_wait::LeaderWait;
 use crate::failover::name_reuse::ReuseGuard;
@@ -30,7 +31,7 @@ use crate::failover::peer_api::CONTAINERS_PATH;
 use crate::failover::precondition::Before;
 use crate::forward::exchange::{Exchange, Peer, read_body};
 use crate::forward::reply::{self, Outcome};
-use crate::{Proxy, admin, is_id_of};
+use crate::{Proxy, admin};
 
 /// The time for which a client waits until this manager has observed a container that the leader has made.
 const UNTIL_SHOWN: Duration = Duration::from_secs(10);

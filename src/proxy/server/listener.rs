@@ -19,6 +19,7 @@ use flotilla_runtime::fd_budget::{as_stranger, is_one_too_many};
 use flotilla_runtime::spawn::{Stopping, spawn_stream};
 use flotilla_transport::{Connection, keep_alive};
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use raft_store::watch;
 use tokio::io::{AsyncReadExt as _, DuplexStream};
@@ -61,26 +62,28 @@ pub enum Listener {
 
 impl Listener {
     /// Listens on a unix socket. Replaces a socket that nobody answers on: a manager that was killed left it behind.
-    pub async fn unix(path: &Path) -> io::Result<Self> {
-        if let Some(parent) = path.parent() {
-            std::fs::create_dir_all(parent)?;
-        }
-        match UnixStream::connect(path).await {
-            Ok(_) => {
-                return Err(io::Error::new(
-                    io::ErrorKind::AddrInUse,
-                    "another process listens there",
-                ));
+    pub fn unix(path: &Path) -> BoxFuture<'_, io::Result<Self>> {
+        Box::pin(async move {
+            if let Some(parent) = path.parent() {
+                std::fs::create_dir_all(parent)?;
             }
-            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                std::fs::remove_file(path)?
+            match UnixStream::connect(path).await {
+                Ok(_) => {
+                    return Err(io::Error::new(
+                        io::ErrorKind::AddrInUse,
+                        "another process listens there",
+                    ));
+                }
+                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                    std::fs::remove_file(path)?
+                }
+                Err(_) => {}
             }
-            Err(_) => {}
-        }
-        let listener = UnixListener::bind(path)?;
-        // The same mode as dockerd's socket: whoever may open it is root on every node.
-        std::fs::set_permissions(path, Permissions::from_mode(0o660))?;
-        Ok(Self::Unix(listener, SocketFile(path.to_owned())))
+            let listener = UnixListener::bind(path)?;
+            // The same mode as dockerd's socket: whoever may open it is root on every node.
+            std::fs::set_permissions(path, Permissions::from_mode(0o660))?;
+            Ok(Self::Unix(listener, SocketFile(path.to_owned())))
+        })
     }
 
     /// The socket where other managers come in too.
@@ -125,8 +128,10 @@ impl Open {
     }
 
     /// Resolves once no connection is open.
-    pub async fn none(&self) {
-        let _ = self.0.subscribe().wait_for(|open| *open == 0).await;
+    pub fn none(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let _ = self.0.subscribe().wait_for(|open| *open == 0).await;
+        })
     }
 
     /// The number of open connections.
@@ -142,8 +147,8 @@ impl Drop for OpenGuard {
 }
 
 /// Serves the clients of one listener until the manager stops.
-pub async fn serve(listener: Listener, proxy: Arc<Proxy>, stopping: Stopping) {
-    serve_scoped(listener, Scope::Cluster, proxy, stopping).await;
+pub fn serve(listener: Listener, proxy: Arc<Proxy>, stopping: Stopping) -> BoxFuture<'static, ()> {
+    Box::pin(serve_scoped(listener, Scope::Cluster, proxy, stopping))
 }
 
 /// Like [`serve`], for a local socket whose requests have this scope.
@@ -184,26 +189,30 @@ pub(crate) async fn serve_scoped(
 }
 
 /// Serves one client that came without a [`Listener`], until it leaves or the manager stops.
-pub async fn serve_one(
+pub fn serve_one(
     connection: Connection,
     identity: String,
     proxy: Arc<Proxy>,
     stopping: Stopping,
-) {
-    let _guard = proxy.open.enter();
-    let peer = Peer::new(Caller::local(), identity, Transport::Unix);
-    serve_connection(connection, peer, proxy, stopping).await;
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let _guard = proxy.open.enter();
+        let peer = Peer::new(Caller::local(), identity, Transport::Unix);
+        serve_connection(connection, peer, proxy, stopping).await;
+    })
 }
 
 /// Serves another manager that came without a [`Listener`].
-pub async fn serve_manager(
+pub fn serve_manager(
     connection: Connection,
     manager: ManagerId,
     proxy: Arc<Proxy>,
     stopping: Stopping,
-) {
-    let _guard = proxy.open.enter();
-    serve_connection(connection, Peer::manager(manager), proxy, stopping).await;
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let _guard = proxy.open.enter();
+        serve_connection(connection, Peer::manager(manager), proxy, stopping).await;
+    })
 }
 
 /// Opens a connection to the API within the process, on behalf of a client that is connected already.

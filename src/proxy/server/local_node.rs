@@ -16,6 +16,7 @@ use flotilla_ingress::Unresolved;
 use flotilla_planner::scheduler::ENGINE_SOCKETS;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
+use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 
 use crate::Proxy;
@@ -36,30 +37,37 @@ fn folder_beside(pool: &Path) -> PathBuf {
 
 /// Listens for the containers of this machine, and tells the cluster which node it is, until the manager stops. `pool` is the
 /// cluster's own socket, if it has one.
-pub async fn serve_own_node(pool: Option<PathBuf>, proxy: Arc<Proxy>, stopping: Stopping) {
-    let folder = pool.map(|pool| folder_beside(&pool));
-    let listeners = match &folder {
-        Some(folder) => open(folder, &proxy).await.inspect_err(|error| {
-            let folder = folder.display();
-            tracing::warn!(%folder, %error, "tasks on this machine get their engine's socket, not the manager's");
-        }).ok(),
-        None => None,
-    };
-    let Some((folder, (cluster, node))) = folder.zip(listeners) else {
-        return report(None, &proxy, stopping).await;
-    };
-    let serving_node = async {
-        serve_scoped(node, Scope::Node, Arc::clone(&proxy), stopping.clone()).await;
-        // Agents keep their engine while the manager is stopped. The link is resolved in their containers.
-        if let Err(error) = std::os::unix::fs::symlink(ENGINE_SOCKET, folder.join(NODE_SOCKET)) {
-            tracing::warn!(%error, "tasks on this machine have no Docker socket until the manager is back");
-        }
-    };
-    tokio::join!(
-        serve(cluster, Arc::clone(&proxy), stopping.clone()),
-        serving_node,
-        report(Some(folder.clone()), &proxy, stopping.clone())
-    );
+pub fn serve_own_node(
+    pool: Option<PathBuf>,
+    proxy: Arc<Proxy>,
+    stopping: Stopping,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let folder = pool.map(|pool| folder_beside(&pool));
+        let listeners = match &folder {
+            Some(folder) => open(folder, &proxy).await.inspect_err(|error| {
+                let folder = folder.display();
+                tracing::warn!(%folder, %error, "tasks on this machine get their engine's socket, not the manager's");
+            }).ok(),
+            None => None,
+        };
+        let Some((folder, (cluster, node))) = folder.zip(listeners) else {
+            return report(None, &proxy, stopping).await;
+        };
+        let serving_node = async {
+            serve_scoped(node, Scope::Node, Arc::clone(&proxy), stopping.clone()).await;
+            // Agents keep their engine while the manager is stopped. The link is resolved in their containers.
+            if let Err(error) = std::os::unix::fs::symlink(ENGINE_SOCKET, folder.join(NODE_SOCKET))
+            {
+                tracing::warn!(%error, "tasks on this machine have no Docker socket until the manager is back");
+            }
+        };
+        tokio::join!(
+            serve(cluster, Arc::clone(&proxy), stopping.clone()),
+            serving_node,
+            report(Some(folder.clone()), &proxy, stopping.clone())
+        );
+    })
 }
 
 /// Opens the sockets of both scopes in the folder: the cluster's, then the node's.

@@ -2,6 +2,7 @@
 
 pub(crate) mod body_drain;
 pub(crate) mod cross_origin;
+mod dispatch;
 pub(crate) mod http2;
 pub(crate) mod linger;
 pub(crate) mod listener;

@@ -16,6 +16,7 @@ use flotilla_model::{NodeId, NodeName};
 use flotilla_runtime::fd_budget::is_one_too_many;
 use flotilla_runtime::spawn::{Stopping, spawn_stream};
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::net::UnixStream;
 
@@ -36,26 +37,32 @@ pub(crate) fn beside(pool: &Path, node: &NodeName) -> PathBuf {
 }
 
 /// Listens for each node of a cluster of several, while the node is a member and until the manager stops.
-pub async fn serve_nodes(pool: PathBuf, proxy: Arc<Proxy>, mut stopping: Stopping) {
-    let mut nodes = proxy.fleet.watch_nodes();
-    let mut served: BTreeSet<NodeId> = BTreeSet::new();
-    let mut sockets = FuturesUnordered::new();
-    loop {
-        let hosts = proxy.fleet.hosts();
-        if hosts.len() > 1 {
-            for host in hosts.values().filter(|host| !host.has_left()) {
-                if served.insert(host.info.id) {
-                    sockets.push(serve_node(&pool, &proxy, Arc::clone(host)));
+pub fn serve_nodes(
+    pool: PathBuf,
+    proxy: Arc<Proxy>,
+    mut stopping: Stopping,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut nodes = proxy.fleet.watch_nodes();
+        let mut served: BTreeSet<NodeId> = BTreeSet::new();
+        let mut sockets = FuturesUnordered::new();
+        loop {
+            let hosts = proxy.fleet.hosts();
+            if hosts.len() > 1 {
+                for host in hosts.values().filter(|host| !host.has_left()) {
+                    if served.insert(host.info.id) {
+                        sockets.push(serve_node(&pool, &proxy, Arc::clone(host)));
+                    }
                 }
             }
+            tokio::select! {
+                biased;
+                () = stopping.wait() => return,
+                Some(gone) = sockets.next() => drop(served.remove(&gone)),
+                changed = nodes.changed() => if changed.is_err() { return },
+            }
         }
-        tokio::select! {
-            biased;
-            () = stopping.wait() => return,
-            Some(gone) = sockets.next() => drop(served.remove(&gone)),
-            changed = nodes.changed() => if changed.is_err() { return },
-        }
-    }
+    })
 }
 
 /// Serves the clients of one node until the node has left, and returns the node's id.

@@ -11,6 +11,7 @@ use http::Method;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::Proxy;
+use crate::docker::exec;
 use crate::failover::leader;
 use crate::forward::exchange::Peer;
 use crate::forward::reply::from_engine;
@@ -53,8 +54,7 @@ pub(crate) async fn take_over(
         _ if peer.scope == Scope::Node => {
             own_host(proxy).map(|host| (host, hijack.route.name.clone()))
         }
-        Operation::ExecStart => proxy
-            .exec_host(&hijack.route.name)
+        Operation::ExecStart => exec::host(proxy, &hijack.route.name)
             .await
             .map(|host| (host, hijack.route.name.clone())),
         _ => {

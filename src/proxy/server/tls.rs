@@ -19,6 +19,7 @@ use flotilla_runtime::spawn::Stopping;
 use flotilla_state::Cluster;
 use flotilla_transport::Connection;
 use flotilla_transport::certificates::{HostNames, Subject};
+use futures_util::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use rustix::net::{Shutdown, shutdown};
@@ -82,21 +83,23 @@ impl Drop for Entry {
 }
 
 /// Ends the connections of clients whose certificates are revoked, until the manager stops.
-pub async fn end_revoked(proxy: Arc<Proxy>, mut stopping: Stopping) {
-    let mut changes = proxy.manager.watch();
-    let mut seen = proxy.manager.cluster();
-    loop {
-        tokio::select! {
-            biased;
-            () = stopping.wait() => return,
-            changed = changes.changed() => if changed.is_err() { return },
+pub fn end_revoked(proxy: Arc<Proxy>, mut stopping: Stopping) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut changes = proxy.manager.watch();
+        let mut seen = proxy.manager.cluster();
+        loop {
+            tokio::select! {
+                biased;
+                () = stopping.wait() => return,
+                changed = changes.changed() => if changed.is_err() { return },
+            }
+            let now = proxy.manager.cluster();
+            if now.certificates_differ(&seen) {
+                proxy.admitted.end_revoked(&now);
+            }
+            seen = now;
         }
-        let now = proxy.manager.cluster();
-        if now.certificates_differ(&seen) {
-            proxy.admitted.end_revoked(&now);
-        }
-        seen = now;
-    }
+    })
 }
 
 /// Whoever came in by TLS.

@@ -28,10 +28,11 @@ use super::port_errors::blame_port;
 use super::signals::{is_deadly, is_stop};
 use super::unlink::unlink;
 use super::wait::End;
+use crate::Proxy;
+use crate::docker::containers::lookup::is_reserved_for_another;
 use crate::docker::volumes::on_lost_node;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, Reply, from_manager};
-use crate::{Proxy, is_reserved_for_another};
 
 /// What an engine says of a container that it is removing.
 const LEAVES: &str = "is marked for removal and cannot be started";

@@ -7,6 +7,7 @@ mod last_known;
 mod lifecycle;
 mod list;
 mod list_item;
+pub(crate) mod lookup;
 mod port_errors;
 mod prune;
 mod prune_rules;

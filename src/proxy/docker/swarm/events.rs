@@ -9,32 +9,35 @@ use std::sync::Arc;
 
 use flotilla_runtime::spawn::Stopping;
 use flotilla_state::Cluster;
+use futures_util::future::BoxFuture;
 
 use super::state_diff::{events, network_events, overlays};
 use crate::Proxy;
 
 /// Tells clients what happens to them, until the manager stops.
-pub async fn follow_services(proxy: Arc<Proxy>, mut stopping: Stopping) {
-    let mut news = proxy.manager.watch();
-    let mut before = proxy.manager.cluster();
-    let ring = &proxy.fleet.ring;
-    let names = |cluster: &Cluster| overlays(cluster).map(|it| it.name.clone()).collect();
-    ring.set_overlays(names(&before));
-    loop {
-        tokio::select! {
-            biased;
-            () = stopping.wait() => return,
-            changed = news.changed() => if changed.is_err() { return },
+pub fn follow_services(proxy: Arc<Proxy>, mut stopping: Stopping) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut news = proxy.manager.watch();
+        let mut before = proxy.manager.cluster();
+        let ring = &proxy.fleet.ring;
+        let names = |cluster: &Cluster| overlays(cluster).map(|it| it.name.clone()).collect();
+        ring.set_overlays(names(&before));
+        loop {
+            tokio::select! {
+                biased;
+                () = stopping.wait() => return,
+                changed = news.changed() => if changed.is_err() { return },
+            }
+            let now = proxy.manager.cluster();
+            let of_networks = network_events(&before, &now);
+            if !of_networks.is_empty() {
+                ring.set_overlays(names(&now));
+            }
+            for event in of_networks.into_iter().chain(events(&before, &now)) {
+                let nanos = i64::try_from(event.at.as_nanosecond()).unwrap_or_default();
+                ring.push_of_cluster(nanos, event.line(nanos).into());
+            }
+            before = now;
         }
-        let now = proxy.manager.cluster();
-        let of_networks = network_events(&before, &now);
-        if !of_networks.is_empty() {
-            ring.set_overlays(names(&now));
-        }
-        for event in of_networks.into_iter().chain(events(&before, &now)) {
-            let nanos = i64::try_from(event.at.as_nanosecond()).unwrap_or_default();
-            ring.push_of_cluster(nanos, event.line(nanos).into());
-        }
-        before = now;
-    }
+    })
 }

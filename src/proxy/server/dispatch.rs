@@ -1,0 +1,315 @@
+//! Checks each request and dispatches it to its handler.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use api_compat::headers::Identity;
+use api_compat::route::{self, Lookup, Match, Operation};
+use api_compat::version::ApiVersion;
+use flotilla_dashboard::Role;
+use flotilla_runtime::spawn::to_its_end;
+use http::{Request, StatusCode};
+use hyper::body::Incoming;
+use tracing::Instrument as _;
+
+use crate::admin::{self, metrics};
+use crate::docker::{
+    build, containers, events, exec, images, lookup_history, networks, swarm, system, unsupported,
+    volumes,
+};
+use crate::failover::operations::{is_about_a_container, is_finished_without_its_client};
+use crate::failover::{attempt, leader, peer_api, precondition};
+use crate::forward::exchange::{Exchange, Peer};
+use crate::forward::reply::{self, Reply};
+use crate::server::body_drain::{CutOff, Leftover};
+use crate::server::cross_origin::Sender;
+use crate::server::node_scope;
+use crate::{Handling, Proxy, dashboard};
+
+impl Proxy {
+    /// Handles one request and records whether its body was cut off. Errors become responses.
+    pub(crate) async fn answer(
+        self: &Arc<Self>,
+        request: Request<Incoming>,
+        peer: Peer,
+        cut_off: CutOff,
+    ) -> Reply {
+        let drain_body = Leftover::new(cut_off);
+        let request = request.map(|body| drain_body.lend(body));
+        let reply = self.answer_from(request, peer).await;
+        drain_body.read_on();
+        reply
+    }
+
+    async fn answer_from(
+        self: &Arc<Self>,
+        request: Request<flotilla_transport::Body>,
+        peer: Peer,
+    ) -> Reply {
+        if peer.is_manager() {
+            return peer_api::answer_manager(self, request, peer).await;
+        }
+        self.answer_client(request, peer).await
+    }
+
+    pub(crate) async fn answer_client(
+        self: &Arc<Self>,
+        mut request: Request<flotilla_transport::Body>,
+        mut peer: Peer,
+    ) -> Reply {
+        let identity = self.identity();
+        let checked = Sender::of(request.headers()).check(peer.transport);
+        if let Err(error) = checked.and_then(|()| self.check_certificate(&peer)) {
+            tracing::debug!(error = error.message, "refused");
+            let mut reply = reply::error(&error);
+            identity.put(reply.headers_mut());
+            return reply;
+        }
+        let uri = request.uri();
+        if uri.path().starts_with(flotilla_model::admin_api::DASHBOARD) {
+            return dashboard::answer(self, request, peer, Role::All).await;
+        }
+        if metrics::is_scrape(&request) {
+            return metrics::answer(self, uri.query()).unwrap_or_else(|error| reply::error(&error));
+        }
+        if admin::is_ours(uri.path()) {
+            let is_change = !request.method().is_safe();
+            let mut is_repeated = false;
+            let elsewhere =
+                leader::answer_elsewhere(self, &mut request, &peer, &mut is_repeated).await;
+            let mut reply = match elsewhere {
+                Some(outcome) => outcome.unwrap_or_else(|error| reply::error(&error)),
+                None if leader::asks_for_link(&request) => {
+                    let link = dashboard::team::link(self, request.into_body(), peer).await;
+                    link.unwrap_or_else(|error| reply::error(&error))
+                }
+                None => {
+                    leader::attempt(request.headers(), &mut peer);
+                    admin::answer(self, request, peer.caller, peer.transport).await
+                }
+            };
+            if is_change && is_repeated {
+                reply = precondition::unknown_if_conflict(reply, self.settings.max_body).await;
+            }
+            identity.put(reply.headers_mut());
+            return reply;
+        }
+        let mut reply = match route::lookup(request.method(), uri.path(), uri.query()) {
+            Lookup::Found(route) => {
+                match ApiVersion::negotiate(route.version.as_deref(), ApiVersion::MAX) {
+                    Ok(version) => self.perform(request, route, version, peer).await,
+                    Err(unsupported) => {
+                        return reply::unsupported(&unsupported, &identity);
+                    }
+                }
+            }
+            Lookup::Options { version } => {
+                match ApiVersion::negotiate(version.as_deref(), ApiVersion::MAX) {
+                    Ok(_) => reply::status(StatusCode::OK),
+                    Err(unsupported) => {
+                        return reply::unsupported(&unsupported, &identity);
+                    }
+                }
+            }
+            // The engine responds to these before its version middleware adds any header.
+            Lookup::NotFound => return reply::error(&ApiError::page_not_found()),
+            Lookup::Redirect(location) => return reply::redirect(&location),
+            Lookup::Undecodable => return reply::undecodable(),
+        };
+        if reply.status() != StatusCode::SWITCHING_PROTOCOLS
+            && !reply::is_in_place_of_a_stream(&reply)
+        {
+            identity.put(reply.headers_mut());
+        }
+        reply
+    }
+
+    /// Rejects a client whose certificate was revoked. Its connection is about to be closed.
+    fn check_certificate(&self, peer: &Peer) -> Result<(), ApiError> {
+        let is_admitted = |serial| self.manager.cluster().admits(serial);
+        if peer.certificate.is_none_or(is_admitted) {
+            return Ok(());
+        }
+        Err(ApiError::forbidden(format!(
+            "the certificate of {} was revoked: `flotilla client-cert` makes a new one",
+            peer.caller
+        )))
+    }
+
+    async fn perform(
+        self: &Arc<Self>,
+        request: Request<flotilla_transport::Body>,
+        route: Match,
+        version: ApiVersion,
+        mut peer: Peer,
+    ) -> Reply {
+        let attempt = leader::attempt(request.headers(), &mut peer);
+        let operation = route.operation;
+        let is_from_manager = peer.is_manager();
+        let span =
+            tracing::debug_span!("request", operation = operation.name(), object = route.name);
+        let mut exchange = Exchange {
+            request,
+            route,
+            version,
+            peer,
+            max_body: self.settings.max_body,
+            attempt,
+        };
+        if exchange.peer.scope == node_scope::Scope::Node {
+            match Box::pin(node_scope::dispatch(self, exchange)).await {
+                Ok(ControlFlow::Continue(for_cluster)) => exchange = for_cluster,
+                Ok(ControlFlow::Break(reply)) => return reply,
+                Err(error) => return reply::error(&error),
+            }
+        }
+        lookup_history::note(self, &exchange);
+        async {
+            let outcome = if is_finished_without_its_client(operation) {
+                let proxy = Arc::clone(self);
+                let handling = async move { leader::change(&proxy, exchange).await };
+                let broken = || Err(ApiError::internal("the manager failed: its log says why"));
+                to_its_end(handling).await.unwrap_or_else(broken)
+            } else if is_about_a_container(operation) {
+                leader::look_up_container(self, exchange).await
+            } else {
+                leader::look_up(self, exchange).await
+            };
+            match outcome {
+                Ok(reply) => {
+                    tracing::debug!(status = reply.status().as_u16(), "answered");
+                    reply
+                }
+                Err(error) => {
+                    let error = attempt::for_client(error, is_from_manager);
+                    let status = error.status.as_u16();
+                    tracing::debug!(status, error = error.message, "refused");
+                    reply::error(&error)
+                }
+            }
+        }
+        .instrument(span)
+        .await
+    }
+
+    /// Maps each operation to its handler.
+    pub(crate) fn handle(&self, exchange: Exchange) -> Handling<'_> {
+        use Operation as O;
+        match exchange.route.operation {
+            O::Ping | O::PingHead | O::Version | O::Info | O::DiskUsage | O::Auth => {
+                Box::pin(system::handle(self, exchange))
+            }
+            O::Events => Box::pin(events::handle(self, exchange)),
+            O::ContainerList
+            | O::ContainerCreate
+            | O::ContainerPrune
+            | O::ContainerInspect
+            | O::ContainerTop
+            | O::ContainerLogs
+            | O::ContainerChanges
+            | O::ContainerExport
+            | O::ContainerStats
+            | O::ContainerAttachWebsocket
+            | O::ContainerStatPath
+            | O::ContainerArchive
+            | O::ContainerExtract
+            | O::ContainerStart
+            | O::ContainerStop
+            | O::ContainerRestart
+            | O::ContainerKill
+            | O::ContainerPause
+            | O::ContainerUnpause
+            | O::ContainerWait
+            | O::ContainerResize
+            | O::ContainerAttach
+            | O::ContainerRename
+            | O::ContainerUpdate
+            | O::ContainerRemove
+            | O::CheckpointDelete
+            | O::CheckpointList
+            | O::CheckpointCreate
+            | O::Commit => Box::pin(containers::handle(self, exchange)),
+            O::ExecCreate | O::ExecStart | O::ExecResize | O::ExecInspect => {
+                Box::pin(exec::handle(self, exchange))
+            }
+            O::ImageList
+            | O::ImageSearch
+            | O::ImageSaveMany
+            | O::ImageSave
+            | O::ImageHistory
+            | O::ImageInspect
+            | O::ImageLoad
+            | O::ImageCreate
+            | O::ImagePush
+            | O::ImageTag
+            | O::ImagePrune
+            | O::ImageRemove
+            | O::DistributionInspect => Box::pin(images::handle(self, exchange)),
+            O::Build | O::BuildPrune | O::BuildCancel | O::Session | O::Grpc => {
+                Box::pin(build::handle(self, exchange))
+            }
+            O::NetworkList
+            | O::NetworkInspect
+            | O::NetworkCreate
+            | O::NetworkConnect
+            | O::NetworkDisconnect
+            | O::NetworkPrune
+            | O::NetworkRemove => Box::pin(networks::handle(self, exchange)),
+            O::VolumeList
+            | O::VolumeInspect
+            | O::VolumeCreate
+            | O::VolumePrune
+            | O::VolumeUpdate
+            | O::VolumeRemove => Box::pin(volumes::handle(self, exchange)),
+            O::DebugVars
+            | O::DebugProfiles
+            | O::PluginList
+            | O::PluginInspect
+            | O::PluginPrivileges
+            | O::PluginRemove
+            | O::PluginEnable
+            | O::PluginDisable
+            | O::PluginPull
+            | O::PluginPush
+            | O::PluginUpgrade
+            | O::PluginSet
+            | O::PluginCreate => Box::pin(unsupported::handle(self, exchange)),
+            O::SwarmInspect
+            | O::SwarmInit
+            | O::SwarmJoin
+            | O::SwarmLeave
+            | O::SwarmUpdate
+            | O::SwarmUnlockKey
+            | O::SwarmUnlock
+            | O::ServiceList
+            | O::ServiceInspect
+            | O::ServiceCreate
+            | O::ServiceUpdate
+            | O::ServiceRemove
+            | O::ServiceLogs
+            | O::NodeList
+            | O::NodeInspect
+            | O::NodeUpdate
+            | O::NodeRemove
+            | O::TaskList
+            | O::TaskInspect
+            | O::TaskLogs
+            | O::SecretList
+            | O::SecretInspect
+            | O::SecretCreate
+            | O::SecretUpdate
+            | O::SecretRemove
+            | O::ConfigList
+            | O::ConfigInspect
+            | O::ConfigCreate
+            | O::ConfigUpdate
+            | O::ConfigRemove => Box::pin(swarm::handle(self, exchange)),
+        }
+    }
+
+    /// Returns the current identity headers for responses.
+    pub(crate) fn identity(&self) -> Identity {
+        system::identity(self)
+    }
+}
