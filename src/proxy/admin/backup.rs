@@ -1,6 +1,6 @@
-//! Sends a backup of the cluster.
+//! Streams a backup of the cluster.
 //!
-//! **Invariant**: the key of the cluster leaves only by the manager's unix socket, or by TLS to a client with a certificate.
+//! **Invariant**: the cluster key is sent only over the manager's unix socket or mutual TLS.
 
 use api_compat::error::ApiError;
 use flotilla_transport::BoxError;
@@ -14,7 +14,7 @@ use crate::Proxy;
 use crate::forward::reply::{self, Outcome};
 use crate::server::cross_origin::Transport;
 
-/// Answers with a backup, which is made while it is sent.
+/// Streams a backup as it is generated.
 pub(super) async fn send(proxy: &Proxy, transport: Transport) -> Outcome {
     check(transport)?;
     let managers = super::managers::managers(proxy)?;

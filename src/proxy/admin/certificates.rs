@@ -36,7 +36,7 @@ pub(super) async fn sign(proxy: &Proxy, asked: AskCertificate, caller: Caller) -
     })
 }
 
-/// Revokes the valid certificates of a client, or the one with this id.
+/// Revokes the valid certificates of a client, or the one with this ID.
 pub(super) async fn revoke(proxy: &Proxy, client: &str, caller: Caller) -> Outcome {
     let cluster = proxy.manager.cluster();
     let meant = meant(cluster.certificates(), client, clock::now());

@@ -1,18 +1,18 @@
-//! The error for an operator whose endpoint was not accepted for a new or an existing node.
+//! Errors for an endpoint that was rejected for a new or existing node.
 //!
-//! **Invariant**: it names the endpoint, since the engine has no name yet.
+//! **Invariant**: they name the endpoint, since the engine has no name yet.
 
 use api_compat::error::ApiError;
 use flotilla_model::Endpoint;
 
 use crate::forward::reply::from_manager;
 
-/// Turns a failed join into an error that says what to look at.
+/// Converts the error of a failed join.
 pub(super) fn not_added(endpoint: &Endpoint, error: flotilla_control::Error) -> ApiError {
     refused(endpoint, "cannot join", error)
 }
 
-/// The same for a failed change of a node's endpoint.
+/// Converts the error of a failed endpoint change.
 pub(super) fn not_moved(
     node: &str,
     endpoint: &Endpoint,

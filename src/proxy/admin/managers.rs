@@ -16,7 +16,7 @@ pub(super) fn list(proxy: &Proxy) -> Outcome {
     reply::ok_json(&all.into_iter().map(shown).collect::<Vec<_>>())
 }
 
-/// Answers with the token for a new manager.
+/// Responds with the join token for managers.
 pub(super) async fn token(proxy: &Proxy, asked: AskToken, caller: Caller) -> Outcome {
     let managers = managers(proxy)?;
     let Some(address) = managers.address() else {
@@ -34,13 +34,13 @@ pub(super) async fn token(proxy: &Proxy, asked: AskToken, caller: Caller) -> Out
     })
 }
 
-/// Has another manager lead.
+/// Transfers leadership to another manager.
 pub(super) async fn step_down(proxy: &Proxy) -> Outcome {
     managers(proxy)?.step_down().await.map_err(refused)?;
     Ok(reply::status(StatusCode::NO_CONTENT))
 }
 
-/// Removes a manager, named by its address or the beginning of its id.
+/// Removes a manager by address or ID prefix.
 pub(super) async fn remove(proxy: &Proxy, manager: &str, force: bool) -> Outcome {
     let removed = managers(proxy)?.remove(manager, force).await;
     removed.map_err(refused)?;
@@ -60,7 +60,7 @@ fn refused(error: MemberError) -> ApiError {
         MemberError::Leads(_) | MemberError::Answers(_) | MemberError::NoSuccessor => {
             ApiError::conflict(text)
         }
-        // Another manager passes the request on to the new leader when it sees this status.
+        // This status makes the forwarding manager retry on the new leader.
         MemberError::NotLeader(_) => ApiError {
             status: StatusCode::MISDIRECTED_REQUEST,
             message: text,

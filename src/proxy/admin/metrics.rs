@@ -1,6 +1,6 @@
-//! `GET /metrics`: this manager's figures for Prometheus.
+//! `GET /metrics`: this manager's Prometheus metrics.
 //!
-//! **Invariant**: the answer comes from memory. It waits for no engine and no other manager.
+//! **Invariant**: a scrape is served from memory and never waits for an engine or another manager.
 
 use api_compat::error::ApiError;
 use api_compat::query::Query;
@@ -16,7 +16,7 @@ pub(crate) fn is_scrape<B>(request: &Request<B>) -> bool {
     request.method() == Method::GET && request.uri().path() == "/metrics"
 }
 
-/// Answers with the metrics. Only the leader reports usage, so that engines are not read once for each manager.
+/// Renders the metrics. Only the leader reports usage, so that engines are not sampled once per manager.
 pub(crate) fn answer(proxy: &Proxy, query: Option<&str>) -> Outcome {
     let query = Query::parse(query.unwrap_or_default())?;
     let leads = proxy.manager.leader() == Leader::Me;

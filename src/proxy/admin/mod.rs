@@ -1,10 +1,9 @@
-//! `/flotilla/v1/…`: Flotilla's own API, on the same listeners as Docker's. `flotilla node` uses it, and so can
-//! scripts.
+//! `/flotilla/v1/…`: the admin API, used by the `flotilla` CLI and by scripts.
 //!
-//! These paths are matched before Docker's routes.
+//! It shares the Docker API's listeners, and its paths are matched first.
 //!
-//! **Invariant**: the answer to a change shows the change. A request that cannot be read gets a 400 that says what
-//! would be right.
+//! **Invariant**: the response to a change reflects the change. A malformed request gets a 400 that describes the
+//! expected input.
 
 mod backup;
 mod certificates;
@@ -52,7 +51,7 @@ use crate::server::cross_origin::Transport;
 pub(super) use routes::is_ours;
 use routes::{Operation, lookup};
 
-/// Time limit for the usage figures in a list of nodes.
+/// Timeout for sampling usage for the node list.
 const MEASURING: Duration = Duration::from_secs(2);
 
 /// Answers one request.
@@ -79,7 +78,7 @@ pub(super) async fn answer(
     };
     let outcome = match read.await {
         Ok((query, body)) => {
-            // A change runs to its end even if the client leaves.
+            // A change runs to completion even if the client disconnects.
             let proxy = Arc::clone(proxy);
             let work = async move {
                 match operation {
@@ -96,7 +95,7 @@ pub(super) async fn answer(
     outcome.unwrap_or_else(|error| reply::error(&for_client(error, is_from_manager)))
 }
 
-/// Returns true if a request is to remove a manager or a node that this manager knows.
+/// Returns true if the request removes a manager or node that this manager knows.
 pub(super) fn removes_what_is_there(proxy: &Proxy, method: &Method, path: &str) -> bool {
     match lookup(method, path) {
         Some(Operation::RemoveManager(manager)) => {
@@ -213,7 +212,7 @@ async fn explain(proxy: &Proxy, container: &str) -> Outcome {
         return reply::ok_json(&decision);
     }
     let found = proxy.container(container).ok().map(|(_, found)| found);
-    // The name of a superseded container may be another one's by now.
+    // A superseded container's name may now belong to another container.
     let is_ours = found
         .as_ref()
         .is_none_or(|found| found.superseded.is_none());
@@ -237,7 +236,7 @@ async fn explain(proxy: &Proxy, container: &str) -> Outcome {
     reply::ok_json(&decision)
 }
 
-/// The reason why a container waits for its node, if that is lost.
+/// Returns the reason why a container waits for its lost node.
 async fn waits(proxy: &Proxy, container: &Container) -> Option<String> {
     let node = &container.host;
     if !proxy.fleet.lost().contains_key(&node.id) {
@@ -294,7 +293,7 @@ fn order<T>(
         features: features::needed(body.edit().root(), ApiVersion::MAX),
         pins: Vec::new(),
         body: &[],
-        // Only the node could tell whether the paths exist, and a plan does not ask it.
+        // Only the node knows whether the paths exist, and a plan does not query it.
         paths_must_exist: false,
         query,
         version: ApiVersion::MAX,
@@ -332,7 +331,7 @@ async fn set_endpoint(proxy: &Proxy, reference: &str, body: &Bytes) -> Outcome {
     reply::ok_json(&node_of(proxy, node)?)
 }
 
-/// Finds a node by name or id.
+/// Finds a node by name or ID.
 fn find(proxy: &Proxy, reference: &str) -> Result<NodeId, ApiError> {
     let cluster = proxy.manager.cluster();
     let by_id = || {
@@ -352,7 +351,7 @@ fn find(proxy: &Proxy, reference: &str) -> Result<NodeId, ApiError> {
     }))
 }
 
-/// Finds an engine that has not joined yet, by its endpoint or its name in the settings, and the reason.
+/// Finds a pending engine by endpoint or configured name, with the reason why it has not joined.
 fn joining(proxy: &Proxy, reference: &str) -> Option<(Endpoint, String)> {
     let is_meant = |endpoint: &Endpoint| {
         let name = proxy.manager.given_name(endpoint);
@@ -362,7 +361,7 @@ fn joining(proxy: &Proxy, reference: &str) -> Option<(Endpoint, String)> {
     joining.find(|(endpoint, _)| is_meant(endpoint))
 }
 
-/// All nodes, sorted by name, then the engines that have not joined yet.
+/// Returns all nodes, sorted by name, then the engines that have not joined yet.
 fn list(proxy: &Proxy) -> Vec<Node> {
     let health = |node: NodeId| Some(proxy.manager.health_of(&*proxy.fleet.host(&node)?));
     let nodes = proxy

@@ -1,10 +1,10 @@
-//! Describes the move of a volume to an operator.
+//! Renders the status of a volume move.
 
 use flotilla_model::admin_api::{VolumeMove, VolumeMoveState};
 use flotilla_model::{VolumeMove as Known, VolumeMovePhase};
 use flotilla_planner::view::View;
 
-/// The move, without the bytes that were copied.
+/// Returns the move's status, without byte counts.
 pub(super) fn shown(view: &View<'_>, known: &Known) -> VolumeMove {
     let containers: Vec<_> = known.running.values().cloned().collect();
     let runs = |name: &&String| {

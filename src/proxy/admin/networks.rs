@@ -1,4 +1,4 @@
-//! Checks networks that cross hosts.
+//! Connectivity checks for overlay networks.
 
 use api_compat::error::ApiError;
 use futures_util::{StreamExt as _, stream};
@@ -6,10 +6,10 @@ use futures_util::{StreamExt as _, stream};
 use crate::Proxy;
 use crate::forward::reply::{self, Outcome};
 
-/// Number of networks whose switches are asked at once.
+/// Number of networks checked concurrently.
 const AT_ONCE: usize = 8;
 
-/// Checks all of them, by name.
+/// Checks all overlay networks, in name order.
 pub(super) async fn check_all(proxy: &Proxy) -> Outcome {
     let cluster = proxy.manager.cluster();
     let mut networks: Vec<_> = cluster.networks().cloned().collect();
@@ -22,7 +22,7 @@ pub(super) async fn check_all(proxy: &Proxy) -> Outcome {
     reply::ok_json(&checks.into_iter().flatten().collect::<Vec<_>>())
 }
 
-/// Checks one, by name or id.
+/// Checks one network, by name or ID.
 pub(super) async fn check(proxy: &Proxy, reference: &str) -> Outcome {
     let network = proxy.manager.view(|view| view.network(reference));
     let network =

@@ -1,6 +1,6 @@
-//! Describes nodes to operators: what was promised, and what was last seen.
+//! Renders nodes for the admin API from committed and observed state.
 //!
-//! **Invariant**: each node of the cluster is shown, also one that was never reached.
+//! **Invariant**: every node is listed, even one that was never reached.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use flotilla_model::{Endpoint, NodeId, Realm};
 use flotilla_planner::view::View;
 use jiff::Timestamp;
 
-/// All nodes, sorted by name. `health` says what is known at this moment; the inventory's own is older.
+/// Returns all nodes, sorted by name. `health` is more recent than the inventory.
 pub(super) fn all(view: &View<'_>, health: &dyn Fn(NodeId) -> Option<Health>) -> Vec<Node> {
     let mut nodes: Vec<_> = view.cluster.nodes().collect();
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
@@ -153,7 +153,7 @@ fn status(
     }
 }
 
-/// Puts an announced maintenance before the reason why the node is away.
+/// Prefixes the status message with the maintenance window, if any.
 fn with_maintenance(node: &flotilla_model::Node, message: String, now: Timestamp) -> String {
     match node.maintained_until.filter(|until| *until > now) {
         Some(until) => {
@@ -201,7 +201,7 @@ fn amount(resources: flotilla_model::Resources) -> admin_api::Resources {
     }
 }
 
-/// The error when there is no decision to show: about a container that `found` describes, or about an unknown one.
+/// Returns the error for a container without a recorded scheduling decision. `found` is `None` for an unknown one.
 pub(super) fn no_decision(
     container: &str,
     found: Option<&Container>,

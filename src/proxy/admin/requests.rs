@@ -1,6 +1,6 @@
-//! Reads and checks the bodies that operators send.
+//! Parses and validates admin API requests.
 //!
-//! **Invariant**: an error says what would be right.
+//! **Invariant**: errors describe the expected input.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,10 +15,10 @@ use flotilla_model::{Endpoint, NodeName, Policy};
 use flotilla_planner::scheduler::{SLOTS_LABELS, slots};
 use serde_json::Value;
 
-/// Most containers that one plan may ask for.
+/// Maximum number of containers in a plan.
 const PLAN_MAX: u32 = 10_000;
 
-/// Reads what a plan is asked for.
+/// Parses a plan request.
 pub(super) fn plan(body: &[u8]) -> Result<AskPlan, ApiError> {
     let asked: AskPlan = read_json(body)?;
     let count = asked.count.unwrap_or(1);
@@ -47,7 +47,7 @@ fn with_command(mut create: Value) -> Value {
     create
 }
 
-/// Reads the limit for the moves of a plan.
+/// Parses the `max-moves` parameter.
 pub(super) fn max_moves(query: &Query) -> Result<Option<u32>, ApiError> {
     let text = query.text("max-moves");
     if text.is_empty() {
@@ -58,7 +58,7 @@ pub(super) fn max_moves(query: &Query) -> Result<Option<u32>, ApiError> {
         .map_err(|_| ApiError::bad_parameter(format!("max-moves must be a number, and is {text}")))
 }
 
-/// Reads an engine that is to join, and the labels that its node gets.
+/// Parses a request to add a node, and returns the engine and its labels.
 pub(super) fn new_node(body: &[u8]) -> Result<(Member, BTreeMap<String, String>), ApiError> {
     let asked: AddNode = read_json(body)?;
     let bad = |error: &dyn std::error::Error| ApiError::bad_parameter(error.to_string());

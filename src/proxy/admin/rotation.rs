@@ -1,6 +1,6 @@
 //! Rotates secrets and configs.
 //!
-//! **Invariant**: a request that is refused changes nothing.
+//! **Invariant**: a request that is rejected changes nothing.
 
 use api_compat::error::ApiError;
 use api_compat::swarm::file_spec::{FileSpec, Kind};
@@ -10,7 +10,7 @@ use flotilla_model::admin_api::AskRotation;
 use crate::Proxy;
 use crate::forward::reply::{self, Outcome, from_manager};
 
-/// The signals at which programs read their files again.
+/// Signals that commonly trigger a configuration reload.
 const SIGNALS: [&str; 4] = ["HUP", "USR1", "USR2", "WINCH"];
 
 pub(super) async fn rotate(

@@ -1,6 +1,6 @@
-//! The paths of Flotilla's own API.
+//! Routes of the admin API.
 //!
-//! **Invariant**: a path and a method mean one operation, or none.
+//! **Invariant**: a method and path match at most one operation.
 
 use api_compat::swarm::file_spec::Kind;
 use flotilla_model::admin_api;

@@ -1,4 +1,4 @@
-//! How long certificates of clients are valid, and which valid ones a request means.
+//! Validity periods and lookup of client certificates.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,13 +8,13 @@ use flotilla_model::admin_api::Certificate;
 use flotilla_model::{ClientCertificate, Serial};
 use jiff::{SignedDuration, Timestamp};
 
-/// The days for which a certificate is valid, if the request has no number.
+/// Default validity in days.
 const DAYS: u32 = 365;
 
-/// Most days for which a certificate may be valid.
+/// Maximum validity in days.
 const DAYS_MAX: u32 = 3650;
 
-/// The end of a new certificate that is valid for this many days.
+/// Returns the expiry time of a new certificate.
 pub(super) fn expiry(now: Timestamp, days: Option<u32>) -> Result<Timestamp, ApiError> {
     let days = days.unwrap_or(DAYS);
     let valid = SignedDuration::from_hours(i64::from(days) * 24);
@@ -25,7 +25,7 @@ pub(super) fn expiry(now: Timestamp, days: Option<u32>) -> Result<Timestamp, Api
     })
 }
 
-/// The certificates that can still be revoked and belong to `client`, a name or a serial number.
+/// Returns the certificates that can still be revoked and belong to `client`, a name or a serial number.
 pub(super) fn meant<'a>(
     all: impl Iterator<Item = &'a Arc<ClientCertificate>>,
     client: &str,
@@ -39,7 +39,7 @@ pub(super) fn meant<'a>(
     meant.map(|it| it.serial).collect()
 }
 
-/// A certificate as operators see it.
+/// Converts a certificate to its API representation.
 pub(super) fn shown(certificate: &ClientCertificate) -> Certificate {
     Certificate {
         id: certificate.serial.to_string(),

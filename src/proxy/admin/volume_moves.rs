@@ -1,6 +1,6 @@
-//! `/flotilla/v1/volumes/{volume}/move`: begins, shows and gives up the move of a volume.
+//! `/flotilla/v1/volumes/{volume}/move`: starts, inspects and cancels a volume move.
 //!
-//! **Invariant**: the answer to a move that began names all that goes along.
+//! **Invariant**: the response to a started move lists everything that moves with the volume.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::Proxy;
 use crate::docker::volumes;
 use crate::forward::reply::{self, Outcome, from_manager};
 
-/// Begins a move, or says what would go along.
+/// Starts a move or, in a dry run, reports what would move.
 pub(super) async fn begin(
     proxy: &Proxy,
     volume: &str,
@@ -59,7 +59,7 @@ pub(super) async fn begin(
     show(proxy, &order.volume)
 }
 
-/// Shows the latest move of a volume.
+/// Renders the latest move of a volume.
 pub(super) fn show(proxy: &Proxy, volume: &str) -> Outcome {
     let known = latest(proxy, volume)?;
     let mut shown = proxy.manager.view(|view| shown(view, &known));
@@ -70,7 +70,7 @@ pub(super) fn show(proxy: &Proxy, volume: &str) -> Outcome {
     reply::ok_json(&shown)
 }
 
-/// Gives up the move of a volume.
+/// Cancels a volume move.
 pub(super) async fn stop(proxy: &Proxy, volume: &str, caller: Caller) -> Outcome {
     let known = latest(proxy, volume)?;
     let given_up = proxy.manager.give_up_volume_move(known.id, &caller);

@@ -1,6 +1,6 @@
-//! Carries out what a form asks for, by the requests that the docker CLI would send.
+//! Executes form submissions with the requests that the docker CLI would send.
 //!
-//! **Invariant**: only ids get into the path of a request, so no name can lead to another operation.
+//! **Invariant**: request paths contain only IDs, so a name cannot select a different operation.
 
 use api_compat::error::ApiError;
 use api_compat::image_ref::ImageRef;
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::screens::{find_node, find_project, find_service};
 use super::visitor::{Visitor, escaped};
 
-/// Most attempts to change a service.
+/// Maximum number of attempts to update a service.
 const UPDATE_TRIES: usize = 4;
 
 /// The address of the page that shows the result.
@@ -58,7 +58,8 @@ async fn create(visitor: &Visitor, form: &Query) -> Next {
     Ok(link("service", created["ID"].as_str().unwrap_or_default()))
 }
 
-/// Does what `docker run -d` does. A container that cannot start is removed, so that the corrected form can have its name.
+/// Equivalent to `docker run -d`. A container that fails to start is removed, so that the corrected form can reuse its
+/// name.
 async fn run(visitor: &Visitor, new: &NewWorkload) -> Next {
     let created = create_container(visitor, new).await?;
     let id = created["Id"].as_str().unwrap_or_default();
@@ -106,7 +107,7 @@ fn force_update(spec: &mut Value) {
     *count = count.as_u64().unwrap_or(0).wrapping_add(1).into();
 }
 
-/// Changes a service. The cluster raises its version too, as an update goes on, so that is no reason to fail.
+/// Updates a service. Retries on version conflicts, because a rolling update also increments the version.
 async fn update_service(
     visitor: &Visitor,
     name: &str,
@@ -146,7 +147,7 @@ async fn try_update(
 
 async fn restart_project(visitor: &Visitor, name: &str) -> Next {
     let project = find_project(visitor, name)?;
-    // What has done its work, such as a migration, does not run again.
+    // Jobs and completed containers, such as migrations, are not rerun.
     for service in project
         .services
         .iter()

@@ -1,7 +1,6 @@
-//! Fetches the files of a container from its engine.
+//! Fetches a container's files from its engine.
 //!
-//! **Invariant**: an archive is never collected, and is read only up to a size and a time: its engine locks the container
-//! meanwhile.
+//! **Invariant**: archives are streamed, with size and time limits, because the engine locks the container meanwhile.
 
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
@@ -22,14 +21,14 @@ use tokio::time::timeout_at;
 use super::screens::Gathered;
 use super::visitor::{Visitor, escaped};
 
-/// Most bytes of an archive that are read.
+/// Maximum number of archive bytes to read.
 const ARCHIVE_BYTES: usize = 256 << 20;
-/// Most bytes of an engine's refusal.
+/// Maximum size of an engine's error body.
 const REFUSAL_BYTES: usize = 64 << 10;
-/// Time limit for one page.
+/// Timeout for one page.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The page of the `path` in the `container`.
+/// Renders the page for the `container` and `path` query parameters.
 pub(super) async fn page(visitor: &Visitor, query: &Query) -> Gathered {
     visitor.needs(Role::All)?;
     let (_, container) = visitor.proxy.container(query.text("container"))?;
@@ -69,7 +68,7 @@ async fn open(visitor: &Visitor, container: ContainerId, path: &str) -> Result<B
     .message())
 }
 
-/// A body for a thread that may block.
+/// Adapts a body to blocking reads.
 struct Blocking {
     body: Limited<Body>,
     piece: Bytes,
@@ -80,7 +79,7 @@ impl Read for Blocking {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.piece.is_empty() {
             let next = timeout_at(self.until.into(), self.body.frame());
-            // An archive marks its own end, so whoever reads beyond the body misses something.
+            // An archive has an end marker, so reading past the body means that it was truncated.
             let frame = Handle::current()
                 .block_on(next)?
                 .ok_or(io::ErrorKind::UnexpectedEof)?;

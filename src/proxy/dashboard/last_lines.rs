@@ -1,6 +1,6 @@
-//! The last lines that a failed container has written.
+//! The last log lines of failed containers.
 //!
-//! **Invariant**: an engine is asked once for each failure, however long a page is open.
+//! **Invariant**: the engine is queried once per failure, however long a page stays open.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use parking_lot::Mutex;
 
 use super::visitor::Visitor;
 
-/// Most failures whose lines are kept.
+/// Maximum number of cached failures.
 const KEPT: usize = 128;
-/// Most bytes of one.
+/// Maximum log size per failure.
 const MAX_BYTES: usize = 8 << 10;
-/// Time limit for the engine.
+/// Timeout for the engine.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The lines by container and time of its end, newest first.
+/// Cached lines by container and exit time, newest first.
 pub(super) type LastLines = Mutex<VecDeque<((ContainerId, Option<i64>), String)>>;
 
-/// The lines of a container, if there is one.
+/// Returns a container's last lines, or an empty string for `None`.
 pub(super) async fn last_lines(visitor: &Visitor, container: Option<&Arc<Container>>) -> String {
     let Some(end) = container.map(|one| (one.id, one.since.finished)) else {
         return String::new();
@@ -50,7 +50,7 @@ async fn read(visitor: &Visitor, id: ContainerId) -> String {
     String::from_utf8_lossy(&log[log.len().saturating_sub(MAX_BYTES)..]).into_owned()
 }
 
-/// The text in a log's frames. `None` for the log of a terminal, which has none.
+/// Demultiplexes a log. Returns `None` for a TTY log, which has no frames.
 fn without_frames(mut log: &[u8]) -> Option<Vec<u8>> {
     let (mut decoder, mut text) = (Decoder::default(), Vec::new());
     while let Some(chunk) = decoder.next(&mut log).ok()? {

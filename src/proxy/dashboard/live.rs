@@ -1,6 +1,6 @@
-//! Sends an open page the parts that have changed, as server-sent events.
+//! Streams the changed parts of an open page as server-sent events.
 //!
-//! **Invariant**: visitors of the same page share one rendering, and a page that is dear is rendered less often.
+//! **Invariant**: visitors of the same page share one rendering, and expensive pages are rendered less often.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -21,14 +21,14 @@ use super::visitor::Visitor;
 use crate::Proxy;
 use crate::forward::reply::Reply;
 
-/// The pause between two looks, and the shortest one between two renderings.
+/// Polling interval, and the minimum time between renderings.
 const PAUSE: Duration = Duration::from_millis(400);
-/// Ages and usage figures change without any event. They are shown after this time.
+/// Refresh interval for ages and usage metrics, which change without an event.
 pub(super) const REFRESH: Duration = Duration::from_secs(2);
-/// The pause after a rendering is at least so many times as long as that took, up to [`LONGEST_PAUSE`].
+/// The pause after a rendering as a multiple of its duration, up to [`LONGEST_PAUSE`].
 const REST: u32 = 40;
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-/// So many looks may find nothing before the browser is told so, since proxies end silent connections.
+/// Number of idle polls before a keep-alive is sent, because proxies close idle connections.
 const SILENT_LOOKS: usize = 40;
 
 type KeptPage = Kept<Arc<Gathered>>;
@@ -37,14 +37,14 @@ type KeptPage = Kept<Arc<Gathered>>;
 #[derive(Debug, Default)]
 pub(super) struct Pages(Mutex<BTreeMap<(Role, String), Weak<KeptPage>>>);
 
-/// A value that is computed anew once the cluster has changed.
+/// A cached value that is recomputed when the cluster changes.
 #[derive(Debug)]
 pub(super) struct Kept<T>(tokio::sync::Mutex<Option<Computed<T>>>);
 
 #[derive(Debug)]
 struct Computed<T> {
     value: T,
-    /// The numbers of commits and of events that it knows.
+    /// The log index and event number that the value reflects.
     changes: (u64, u64),
     rests_until: Instant,
     stale_at: Instant,
@@ -58,13 +58,13 @@ struct Follower {
     sent: Option<Arc<Gathered>>,
 }
 
-/// The address of the changes of a screen.
+/// Returns the URL of a screen's event stream.
 pub(super) fn address(screen: &str, mut query: Query) -> String {
     query.set("page", screen);
     format!("live?{}", query.encode())
 }
 
-/// The stream of changes. It begins with all parts, and ends when the manager stops.
+/// Returns the stream of changes. It begins with all parts, and ends when the manager stops.
 pub(super) fn stream(visitor: Visitor, query: Query) -> Reply {
     let mut stopping = visitor.proxy.fleet.stopping();
     let page = visitor.proxy.dashboard.pages.open(visitor.role, &query);
@@ -100,7 +100,8 @@ impl<T> Default for Kept<T> {
 }
 
 impl<T: Clone> Kept<T> {
-    /// The kept value if it still holds, else the result of `compute`. Without any change it holds for `refresh`.
+    /// Returns the cached value if it is valid, otherwise awaits `compute`. Without changes, a value expires after
+    /// `refresh`.
     pub(super) async fn get(
         &self,
         proxy: &Proxy,
@@ -138,7 +139,7 @@ impl Follower {
     async fn next(mut self) -> Option<(String, Self)> {
         for _ in 0..SILENT_LOOKS {
             if let Some(sent) = &self.sent {
-                // A page that does not follow the cluster may cost engines a request.
+                // Rendering a static page may query engines, so do not repeat it.
                 if sent.as_ref().as_ref().is_ok_and(|page| !page.is_live()) {
                     return None;
                 }
@@ -157,7 +158,7 @@ impl Follower {
         let render = async {
             Arc::new(Box::pin(gather(&self.visitor, self.query.text("page"), &self.query)).await)
         };
-        // Lines of a log come without an event too, and are waited for.
+        // Log lines also arrive without an event, and should appear promptly.
         let refresh = match self.query.text("page") {
             "logs" => PAUSE,
             _ => REFRESH,
@@ -166,7 +167,7 @@ impl Follower {
     }
 }
 
-/// The event that turns one page into the other. A page that is gone stays as it was, below the reason.
+/// Returns the event that updates `before` to `now`. On an error, the old content stays below a notice.
 fn event(before: Option<&Gathered>, now: &Gathered) -> String {
     let before = before.and_then(|before| before.as_ref().ok());
     let parts = now.iter().flat_map(|page| page.changed_since(before));

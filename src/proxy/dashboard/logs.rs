@@ -1,6 +1,6 @@
-//! Follows the logs that somebody looks at, and keeps their newest lines.
+//! Follows the logs that visitors are viewing and buffers their latest lines.
 //!
-//! **Invariant**: all visitors of a log share one stream for each container, and the end of one stream ends no other.
+//! **Invariant**: all visitors of a log share one stream per container, and streams end independently.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -28,33 +28,33 @@ use super::visitor::Visitor;
 use crate::Proxy;
 use crate::docker::swarm::ContainerLog;
 
-/// Most logs that are followed at once.
+/// Maximum number of logs followed concurrently.
 const OPEN: usize = 64;
-/// Most containers of one log.
+/// Maximum number of containers per log.
 const CONTAINERS: usize = 50;
-/// The time for which a log is followed after the last look.
+/// How long a log is followed after it was last viewed.
 const INTEREST: Duration = Duration::from_secs(15);
-/// The time for which a page waits for the lines that were written before it was opened.
+/// How long a page waits for the backlog.
 const FIRST_LINES: Duration = Duration::from_secs(3);
-/// The pause between two looks at a container whose log is not open.
+/// Polling interval for a container whose log stream is closed.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 /// The logs that are followed.
 pub(super) type Tails = Mutex<BTreeMap<Source, Arc<Tail>>>;
 
-/// One merged log. Its readers end with it.
+/// A merged log. Dropping it stops its readers.
 #[derive(Debug)]
 pub(super) struct Tail {
     title: String,
     lines: Arc<Mutex<Lines>>,
     readers: Mutex<BTreeMap<ContainerId, Running>>,
-    /// Each reader holds this until it has the lines that were written before it began.
+    /// Held by each reader until it has loaded its backlog.
     loading: Arc<RwLock<()>>,
     opened: Instant,
     looked_at: Mutex<Instant>,
 }
 
-/// Ends a reader when dropped.
+/// Aborts a reader on drop.
 #[derive(Debug)]
 struct Running(AbortHandle);
 
@@ -66,7 +66,7 @@ struct Reader {
     loading: Option<OwnedRwLockReadGuard<()>>,
 }
 
-/// The page of the logs that the query names. It outlives their owner, which may only be moving.
+/// Renders the log page. It stays available if its source disappears, which may be due to rescheduling.
 pub(super) async fn page(visitor: &Visitor, query: &Query) -> Gathered {
     let unnamed = || ApiError::bad_parameter("open logs from a container, a service or a project");
     let (proxy, source) = (&visitor.proxy, Source::of(query).ok_or_else(unnamed)?);
@@ -89,7 +89,7 @@ pub(super) async fn page(visitor: &Visitor, query: &Query) -> Gathered {
     Ok(logs::page(&tail.title, &source, &tail.lines.lock(), query))
 }
 
-/// The name of a source, and its containers now.
+/// Returns a source's name and current containers.
 fn members(visitor: &Visitor, source: &Source) -> Result<(String, Vec<Arc<Container>>), ApiError> {
     Ok(match source {
         Source::Container(name) => {
@@ -158,7 +158,7 @@ impl Tail {
         }
     }
 
-    /// Reads these containers from now on. If they are too many, running and new ones come first.
+    /// Sets the containers to follow. Above the limit, prefers running and newer ones.
     fn follow(&self, fleet: &Arc<Fleet>, mut members: Vec<Arc<Container>>) {
         members.retain(|one| one.state != RunState::Created);
         members.sort_by_key(|one| Reverse((one.state.is_up(), one.created_nanos)));
@@ -195,7 +195,7 @@ impl Drop for Running {
 }
 
 impl Reader {
-    /// Reads what was written, and then follows each run of the container.
+    /// Reads the backlog, then follows each run of the container.
     async fn run(mut self) {
         let has_terminal = self.until_inspected().await;
         self.copy(false, has_terminal).await;
@@ -210,7 +210,7 @@ impl Reader {
         }
     }
 
-    /// Returns true if the container has a terminal. If its engine does not answer, one line says so.
+    /// Returns true if the container has a TTY. Adds one notice line and retries while its engine is unreachable.
     async fn until_inspected(&mut self) -> bool {
         let at = clock::now();
         loop {
@@ -251,7 +251,7 @@ impl Reader {
     }
 }
 
-/// A line as its container wrote it.
+/// Returns a line as its container wrote it.
 fn text(line: &Line) -> Vec<u8> {
     let [node, service, task] = Default::default();
     let bare = Form {

@@ -1,15 +1,15 @@
-//! Serves the dashboard: gathers what [`dashboard`](flotilla_dashboard) shows, and does what its buttons say.
+//! Serves the dashboard: gathers the data that [`flotilla_dashboard`] renders, and executes its forms.
 //!
-//! | file | what |
+//! | file | responsibility |
 //! | --- | --- |
-//! | `screens.rs`, `troubles.rs`, `last_lines.rs` | gather what a screen shows |
+//! | `screens.rs`, `problems.rs`, `last_lines.rs` | gather each screen's data |
 //! | `logs.rs`, `files.rs` | read logs and files from engines |
-//! | `live.rs` | sends an open page its changes |
-//! | `actions.rs` | carries out forms |
-//! | `team.rs` | lets the browsers of a team in |
-//! | `visitor.rs` | asks our own API in a visitor's name |
+//! | `live.rs` | streams updates to open pages |
+//! | `actions.rs` | executes forms |
+//! | `team.rs` | authenticates browsers on the team listener |
+//! | `visitor.rs` | calls the API on a visitor's behalf |
 //!
-//! **Invariant**: the dashboard changes the cluster only through the API, as any other client does.
+//! **Invariant**: the dashboard changes the cluster only through the API, like any other client.
 
 mod actions;
 mod files;
@@ -41,10 +41,10 @@ use crate::forward::exchange::{Peer, read_body};
 use crate::forward::reply::{self, Outcome, Reply};
 use visitor::Visitor;
 
-/// Largest form, in bytes.
+/// Maximum form size, in bytes.
 const FORM_MAX_BYTES: usize = 64 << 10;
 
-/// What all visitors share, so that fifty cost about as much as one.
+/// Caches shared by all visitors, so that fifty cost about as much as one.
 #[derive(Debug, Default)]
 pub(super) struct Shared {
     pages: live::Pages,
@@ -53,7 +53,7 @@ pub(super) struct Shared {
     last_lines: last_lines::LastLines,
 }
 
-/// Answers a request below [`admin_api::DASHBOARD`], as far as the role allows.
+/// Handles a request under [`admin_api::DASHBOARD`] with the given role.
 pub(super) async fn answer(
     proxy: &Arc<Proxy>,
     request: Request<Body>,
@@ -122,7 +122,7 @@ async fn post(visitor: &Visitor, name: &str, form: Query) -> Outcome {
     if form.contains("preview") {
         return get(visitor, name, form).await;
     }
-    // A container that is created is started too, even if the visitor leaves.
+    // Run to completion, so that a created container is started even if the visitor disconnects.
     let done = to_its_end(actions::perform(visitor.clone(), action, form.clone())).await;
     match done.ok_or_else(|| ApiError::internal("the manager failed: its log says why"))? {
         Ok(next) => see_other(&next),
@@ -161,7 +161,7 @@ fn see_other(address: &str) -> Outcome {
     Ok(reply)
 }
 
-/// Tells the browser to run nothing foreign, and to keep and pass on nothing.
+/// Adds headers that disable third-party content, caching and referrers.
 fn guarded(mut reply: Reply) -> Reply {
     let headers = [
         (CONTENT_SECURITY_POLICY, assets::CONTENT_SECURITY_POLICY),

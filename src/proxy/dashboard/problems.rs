@@ -1,4 +1,4 @@
-//! Gathers what needs a person now, and what would if a node was lost.
+//! Gathers the problems that need an operator's attention, and the predicted effect of losing a node.
 
 use std::sync::Arc;
 
@@ -13,13 +13,13 @@ use super::live::{Kept, REFRESH};
 use crate::Proxy;
 use crate::forward::reply::from_manager;
 
-/// The loss of every node is planned only up to so many nodes times containers, since that product is its cost.
+/// Limit on nodes × containers, which is the cost of planning the loss of every node.
 const PLANNED_MAX: usize = 50 * 1000;
 
 /// The latest plans for the loss of each node.
 pub(super) type Losses = Kept<Option<Arc<[Loss]>>>;
 
-/// All troubles, those of machines first.
+/// Returns all problems, starting with managers and nodes.
 pub(super) async fn all(proxy: &Proxy) -> Vec<Trouble> {
     let mut all = of_managers(proxy);
     all.extend(of_nodes(proxy, |_| true).await);
@@ -57,7 +57,7 @@ fn of_managers(proxy: &Proxy) -> Vec<Trouble> {
         .collect()
 }
 
-/// The troubles of those nodes that are down and matter.
+/// Returns the problems of the down nodes that match the predicate.
 pub(super) async fn of_nodes(proxy: &Proxy, matters: impl Fn(&Node) -> bool) -> Vec<Trouble> {
     let down: Vec<_> = proxy
         .manager
@@ -85,7 +85,7 @@ pub(super) fn of_service(proxy: &Proxy, service: &Service) -> Option<Trouble> {
         .view(|view| Trouble::of_service(view, service, obstacle.as_ref()))
 }
 
-/// What keeps tasks of a service from getting nodes.
+/// Returns the reason why a service's tasks cannot be scheduled.
 pub(super) fn obstacle(proxy: &Proxy, service: &Service) -> Option<Obstacle> {
     let cluster = proxy.manager.cluster();
     let waiting = cluster
@@ -94,7 +94,7 @@ pub(super) fn obstacle(proxy: &Proxy, service: &Service) -> Option<Obstacle> {
     proxy.manager.task_obstacle(waiting)
 }
 
-/// What the loss or the drain of a node would do.
+/// Predicts the effect of losing or draining a node.
 pub(super) async fn loss(
     proxy: &Proxy,
     node: NodeId,
@@ -108,7 +108,7 @@ pub(super) async fn loss(
     Ok(plan.loss.unwrap_or_default())
 }
 
-/// What the loss of each node would do. `None` in a cluster that is too large for that.
+/// Predicts the effect of losing each node. Returns `None` if the cluster is too large.
 pub(super) async fn losses(proxy: &Proxy) -> Option<Arc<[Loss]>> {
     proxy
         .dashboard

@@ -1,7 +1,7 @@
-//! Gathers what each screen shows.
+//! Gathers the data for each screen.
 //!
-//! **Invariant**: a screen that follows the cluster is gathered from the managers' memory. Usage figures and logs get
-//! there by shared readers.
+//! **Invariant**: live screens are built from the managers' memory, which shared readers supply with usage metrics and
+//! logs.
 
 use std::sync::Arc;
 
@@ -23,10 +23,10 @@ use super::last_lines::last_lines;
 use super::visitor::{Visitor, escaped};
 use super::{files, logs, problems};
 
-/// A page, or the reason why there is none.
+/// A page, or the error to display.
 pub(super) type Gathered = Result<Page, ApiError>;
 
-/// Maps the name of each screen to what gathers it.
+/// Builds the screen with the given name.
 pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Gathered {
     let (name, search, role) = (query.text("name"), &Search::of(query), visitor.role);
     let list = |list: fn(&View<'_>, &Search) -> Page| {
@@ -72,7 +72,7 @@ pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Ga
 async fn pool(visitor: &Visitor, search: &Search) -> Page {
     let proxy = &visitor.proxy;
     let troubles = problems::all(proxy).await;
-    // Troubles take the place of the losses on the page, and the scheduler has more urgent work then.
+    // Problems replace the node-loss plans on the page, and the scheduler has more urgent work then.
     let losses = match troubles.is_empty() {
         true => problems::losses(proxy).await,
         false => None,
@@ -84,7 +84,7 @@ async fn pool(visitor: &Visitor, search: &Search) -> Page {
     })
 }
 
-/// The usage of a node. The look has its containers measured for a while.
+/// Returns a node's usage, and keeps its containers sampled for a while.
 fn used(visitor: &Visitor, node: NodeId) -> Option<Resources> {
     visitor.proxy.fleet.used_on(node)?.both()
 }
@@ -120,7 +120,7 @@ async fn plan(visitor: &Visitor, form: &Form<'_>) -> Result<(NewWorkload, Plan),
     let new = NewWorkload::read(form.fields, form.is_service)?;
     let mut create = new.container();
     if visitor.proxy.manager.image(&new.image).is_none() {
-        // It will be pulled, so it keeps the container from no node.
+        // The image will be pulled, so it must not exclude any node.
         create["Image"] = "".into();
     }
     let plan = visitor
@@ -213,7 +213,7 @@ async fn container(visitor: &Visitor, name: &str) -> Gathered {
     Ok(with_history(visitor, page, &subject))
 }
 
-/// The move that brought a container to its node. `None` if that is down: then it matters why the container waits.
+/// Describes the container's last move. Returns `None` if its node is down, since the reason it waits matters more.
 fn last_move(visitor: &Visitor, container: &Container) -> Option<String> {
     let manager = &visitor.proxy.manager;
     let subject = Subject::container(&container.name(), container.is_task());

@@ -1,6 +1,6 @@
-//! The dashboard for a team: a listener of its own, for browsers that have signed in by a link or come through a known proxy.
+//! The team dashboard: a separate listener for browsers authenticated by a sign-in link or a trusted proxy.
 //!
-//! **Invariant**: nothing but the dashboard is reached from here, and no stream goes on after its session has ended.
+//! **Invariant**: only the dashboard is reachable here, and no stream outlives its session.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -39,16 +39,16 @@ use crate::forward::reply::{self, Outcome, Reply};
 use crate::server::cross_origin::Transport;
 use crate::server::listener::ACCEPT_PAUSE;
 
-/// The time from making a link to the end of its session.
+/// Session lifetime, measured from the creation of the link.
 const SESSION: SignedDuration = SignedDuration::from_hours(12);
-/// Time limit for a handshake, and for the head of the next request.
+/// Timeout for the handshake and for each request's headers.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// Limit for the head of a request, which is read before anybody is known.
+/// Size limit for request headers, which are read before authentication.
 const HEAD_BYTES: usize = 64 << 10;
-/// Most connections at once, so that strangers cannot use up the manager's open files.
+/// Connection limit, so that unauthenticated clients cannot exhaust file descriptors.
 const CONNECTIONS_MAX: usize = 1024;
 
-/// The way in for a team's browsers.
+/// The team dashboard's server.
 #[derive(Debug)]
 pub struct Team {
     tls: BrowserServer,
@@ -62,7 +62,7 @@ enum Admission {
 }
 
 impl Team {
-    /// People sign in by links, which lead to this `HOST:PORT`.
+    /// Authenticates users by sign-in links that point to `address` (`HOST:PORT`).
     pub fn by_links(tls: BrowserServer, seal: Arc<Seal>, address: String) -> Self {
         let gate = Mutex::new(Gate::new(seal, SignIn::Team));
         Self {
@@ -71,7 +71,7 @@ impl Team {
         }
     }
 
-    /// People are signed in by the proxy that has the certificate in this file.
+    /// Delegates authentication to the proxy whose certificate is in `file`.
     pub fn by_proxy(
         tls: BrowserServer,
         file: &std::path::Path,
@@ -155,7 +155,7 @@ impl Team {
     }
 }
 
-/// Answers a client of the API that asks for a link.
+/// Creates a sign-in link for an API client.
 pub(crate) async fn link(proxy: &Proxy, mut body: Body, peer: Peer) -> Outcome {
     let body = read_body(&mut body, proxy.settings.max_body).await?;
     let asked: AskLink = serde_json::from_slice(&body)

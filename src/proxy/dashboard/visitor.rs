@@ -1,4 +1,4 @@
-//! Somebody who has a page open, and requests to our own API in their name.
+//! A dashboard user, and API requests on their behalf.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::forward::exchange::Peer;
 use crate::{Handling, Proxy};
 
-/// Largest answer that is read, in bytes.
+/// Maximum size of a buffered response.
 const ANSWER_MAX_BYTES: usize = 64 << 20;
 
 /// A visitor of the dashboard.
@@ -27,7 +27,7 @@ pub(super) struct Visitor {
 }
 
 impl Visitor {
-    /// Refuses a visitor with a lesser role.
+    /// Fails unless the visitor has at least this role.
     pub(super) fn needs(&self, role: Role) -> Result<(), ApiError> {
         let refusal = || {
             format!(
@@ -53,7 +53,7 @@ impl Visitor {
         decoded(&self.call(Method::POST, target, Some(body)).await?)
     }
 
-    /// Sends a request and reads the whole answer. A refusal is an error with the API's own words.
+    /// Sends a request and buffers the response. Error statuses become errors with the API's message.
     pub(super) async fn call(
         &self,
         method: Method,
@@ -75,7 +75,7 @@ impl Visitor {
         Ok(body)
     }
 
-    /// Sends a request. It takes the way of any client's, to the leader if need be.
+    /// Sends a request through the normal client path, including forwarding to the leader.
     pub(super) fn send(&self, method: Method, target: &str, body: Option<&Value>) -> Handling<'_> {
         let request = Request::builder()
             .method(method)
@@ -89,7 +89,7 @@ impl Visitor {
     }
 }
 
-/// A name as part of a path or a query.
+/// Percent-encodes a name for a path or query.
 pub(super) fn escaped(name: &str) -> String {
     utf8_percent_encode(name, NON_ALPHANUMERIC).to_string()
 }

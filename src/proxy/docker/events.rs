@@ -1,9 +1,9 @@
-//! `GET /events`: the past events of all nodes from the ring, then new ones until the client leaves.
+//! `GET /events`: replays past events of all nodes from the ring buffer, then streams new ones.
 //!
-//! The reply's head goes out before there is any event. A follower is only a position in the ring, so one that reads
-//! slowly costs the others nothing. One that falls 20,000 events behind misses some.
+//! Headers are sent before the first event. A subscriber is only a position in the ring, so a slow one does not affect
+//! others. It misses events once it is 20,000 behind.
 //!
-//! **Invariant**: nothing here polls. A stream waits for the ring, its end, or the manager's stop.
+//! **Invariant**: nothing polls. A stream waits for the ring, its deadline or shutdown.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -32,12 +32,12 @@ use crate::Proxy;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome};
 
-/// Events to filter before other tasks get their turn.
+/// Number of events to filter before yielding.
 const BATCH: usize = 128;
-/// A stream that is to end later than this has no end.
+/// A deadline further away than this is ignored.
 const LONGEST: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
-/// The events that a client wants.
+/// A client's event selection.
 struct Wanted {
     filters: Filters,
     version: ApiVersion,
@@ -114,7 +114,8 @@ pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     Ok(reply)
 }
 
-/// The events from `since` to `until`, by their engine's clock: clients resume by the times that the events carry.
+/// Returns the events from `since` to `until`, by their engine's clock: clients resume by the times that the events
+/// carry.
 fn between(
     all: Vec<Arc<Happened>>,
     since: Option<Timestamp>,

@@ -19,9 +19,9 @@ use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, from_engine};
 use crate::forward::{forward, splice, with_query};
 
-/// Most exec instances whose node is remembered. For older ones the engines are asked.
+/// Maximum number of cached exec instances. Older ones are looked up on the engines.
 const REMEMBERED: usize = 10_000;
-/// Time limit for the engines to say whether they have an exec instance.
+/// Timeout for looking up an exec instance on the engines.
 const ASK_PATIENCE: Duration = Duration::from_secs(2);
 
 /// The nodes of the exec instances that were created through this manager.
@@ -56,7 +56,7 @@ impl Execs {
     }
 }
 
-/// Answers requests about exec instances.
+/// Handles requests for exec instances.
 pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     if exchange.route.operation == Operation::ExecCreate {
         if let Some(error) = validation::malformed_for_container(proxy, &mut exchange).await {
@@ -116,8 +116,7 @@ async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     Ok(reply::passed_on(answer))
 }
 
-/// Finds the node of the exec instance `id`: from memory, or by asking all engines at once. As long as one of them does not
-/// answer, nobody is told that there is none.
+/// Finds an exec instance's node in the cache, or by querying all engines. Returns 404 only if all of them responded.
 pub(crate) async fn host(proxy: &Proxy, id: &str) -> Result<Arc<Host>, ApiError> {
     if let Some(host) = proxy
         .execs

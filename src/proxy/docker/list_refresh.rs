@@ -1,4 +1,4 @@
-//! Asks engines for their short lists, for questions that the lists kept here do not answer.
+//! Fetches network and volume lists from engines for queries that the inventory cannot serve.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use crate::Proxy;
 use crate::docker::node_lists::{Gathered, List};
 use crate::forward::fan_out::{self, Part};
 
-/// Time limit for the engines to list what is not kept here.
+/// Timeout for an engine's list.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Replaces the lists by fresh answers. A node that does not answer in time keeps its old list.
+/// Refreshes the lists. A node that times out keeps its cached list.
 pub(crate) async fn ask(
     proxy: &Proxy,
     mut lists: Gathered,

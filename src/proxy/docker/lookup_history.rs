@@ -1,8 +1,8 @@
-//! The objects that a client has looked for in its earlier requests. They show which networks and volumes a compose
-//! project uses, before its first container exists.
+//! Tracks each connection's lookups, which reveal a Compose project's networks and volumes before its first container
+//! exists.
 //!
-//! Compose first looks for the project's networks and volumes, then lists the project's containers, and then creates
-//! one. The requests of one compose command share a connection, as long as they do not overlap.
+//! Compose looks up the networks and volumes, lists the project's containers, and then creates one. The requests of one
+//! command share a connection unless they overlap.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,10 +16,10 @@ use flotilla_planner::view::called;
 use crate::Proxy;
 use crate::forward::exchange::Exchange;
 
-/// Most objects remembered per client.
+/// Maximum number of objects tracked per client.
 const MOST: usize = 64;
 
-/// The objects that the requests of one connection looked for.
+/// The objects looked up on one connection.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LookedUp(Arc<Mutex<Seen>>);
 
@@ -30,7 +30,7 @@ struct Seen {
 }
 
 impl Seen {
-    /// Sets the client's project. Objects that it looked for on behalf of another project are forgotten.
+    /// Sets the client's project, discarding lookups made for a different one.
     fn be_about(&mut self, group: &str) {
         if self.group.as_deref().is_some_and(|before| before != group) {
             self.shared.clear();
@@ -45,7 +45,7 @@ impl Seen {
     }
 }
 
-/// Notes the objects that a request looks for.
+/// Records the objects that a request looks up.
 pub(crate) fn note(proxy: &Proxy, exchange: &Exchange) {
     let network = |name: &str| {
         let cluster = proxy.manager.cluster();
@@ -83,7 +83,7 @@ pub(crate) fn note(proxy: &Proxy, exchange: &Exchange) {
     }
 }
 
-/// Errors are ignored here: the handler refuses malformed filters.
+/// Errors are ignored here: the handler rejects malformed filters.
 fn filters(exchange: &Exchange) -> Option<Filters> {
     Filters::parse(exchange.query().ok()?.text("filters")).ok()
 }

@@ -1,6 +1,6 @@
-//! The common part of networks and volumes: the short lists of several nodes, as one.
+//! Combines the network or volume lists of several nodes.
 //!
-//! **Invariant**: ready nodes come first, so their word counts where nodes differ.
+//! **Invariant**: ready nodes come first, so they take precedence if nodes disagree.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ impl Gathered {
         }
     }
 
-    /// All elements, each with the index of its node in [`Self::nodes`].
+    /// Returns all elements, each with the index of its node in [`Self::nodes`].
     pub(crate) fn views(&self) -> impl Iterator<Item = (usize, Json<'_>)> {
         let lists = self.lists.iter().enumerate();
         lists

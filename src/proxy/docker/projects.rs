@@ -1,4 +1,4 @@
-//! Refuses compose commands for a project that exists on several nodes as separate projects.
+//! Rejects Compose commands for a project that exists on several nodes as separate projects.
 //!
 //! **Invariant**: a command that names no node changes nothing of such a project.
 
@@ -12,7 +12,7 @@ use flotilla_planner::view::ProjectHome;
 use crate::Proxy;
 use crate::server::node_sockets;
 
-/// Refuses a request about a project that exists on several nodes. This stops compose in time: it looks for a project's
+/// Rejects a request about a project that exists on several nodes. This stops Compose in time: it looks for a project's
 /// containers before it changes any, and labels everything that it creates.
 pub(crate) fn check_single_project(proxy: &Proxy, project: Option<&str>) -> Result<(), ApiError> {
     let Some(project) = project.filter(|_| proxy.fleet.only().is_none()) else {
@@ -36,8 +36,7 @@ fn several(proxy: &Proxy, project: &str, nodes: &BTreeSet<NodeId>) -> ApiError {
     ))
 }
 
-/// Tells a user of compose how to choose this node: by the node's socket, or by its engine if the manager has no
-/// sockets.
+/// Returns a hint for pointing Compose at this node: through its socket, or its engine if there is none.
 pub(crate) fn way_to(proxy: &Proxy, host: &Host) -> String {
     let socket = proxy.settings.socket.as_ref();
     let socket = socket.map(|pool| node_sockets::beside(pool, &host.info.name));

@@ -1,4 +1,4 @@
-//! The common part of all prunes: the nodes to ask, the request, and the time limit.
+//! Node selection, request and timeout shared by all prunes.
 //!
 //! **Invariant**: engines never see Flotilla's own filters.
 
@@ -13,7 +13,7 @@ use flotilla_engine::{EngineCall, Host};
 use crate::Proxy;
 use crate::forward::{engines_query, with_query};
 
-/// Time limit for one node's prune.
+/// Timeout for one node's prune.
 pub(crate) const PRUNE_PATIENCE: Duration = Duration::from_secs(300);
 
 /// Returns the nodes that are to prune, and the request for them.

@@ -1,5 +1,5 @@
-//! Requests that a cluster does not support: plugins, debugging, and swarm mode before somebody asks for it. Each is answered as by
-//! an engine that has none of it. So clients that only look go on, and those that act learn what to do instead.
+//! Unsupported requests: plugins, debugging, and swarm mode before it is enabled. Responses match those of an engine
+//! without the feature, so probing clients keep working, and errors name an alternative.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,14 +16,14 @@ use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, Reply};
 use crate::forward::{any_node, fan_out, forward, with_query};
 
-/// Time limit for the engines to list their plugins.
+/// Timeout for the engines to list their plugins.
 const LIST_PATIENCE: Duration = Duration::from_secs(2);
 
 /// The message of an engine outside a swarm.
 const NO_MANAGER: &str = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect \
                           this node to swarm and try again.";
 
-/// Answers an unsupported request.
+/// Handles an unsupported request.
 pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     use Operation as O;
     match exchange.route.operation {
@@ -59,13 +59,13 @@ pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
 }
 
-/// A 503 as the engine sends it, without `Retry-After`: waiting would not help.
+/// Returns a 503 as the engine sends it, without `Retry-After`: waiting would not help.
 fn refused(error: ApiError) -> Reply {
     reply::json(error.status, error.json_body())
 }
 
-/// Answers requests about plugins. With one node, its engine does. With several, plugins can be listed, and are managed
-/// on each engine directly.
+/// Handles plugin requests. A single-node cluster forwards them. Otherwise plugins can be listed, but must be managed
+/// on each engine.
 async fn plugins(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let (operation, name) = (exchange.route.operation, exchange.route.name.clone());
     if let Some(host) = proxy.fleet.only() {

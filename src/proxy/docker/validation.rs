@@ -1,10 +1,10 @@
-//! Finds what is wrong with a request about a container or an exec instance that does not exist.
+//! Validates requests for containers and exec instances that do not exist.
 //!
-//! An engine checks a request before it looks for the object, so a malformed one is a 400 even then. Its rules are many
-//! and change with its versions. So one engine gets the same request about an id that nothing has. Its error is the
-//! answer, unless it only misses the object too.
+//! An engine validates a request before it looks up the object, so a malformed request gets 400 rather than 404. The
+//! rules vary by version, so the request is sent to one engine with a random ID, and any error other than 404 is
+//! returned.
 //!
-//! **Invariant**: the question changes nothing on the engine, and delays no request for long.
+//! **Invariant**: the probe changes nothing on the engine and has a short timeout.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::Proxy;
 use crate::forward::exchange::Exchange;
 use crate::forward::{nodes, with_query};
 
-/// Time limit for the engine. Without its answer, the object is simply missing.
+/// Timeout for the probe, after which the object is reported as missing.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Returns the engine's error for a malformed request about a missing container. Returns `None` if the container exists
@@ -72,7 +72,7 @@ pub(crate) async fn malformed(proxy: &Proxy, exchange: &mut Exchange) -> Option<
         with_query(path, exchange.raw_query())
     };
     let call = EngineCall {
-        // The answer to a `HEAD` has no message.
+        // The response to a `HEAD` has no message.
         method: match exchange.request.method() {
             &Method::HEAD => Method::GET,
             method => method.clone(),
@@ -96,7 +96,7 @@ pub(crate) async fn malformed(proxy: &Proxy, exchange: &mut Exchange) -> Option<
     })
 }
 
-/// Returns true if the request has a part that an engine checks before it looks for the object.
+/// Returns true if the request has a part that an engine checks before it looks up the object.
 fn is_judged_first(exchange: &Exchange) -> bool {
     use Operation as O;
     match exchange.route.operation {

@@ -1,7 +1,6 @@
-//! Requests that are repeated because the manager that led was lost: how the next one recognises them, and what their client is
-//! told.
+//! Identifies requests across leader changes, so that the next leader recognises a retry.
 //!
-//! **Invariant**: a client that asked once gets the answer of a change that was made once.
+//! **Invariant**: a client that sent a request once gets the response to a change applied once.
 
 use api_compat::error::ApiError;
 use flotilla_control::Error;
@@ -12,26 +11,26 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 use crate::forward::exchange::Peer;
 use crate::forward::reply::Outcome;
 
-/// The header with the caller, from the manager that it asked.
+/// Header with the original caller.
 const CALLER: &str = "flotilla-caller";
 
-/// The header with the id of the request.
+/// The header with the ID of the request.
 const REQUEST: &str = "flotilla-request";
 
-/// The header of a request that an earlier leader may have carried out.
+/// The header of a request that an earlier leader may have executed.
 const REPEATED: &str = "flotilla-repeated";
 
-/// The id of a request, and whether it may have been carried out before.
+/// The ID of a request, and whether it may have been executed before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Attempt {
-    /// The id, which stays the same when the request is repeated.
+    /// The ID, which stays the same when the request is retried.
     pub(crate) request: RequestId,
-    /// True if an earlier leader may have carried it out.
+    /// True if an earlier leader may have executed it.
     pub(crate) is_repeated: bool,
 }
 
 impl Attempt {
-    /// The first attempt of a client's request.
+    /// Returns the first attempt of a client's request.
     pub(crate) fn first(request: RequestId) -> Self {
         Self {
             request,
@@ -39,7 +38,7 @@ impl Attempt {
         }
     }
 
-    /// Reads the headers of a manager that passes a request on, and sets the caller. Other clients get the id `new`.
+    /// Reads the attempt and the caller from a forwarding manager's headers. Other clients get the ID `new`.
     pub(crate) fn of(headers: &HeaderMap, peer: &mut Peer, new: RequestId) -> Self {
         if !peer.is_manager() {
             return Self::first(new);
@@ -57,8 +56,8 @@ impl Attempt {
         }
     }
 
-    /// The result of an update that names a version. A repeated one is out of sequence if an earlier leader has carried it out;
-    /// the object is as asked then.
+    /// Treats a version conflict on a retried update as success if the object already matches the request: an earlier
+    /// leader applied it.
     pub(crate) fn updated(self, result: Result<(), Error>, is_as_asked: bool) -> Result<(), Error> {
         match result {
             Err(Error::Refused(Refusal::OutOfSequence)) if self.is_repeated && is_as_asked => {
@@ -68,7 +67,7 @@ impl Attempt {
         }
     }
 
-    /// Adds the headers by which the leader knows the request and its caller.
+    /// Adds the headers that identify the request and its caller to the leader.
     pub(crate) fn put(self, headers: &mut HeaderMap, caller: &Caller) {
         let caller = serde_json::to_string(caller).unwrap_or_default();
         let text = [(CALLER, caller), (REQUEST, self.request.to_string())];
@@ -84,12 +83,12 @@ impl Attempt {
     }
 }
 
-/// Returns true if whoever was asked does not lead any more.
+/// Returns true if the responding manager is no longer the leader.
 pub(crate) fn says_not_leader(outcome: &Outcome) -> bool {
     status_of(outcome) == StatusCode::MISDIRECTED_REQUEST
 }
 
-/// Turns an error that only managers understand into a client's.
+/// Converts the internal not-leader error to a 503, unless the peer is a manager.
 pub(crate) fn for_client(error: ApiError, is_from_manager: bool) -> ApiError {
     if error.status != StatusCode::MISDIRECTED_REQUEST || is_from_manager {
         return error;
@@ -97,7 +96,7 @@ pub(crate) fn for_client(error: ApiError, is_from_manager: bool) -> ApiError {
     ApiError::unavailable(format!("the change was not committed: {}", error.message))
 }
 
-/// The status of a reply or an error.
+/// Returns the status of a response or an error.
 pub(crate) fn status_of(outcome: &Outcome) -> StatusCode {
     match outcome {
         Ok(reply) => reply.status(),
@@ -145,7 +144,7 @@ mod tests {
             assert_eq!(Attempt::of(&headers, &mut peer, request(6)), attempt);
             assert_eq!(peer.caller, caller);
         }
-        // A client that sends such headers is not believed.
+        // These headers are ignored from ordinary clients.
         let mut client = Peer::new(manager().caller, String::new(), Transport::Unix);
         let attempt = Attempt::of(&headers, &mut client, request(6));
         assert_eq!(attempt, Attempt::first(request(6)));

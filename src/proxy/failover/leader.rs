@@ -1,9 +1,9 @@
-//! Changes of the cluster, which only the leader makes: this manager passes them on, or makes them itself if it leads.
+//! Routes changes to the leader, and confirms failed lookups with it.
 //!
-//! The first manager that a client asks chooses the id of the request. If the leader is lost, the same request goes to the
-//! next one, which continues what was begun.
+//! The manager that receives a client's request assigns its ID. If the leader is lost, the request is retried under
+//! that ID on the next leader, which resumes it.
 //!
-//! **Invariant**: the client of any manager finds its change there once it has the answer.
+//! **Invariant**: clients read their own writes on any manager.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,19 +33,19 @@ use crate::forward::exchange::{Exchange, Peer, read_body};
 use crate::forward::reply::{self, Outcome};
 use crate::{Proxy, admin};
 
-/// The time for which a client waits until this manager has observed a container that the leader has made.
+/// How long to wait for a container created by the leader to appear in the local inventory.
 const UNTIL_SHOWN: Duration = Duration::from_secs(10);
-/// The time after which the event of such a container counts as lost.
+/// Time after which that container's event is presumed lost.
 const UNTIL_TOLD: Duration = Duration::from_secs(1);
-/// The time that the leader has for saying whether there is a container.
+/// Timeout for a lookup on the leader, or for catching up with it.
 pub(crate) const UNTIL_FOUND: Duration = Duration::from_secs(2);
-/// The pause between two looks at the inventory.
+/// Polling interval for the inventory.
 pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
-/// The paths that each manager answers itself: the list of managers as it sees them, and a backup, which is large.
+/// Paths that are never forwarded: the manager list, which is the local view, and backups, which are large.
 const OWN_PATHS: [&str; 2] = [admin_api::MANAGERS, admin_api::BACKUP];
 
-/// Reads which attempt a request is, and its caller.
+/// Reads a request's attempt and caller from its headers.
 pub(crate) fn attempt(headers: &HeaderMap, peer: &mut Peer) -> Attempt {
     Attempt::of(headers, peer, new_request())
 }
@@ -54,7 +54,7 @@ fn new_request() -> RequestId {
     RequestId::from_bytes(clock::random_bytes())
 }
 
-/// Makes a change, wherever the leader is.
+/// Executes a change on the leader, retrying if the leader changes.
 pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     if proxy.manager.is_alone() {
         return proxy.handle(exchange).await;
@@ -127,7 +127,7 @@ pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
                 };
             }
             _ => {
-                // Whoever was asked may have begun, also if it says now that it leads no more.
+                // A former leader may have begun the change even if it responded that it is not the leader.
                 exchange.attempt.is_repeated |= leader != Leader::Nobody;
                 patience.wait(leader).await?;
             }
@@ -135,7 +135,8 @@ pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     }
 }
 
-/// The container that an operation changes, if this manager lists it and its ID is not in the state. The leader may not know it.
+/// Returns the container that an operation changes, if this manager lists it and its ID is not in the state. The leader
+/// may not know it.
 fn unbound_container(proxy: &Proxy, operation: Operation, name: &str) -> Option<Arc<Container>> {
     effect(operation).filter(|effect| !matches!(effect, Effect::Creates))?;
     let (_, container) = proxy.container(name).ok()?;
@@ -143,7 +144,8 @@ fn unbound_container(proxy: &Proxy, operation: Operation, name: &str) -> Option<
     (!is_bound).then_some(container)
 }
 
-/// Waits for the outcome of a container's create. Returns true if the state has the container then, so that the leader finds it.
+/// Waits for the outcome of a container's create. Returns true if the state has the container then, so that the leader
+/// finds it.
 async fn wait_for_binding(proxy: &Proxy, container: &Container) -> Result<bool, ApiError> {
     let manager = &proxy.manager;
     if let Some(request) = container.request
@@ -157,8 +159,8 @@ async fn wait_for_binding(proxy: &Proxy, container: &Container) -> Result<bool, 
     Ok(manager.cluster().placement_of(container.id).is_some())
 }
 
-/// Makes a change as the leader of several managers. A refusal commits nothing, so only a quorum can confirm that it does not
-/// rest on the outdated state of a leader that has been replaced.
+/// Executes a change as the leader of several managers. A rejection commits nothing, so a quorum must confirm that it
+/// is not based on a deposed leader's stale state.
 async fn change_here(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let leadership = proxy.manager.leadership();
     let outcome = proxy.handle(exchange).await;
@@ -172,8 +174,8 @@ async fn change_here(proxy: &Proxy, exchange: Exchange) -> Outcome {
     outcome
 }
 
-/// Passes a request for the cluster's own API on to the leader, which knows the reasons of its decisions. `None` if this
-/// manager has to answer it. Sets `is_repeated` if an earlier leader may have carried the request out.
+/// Forwards an admin API request to the leader, which has the scheduling decisions. Returns `None` if this manager must
+/// handle it. Sets `is_repeated` if an earlier leader may have executed it.
 pub(crate) async fn answer_elsewhere(
     proxy: &Proxy,
     request: &mut Request<Body>,
@@ -196,7 +198,7 @@ pub(crate) async fn answer_elsewhere(
     let mut patience = LeaderWait::default();
     loop {
         let leader = proxy.manager.leader();
-        // Whoever was to step down leads no more.
+        // The leader has changed, so the step-down is complete.
         if is_step_down && ![asked, leader].contains(&Leader::Nobody) && asked != leader {
             return Some(Ok(reply::status(StatusCode::NO_CONTENT)));
         }
@@ -215,11 +217,11 @@ pub(crate) async fn answer_elsewhere(
                     return Some(outcome);
                 }
             }
-            // It may have been done all the same.
+            // The request may still have taken effect.
             attempt.is_repeated = true;
             *is_repeated = true;
         }
-        // Any manager can answer questions, if only from what it knows itself.
+        // Any manager can serve reads from its local state.
         if leader == Leader::Me || request.method() == Method::GET {
             let (method, path) = (request.method(), request.uri().path());
             let is_done = is_removal && attempt.is_repeated;
@@ -235,7 +237,7 @@ pub(crate) async fn answer_elsewhere(
     }
 }
 
-/// Returns true for a request for a link to the dashboard. It leads to the manager that is asked, which therefore makes it.
+/// Returns true for a request for a dashboard link. It is handled locally, because the link points to this manager.
 pub(crate) fn asks_for_link(request: &Request<Body>) -> bool {
     request.method() == Method::POST && request.uri().path() == admin_api::LINKS
 }
@@ -249,7 +251,7 @@ fn copy(request: &Request<Body>, body: &Bytes) -> Request<Body> {
     again
 }
 
-/// Sends a request to the leader and reads its answer. `None` if it did not answer as long as it led.
+/// Sends a request to the leader and buffers the response. Returns `None` if it fails or the leader changes first.
 async fn pass_on(
     proxy: &Proxy,
     leader: ManagerId,
@@ -279,7 +281,7 @@ async fn pass_on(
     Some(reply)
 }
 
-/// What this manager waits to observe, so that its client finds what the leader has changed.
+/// The effect that this manager must observe before responding, so that its client reads its own write.
 enum Seen {
     Nothing,
     /// A container that is being created.
@@ -332,13 +334,13 @@ fn container_in(reply: &Response<Bytes>) -> Option<ContainerId> {
     body.text_of("Id").parse().ok()
 }
 
-/// The node on which the cluster has placed a container.
+/// Returns the node on which the cluster has placed a container.
 fn host_of(proxy: &Proxy, container: ContainerId) -> Option<Arc<Host>> {
     let node = proxy.manager.cluster().placement_of(container)?.node;
     proxy.fleet.host(&node)
 }
 
-/// Asks the engine about a container from time to time, in case its event was lost. Never returns.
+/// Periodically refreshes a container in case its event was lost. Never returns.
 async fn keep_reading(proxy: &Proxy, container: ContainerId) {
     loop {
         tokio::time::sleep(UNTIL_TOLD).await;
@@ -350,7 +352,7 @@ async fn keep_reading(proxy: &Proxy, container: ContainerId) {
 
 /// Waits until the inventory has a container, if this manager reaches its node.
 async fn until_shown(proxy: &Proxy, container: ContainerId) {
-    // Without a host, this manager is about to meet the node.
+    // A missing host means that this manager is about to connect to the node.
     let is_out_of_reach = || host_of(proxy, container).is_some_and(|host| !host.is_up());
     let shown = async {
         while proxy.fleet.inventory.get(&container).is_none() && !is_out_of_reach() {
@@ -364,8 +366,8 @@ async fn until_shown(proxy: &Proxy, container: ContainerId) {
     }
 }
 
-/// Answers a question. Another manager may have made what it is about a moment ago, so this one catches up with the leader before
-/// the client is told that there is none.
+/// Handles a read. Catches up with the leader before returning 404, because the object may have just been created
+/// through another manager.
 pub(crate) async fn look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
     if proxy.manager.is_alone() || !is_about_the_state(exchange.route.operation) {
         return proxy.handle(exchange).await;
@@ -380,9 +382,8 @@ pub(crate) async fn look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
 }
 
-/// Answers a question about one container. If this manager has missed events, a name may still resolve to a removed or renamed
-/// container while a new one has it. So an inspect that fails with 404 resolves the name again. So does one whose container has
-/// passed its name on to a replacement while the engine was asked.
+/// Handles a read of one container. After missed events, a name may still resolve to a removed or renamed container. An
+/// inspect therefore resolves the name again after a 404, or if a replacement took the name during the request.
 pub(crate) async fn look_up_container(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let is_inspect = exchange.route.operation == Operation::ContainerInspect;
     let found = is_inspect.then(|| proxy.container(exchange.name()));
@@ -419,9 +420,8 @@ async fn find_and_look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
 }
 
-/// Asks the leader about a container that this manager does not know, before the client is told that there is none.
-/// Another manager may have created it a moment ago. Returns false if the leader cannot be asked, or knows one
-/// that this manager fails to observe.
+/// Looks up a locally unknown container on the leader: it may have just been created through another manager. Returns
+/// false if the leader is unreachable, or knows a container that this manager cannot observe.
 pub(crate) async fn look_for_container(proxy: &Proxy, name: &str, peer: &Peer) -> bool {
     proxy.until_container_listed(name).await;
     if proxy.manager.refresh_named(name).await.is_err() {
@@ -465,8 +465,8 @@ pub(crate) async fn look_for_container(proxy: &Proxy, name: &str, peer: &Peer) -
     proxy.container(name).is_ok() || host_of(proxy, id).is_none()
 }
 
-/// Catches up with the log, and then with the engines, about a container. A leader may have been replaced without knowing it.
-/// Returns false if that fails.
+/// Catches up with the log, since a leader may have been deposed unknowingly, then refreshes the container from the
+/// engines. Returns false on failure.
 pub(crate) async fn catch_up_on(proxy: &Proxy, name: &str) -> bool {
     let manager = &proxy.manager;
     if manager.is_alone() {
@@ -476,7 +476,7 @@ pub(crate) async fn catch_up_on(proxy: &Proxy, name: &str) -> bool {
     caught_up == Ok(true) && manager.refresh_named(name).await.is_ok()
 }
 
-/// The answer if a container was not found, and may be there all the same.
+/// Replaces an unconfirmed 404 with a 503.
 fn unless_missing(name: &str, outcome: Outcome) -> Outcome {
     if status_of(&outcome) != StatusCode::NOT_FOUND {
         return outcome;

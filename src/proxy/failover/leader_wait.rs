@@ -1,4 +1,4 @@
-//! Decides how long a change is tried again while no leader answers it.
+//! Limits how long a change is retried while no leader responds.
 
 use std::time::{Duration, Instant};
 
@@ -6,11 +6,12 @@ use api_compat::error::ApiError;
 use flotilla_control::Leader;
 use flotilla_runtime::clock;
 
-/// Time limit for an election.
+/// Timeout for an election.
 const WITHOUT_LEADER: Duration = Duration::from_secs(5);
-/// Time limit from the first failed attempt. It covers an election and one attempt over a dead connection, which takes 5 s to fail.
+/// Timeout from the first failed attempt. It covers an election and one attempt over a dead connection, which takes 5 s
+/// to fail.
 const IN_TOTAL: Duration = Duration::from_secs(12);
-/// The pause before a change is tried again.
+/// Delay between retries.
 const TRY_AGAIN: Duration = Duration::from_millis(50);
 
 /// The time for which a change has waited for a leader.

@@ -1,7 +1,7 @@
-//! Keeps a repeated removal of a volume or an image from reaching a new one with the same name. Neither has an id that the retry
-//! could use instead.
+//! Keeps a retried removal of a volume or an image from reaching a new one with the same name. Neither has an ID that
+//! the retry could use instead.
 //!
-//! **Invariant**: a first attempt is never refused.
+//! **Invariant**: a first attempt is never rejected.
 
 use api_compat::error::ApiError;
 use api_compat::route::Operation;
@@ -16,8 +16,8 @@ use crate::forward::exchange::Exchange;
 pub(crate) struct ReuseGuard(Option<Timestamp>);
 
 impl ReuseGuard {
-    /// Call it before each attempt. Fails if the name has been assigned again since the first one. The outcome is unknown then:
-    /// this manager's state may have been behind, so that the client did refer to the new object.
+    /// Call it before each attempt. Fails if the name has been assigned again since the first one. The outcome is
+    /// unknown then: this manager's state may have been behind, so that the client did refer to the new object.
     pub(crate) fn check(&mut self, proxy: &Proxy, exchange: &Exchange) -> Result<(), ApiError> {
         let name = exchange.name();
         let assigned = match exchange.route.operation {

@@ -1,11 +1,11 @@
-//! Sorts Docker's operations by what several managers must do about them.
+//! Classifies Docker operations by the coordination that they need between managers.
 //!
-//! **Invariant**: the operation alone decides. Nothing here looks at a request or at the cluster.
+//! **Invariant**: the result depends only on the operation, not on the request or the cluster.
 
 use api_compat::route::Operation;
 
-/// Returns true for operations of several steps that must all happen. If the client leaves between two of them, no
-/// name may stay reserved and no change half recorded.
+/// Returns true for multi-step changes that must complete even if the client disconnects, so that no reservation leaks
+/// and no change is half recorded.
 pub(crate) fn is_finished_without_its_client(operation: Operation) -> bool {
     use Operation as O;
     matches!(
@@ -49,7 +49,7 @@ pub(crate) fn is_finished_without_its_client(operation: Operation) -> bool {
     )
 }
 
-/// Returns true for operations that name a container and leave it as it is.
+/// Returns true for operations on one container that do not change its lifecycle state.
 pub(crate) fn is_about_a_container(operation: Operation) -> bool {
     use Operation as O;
     matches!(
@@ -71,7 +71,7 @@ pub(crate) fn is_about_a_container(operation: Operation) -> bool {
     )
 }
 
-/// Returns true for questions about one object that the replicated state has.
+/// Returns true for reads of one object in the replicated state.
 pub(crate) fn is_about_the_state(operation: Operation) -> bool {
     use Operation as O;
     matches!(
@@ -101,7 +101,7 @@ pub(crate) fn removes_from_the_state(operation: Operation) -> bool {
     )
 }
 
-/// Returns true if the leader must know first what this manager's builds have done to tags.
+/// Returns true if tags from this manager's builds must be committed before the operation is forwarded.
 pub(crate) fn goes_by_images(operation: Operation) -> bool {
     use Operation as O;
     matches!(
@@ -128,12 +128,12 @@ pub(crate) fn is_start_or_stop(operation: Operation) -> bool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
     Creates,
-    /// Has the engine's last event of the change, if that is always the same.
+    /// Carries the engine's final event for the change, if that is predictable.
     Changes(Option<&'static str>),
     Removes,
 }
 
-/// The effect that a manager must have observed before it answers its client.
+/// Returns the effect that a manager must observe before it responds.
 pub(crate) fn effect(operation: Operation) -> Option<Effect> {
     use Operation as O;
     Some(match operation {

@@ -1,7 +1,6 @@
-//! What managers ask of each other besides what their clients ask: to commit a command, to free a port, which ports
-//! are taken, whether a node is reached.
+//! The internal API between managers: committing commands, releasing ports, and querying used ports and reachability.
 //!
-//! **Invariant**: only a manager of the cluster is answered here.
+//! **Invariant**: only this cluster's managers are served here.
 
 use std::sync::Arc;
 
@@ -18,7 +17,7 @@ use crate::Proxy;
 use crate::forward::exchange::{Peer, read_body};
 use crate::forward::reply::{self, Outcome, Reply, from_manager};
 
-/// The path by which a manager asks which container the name that follows means.
+/// Path prefix for resolving a container name on another manager.
 pub(crate) const CONTAINERS_PATH: &str = "/flotilla/v1/managers/containers/";
 
 async fn take_hint(proxy: &Proxy, body: &mut Body) -> Outcome {
@@ -34,7 +33,7 @@ async fn release(proxy: &Proxy, body: &mut Body) -> Outcome {
     Ok(reply::status(StatusCode::NO_CONTENT))
 }
 
-/// Answers another manager, and says how much of the log this answer rests on.
+/// Handles a request from another manager. The response carries the applied log index.
 pub(crate) async fn answer_manager(
     proxy: &Arc<Proxy>,
     mut request: Request<Body>,
@@ -64,7 +63,7 @@ async fn commit(proxy: &Proxy, body: &mut Body) -> Outcome {
     reply::ok_json(&outcome.map_err(from_manager)?)
 }
 
-/// Says whether clients of this manager are, or may be, connected to the container that the path names.
+/// Reports whether this manager's ingress has, or may have, connections to the container in the path.
 fn leads_to(proxy: &Proxy, path: &str) -> Outcome {
     let id = path.strip_prefix(CONNECTIONS_PATH).unwrap_or_default();
     let id = id
@@ -83,7 +82,7 @@ fn wake(proxy: &Proxy, path: &str) -> Outcome {
     Ok(reply::status(StatusCode::NO_CONTENT))
 }
 
-/// Answers with the id of the container that the path names.
+/// Responds with the ID of the container in the path.
 async fn find_container(proxy: &Proxy, path: &str) -> Outcome {
     let name = path.strip_prefix(CONTAINERS_PATH).unwrap_or_default();
     let refreshed = proxy.manager.refresh_named(name).await;
@@ -97,7 +96,7 @@ async fn find_container(proxy: &Proxy, path: &str) -> Outcome {
     reply::ok_json(&serde_json::json!({ "Id": container.id }))
 }
 
-/// Says whether this manager reaches the node in the path.
+/// Reports whether this manager can reach the node in the path.
 fn is_reached(proxy: &Proxy, path: &str) -> Reply {
     let node = path.strip_prefix(REACHED_PATH);
     let node = node.and_then(|node| node.parse().ok());

@@ -1,7 +1,7 @@
-//! Keeps what a manager knew of an object before it passed a change on. If the change is repeated and refused, `verdict.rs`
-//! decides by this whether an earlier leader has made it.
+//! Records an object's state before a change is forwarded to the leader. If a retry is rejected, `verdict.rs` uses it
+//! to decide whether an earlier leader applied the change.
 //!
-//! **Invariant**: of a leader's responses, only a refusal is ever replaced.
+//! **Invariant**: only a leader's error responses are ever replaced.
 
 use std::time::Duration;
 
@@ -22,20 +22,20 @@ use crate::failover::verdict::{Refused, is_inconclusive, lost_status};
 use crate::forward::exchange::{Exchange, read_body};
 use crate::forward::reply::{self, Outcome, Reply};
 
-/// The time in which this manager observes that a container is gone.
+/// How long to wait for a container to leave the inventory.
 const UNTIL_GONE: Duration = Duration::from_secs(1);
-/// The time for which a request waits to observe a rename, stop or removal that an earlier leader may have sent to the engine.
+/// How long to wait for a rename, stop or removal that an earlier leader may have sent to the engine.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time after which an engine kills a container that does not stop, unless another one is set.
+/// The engine's default grace period before it kills a stopping container.
 const DEFAULT_STOP_SECONDS: u32 = 10;
 /// The interval at which a request checks whether a removal or stop has taken effect.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The object of a change, before that is made.
+/// The state of a change's target before the change.
 #[derive(Debug, Default)]
 pub(crate) struct Before {
     was_due: bool,
-    /// This manager's state may have been too old to have the object.
+    /// This manager's state may have been too stale to contain the object.
     was_behind: bool,
     container: Option<ContainerId>,
     /// That container has `--rm`, or was not inspected yet. Otherwise its absence is no sign that it has run.
@@ -44,16 +44,16 @@ pub(crate) struct Before {
     request: Option<RequestId>,
     /// The version of that placement, if the change is a rename.
     version: Option<u64>,
-    /// The id of the network that is to be removed.
+    /// The ID of the network that is to be removed.
     network: Option<String>,
     rollback: Option<swarm::Rollback>,
-    /// The names and ids that go with an image.
+    /// The names and IDs that removing the image would report.
     removed: Option<Vec<images::Record>>,
 }
 
 impl Before {
-    /// Looks at the object before an attempt, until there is something to do: another manager may have created it a moment
-    /// before the client asked.
+    /// Records the object's state before each attempt, until the change is applicable: the object may have just been
+    /// created through another manager.
     pub(crate) fn look(&mut self, proxy: &Proxy, exchange: &Exchange, body: &[u8]) {
         use Operation as O;
         if self.was_due {
@@ -84,8 +84,8 @@ impl Before {
         };
     }
 
-    /// Catches up with the leader before an unknown object is removed: it may be unknown only here. Also before a rename or
-    /// stop is repeated, which an earlier leader may have begun. Returns false if the attempt has to wait.
+    /// Catches up with the leader before removing an unknown object, which may be unknown only locally, and before
+    /// retrying a rename or stop that an earlier leader may have begun. Returns false if the attempt has to wait.
     pub(crate) async fn catch_up(
         &mut self,
         proxy: &Proxy,
@@ -113,14 +113,15 @@ impl Before {
         true
     }
 
-    /// Returns true if an earlier attempt at a rename may have reserved the name, and so may have been sent to the engine.
+    /// Returns true if an earlier attempt at a rename may have reserved the name, and so may have been sent to the
+    /// engine.
     pub(crate) fn is_rename_begun(&self, proxy: &Proxy, exchange: &Exchange) -> bool {
         let versions = self.version.zip(self.current_version(proxy));
         exchange.attempt.is_repeated && versions.is_some_and(|(before, now)| before != now)
     }
 
-    /// Waits for the outcome of a rename that has begun. It is not sent again: the first request could arrive after the second was
-    /// acknowledged, and undo a later rename.
+    /// Waits for the outcome of a rename that has begun. It is not sent again: the first request could arrive after the
+    /// second was acknowledged, and undo a later rename.
     pub(crate) async fn wait_for_rename(self, proxy: &Proxy, exchange: Exchange) -> Outcome {
         let request = self.request;
         let query = exchange.query()?;
@@ -144,7 +145,8 @@ impl Before {
         }
     }
 
-    /// Returns true if an earlier attempt at a stop or kill may have been sent to the engine, and has not taken effect yet.
+    /// Returns true if an earlier attempt at a stop or kill may have been sent to the engine, and has not taken effect
+    /// yet.
     pub(crate) fn is_stop_pending(&self, proxy: &Proxy, operation: Operation) -> bool {
         let cluster = proxy.manager.cluster();
         let request = self.stopped_placement(operation);
@@ -152,8 +154,8 @@ impl Before {
         placement.is_some_and(|placement| placement.restarts.is_stopped)
     }
 
-    /// Waits until a pending stop has taken effect. It must not be repeated before: the first request could arrive after the second
-    /// was acknowledged, and undo a later start. `requested` is the client's stop timeout in seconds.
+    /// Waits until a pending stop has taken effect. It must not be retried before: the first request could arrive after
+    /// the second was acknowledged, and undo a later start. `requested` is the client's stop timeout in seconds.
     pub(crate) async fn wait_for_stop(
         &self,
         proxy: &Proxy,
@@ -186,7 +188,7 @@ impl Before {
         Some(proxy.manager.cluster().placement(self.request?)?.version)
     }
 
-    /// Notes the container. Returns true if the operation has something to do there.
+    /// Records the container. Returns true if the operation would affect it.
     fn note_container(&mut self, proxy: &Proxy, operation: Operation, name: &str) -> bool {
         let Ok((_, container)) = proxy.container(name) else {
             // The leader may reach a node that this manager does not, or have seen the container earlier.
@@ -210,19 +212,19 @@ impl Before {
         }
     }
 
-    /// Returns true if the container is gone and a new one has its name. A repeated request must not reach the new one.
+    /// Returns true if the container is gone and a new one has its name. A retried request must not reach the new one.
     pub(crate) fn is_name_reused(&self, proxy: &Proxy, exchange: &Exchange) -> bool {
         let Some(id) = self.container.filter(|_| exchange.attempt.is_repeated) else {
             return false;
         };
-        // The id of a rescheduled container still resolves, to its replacement.
+        // The ID of a rescheduled container still resolves, to its replacement.
         let is_gone = |error: ApiError| error.status == StatusCode::NOT_FOUND;
         let named = proxy.container(exchange.name());
         named.is_ok_and(|(_, container)| container.id != id)
             && proxy.container(&id.to_string()).is_err_and(is_gone)
     }
 
-    /// Makes a repeated removal refer to its network by id, so that it cannot reach a new network with the same name.
+    /// Makes a retried removal refer to its network by ID, so that it cannot reach a new network with the same name.
     pub(crate) fn by_id(&self, mut exchange: Exchange) -> Exchange {
         let Some(id) = self
             .network
@@ -239,7 +241,7 @@ impl Before {
         exchange
     }
 
-    /// Turns the answer to a repeated request into the first one's, if an earlier leader has carried it out.
+    /// Replaces a retry's error with the lost response if an earlier leader applied the change.
     pub(crate) async fn answer(
         self,
         proxy: &Proxy,
@@ -301,8 +303,8 @@ impl Before {
         }
     }
 
-    /// Returns true if this manager still lists the object of a removal. The leader's 404 proves nothing then: unless the object
-    /// is in the state, a leader knows it only from its node's lists, which it may not have read.
+    /// Returns true if this manager still lists the object of a removal. The leader's 404 proves nothing then: unless
+    /// the object is in the state, a leader knows it only from its node's lists, which it may not have read.
     fn remains(&self, proxy: &Proxy, operation: Operation, name: &str) -> bool {
         match operation {
             Operation::NetworkRemove => {
@@ -318,7 +320,8 @@ impl Before {
         }
     }
 
-    /// Returns true if the rename is not complete in the state. Then it may be reverted, or the old name may stay taken.
+    /// Returns true if the rename is not complete in the state. Then it may be reverted, or the old name may stay
+    /// taken.
     fn lacks_new_name(&self, proxy: &Proxy, exchange: &Exchange) -> bool {
         let cluster = proxy.manager.cluster();
         let placement = self.request.and_then(|request| cluster.placement(request));
@@ -342,7 +345,7 @@ impl Before {
     }
 }
 
-/// The reply to a repeated change of the cluster's own API. A conflict may be one with the first attempt.
+/// Maps a conflict on a retried admin API change to an unknown outcome: it may conflict with its own first attempt.
 pub(crate) async fn unknown_if_conflict(reply: Reply, max_body: usize) -> Reply {
     if reply.status() != StatusCode::CONFLICT {
         return reply;
@@ -351,14 +354,14 @@ pub(crate) async fn unknown_if_conflict(reply: Reply, max_body: usize) -> Reply 
     reply::error(&unknown_outcome(&message))
 }
 
-/// The error for a request whose retry was refused for a reason that proves nothing about the first attempt.
+/// Returns the error for a request whose retry was rejected for a reason that proves nothing about the first attempt.
 fn unknown_outcome(refusal: &str) -> ApiError {
     ApiError::unavailable(format!(
         "the leader changed during this request, which may have taken effect; the retry was refused: {refusal}"
     ))
 }
 
-/// The words of a refusal, which keeps its body.
+/// Returns an error response's message without consuming its body.
 async fn message_of(outcome: &mut Outcome, max: usize) -> String {
     let reply = match outcome {
         Ok(reply) => reply,
@@ -382,7 +385,7 @@ fn has_new_name(proxy: &Proxy, container: Option<ContainerId>, exchange: &Exchan
     container.is_some_and(|container| container.name() == new)
 }
 
-/// Waits a moment for a container to leave the inventory. Returns true if it does not.
+/// Waits briefly for a container to leave the inventory. Returns true if it remains.
 async fn stays(proxy: &Proxy, container: Option<ContainerId>) -> bool {
     let Some(container) = container else {
         return false;

@@ -1,29 +1,29 @@
-//! Decides whether a repeated change was refused only because an earlier leader has made it, or may have.
+//! Decides whether a retry was rejected only because an earlier leader applied the change, or may have.
 //!
-//! **Invariant**: a change that had nothing to do when its client asked stays refused.
+//! **Invariant**: a change that was not applicable when the client sent it stays rejected.
 
 use api_compat::route::Operation;
 use http::StatusCode;
 
-/// The refusal of a repeated change, with what the client's manager knows of the object.
+/// A rejected retry, with the forwarding manager's knowledge of the object.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Refused<'a> {
     pub(crate) status: StatusCode,
     pub(crate) message: &'a str,
-    /// The change had something to do when the client asked: the object was there, and not yet as asked.
+    /// When the request arrived, the object existed and was not yet in the requested state.
     pub(crate) was_due: bool,
-    /// The manager could not catch up with the log, so the object may have been there without its knowing.
+    /// The manager could not catch up with the log, so it may have missed the object.
     pub(crate) was_behind: bool,
-    /// The object shows the change now. Counts only where the refusal does not tell.
+    /// The object now reflects the change. Used only if the error is ambiguous.
     pub(crate) is_shown: bool,
 }
 
-/// The status of the answer that was lost. `None` if the refusal stands.
+/// Returns the status of the response that was lost. `None` if the rejection stands.
 pub(crate) fn lost_status(operation: Operation, refused: Refused<'_>) -> Option<StatusCode> {
     use Operation as O;
     let (ok, no_content) = (StatusCode::OK, StatusCode::NO_CONTENT);
     let is_missing = refused.status == StatusCode::NOT_FOUND;
-    // Engines give these refusals no status of their own.
+    // Engines have no distinct status for these errors.
     let says = |words: &str| refused.message.contains(words);
     let (is_done, status) = match operation {
         O::ContainerRemove
@@ -32,7 +32,7 @@ pub(crate) fn lost_status(operation: Operation, refused: Refused<'_>) -> Option<
         | O::SecretRemove
         | O::ConfigRemove => (is_missing, no_content),
         O::ServiceRemove | O::NodeRemove | O::ImageRemove => (is_missing, ok),
-        // A container with `--rm` may have ended by now. If it is still there, the engine misses one of its networks.
+        // A `--rm` container may have exited by now. If it still exists, the 404 refers to one of its networks.
         O::ContainerStart | O::ContainerStop | O::ContainerRestart => {
             (is_missing && refused.is_shown, no_content)
         }
@@ -57,8 +57,9 @@ pub(crate) fn lost_status(operation: Operation, refused: Refused<'_>) -> Option<
     (refused.was_due && is_done).then_some(status)
 }
 
-/// Returns true if the refusal depends on state that may have been different for an earlier attempt, so it does not prove that
-/// nothing was changed. For example, the node may have gone down since, or that attempt may still be on its way to the engine.
+/// Returns true if the rejection depends on state that may have been different for an earlier attempt, so it does not
+/// prove that nothing was changed. For example, the node may have gone down since, or that attempt may still be on its
+/// way to the engine.
 pub(crate) fn is_inconclusive(operation: Operation, refused: Refused<'_>) -> bool {
     match refused.status {
         StatusCode::FORBIDDEN | StatusCode::CONFLICT => refused.was_due || refused.was_behind,

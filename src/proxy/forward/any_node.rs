@@ -1,7 +1,7 @@
-//! Questions that any node can answer for the whole cluster. If one node cannot, the next one is asked.
+//! Requests that any node can serve for the whole cluster, with fallback to the next node.
 //!
-//! **Invariant**: what an engine or a registry answers is passed on, refusals included. Another node is asked only
-//! after a failure or silence.
+//! **Invariant**: an engine's or registry's response is passed through, including rejections. Another node is tried
+//! only after a failure or timeout.
 
 use std::time::Duration;
 
@@ -15,15 +15,14 @@ use crate::forward::nodes::{nobody, order_by_health, up};
 use crate::forward::reply::Outcome;
 use crate::forward::{forward, with_query};
 
-/// Time limit for a registry's answer.
+/// Timeout for a registry request.
 const REGISTRY_PATIENCE: Duration = Duration::from_secs(15);
-/// After this time without an answer, one more node is asked.
+/// Delay after which the request is also sent to the next node.
 const REGISTRY_IS_SLOW: Duration = Duration::from_secs(3);
-/// Most nodes that are asked about a registry.
+/// Maximum number of nodes tried for a registry request.
 const REGISTRY_NODES: usize = 3;
 
-/// Passes the request to one node that is up, and to the next if that one cannot be reached. This suits questions
-/// that every engine answers alike.
+/// Forwards the request to the first reachable node. Use it where all engines would respond alike.
 pub(crate) async fn any_node(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let route = &exchange.route;
     let target = with_query(route.operation.target(&[&route.name]), exchange.raw_query());
@@ -39,9 +38,8 @@ pub(crate) async fn any_node(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     Err(last.unwrap_or_else(|| nobody(proxy)))
 }
 
-/// Passes a question about a registry to a node. A node without internet access fails, or keeps its client waiting
-/// for minutes, while another node may have access. So a second one is asked if the first fails or is slow. Whatever
-/// the registry says is the answer.
+/// Forwards a registry request to a node, and to another if the first fails or is slow. A node without internet access
+/// may hang for minutes while others can reach the registry.
 pub(crate) async fn of_a_registry(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     if proxy.fleet.only().is_some() {
         return any_node(proxy, exchange).await;
@@ -71,8 +69,7 @@ pub(crate) async fn of_a_registry(proxy: &Proxy, mut exchange: Exchange) -> Outc
     }
 }
 
-/// Returns the first answer that is no server error, else the first failure. Returns `None` if there is nobody to
-/// ask.
+/// Returns the first response that is not a server error, otherwise the first failure. `None` without requests.
 async fn first_good<F: Future<Output = Outcome>>(
     mut questions: impl ExactSizeIterator<Item = F>,
 ) -> Option<Outcome> {

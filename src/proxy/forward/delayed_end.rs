@@ -1,6 +1,6 @@
-//! Delays the end of a stream until the image lists show its result.
+//! Delays the end of a stream until the image lists reflect its result.
 //!
-//! **Invariant**: only the end of a stream is held back, or its last part if that is the result.
+//! **Invariant**: only the end of the stream is delayed, or its last frame if that carries the result.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,14 +11,14 @@ use flotilla_engine::{Host, ListKind};
 use flotilla_transport::{Body, BoxError};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 
-/// Reads the images of all these nodes again, in parallel.
+/// Refreshes the image lists of these nodes in parallel.
 pub(crate) async fn reread_all(hosts: &[Arc<Host>]) {
     let up = hosts.iter().filter(|host| host.is_up());
     futures_util::future::join_all(up.map(|host| host.reread(ListKind::Images))).await;
 }
 
-/// Passes `body` on, and reads the images of `host` again before the stream ends. `guard` is dropped with the stream,
-/// also when the client leaves early.
+/// Streams `body` and refreshes the images of `host` before ending. `guard` is dropped with the stream, even if the
+/// client disconnects early.
 pub(crate) fn reread_at_end(
     body: Body,
     host: Arc<Host>,
@@ -28,7 +28,7 @@ pub(crate) fn reread_at_end(
     delay_end(body, reread, guard)
 }
 
-/// Passes `body` on, and does `work` before the stream ends.
+/// Streams `body` and awaits `work` before ending.
 pub(crate) fn delay_end(
     body: Body,
     work: impl Future<Output = ()> + Send + 'static,
@@ -37,8 +37,8 @@ pub(crate) fn delay_end(
     Rereading::new(body, work, None, guard)
 }
 
-/// Passes `body` on, and does `work` before the last part is sent. Some clients take that part for the whole answer
-/// and do not wait for the end.
+/// Streams `body` and awaits `work` before the last frame. Some clients treat that frame as the result and do not wait
+/// for the end.
 pub(crate) fn result_after(
     body: Body,
     work: impl Future<Output = ()> + Send + 'static,
@@ -47,7 +47,7 @@ pub(crate) fn result_after(
     Rereading::new(body, work, Some(Last::default()), guard)
 }
 
-/// The latest part, held back because it may be the last one.
+/// The latest frame, held back in case it is the last.
 #[derive(Default)]
 struct Last(Option<Frame<Bytes>>);
 
@@ -56,7 +56,7 @@ type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 struct Rereading<G> {
     state: State,
     work: Option<Work>,
-    /// Set if the last part waits for the work.
+    /// Set if the last frame waits for the work.
     last: Option<Last>,
     _guard: G,
 }

@@ -23,18 +23,18 @@ pub(crate) struct Peer {
     pub(crate) caller: Caller,
     /// The key by which builds of one client stay on one node.
     pub(crate) identity: String,
-    /// The way the client came in.
+    /// How the client connected.
     pub(crate) transport: Transport,
-    /// The certificate that the cluster gave the client, if it came in with one.
+    /// The serial number of the client's certificate, if the cluster issued it.
     pub(crate) certificate: Option<Serial>,
-    /// The networks, volumes and projects that the client has looked for.
+    /// The networks, volumes and projects that the client has looked up.
     pub(crate) looked_up: LookedUp,
-    /// What its requests refer to.
+    /// The scope of the client's requests.
     pub(crate) scope: Scope,
 }
 
 impl Peer {
-    /// Creates a client that came in without a certificate.
+    /// Creates a peer without a certificate.
     pub(crate) fn new(caller: Caller, identity: String, transport: Transport) -> Self {
         Self {
             caller,
@@ -46,13 +46,13 @@ impl Peer {
         }
     }
 
-    /// Another manager.
+    /// Creates the peer for another manager.
     pub(crate) fn manager(id: ManagerId) -> Self {
         let caller = Caller::manager(id);
         Self::new(caller.clone(), caller.identity, Transport::Manager)
     }
 
-    /// Returns true for another manager, which passes on what a client asks.
+    /// Returns true if the peer is another manager.
     pub(crate) fn is_manager(&self) -> bool {
         self.transport == Transport::Manager
     }
@@ -65,28 +65,28 @@ pub(crate) struct Exchange {
     pub(crate) request: Request<Body>,
     /// The matched operation and its path parameters.
     pub(crate) route: Match,
-    /// The API version of the answer.
+    /// The negotiated API version.
     pub(crate) version: ApiVersion,
     /// The client.
     pub(crate) peer: Peer,
-    /// Largest body, in bytes, that is read whole.
+    /// Maximum size of a buffered body, in bytes.
     pub(crate) max_body: usize,
-    /// The id of the request.
+    /// The request's ID and retry status.
     pub(crate) attempt: Attempt,
 }
 
 impl Exchange {
-    /// The object named in the path.
+    /// Returns the object named in the path.
     pub(crate) fn name(&self) -> &str {
         &self.route.name
     }
 
-    /// The query, parsed as the engine parses it. Malformed pairs are a 400.
+    /// Returns the query, parsed as the engine parses it. Malformed pairs are a 400.
     pub(crate) fn query(&self) -> Result<Query, ApiError> {
         Query::parse(self.raw_query())
     }
 
-    /// The query as it stands in the request.
+    /// Returns the unparsed query.
     pub(crate) fn raw_query(&self) -> &str {
         self.request.uri().query().unwrap_or_default()
     }
@@ -95,12 +95,12 @@ impl Exchange {
         self.request.headers()
     }
 
-    /// Takes the body and reads it whole.
+    /// Takes and buffers the body.
     pub(crate) async fn read_body(&mut self) -> Result<Bytes, ApiError> {
         read_body(self.request.body_mut(), self.max_body).await
     }
 
-    /// Reads the body of a call that takes JSON, as [`Self::read_body`] does. Refuses other content types.
+    /// Like [`Self::read_body`], but rejects content types other than JSON.
     pub(crate) async fn read_json(&mut self) -> Result<Bytes, ApiError> {
         let body = self.read_body().await?;
         let content_type = self.headers().get(CONTENT_TYPE);
@@ -115,7 +115,7 @@ impl Exchange {
         *request.method_mut() = self.request.method().clone();
         *request.uri_mut() = self.request.uri().clone();
         *request.headers_mut() = self.request.headers().clone();
-        // The length follows from the new body.
+        // The length is recomputed for the new body.
         request.headers_mut().remove(CONTENT_LENGTH);
         Self {
             request,
@@ -128,7 +128,7 @@ impl Exchange {
     }
 }
 
-/// Takes a body and reads it whole, up to `max` bytes.
+/// Takes and buffers a body of up to `max` bytes.
 pub(crate) async fn read_body(body: &mut Body, max: usize) -> Result<Bytes, ApiError> {
     let body = std::mem::replace(body, empty());
     read_whole(body, max).await.map_err(|error| match error {

@@ -1,4 +1,4 @@
-//! Asks several engines one question, and merges their answers into one.
+//! Sends one request to several engines and merges the responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,29 +15,29 @@ use http::{HeaderValue, StatusCode};
 
 use crate::forward::reply::{PARTIAL, Reply, from_engine};
 
-/// One node's answer.
+/// One node's response.
 pub(crate) struct Part {
     /// The node.
     pub(crate) host: Arc<Host>,
-    /// The node's answer, or the reason why there is none.
+    /// The node's response or error.
     pub(crate) answer: Result<EngineReply, Error>,
 }
 
 impl Part {
-    /// Returns true if the node did as asked.
+    /// Returns true if the request succeeded.
     pub(crate) fn is_good(&self) -> bool {
         let answer = self.answer.as_ref();
         answer.is_ok_and(|reply| reply.status.is_success())
     }
 }
 
-/// The successful answers, each with its node.
+/// The successful responses, each with its node.
 pub(crate) type Answers = Vec<(Arc<Host>, EngineReply)>;
 
-/// The answers of several engines.
+/// The responses of several engines.
 pub(crate) struct Parts(pub(crate) Vec<Part>);
 
-/// Asks all `hosts` at once. A node that has not answered within `patience` counts as unreachable.
+/// Sends `call` to all `hosts` concurrently. A node that times out counts as unreachable.
 pub(crate) async fn ask(hosts: Vec<Arc<Host>>, call: &EngineCall, patience: Duration) -> Parts {
     let asked = hosts.into_iter().map(|host| {
         let call = call.clone();
@@ -60,8 +60,8 @@ pub(crate) async fn ask(hosts: Vec<Arc<Host>>, call: &EngineCall, patience: Dura
 }
 
 impl Parts {
-    /// Returns the successful answers, and the nodes that could not be reached. A node without the object counts as
-    /// done. Fails if a node refused, or if no node has the object.
+    /// Returns the successful responses and the unreachable nodes. Fails if a node returned an error other than 404, or
+    /// if no node has the object.
     pub(crate) fn merge(self) -> Result<(Answers, Missing), ApiError> {
         let asked = self.0.len();
         let (mut good, mut missing) = (Vec::new(), Missing::default());
@@ -96,7 +96,7 @@ impl Parts {
     }
 }
 
-/// Reads an engine's JSON answer.
+/// Reads an engine's JSON response.
 pub(crate) fn read<'a, T: serde::Deserialize<'a>>(
     host: &Host,
     body: &'a [u8],
@@ -136,24 +136,24 @@ fn worst(failed: Vec<(Arc<Host>, ApiError)>, none_ok: bool, asked: usize) -> Api
     }
 }
 
-/// The nodes whose part is missing from an answer.
+/// The nodes missing from a merged response.
 #[derive(Debug, Default)]
 pub(crate) struct Missing(Vec<(Arc<NodeInfo>, String)>);
 
 impl Missing {
-    /// Notes that `host` is missing, and why.
+    /// Records that `host` is missing, and why.
     pub(crate) fn note(&mut self, host: &Host, error: &Error) {
         self.0.push((Arc::clone(&host.info), error.to_string()));
     }
 
-    /// Notes a node that is missing because it was not asked or did not answer.
+    /// Records a node that was skipped or did not respond.
     pub(crate) fn note_lost(&mut self, host: &Host) {
         let reason = host.ready().err().map(|error| error.to_string());
         let tag = Arc::clone(&host.info);
         self.0.push((tag, reason.unwrap_or_default()));
     }
 
-    /// Names the missing nodes in a header of `reply`.
+    /// Names the missing nodes in a header of `response`.
     pub(crate) fn mark(&self, reply: &mut Reply) {
         if self.0.is_empty() {
             return;
@@ -168,7 +168,7 @@ impl Missing {
         }
     }
 
-    /// Names the nodes that missed a change: in a header of `reply`, and in one `partial` event for each.
+    /// Names the nodes that missed a change: in a header of `response`, and in one `partial` event for each.
     pub(crate) fn report(&self, ring: &Ring, operation: &str, reply: &mut Reply) {
         self.mark(reply);
         let now = clock::now();

@@ -1,4 +1,6 @@
-//! Passes a request to one engine, and its reply back. Both are streams, unchanged except for Flotilla's own headers.
+//! Forwards requests to engines and builds responses.
+//!
+//! This file streams a request to one engine and its response back, unchanged except for Flotilla's own headers.
 
 pub(crate) mod any_node;
 pub(crate) mod delayed_end;
@@ -31,12 +33,12 @@ use tokio::time::Sleep;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{Outcome, Reply, from_engine, strip_hop_by_hop};
 
-/// Passes the request on under another path. `target` is the path and the query.
+/// Forwards the request to `target`, a path with a query.
 pub(crate) async fn forward(host: &Arc<Host>, target: &str, exchange: Exchange) -> Outcome {
     pass(host, target, exchange, None).await
 }
 
-/// Like [`forward`], but if the node is lost the reply ends with `final_chunk` instead of breaking off.
+/// Like [`forward`], but ends the body with `final_chunk` instead of an error if the node is lost.
 pub(crate) async fn forward_with_final_chunk(
     host: &Arc<Host>,
     target: &str,
@@ -46,7 +48,7 @@ pub(crate) async fn forward_with_final_chunk(
     pass(host, target, exchange, Some(final_chunk.into())).await
 }
 
-/// Like [`forward`], for replies that are lines of progress. If the node is lost, the last line says so.
+/// Like [`forward`], for progress streams. Ends with an error line if the node is lost.
 pub(crate) async fn forward_progress(
     host: &Arc<Host>,
     target: &str,
@@ -83,10 +85,10 @@ async fn pass(
     }
 }
 
-/// Largest reply that can be rewritten for an older client.
+/// Maximum size of a response that can be rewritten for an older client.
 const CHANGED_MAX_BYTES: usize = 16 << 20;
 
-/// Rewrites a reply whose engine no longer speaks the client's version.
+/// Rewrites the response of an engine that no longer supports the client's API version.
 async fn for_older_client(older: OlderClient, operation: Operation, mut reply: Reply) -> Outcome {
     let media_type = reply.headers().get(CONTENT_TYPE);
     let media_type = media_type.and_then(|value| older.media_type(value.to_str().ok()?));
@@ -136,10 +138,10 @@ async fn stream(
     Ok(http::Response::from_parts(parts, body.boxed_unsync()))
 }
 
-/// Largest error body that is read from an engine.
+/// Maximum size of an error body that is read from an engine.
 const ERROR_MAX_BYTES: usize = 1 << 20;
 
-/// Reads the error from an engine's refusal whose body is still streaming.
+/// Reads an engine's streaming error response.
 pub(crate) async fn read_error(reply: Reply) -> Result<ApiError, ApiError> {
     let (parts, body) = reply.into_parts();
     let body = read_whole(body, ERROR_MAX_BYTES)
@@ -172,7 +174,7 @@ pub(crate) fn with_query(path: String, query: &str) -> String {
     }
 }
 
-/// The query for one engine, without Flotilla's own filters.
+/// Returns the query for one engine, without Flotilla's own filters.
 pub(crate) fn engines_query(query: &Query, filters: &Filters) -> String {
     let mut query = query.clone();
     if query.contains("filters") {
@@ -183,12 +185,12 @@ pub(crate) fn engines_query(query: &Query, filters: &Filters) -> String {
     query.encode()
 }
 
-/// Time in which a broken connection may turn out to be a lost node. The connections of a killed engine break a little
-/// before the node counts as lost.
+/// How long to wait after a connection error for the node to be marked as lost. A killed engine's connections fail
+/// shortly before that.
 const LOSS_NOTICED: Duration = Duration::from_secs(5);
 
-/// A reply's body that ends when its node is lost. Without this the client would wait for ever, since a lost node closes
-/// nothing.
+/// A response body that ends when its node is lost. A lost node closes no connections, so the client would otherwise
+/// hang.
 struct WhileUp {
     state: State,
     final_chunk: Option<Bytes>,
@@ -197,7 +199,7 @@ struct WhileUp {
 
 enum State {
     Streaming(Incoming),
-    /// The stream broke off. Whether the node is lost is known soon.
+    /// The stream failed; waiting to see whether the node is lost.
     Broken(Option<hyper::Error>, Pin<Box<Sleep>>),
     Ended,
 }

@@ -1,6 +1,6 @@
-//! Chooses the nodes to ask and their order, and the error if there is none.
+//! Selects and orders the nodes for a request.
 //!
-//! **Invariant**: nothing here awaits. Decisions use what is known of the nodes now.
+//! **Invariant**: nothing here awaits. Decisions use the nodes' last known health.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -15,7 +15,7 @@ use crate::Proxy;
 use crate::forward::fan_out::Missing;
 use crate::forward::reply::{Reply, from_engine};
 
-/// The nodes that are not down, sorted by name.
+/// Returns the nodes that are not down, sorted by name.
 pub(crate) fn up(proxy: &Proxy) -> Vec<Arc<Host>> {
     proxy
         .fleet
@@ -46,13 +46,13 @@ pub(crate) fn choose(hosts: &[Arc<Host>], client: &str) -> Option<Arc<Host>> {
         .cloned()
 }
 
-/// The engine of a node that a decision names. The node may have left the cluster since.
+/// Returns a node's engine. Fails if the node has left the cluster.
 pub(crate) fn host(proxy: &Proxy, node: &NodeInfo) -> Result<Arc<Host>, ApiError> {
     let gone = || ApiError::unavailable(format!("node {} has left the cluster", node.name));
     proxy.fleet.host(&node.id).ok_or_else(gone)
 }
 
-/// The nodes that cannot be asked now, with the reason. Lists show them as they were last seen.
+/// Returns the unreachable nodes and their errors. Lists show their last known state.
 pub(crate) fn silent(proxy: &Proxy) -> Vec<(Arc<Host>, Error)> {
     let hosts = order_by_health(proxy.fleet.by_name()).into_iter();
     let silent = hosts.filter_map(|host| host.ready().err().map(|error| (host, error)));
@@ -68,7 +68,7 @@ pub(crate) fn mark_silent(silent: &[(Arc<Host>, Error)], reply: &mut Reply) {
     missing.mark(reply);
 }
 
-/// The error when no node is up.
+/// Returns the error when no node is up.
 pub(crate) fn nobody(proxy: &Proxy) -> ApiError {
     let down: Vec<_> = proxy
         .fleet
@@ -89,7 +89,7 @@ pub(crate) fn nobody(proxy: &Proxy) -> ApiError {
     ApiError::unavailable(down.join("; "))
 }
 
-/// A node's labels: its engine's, overridden by those that an operator set.
+/// Returns a node's labels: its engine's, overridden by those that an operator set.
 pub(crate) fn labels(proxy: &Proxy, host: &Host) -> BTreeMap<String, String> {
     let mut labels = host.facts().labels.clone();
     if let Some(node) = proxy.manager.cluster().node(host.info.id) {

@@ -16,16 +16,16 @@ use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, RETRY_AFT
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use raft_store::ProposeError;
 
-/// A reply on its way to a client.
+/// A response to a client.
 pub(crate) type Reply = Response<Body>;
 
 /// The result of a handler.
 pub(crate) type Outcome = Result<Reply, ApiError>;
 
-/// Header that names the nodes whose part is missing from a merged reply.
+/// Header that lists the nodes missing from a merged response.
 pub(crate) const PARTIAL: HeaderName = HeaderName::from_static("x-cluster-partial");
 
-/// Creates a reply with a JSON body that ends in a newline, as `httputils.WriteJSON` does.
+/// Creates a response with a JSON body that ends in a newline, as `httputils.WriteJSON` does.
 pub(crate) fn json(status: StatusCode, body: impl Into<Vec<u8>>) -> Reply {
     let mut body = body.into();
     if body.last() != Some(&b'\n') {
@@ -40,7 +40,7 @@ pub(crate) fn ok_json(value: &impl serde::Serialize) -> Outcome {
     Ok(json(StatusCode::OK, body))
 }
 
-/// Passes on an engine's reply that was read whole.
+/// Converts an engine's buffered response.
 pub(crate) fn passed_on(answer: flotilla_engine::EngineReply) -> Reply {
     let mut reply = Response::new(full(answer.body));
     *reply.status_mut() = answer.status;
@@ -49,7 +49,7 @@ pub(crate) fn passed_on(answer: flotilla_engine::EngineReply) -> Reply {
     reply
 }
 
-/// Turns a manager's error into the client's.
+/// Converts a manager's error into the client's.
 pub(crate) fn from_manager(error: flotilla_control::Error) -> ApiError {
     match error {
         flotilla_control::Error::NameInUse { name, holder } => {
@@ -114,7 +114,7 @@ pub(crate) fn from_manager(error: flotilla_control::Error) -> ApiError {
         flotilla_control::Error::Refused(
             refusal @ (Refusal::NoSwarm | Refusal::SwarmInUse { .. }),
         ) => ApiError::unavailable(refusal.to_string()),
-        // An engine's status for it.
+        // Matches the engine's status.
         flotilla_control::Error::Refused(refusal @ Refusal::OutOfSequence) => {
             ApiError::internal(refusal.to_string())
         }
@@ -127,7 +127,7 @@ pub(crate) fn from_manager(error: flotilla_control::Error) -> ApiError {
         }
         flotilla_control::Error::Certificate(error) => ApiError::internal(error.to_string()),
         flotilla_control::Error::Conflict(why) => ApiError::conflict(why),
-        // Another manager passes the request on to the new leader when it sees this status.
+        // This status makes the forwarding manager retry on the new leader.
         flotilla_control::Error::Commit(error @ ProposeError::NotLeader { .. }) => ApiError {
             status: StatusCode::MISDIRECTED_REQUEST,
             message: error.to_string(),
@@ -139,7 +139,7 @@ pub(crate) fn from_manager(error: flotilla_control::Error) -> ApiError {
     }
 }
 
-/// Turns the scheduler's refusal into the client's error.
+/// Converts the scheduler's rejection into the client's error.
 fn from_scheduler(why: Unplaceable) -> ApiError {
     match why {
         Unplaceable::NoImage { image } => no_such_image(&image),
@@ -179,8 +179,7 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// The error reply where the client asked for a stream: plain text with the stream's content type, as an engine writes
-/// it.
+/// Returns the error for a stream request as an engine writes it: plain text with the stream's content type.
 pub(crate) fn in_place_of_a_stream(error: &ApiError) -> Reply {
     with_type(
         error.status,
@@ -189,7 +188,7 @@ pub(crate) fn in_place_of_a_stream(error: &ApiError) -> Reply {
     )
 }
 
-/// The engine's error for an image that it does not have.
+/// Returns the engine's error for an image that it does not have.
 fn no_such_image(reference: &str) -> ApiError {
     match Named::parse(reference) {
         Ok(Named::Id(id)) => ApiError::not_found(format!("No such image: {id}")),
@@ -200,14 +199,14 @@ fn no_such_image(reference: &str) -> ApiError {
     }
 }
 
-/// Creates a reply without a body.
+/// Creates a response without a body.
 pub(crate) fn status(status: StatusCode) -> Reply {
     let mut reply = Response::new(empty());
     *reply.status_mut() = status;
     reply
 }
 
-/// Creates an error reply in Docker's shape.
+/// Creates an error response in Docker's shape.
 pub(crate) fn error(error: &ApiError) -> Reply {
     let mut reply = json(error.status, error.json_body());
     if error.status == StatusCode::SERVICE_UNAVAILABLE {
@@ -218,14 +217,13 @@ pub(crate) fn error(error: &ApiError) -> Reply {
     reply
 }
 
-/// Returns true for an error that an engine writes to a connection it has already taken over. Such an error has no
-/// headers of its own.
+/// Returns true for an error that an engine would write to a hijacked connection, without identity headers.
 pub(crate) fn is_in_place_of_a_stream(reply: &Reply) -> bool {
     let content_type = reply.headers().get(CONTENT_TYPE);
     reply.status().is_client_error() && content_type.is_some_and(|value| value == RAW_STREAM)
 }
 
-/// The reply to a client whose API version is not supported.
+/// Returns the response to a client whose API version is not supported.
 pub(crate) fn unsupported(unsupported: &Unsupported, identity: &Identity) -> Reply {
     let refused = unsupported.error();
     let mut reply = match unsupported.is_plain_text() {
@@ -241,7 +239,7 @@ pub(crate) fn unsupported(unsupported: &Unsupported, identity: &Identity) -> Rep
     reply
 }
 
-/// The reply to a path that is written in an unusual way.
+/// Redirects a non-canonical path.
 pub(crate) fn redirect(location: &str) -> Reply {
     let mut reply = status(StatusCode::MOVED_PERMANENTLY);
     if let Ok(location) = HeaderValue::from_str(location) {
@@ -250,7 +248,7 @@ pub(crate) fn redirect(location: &str) -> Reply {
     reply
 }
 
-/// The reply to a path that cannot be decoded, as Go's servers write it.
+/// Returns the response to a path that cannot be decoded, as Go's servers write it.
 pub(crate) fn undecodable() -> Reply {
     let mut reply = status(StatusCode::BAD_REQUEST);
     *reply.body_mut() = full(BAD_REQUEST_BODY);
@@ -260,7 +258,7 @@ pub(crate) fn undecodable() -> Reply {
     reply
 }
 
-/// Creates a reply with a body of this type.
+/// Creates a response with a body of this type.
 pub(crate) fn with_type(status: StatusCode, content_type: &'static str, body: Vec<u8>) -> Reply {
     let length = body.len();
     let mut reply = Response::new(full(body));
@@ -274,7 +272,7 @@ pub(crate) fn with_type(status: StatusCode, content_type: &'static str, body: Ve
     reply
 }
 
-/// Turns an engine's failure into the client's error. The engine's own message is passed on word for word.
+/// Converts an engine error to an API error, keeping the engine's message verbatim.
 pub(crate) fn from_engine(error: flotilla_engine::Error) -> ApiError {
     match error {
         flotilla_engine::Error::Refused {
@@ -321,7 +319,7 @@ mod tests {
         };
         check(refused(StatusCode::NOT_FOUND), 404, "it said no");
         check(refused(StatusCode::CONFLICT), 409, "it said no");
-        // An engine's failure is worth a look at its log, so the message says where that is.
+        // Server errors name the node, so that the user can find the engine's log.
         let broken = refused(StatusCode::INTERNAL_SERVER_ERROR);
         check(broken, 500, "[node host1] it said no");
     }

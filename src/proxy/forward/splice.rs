@@ -1,7 +1,6 @@
-//! Connections that turn into byte streams: attach, exec, BuildKit. Bytes pass both ways. If one direction ends, that is
-//! passed on and the other stays open.
+//! Splices hijacked connections (attach, exec, BuildKit) in both directions, propagating half-closes.
 //!
-//! **Invariant**: nothing is parsed, collected, or timed out here.
+//! **Invariant**: nothing is parsed, accumulated or timed out here.
 
 use std::io;
 use std::sync::Arc;
@@ -26,13 +25,13 @@ use crate::forward::reply::{Outcome, Reply, from_engine, strip_hop_by_hop};
 /// Size of the buffer of each direction.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Returns true if the client asks to take the connection over.
+/// Returns true if the client requests an upgrade.
 pub(crate) fn wants_upgrade(headers: &HeaderMap) -> bool {
     headers.contains_key(UPGRADE)
 }
 
-/// Sends the request to `host` on a connection of its own. If the engine switches protocols, the two connections are
-/// joined. Else the engine's answer is passed on.
+/// Sends the request on a dedicated connection. Splices the connections if the engine switches protocols, and returns
+/// its response otherwise.
 pub(crate) async fn upgrade(
     host: &Arc<Host>,
     target: &str,
@@ -41,14 +40,14 @@ pub(crate) async fn upgrade(
 ) -> Outcome {
     let client_side = hyper::upgrade::on(&mut exchange.request);
     let answer = ask(host, target, exchange).await.map_err(from_engine);
-    // The docker CLI shows only the status of a refused upgrade.
+    // The docker CLI shows only the status of a rejected upgrade.
     let answer = answer.inspect_err(|error| {
         tracing::warn!(error = error.message, "cannot open a stream to the engine");
     })?;
     Ok(take_over(host, answer, client_side, guard))
 }
 
-/// Sends a request that may be upgraded, and returns the engine's answer.
+/// Sends a request that may be upgraded, and returns the engine's response.
 pub(crate) async fn ask(
     host: &Host,
     target: &str,
@@ -62,7 +61,7 @@ pub(crate) async fn ask(
         .await
 }
 
-/// Joins the client's and the engine's connections if the engine has switched protocols. Returns the reply for the
+/// Joins the client's and the engine's connections if the engine has switched protocols. Returns the response for the
 /// client.
 pub(crate) fn take_over(
     host: &Arc<Host>,
@@ -156,7 +155,7 @@ where
     }
 }
 
-/// The error for an upgrade request that names no protocol, in the engine's words.
+/// Returns the engine's error for an upgrade request without a protocol.
 pub(crate) fn no_upgrade() -> ApiError {
     ApiError::bad_parameter("no upgrade proto in request")
 }

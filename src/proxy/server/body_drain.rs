@@ -1,11 +1,10 @@
-//! Reads the rest of a request's body after an early answer.
+//! Drains a request body after an early response.
 //!
-//! A client that is refused early may still be writing. If the connection closed under it, the client would see a
-//! broken pipe and never the refusal. Go's servers read on for 256 KiB, and so does Flotilla.
+//! A client that is rejected early may still be writing. If the connection closed, it would see a broken pipe instead
+//! of the error. Like Go's servers, Flotilla drains up to 256 KiB. A longer body is cut off, and the connection lingers
+//! before closing ([`super::linger`]).
 //!
-//! A longer body is cut off. The connection then notes that, and does not close at once ([`crate::server::linger`]).
-//!
-//! **Invariant**: the reading is limited in bytes and time, and never delays the answer.
+//! **Invariant**: draining is bounded in bytes and time, and never delays the response.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,7 +21,7 @@ use hyper::body::Incoming;
 
 /// The limit of Go's `net/http`.
 const MOST_BYTES: usize = 256 << 10;
-/// Time limit for reading the rest.
+/// Timeout for reading the rest.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Set when a body of the connection was cut off: its client may still be writing.
@@ -30,7 +29,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 pub(crate) struct CutOff(Arc<AtomicBool>);
 
 impl CutOff {
-    /// Notes a cut-off. Call it before the body is dropped, since dropping ends the connection.
+    /// Sets the flag. Call this before dropping the body, which closes the connection.
     pub(crate) fn note(&self) {
         self.0.store(true, Ordering::Release);
     }
@@ -95,7 +94,7 @@ impl Leftover {
     fn is_left(&self, body: Incoming) {
         let mut left = self.lock();
         if left.is_answered {
-            // The body was still streaming to an engine that had answered early. Nobody reads the rest.
+            // The body was still streaming to an engine that responded early. The rest is not drained.
             self.cut_off.note();
         } else {
             left.body = Some(body);

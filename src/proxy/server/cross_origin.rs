@@ -1,15 +1,15 @@
-//! Refuses requests from foreign web pages. A browser lets any page send requests to local ports, and every client here
-//! is root on every node.
+//! Rejects cross-origin browser requests. Any page can send requests to local ports, and API access amounts to root on
+//! every node.
 //!
-//! | refused request | where |
+//! | rejected request | where |
 //! | --- | --- |
-//! | from a foreign page, by `Sec-Fetch-Site` or an older browser's `Origin` | everywhere, `Origin` on unencrypted TCP |
-//! | with a name in `Host`: a page may have pointed its own name here (DNS rebinding) | on loopback |
+//! | cross-origin according to `Sec-Fetch-Site` | everywhere |
+//! | cross-origin according to an older browser's `Origin` | on unencrypted TCP |
+//! | with a DNS name in `Host` (DNS rebinding) | on loopback |
 //!
-//! Clients that are no browsers send neither of the first two headers, and reach a loopback address as an IP address or
-//! as `localhost`.
+//! Other clients send neither of the first two headers, and address loopback by IP or as `localhost`.
 //!
-//! **Invariant**: the head of the request decides, and nothing here awaits.
+//! **Invariant**: only the request's headers are checked, and nothing awaits.
 
 use std::net::IpAddr;
 
@@ -17,11 +17,11 @@ use api_compat::error::ApiError;
 use http::HeaderMap;
 use http::header::{HOST, ORIGIN};
 
-/// The `Host` that Docker's clients send over a unix socket or ssh. Either may lead to a loopback address here. From a
-/// browser, such a `Host` could only mean a page on port 80, since other ports are added.
+/// The `Host` values that Docker clients send over a unix socket or ssh, either of which may be forwarded to loopback.
+/// A browser sends them only for port 80, since it appends any other port.
 const STAND_INS: [&str; 2] = ["docker", "docker.example.com"];
 
-/// The way a client came in.
+/// How a client connected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Transport {
     /// Over a unix socket, where `Host` means nothing.
@@ -34,11 +34,11 @@ pub(crate) enum Transport {
     Tls,
     /// Through the dashboard's own listener, after signing in.
     Browser,
-    /// From another manager, which passes on what a client asks.
+    /// From another manager that forwards a client's request.
     Manager,
 }
 
-/// The headers that decide, each empty if the request lacks it.
+/// The relevant headers, each empty if absent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Sender<'a> {
     pub(crate) host: &'a [u8],
@@ -58,7 +58,7 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Refuses the request if a foreign web page may have sent it.
+    /// Rejects the request if a cross-origin page may have sent it.
     pub(crate) fn check(&self, transport: Transport) -> Result<(), ApiError> {
         let is_plain = matches!(transport, Transport::Loopback | Transport::Tcp);
         if transport == Transport::Loopback && !is_ours(self.host) {
@@ -92,7 +92,7 @@ fn is_ours(host: &[u8]) -> bool {
         None => host.split(':').next().unwrap_or_default(),
     };
     let name = name.to_ascii_lowercase();
-    // Docker's clients send an empty `Host` when they take a connection over.
+    // Docker clients send an empty `Host` when they hijack a connection.
     host.is_empty()
         || name == "localhost"
         || name.ends_with(".localhost")

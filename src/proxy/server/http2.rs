@@ -1,6 +1,7 @@
 //! Serves clients that speak HTTP/2 on the API socket, with prior knowledge or after ALPN, as Docker Engine 29 does.
 //!
-//! gRPC calls go to the client's builder ([`crate::docker::build::grpc`]). All other requests are handled as if they had come by HTTP/1.1.
+//! gRPC calls go to the client's builder ([`crate::docker::build::grpc`]). All other requests are handled as if they
+//! had come by HTTP/1.1.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -22,12 +23,12 @@ use crate::server::read_ahead::Rewound;
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n";
 /// The flow-control window of a stream, in bytes.
 pub(crate) const STREAM_WINDOW: u32 = 1 << 20;
-/// The window of a connection. It is larger, so that a stream that nobody reads does not stall the others.
+/// The window of a connection. It is larger, so that an unread stream does not stall the others.
 pub(crate) const CONNECTION_WINDOW: u32 = 16 << 20;
 /// The limit for the headers of a request or response, in bytes. BuildKit puts stack traces into its trailers.
 pub(crate) const HEADERS_MAX_BYTES: u32 = 1 << 20;
 
-/// Serves one connection until the client leaves or the manager stops.
+/// Serves one connection until the client disconnects or the manager stops.
 pub(crate) async fn serve(
     connection: Rewound,
     peer: Peer,

@@ -1,10 +1,10 @@
-//! The end of a connection whose client may still be writing.
+//! Lingering close for connections whose client may still be writing.
 //!
-//! Closing a socket with unread data in it resets the connection. The client then loses whatever it has not read yet,
-//! the answer included. So, where a body was cut off, only the writing side ends at first. The client has a moment to
-//! read the answer and leave. Go's servers do the same.
+//! Closing a socket with unread data resets the connection, and the client loses any unread response. If a request body
+//! was cut off, the server therefore closes only its write side at first and gives the client time to read, as Go's
+//! servers do.
 //!
-//! **Invariant**: no connection lives on for more than [`MOMENT`], and no more than [`MOST_BYTES`] are read meanwhile.
+//! **Invariant**: a connection lingers for at most [`MOMENT`] and reads at most [`MOST_BYTES`].
 
 use std::io;
 use std::pin::Pin;
@@ -18,20 +18,19 @@ use crate::server::body_drain::CutOff;
 
 /// The limit of Go's `net/http`.
 const MOMENT: Duration = Duration::from_millis(500);
-/// Most bytes read while waiting: enough to notice a client that soon leaves. The rest stays unread.
+/// Maximum bytes read while lingering: enough to notice a client that closes soon.
 const MOST_BYTES: usize = 256 << 10;
 /// Bytes per read.
 const PIECE_BYTES: usize = 16 << 10;
 
-/// A connection that shuts down at once, unless a body was cut off. Then it waits until the client leaves or its moment
-/// is over.
+/// A connection that, if a body was cut off, waits on shutdown until the client closes or a timeout expires.
 pub(crate) struct Lingering<C> {
     connection: C,
     cut_off: CutOff,
     end: Option<End>,
 }
 
-/// The time between the end of our writing and the end of the connection.
+/// The state of a half-closed connection.
 struct End {
     by: Pin<Box<Sleep>>,
     left: usize,
@@ -55,7 +54,7 @@ impl End {
         }
     }
 
-    /// Ready once the client has left or the time is up.
+    /// Resolves when the client closes or the timeout expires.
     fn poll<C: AsyncRead + Unpin>(&mut self, connection: &mut C, cx: &mut Context<'_>) -> Poll<()> {
         let mut piece = [0; PIECE_BYTES];
         while self.left > 0 {
@@ -128,8 +127,8 @@ mod tests {
 
     use super::*;
 
-    /// Ends a connection, and returns how long that took and how much the client had written. The client always reads
-    /// the end of the answer.
+    /// Shuts down a connection. Returns the elapsed time and the bytes that the client wrote. The client must always
+    /// see EOF.
     async fn end(is_cut_off: bool, says: usize, leaves: bool) -> (Duration, usize) {
         let (ours, client) = tokio::io::duplex(PIECE_BYTES);
         let cut_off = CutOff::default();
@@ -168,7 +167,7 @@ mod tests {
         assert_eq!(end(true, 100 << 10, true).await, (no_time, 100 << 10));
         let (took, _) = end(true, 100 << 10, false).await;
         assert!(took >= MOMENT && took < MOMENT * 2, "{took:?}");
-        // The server stops reading a client that writes for ever, and gives it no more time.
+        // The server stops reading a client that writes forever, and gives it no more time.
         let (took, written) = end(true, usize::MAX, false).await;
         assert!(took >= MOMENT && took < MOMENT * 2, "{took:?}");
         assert_eq!(written, MOST_BYTES + PIECE_BYTES);

@@ -1,8 +1,8 @@
-//! Listens for clients: accepts, looks at the first request of each connection, and serves HTTP/1.1 or HTTP/2.
+//! Accepts connections and serves HTTP/1.1 or HTTP/2.
 //!
-//! Old clients take over an attach or exec connection without asking for an upgrade, which no HTTP library supports. So
-//! the head of each connection's first request is read here, and such a request is spliced as raw bytes. Everything else
-//! goes to hyper, with those bytes put back.
+//! Old clients hijack attach and exec connections without requesting an upgrade, which no HTTP library supports. The
+//! headers of each connection's first request are therefore read ahead, and such requests are spliced as raw bytes.
+//! Everything else is replayed to hyper.
 
 use std::fs::Permissions;
 use std::net::SocketAddr;
@@ -36,17 +36,17 @@ use crate::server::repoll::Eager;
 use crate::server::tls::{self, Met};
 use crate::server::{http2, raw_hijack, raw_http};
 
-/// Largest request head, as in Go's servers.
+/// Maximum size of the request line and headers, as in Go's servers.
 const HEAD_MAX_BYTES: usize = (1 << 20) + 4096;
-/// Most header lines of a request.
+/// Maximum number of request headers.
 const HEADERS_MAX: usize = 1024;
-/// Time limit for the rest of a request's head, once the client has begun it.
+/// Timeout for the headers, from their first byte.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// The buffer of each direction of a connection within the process.
 const PIPE_BYTES: usize = 256 << 10;
-/// Pause after a failed accept, which mostly means too many open files.
+/// Delay after a failed accept, which mostly means too many open files.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Pause after an accept while open files are scarce. Without it connections come in faster than their tasks refuse them.
+/// Delay after an accept while file descriptors are scarce. Otherwise connections arrive faster than they are rejected.
 pub(crate) const CROWDED_PAUSE: Duration = Duration::from_millis(1);
 
 /// A socket that clients connect to.
@@ -61,7 +61,7 @@ pub enum Listener {
 }
 
 impl Listener {
-    /// Listens on a unix socket. Replaces a socket that nobody answers on: a manager that was killed left it behind.
+    /// Binds a unix socket, replacing a stale one left by a killed manager.
     pub fn unix(path: &Path) -> BoxFuture<'_, io::Result<Self>> {
         Box::pin(async move {
             if let Some(parent) = path.parent() {
@@ -80,13 +80,13 @@ impl Listener {
                 Err(_) => {}
             }
             let listener = UnixListener::bind(path)?;
-            // The same mode as dockerd's socket: whoever may open it is root on every node.
+            // The same mode as dockerd's socket: access amounts to root on every node.
             std::fs::set_permissions(path, Permissions::from_mode(0o660))?;
             Ok(Self::Unix(listener, SocketFile(path.to_owned())))
         })
     }
 
-    /// The socket where other managers come in too.
+    /// Returns the TLS socket, which other managers also connect to.
     pub fn tls(&self) -> Option<&TcpListener> {
         match self {
             Self::Tls(listener) => Some(listener),
@@ -134,7 +134,7 @@ impl Open {
         })
     }
 
-    /// The number of open connections.
+    /// Returns the number of open connections.
     pub fn count(&self) -> usize {
         *self.0.borrow()
     }
@@ -188,7 +188,7 @@ pub(crate) async fn serve_scoped(
     }
 }
 
-/// Serves one client that came without a [`Listener`], until it leaves or the manager stops.
+/// Serves an established client connection until it closes or the manager stops.
 pub fn serve_one(
     connection: Connection,
     identity: String,
@@ -202,7 +202,7 @@ pub fn serve_one(
     })
 }
 
-/// Serves another manager that came without a [`Listener`].
+/// Serves an established connection from another manager.
 pub fn serve_manager(
     connection: Connection,
     manager: ManagerId,
@@ -240,7 +240,7 @@ impl fmt::Display for Client {
 }
 
 impl Client {
-    /// Other managers come in even if there are too many clients.
+    /// Serves the connection. Other managers are exempt from the connection limit.
     async fn serve(self, is_too_many: bool, proxy: Arc<Proxy>, mut stopping: Stopping) {
         let (connection, peer) = match self {
             Self::Known(connection, peer) => (connection, peer),
@@ -267,7 +267,7 @@ impl Client {
     }
 }
 
-/// Tells a client that the manager has no room for its connection.
+/// Rejects a client because the connection limit is reached.
 pub(crate) async fn refuse_as_too_many(connection: Connection, proxy: Arc<Proxy>) {
     let error = ApiError::unavailable(
         "this manager has too many connections: close some, or raise its limit of open files (LimitNOFILE, ulimit -n)",
@@ -275,11 +275,11 @@ pub(crate) async fn refuse_as_too_many(connection: Connection, proxy: Arc<Proxy>
     tracing::info!(why = error.message, "a client was turned away");
     let identity = proxy.identity();
     let refusing = Box::pin(raw_hijack::refuse_client(connection, &error, &identity));
-    // If it is pushed out before it has asked, it gets no answer.
+    // A client that is evicted before sending its request gets no response.
     let _ = as_stranger(refusing.map(Ok)).await;
 }
 
-/// Returns the next client, and true if there is no room for it.
+/// Returns the next client, and whether it exceeds the connection limit.
 async fn accept(listener: &Listener, open: &Open) -> io::Result<(Client, bool)> {
     let (stream, address) = match listener {
         Listener::Unix(listener, _) => {
@@ -371,8 +371,7 @@ async fn serve_connection(
     }
 }
 
-/// Reads until it is clear whether the first request may be a raw hijack or HTTP/2. For a POST that takes the whole head, else the
-/// first bytes suffice.
+/// Reads enough to detect a raw hijack or HTTP/2: all headers of a POST, otherwise the first bytes.
 async fn read_first_head(connection: &mut Connection) -> io::Result<BytesMut> {
     let mut head = BytesMut::with_capacity(8 << 10);
     if connection.read_buf(&mut head).await? == 0 {
@@ -400,7 +399,7 @@ fn may_become_preface(head: &[u8]) -> bool {
     head.len() < http2::PREFACE.len() && http2::PREFACE.starts_with(head)
 }
 
-/// Returns true for a POST whose head is not complete yet.
+/// Returns true for a POST whose headers are incomplete.
 fn may_become_hijack(head: &[u8]) -> bool {
     let post = b"POST ";
     let known = head.len().min(post.len());

@@ -1,9 +1,9 @@
-//! The node on this machine: which one it is, and the sockets that its tasks bind.
+//! Identifies the node on this machine and serves the sockets that its tasks mount.
 //!
-//! A container that binds a socket's file keeps that file, though each start of the manager makes another one. So the manager also
-//! listens in a folder of its own, `/run/flotilla-containers` beside `/run/flotilla.sock`, which stays when the manager goes.
+//! A container that bind-mounts a socket file keeps the old inode when the manager restarts. The manager therefore also
+//! listens in a persistent directory: `/run/flotilla-containers` for `/run/flotilla.sock`.
 //!
-//! **Invariant**: the folder and the file with the manager's id in it are never removed.
+//! **Invariant**: the directory and its file named after the manager's ID are never removed.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -23,20 +23,20 @@ use crate::Proxy;
 use crate::server::listener::{Listener, serve, serve_scoped};
 use crate::server::node_scope::Scope;
 
-/// Pause between two looks. What the engine sees may change.
+/// Reconciliation interval. The paths visible to the engine may change.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
-/// Pause after a look that failed.
+/// Delay after a failed reconciliation.
 const TRY_AGAIN: Duration = Duration::from_secs(2);
 
-/// The folder beside the cluster's socket.
+/// Returns the directory beside the cluster's socket.
 fn folder_beside(pool: &Path) -> PathBuf {
     let file = pool.file_name().unwrap_or_default().to_string_lossy();
     let stem = file.strip_suffix(".sock").unwrap_or(&file);
     pool.with_file_name(format!("{stem}-containers"))
 }
 
-/// Listens for the containers of this machine, and tells the cluster which node it is, until the manager stops. `pool` is the
-/// cluster's own socket, if it has one.
+/// Serves local containers and reports this machine's node to the cluster until the manager stops. `pool` is the path
+/// of the cluster's socket, if any.
 pub fn serve_own_node(
     pool: Option<PathBuf>,
     proxy: Arc<Proxy>,
@@ -70,7 +70,7 @@ pub fn serve_own_node(
     })
 }
 
-/// Opens the sockets of both scopes in the folder: the cluster's, then the node's.
+/// Opens the sockets of both scopes in the directory: the cluster's, then the node's.
 async fn open(folder: &Path, proxy: &Proxy) -> io::Result<(Listener, Listener)> {
     let cluster = Listener::unix(&folder.join(SOCKET)).await?;
     let path = folder.join(NODE_SOCKET);
@@ -83,7 +83,8 @@ async fn open(folder: &Path, proxy: &Proxy) -> io::Result<(Listener, Listener)> 
     Ok((cluster, node))
 }
 
-/// Gives the sockets the group and mode of the engine's, so that a task that is not root can use them if it could use that one.
+/// Gives the sockets the group and mode of the engine's, so that a task that is not root can use them if it could use
+/// that one.
 fn copy_permissions(folder: &Path) -> io::Result<()> {
     let mut paths = ENGINE_SOCKETS.iter();
     let Some(engines) = paths.find_map(|path| std::fs::metadata(path).ok()) else {
@@ -96,7 +97,7 @@ fn copy_permissions(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Tells the cluster which node this machine is, and restores its tasks' access to sockets that were opened at `opened`.
+/// Reports this machine's node, and restores its tasks' access to the sockets opened at `opened`.
 async fn reconcile(
     folder: Option<&Path>,
     opened: &mut Option<Timestamp>,

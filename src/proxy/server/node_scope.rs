@@ -1,6 +1,7 @@
-//! Serves the socket that tasks on a manager's host get in place of the engine's. It behaves like the engine of a swarm manager.
+//! Serves the socket that tasks on a manager's host get in place of the engine's. It behaves like the engine of a swarm
+//! manager.
 //!
-//! | request | answered by |
+//! | request | handled by |
 //! | --- | --- |
 //! | swarm, nodes, services, tasks, secrets, configs, overlay networks, ping | the cluster |
 //! | info, events, the list of networks | the node's engine, with the swarm's part added |
@@ -34,7 +35,7 @@ use crate::forward::exchange::{Exchange, read_body};
 use crate::forward::reply::{self, Outcome, Reply, from_engine};
 use crate::forward::{forward, splice, with_query};
 
-/// What a client's requests refer to.
+/// The scope of a client's requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
     /// The whole cluster.
@@ -43,7 +44,7 @@ pub(crate) enum Scope {
     Node,
 }
 
-/// Answers a request that involves the node's engine. Hands any other back, for the cluster.
+/// Handles a request that involves the node's engine. Returns any other request for cluster-wide handling.
 pub(crate) async fn dispatch(
     proxy: &Proxy,
     mut exchange: Exchange,
@@ -81,7 +82,7 @@ pub(crate) async fn dispatch(
     outcome.map(ControlFlow::Break)
 }
 
-/// The node that this manager runs on.
+/// Returns the node that this manager runs on.
 pub(crate) fn own_host(proxy: &Proxy) -> Result<Arc<Host>, ApiError> {
     let cluster = proxy.manager.cluster();
     let node = cluster.node_of_manager(proxy.manager.id());
@@ -98,7 +99,7 @@ fn is_swarm_path(path: &str) -> bool {
     )
 }
 
-/// The engine's response, changed to what it would be on a swarm manager.
+/// Returns the engine's response, changed to what it would be on a swarm manager.
 async fn amended(proxy: &Proxy, host: &Arc<Host>, target: String, exchange: Exchange) -> Outcome {
     let call = EngineCall::get(target).at(exchange.version);
     let engines = host.call(call).await.map_err(from_engine)?;
@@ -123,7 +124,7 @@ async fn amended(proxy: &Proxy, host: &Arc<Host>, target: String, exchange: Exch
     Ok(reply::json(StatusCode::OK, body.map_err(invalid)?))
 }
 
-/// An engine's version, with an API version that the manager speaks too.
+/// Returns an engine's version, with an API version that the manager speaks too.
 fn with_supported_version(body: &[u8]) -> Result<Vec<u8>, Malformed> {
     let mut edit = Edit::new(body)?;
     if ApiVersion::parse(&edit.root().text_of("ApiVersion")) > Some(ApiVersion::MAX) {
@@ -132,7 +133,7 @@ fn with_supported_version(body: &[u8]) -> Result<Vec<u8>, Malformed> {
     Ok(edit.finish())
 }
 
-/// An engine's networks, with the cluster's overlay networks in place of the bridges that implement them.
+/// Returns an engine's networks, with the cluster's overlay networks in place of the bridges that implement them.
 fn with_overlays(engines: &[u8], overlays: &[u8]) -> Result<Vec<u8>, Malformed> {
     let is_local = |network: &Json<'_>| network.at(&["Labels", labels::NETWORK_OVERLAY]).is_none();
     let local = Json::parse(engines)?.elements().filter(is_local);
@@ -141,7 +142,7 @@ fn with_overlays(engines: &[u8], overlays: &[u8]) -> Result<Vec<u8>, Malformed> 
     Ok(format!("[{}]\n", all.join(",")).into_bytes())
 }
 
-/// The same request with the filter `scope=swarm`. `None` if the client's own filter excludes that scope.
+/// Returns the same request with the filter `scope=swarm`. `None` if the client's own filter excludes that scope.
 fn of_swarm_scope(exchange: &Exchange) -> Result<Option<Exchange>, ApiError> {
     let mut query = exchange.query()?;
     let mut filters = Filters::parse(query.text("filters"))?;
@@ -158,7 +159,7 @@ fn of_swarm_scope(exchange: &Exchange) -> Result<Option<Exchange>, ApiError> {
     Ok(Some(narrowed))
 }
 
-/// The engine's events, and those of the swarm.
+/// Returns the engine's events, and those of the swarm.
 async fn merged_events(
     proxy: &Proxy,
     host: &Arc<Host>,
@@ -176,7 +177,8 @@ async fn merged_events(
     }
     let (mut parts, engines) = engines.into_parts();
     parts.headers.remove(http::header::CONTENT_LENGTH);
-    // Without `until` the response ends with either stream, so that the client reconnects rather than miss half of the events.
+    // Without `until` the response ends with either stream, so that the client reconnects rather than miss half of the
+    // events.
     let ended = |body| {
         let end = stream::iter((!has_end).then_some(None));
         whole_lines(body).map(Some).chain(end)
@@ -187,7 +189,7 @@ async fn merged_events(
     Ok(Reply::from_parts(parts, body))
 }
 
-/// A body with one frame for each line.
+/// Returns a body with one frame for each line.
 fn whole_lines(body: Body) -> stream::BoxStream<'static, Result<Frame<Bytes>, BoxError>> {
     let lines = stream::try_unfold((body, Lines::default()), |(mut body, mut lines)| async {
         loop {

@@ -1,11 +1,10 @@
-//! A unix socket for each node, beside the cluster's. Whatever arrives there goes to the node's own engine, byte for
-//! byte.
+//! Per-node unix sockets that pass raw bytes to the node's engine.
 //!
-//! Clients use it to choose a node where names do not suffice. `docker compose` knows a project only by its name, and
-//! several hosts may have had a project of that name before they joined. The cluster notices changes made this way as it
-//! notices all changes made on an engine directly.
+//! Clients use them to select a node where names are ambiguous: Compose identifies a project only by name, and several
+//! hosts may have used that name before they joined. The cluster observes these changes like any made directly on an
+//! engine.
 //!
-//! **Invariant**: nothing is read here, unless the engine cannot be reached.
+//! **Invariant**: requests are not read unless the engine is unreachable.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -26,7 +25,7 @@ use crate::forward::splice;
 use crate::server::listener::{ACCEPT_PAUSE, CROWDED_PAUSE, Listener, refuse_as_too_many};
 use crate::server::raw_hijack;
 
-/// The path of a node's socket: `/run/flotilla-host1.sock` beside `/run/flotilla.sock`.
+/// Returns the path of a node's socket: `/run/flotilla-host1.sock` beside `/run/flotilla.sock`.
 pub(crate) fn beside(pool: &Path, node: &NodeName) -> PathBuf {
     let file = pool.file_name().unwrap_or_default().to_string_lossy();
     let (stem, ending) = match file.strip_suffix(".sock") {
@@ -36,7 +35,7 @@ pub(crate) fn beside(pool: &Path, node: &NodeName) -> PathBuf {
     pool.with_file_name(format!("{stem}-{node}{ending}"))
 }
 
-/// Listens for each node of a cluster of several, while the node is a member and until the manager stops.
+/// Serves a socket for each member of a multi-node cluster until the manager stops.
 pub fn serve_nodes(
     pool: PathBuf,
     proxy: Arc<Proxy>,
@@ -65,7 +64,7 @@ pub fn serve_nodes(
     })
 }
 
-/// Serves the clients of one node until the node has left, and returns the node's id.
+/// Serves the clients of one node until the node has left, and returns the node's ID.
 async fn serve_node(pool: &Path, proxy: &Arc<Proxy>, host: Arc<Host>) -> NodeId {
     let path = beside(pool, &host.info.name);
     let listener = match Listener::unix(&path).await {
@@ -87,7 +86,7 @@ async fn serve_node(pool: &Path, proxy: &Arc<Proxy>, host: Arc<Host>) -> NodeId 
             accepted = socket.accept() => accepted,
         };
         match accepted {
-            // These clients are not counted, so none of them is among the first few.
+            // These connections are not counted, so the allowance for the first few clients does not apply.
             Ok((client, _)) if is_one_too_many(&client, usize::MAX) => {
                 let refusing = refuse_as_too_many(Box::new(client), Arc::clone(proxy));
                 spawn_stream(tracing::debug_span!("client"), refusing);
@@ -105,7 +104,7 @@ async fn serve_node(pool: &Path, proxy: &Arc<Proxy>, host: Arc<Host>) -> NodeId 
     }
 }
 
-/// Joins a client's connection with one to the engine.
+/// Splices a client's connection to the engine.
 async fn pass(proxy: Arc<Proxy>, host: Arc<Host>, client: UnixStream) {
     match host.dial().await {
         Ok(engine) => splice::join(&host, client, engine).await,

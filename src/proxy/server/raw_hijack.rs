@@ -1,5 +1,5 @@
-//! Attach and exec for clients that take the connection over without asking: a POST without `Upgrade` that the engine
-//! answers with a 200 and raw bytes.
+//! Attach and exec for clients that hijack the connection without `Upgrade`. The engine responds with 200 and raw
+//! bytes.
 
 use std::time::Duration;
 
@@ -20,13 +20,13 @@ use crate::server::node_scope::{Scope, own_host};
 use crate::server::raw_http::{Hijack, as_a_reply, is_detached};
 use crate::server::read_ahead::Rewound;
 
-/// Time limit for the request of a client that is refused in any case.
+/// How long to wait for the request of a client that will be rejected.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of [`take_over`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Taken {
-    /// The connection is over.
+    /// The connection is finished.
     Done,
     /// The request is an ordinary one after all. Nothing was read from the connection.
     NotOurs,
@@ -86,7 +86,7 @@ pub(crate) async fn take_over(
     Taken::Done
 }
 
-/// Reads until the whole body is among the bytes put back, and returns it.
+/// Reads the whole body into the read-ahead buffer and returns it.
 async fn read_body(hijack: &Hijack, connection: &mut Rewound) -> std::io::Result<Bytes> {
     let end = hijack.head_bytes + hijack.body_bytes;
     if connection.first.len() < end {
@@ -104,26 +104,26 @@ async fn refuse(
     error: &ApiError,
 ) -> Taken {
     let reply = match hijack.route.operation {
-        // An engine takes the connection over before it looks for the container.
+        // An engine hijacks the connection before it looks up the container.
         Operation::ContainerAttach => error.hijacked_reply(RAW_STREAM),
         _ => as_a_reply(error, &proxy.identity()),
     };
-    // The client may have left. Then nobody needs the answer.
+    // The client may have disconnected.
     let _ = connection.write_all(&reply).await;
     let _ = connection.shutdown().await;
     Taken::Done
 }
 
-/// Answers the first request of a client that cannot be served.
+/// Responds to a client's first request with an error and closes the connection.
 pub(crate) async fn refuse_client(
     mut client: impl AsyncRead + AsyncWrite + Unpin,
     error: &ApiError,
     identity: &Identity,
 ) {
-    // Clients ignore an answer that comes before their request.
+    // Clients ignore a response that comes before their request.
     let mut question = [0; 4096];
     let _ = tokio::time::timeout(QUESTION_TIMEOUT, client.read(&mut question)).await;
-    // The client may have left. Then nobody needs the answer.
+    // The client may have disconnected.
     let _ = client.write_all(&as_a_reply(error, identity)).await;
     let _ = client.shutdown().await;
 }

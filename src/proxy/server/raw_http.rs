@@ -1,7 +1,6 @@
-//! HTTP as bytes, for connections that no HTTP server has: recognises a request that takes its connection over, and writes it
-//! anew for its engine.
+//! Raw HTTP for connections that bypass hyper: recognises a hijacking request and rewrites it for the engine.
 //!
-//! **Invariant**: a request that is unusual in any way is left to the HTTP server.
+//! **Invariant**: any unusual request is left to the HTTP server.
 
 use api_compat::error::{ApiError, JSON_CONTENT_TYPE};
 use api_compat::headers::Identity;
@@ -11,10 +10,10 @@ use http::HeaderMap;
 
 use crate::server::cross_origin::{Sender, Transport};
 
-/// Largest body of an exec start, which holds only three switches.
+/// Maximum body size of an exec start, which has only three options.
 const BODY_MAX_BYTES: usize = 64 << 10;
 
-/// A request that will take its connection over.
+/// A request that will hijack its connection.
 #[derive(Debug)]
 pub(crate) struct Hijack {
     pub(crate) route: Match,
@@ -27,20 +26,20 @@ pub(crate) struct Hijack {
 }
 
 impl Hijack {
-    /// The request for the engine. `target` is its path there.
+    /// Returns the request for the engine. `target` is its path there.
     pub(crate) fn for_engine(&self, target: &str, body: &[u8]) -> Vec<u8> {
         let mut request = format!("POST {target} HTTP/1.1\r\nHost: docker\r\n").into_bytes();
         for (name, value) in &self.headers {
             put_line(&mut request, name, value);
         }
-        // If the answer is no stream, the connection ends: its next request may concern another node.
+        // Close the connection if the response is not a stream: the next request may be for another node.
         request.extend_from_slice(b"Connection: close\r\n\r\n");
         request.extend_from_slice(body);
         request
     }
 }
 
-/// Recognises a hijack by the request's head. Anything unusual is left to the HTTP server.
+/// Recognises a hijack by its request line and headers.
 pub(crate) fn recognise(first: &[u8], transport: Transport) -> Option<Hijack> {
     let mut lines = [httparse::EMPTY_HEADER; 128];
     let mut head = httparse::Request::new(&mut lines);
@@ -78,7 +77,7 @@ pub(crate) fn recognise(first: &[u8], transport: Transport) -> Option<Hijack> {
             _ => headers.push((line.name.to_owned(), line.value.to_vec())),
         }
     }
-    // Refusals are left to the HTTP server, which can answer them.
+    // The HTTP server sends any rejection.
     let is_taken = body_bytes <= BODY_MAX_BYTES && sender.check(transport).is_ok();
     is_taken.then(|| Hijack {
         route,
@@ -90,18 +89,18 @@ pub(crate) fn recognise(first: &[u8], transport: Transport) -> Option<Hijack> {
     })
 }
 
-/// Returns true for the start of an exec whose output nobody reads.
+/// Returns true for a detached exec start.
 pub(crate) fn is_detached(body: &[u8]) -> bool {
     #[derive(serde::Deserialize)]
     struct Start {
         #[serde(rename = "Detach", default)]
         detach: bool,
     }
-    // The engine refuses a malformed body, with an ordinary reply.
+    // The engine rejects a malformed body, with an ordinary response.
     serde_json::from_slice::<Start>(body).map_or(true, |start| start.detach)
 }
 
-/// A refusal, for a client whose connection no HTTP server has.
+/// Serialises an error as a raw HTTP response.
 pub(crate) fn as_a_reply(error: &ApiError, identity: &Identity) -> Vec<u8> {
     let body = error.json_body();
     let mut reply = format!(

@@ -1,10 +1,9 @@
-//! Polls a task again at once when it woke itself, instead of through the scheduler.
+//! Polls a self-woken task again immediately, bypassing the scheduler.
 //!
-//! A connection that passes a body on wakes itself for every piece: one half makes room, the other fills it. The
-//! scheduler would queue the task each time and wake another thread to take it. That costs more than the piece
-//! itself.
+//! A connection that forwards a body wakes itself forevery chunk, as one half drains the buffer and the other fills it.
+//! Requeuing the task and waking another thread costs more than processing the chunk.
 //!
-//! **Invariant**: no wake is lost, and a task that keeps waking itself still lets others run.
+//! **Invariant**: no wakeup is lost, and a task that keeps waking itself still yields.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -14,17 +13,17 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use futures_util::task::AtomicWaker;
 
-/// Most polls in a row before other tasks get their turn.
+/// Maximum number of consecutive polls before yielding.
 const AT_ONCE: usize = 32;
 
-/// A future that is polled again at once when it woke itself.
+/// A future that is polled again immediately if it wakes itself.
 pub(crate) struct Eager<F> {
     inner: F,
     calls: Arc<Calls>,
     waker: Waker,
 }
 
-/// The wakes of one task.
+/// A task's wakeup state.
 #[derive(Default)]
 struct Calls {
     polling: AtomicBool,

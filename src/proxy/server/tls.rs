@@ -1,6 +1,6 @@
-//! Clients that come in by TLS, and other managers, which use the same port.
+//! TLS connections from clients and other managers, which share one port.
 //!
-//! **Invariant**: once a client's certificate is revoked, its connections end, and no request of it is answered.
+//! **Invariant**: revoking a certificate closes its connections, and none of its requests is served afterwards.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -34,9 +34,9 @@ use crate::forward::exchange::Peer;
 use crate::server::cross_origin::Transport;
 use crate::server::raw_hijack;
 
-/// Time limit for a client's handshake.
+/// Timeout for a client's handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time before the end of a certificate from which its client is warned.
+/// How long before a certificate expires its client is warned.
 const WARNED_BEFORE: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// The name of HTTP/2 in ALPN.
 const HTTP2: &[u8] = b"h2";
@@ -59,18 +59,18 @@ impl Admitted {
         })
     }
 
-    /// Ends the connections whose certificates are not valid any more.
+    /// Closes the connections whose certificates are no longer valid.
     fn end_revoked(&self, cluster: &Cluster) {
         for (serial, socket) in self.0.lock().values() {
             if !cluster.admits(*serial) {
-                // It may have ended by itself.
+                // The connection may already be closed.
                 let _ = shutdown(socket, Shutdown::Both);
             }
         }
     }
 }
 
-/// One connection in the list, until it is dropped.
+/// Unregisters a connection on drop.
 struct Entry {
     number: u64,
     admitted: Admitted,
@@ -82,7 +82,7 @@ impl Drop for Entry {
     }
 }
 
-/// Ends the connections of clients whose certificates are revoked, until the manager stops.
+/// Closes connections as their certificates are revoked, until the manager stops.
 pub fn end_revoked(proxy: Arc<Proxy>, mut stopping: Stopping) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut changes = proxy.manager.watch();
@@ -102,15 +102,15 @@ pub fn end_revoked(proxy: Arc<Proxy>, mut stopping: Stopping) -> BoxFuture<'stat
     })
 }
 
-/// Whoever came in by TLS.
+/// A peer that has completed the TLS handshake.
 pub(crate) enum Met {
     /// A client.
     Client(Connection, Peer),
-    /// Another manager, or a machine that wants to become one.
+    /// Another manager, or one that is joining.
     Manager(Arc<Managers>, Visit),
 }
 
-/// Meets a client or a manager by TLS. An error is the reason why it does not come in.
+/// Performs the handshake with a client or manager. An error explains the rejection.
 pub(crate) async fn meet(stream: TcpStream, proxy: &Proxy) -> io::Result<Met> {
     let none = || io::Error::other("there are no certificates");
     let server = proxy.settings.tls.as_ref().ok_or_else(none)?;
@@ -152,7 +152,7 @@ pub(crate) async fn meet(stream: TcpStream, proxy: &Proxy) -> io::Result<Met> {
         let certificate = stream.get_ref().1.peer_certificates();
         let subject = certificate.and_then(|all| Subject::of(all.first()?));
         let subject = subject.ok_or_else(|| io::Error::other("its certificate has no subject"))?;
-        // Another authority may give names that mean somebody else here.
+        // An external CA may issue names that are reserved for other callers here.
         let caller = match subject.name.parse::<ClientName>() {
             Ok(name) => Caller::client(&name),
             Err(_) => Caller::client_at(address),
@@ -163,7 +163,7 @@ pub(crate) async fn meet(stream: TcpStream, proxy: &Proxy) -> io::Result<Met> {
             stream,
             _entry: entry.transpose()?,
         };
-        // A revocation from now on finds the entry. One before it shows here.
+        // Checked after registering the connection, so that no revocation is missed.
         if certificate.is_some_and(|serial| !proxy.manager.cluster().admits(serial)) {
             return Err(io::Error::other("its certificate was revoked"));
         }
@@ -184,7 +184,7 @@ pub(crate) async fn meet(stream: TcpStream, proxy: &Proxy) -> io::Result<Met> {
         .unwrap_or_else(late)
 }
 
-/// The warning for a client whose certificate expires soon.
+/// Returns the warning for a client whose certificate expires soon.
 pub(crate) fn expiry_warning(proxy: &Proxy, peer: &Peer) -> Option<String> {
     let cluster = proxy.manager.cluster();
     expires_soon(cluster.certificate(peer.certificate?)?, clock::now())
@@ -201,7 +201,7 @@ fn expires_soon(certificate: &ClientCertificate, now: Timestamp) -> Option<Strin
     })
 }
 
-/// The connection of a client that came in by TLS.
+/// A client's TLS connection.
 struct Admission {
     stream: TlsStream<TcpStream>,
     _entry: Option<Entry>,
@@ -214,7 +214,7 @@ impl AsyncRead for Admission {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match std::task::ready!(Pin::new(&mut self.stream).poll_read(cx, buf)) {
-            // Many clients leave without a TLS close. Over plain TCP that would be an ordinary end as well.
+            // Many clients disconnect without `close_notify`. Treat that as EOF, as on plain TCP.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
             read => Poll::Ready(read),
         }

@@ -1,12 +1,11 @@
-//! The node on which each client builds, and the tags that builds have moved.
+//! Assigns each client a builder node and tracks the tags that builds move.
 //!
-//! One `docker build` is several connections. Only HTTP/2 messages inside them show that they belong together, and
-//! nobody reads those here. So the node is chosen per client, by rendezvous hash over the nodes that may build: the
-//! same client hits the same build cache, and the loss of a node moves only that node's clients. The choice holds
-//! while any of the client's connections is open, even if the nodes change meanwhile.
+//! One `docker build` opens several connections, which are related only by HTTP/2 messages that the proxy does not
+//! parse. The node is therefore chosen per client, by rendezvous hashing over the eligible nodes: a client keeps its
+//! build cache, and losing a node moves only that node's clients. The assignment holds while any of the client's
+//! connections is open, even if the set of nodes changes.
 //!
-//! **Invariant**: a tag that a build has moved is committed once, before any request that follows the build is
-//! answered.
+//! **Invariant**: a tag moved by a build is committed once, before the response to any request that follows the build.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,11 +31,10 @@ const BUILDER_LABEL: &str = api_compat::labels::BUILDER;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Builders {
     clients: Arc<DashMap<String, Kept>>,
-    /// The images of each node that builds or has just built, as they were when its builds began. A tag that has
-    /// moved since was moved by a build. This comparison is needed because BuildKit reports its results only to its
-    /// client.
+    /// Each active or recent builder's images from before its builds began. Comparing with them reveals the built tags,
+    /// which BuildKit reports only to its client.
     pictures: Arc<DashMap<NodeId, Arc<Images>>>,
-    /// Held while built tags are committed. Whoever waits for it finds the work done.
+    /// Held while built tags are committed, so that waiters see the result.
     learning: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -58,8 +56,8 @@ pub(crate) struct BuildConnection {
 }
 
 impl Builders {
-    /// Keeps a node's images as they are before a build begins there. Without its first list, all its tags would seem to have
-    /// moved since.
+    /// Snapshots a node's images before a build. Skips an unsynced node, all of whose tags would later seem to have
+    /// moved.
     fn remember(&self, host: &Host) {
         if !host.is_synced() {
             return;
@@ -103,7 +101,7 @@ pub(crate) async fn learn(proxy: &Proxy) {
     learn_but(proxy, None).await;
 }
 
-/// [`learn`] for a build on this node, which finds its own images without it.
+/// Like [`learn`], but skips the node that is about to build, which already has its own images.
 pub(crate) async fn learn_elsewhere(proxy: &Proxy, host: &Host) {
     host.first_lists().await;
     proxy.builders.remember(host);
@@ -112,9 +110,10 @@ pub(crate) async fn learn_elsewhere(proxy: &Proxy, host: &Host) {
 
 async fn learn_but(proxy: &Proxy, but: Option<NodeId>) {
     let nodes = proxy.builders.pictures.iter().map(|picture| *picture.key());
-    // In order, so that a simulation repeats itself.
+    // Sorted, to keep the simulation deterministic.
     let nodes: BTreeSet<NodeId> = nodes.filter(|node| Some(*node) != but).collect();
-    // A node's picture is removed before its tags are committed, so a commit may be under way for a node that is not among these.
+    // A node's snapshot is removed before its tags are committed, so a commit may be in progress for a node that is not
+    // in this set.
     let learning = &proxy.builders.learning;
     if learning.try_lock().is_err() {
         drop(learning.lock().await);
@@ -165,15 +164,15 @@ impl BuildConnection {
         removed.is_some()
     }
 
-    /// Moves on to a node that is not in `lost`, and returns true if there is one. A client with another connection
-    /// to a node that is up stays there.
+    /// Fails over to a node that is not in `lost`, and returns true on success. A client with another connection to a
+    /// live node stays there.
     pub(crate) fn go_on(&mut self, proxy: &Proxy, lost: &BTreeSet<NodeId>) -> bool {
         let Some(mut entry) = self.builders.clients.get_mut(&self.client) else {
             return false;
         };
         let current = proxy.fleet.host(&entry.node).filter(|host| host.is_up());
         let next = match current {
-            // Another connection of the client has moved on already.
+            // Another connection of the client has already failed over.
             Some(host) if !lost.contains(&entry.node) => Some(host),
             Some(_) if entry.connections > 1 => None,
             _ => {
@@ -204,8 +203,7 @@ impl BuildConnection {
     }
 }
 
-/// Chooses the node on which this client builds, and keeps it while the returned value lives. With `only`, that node
-/// must build.
+/// Assigns the client a builder for the lifetime of the returned value. `only` forces a specific node.
 pub(crate) fn keep(
     proxy: &Proxy,
     exchange: &Exchange,
@@ -259,7 +257,7 @@ pub(crate) fn keep(
     })
 }
 
-/// The nodes that may build.
+/// Returns the nodes that may build.
 pub(crate) fn builders(proxy: &Proxy) -> Vec<Arc<Host>> {
     let mut hosts = proxy.fleet.by_name();
     hosts.retain(may_build);

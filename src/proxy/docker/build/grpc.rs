@@ -1,7 +1,8 @@
 //! Relays gRPC calls that arrive directly on the API socket to BuildKit on the client's builder.
 //!
-//! Engines before 29 accept gRPC only after an upgrade at `POST /grpc`. The relay sends that request to this manager's own API in
-//! the client's name, so the choice of the builder, failover and the tracking of built tags are the same for both kinds of client.
+//! Engines before 29 accept gRPC only after an upgrade at `POST /grpc`. The relay sends that request to this manager's
+//! own API in the client's name, so the choice of the builder, failover and the tracking of built tags are the same for
+//! both kinds of client.
 //!
 //! **Invariant**: messages and trailers pass unread. The connection to the builder ends with the client's.
 
@@ -57,7 +58,7 @@ impl Relay {
         }
     }
 
-    /// Passes a call to the builder. A failure is reported as a gRPC status.
+    /// Forwards a call to the builder. A failure is reported as a gRPC status.
     pub(crate) async fn call(&self, request: Request<Incoming>) -> Reply {
         match self.send(request).await {
             Ok(response) => response.map(|body| body.map_err(Into::into).boxed_unsync()),
@@ -86,7 +87,7 @@ impl Relay {
         let api = listener::connect_as(self.peer.clone(), proxy, self.stopping.clone());
         let (mut sender, connection) = http1::handshake(TokioIo::new(api)).await?;
         spawn_stream(tracing::debug_span!("grpc upgrade"), async move {
-            // The error reaches whoever waits for the response.
+            // The pending request reports the error.
             let _ = connection.with_upgrades().await;
         });
         let upgrade = Request::post("/grpc")
@@ -128,7 +129,7 @@ async fn error_message(response: Response<Incoming>) -> String {
     )
 }
 
-/// A response that has only headers, which is how gRPC reports a call that failed before any message.
+/// Returns a response that has only headers, which is how gRPC reports a call that failed before any message.
 fn unavailable(message: &str) -> Reply {
     let mut reply = Response::new(empty());
     let headers = reply.headers_mut();

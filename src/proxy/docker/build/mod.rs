@@ -28,7 +28,7 @@ use crate::forward::exchange::Exchange;
 use crate::forward::reply::{Outcome, from_engine, ok_json};
 use crate::forward::{fan_out, forward_progress, splice, with_query};
 
-/// Answers requests about builds.
+/// Handles requests for builds.
 pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     match exchange.route.operation {
         Operation::Session | Operation::Grpc => connect(proxy, exchange).await,
@@ -48,9 +48,8 @@ async fn connect(proxy: &Proxy, exchange: Exchange) -> Outcome {
     dial(proxy, exchange).await
 }
 
-/// Connects the client to its builder, or to the next node if that one cannot be reached. This matters because buildx
-/// takes a failed first connection as a sign of an engine without BuildKit. It then asks for a builder container
-/// instead of showing the error.
+/// Connects the client to its builder, or to the next node if that is unreachable. If the first connection fails,
+/// buildx assumes an engine without BuildKit and requests a builder container instead of showing the error.
 async fn dial(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let target = with_query(exchange.route.operation.target(&[]), exchange.raw_query());
     let client_side = hyper::upgrade::on(&mut exchange.request);
@@ -97,7 +96,7 @@ async fn cancel(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
     let target = with_query(Operation::BuildCancel.target(&[]), exchange.raw_query());
     let call = EngineCall::post(target, None).at(exchange.version);
-    // Only the engine that runs the build knows the id. The others accept the request and do nothing.
+    // Only the engine that runs the build knows the ID. The others accept the request and do nothing.
     fan_out::ask(builders(proxy), &call, PRUNE_PATIENCE)
         .await
         .merge()?;

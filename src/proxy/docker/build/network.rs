@@ -18,13 +18,13 @@ use crate::forward::reply::from_manager;
 
 /// The network that the steps of a build join.
 pub(crate) enum BuildNetwork {
-    /// A network that every node has, or that the engine refuses.
+    /// A network that every node has, or that the engine will reject.
     Anywhere,
     /// A network or container on this node only, with its name there.
     On(Arc<Host>, String),
-    /// A network of the cluster that is on no node yet.
+    /// A cluster network that is not bound to a node yet.
     Nowhere(NetworkId),
-    /// A network of the cluster, on its node.
+    /// A cluster network and its node.
     Bound(Arc<Host>, NetworkId),
 }
 
@@ -57,7 +57,7 @@ impl BuildNetwork {
         Ok(host.map_or(Self::Anywhere, |host| Self::On(host, mode.to_owned())))
     }
 
-    /// The node that has to build, if the network decides it.
+    /// Returns the node that must run the build, if the network determines it.
     pub(crate) fn node(&self) -> Option<&Arc<Host>> {
         match self {
             Self::On(host, _) | Self::Bound(host, _) => Some(host),
@@ -65,8 +65,8 @@ impl BuildNetwork {
         }
     }
 
-    /// Creates the network on the building node if needed, and puts the engine's name for it in the query. The
-    /// returned guard keeps it there.
+    /// Creates the network on the building node if needed, and puts the engine's name for it in the query. The returned
+    /// guard keeps it there.
     pub(crate) async fn bring(
         self,
         proxy: &Proxy,

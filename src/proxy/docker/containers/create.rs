@@ -1,5 +1,4 @@
-//! `POST /containers/create`: reads what the scheduler needs, has the manager place the container, and passes back the
-//! answer of the chosen node's engine.
+//! `POST /containers/create`: parses the scheduler's input, places the container and returns its engine's response.
 
 use std::borrow::Cow;
 
@@ -46,13 +45,14 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     builders::learn(proxy).await;
     let mut wanted = body.read()?;
     if proxy.manager.view(|view| view.needs_exclusive(&wanted)) {
-        // Its engine would try to restart it before the cluster has restarted the other one, and give up.
+        // It depends on an exclusive container. Its engine would try to restart it before the cluster has restarted
+        // that one, and give up.
         let restarts = body.restart_policy().filter(|it| *it != RestartPolicy::No);
         wanted.exclusive = wanted.exclusive.or(restarts);
     }
     images::look_for(proxy, &wanted.image).await;
     if !wanted.volumes.is_empty() {
-        // A volume that seems new may be on a node that has not listed its own yet.
+        // A volume that seems new may exist on a node that has not synced yet.
         proxy.fleet.until_listed().await;
     }
     if wanted.publish_all || wanted.network_mode.is_the_hosts() {
@@ -65,7 +65,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let policies = Policies::take(&mut body)?;
     let strategy = strategy(&policies)?;
     let features = features::needed(body.edit().root(), exchange.version);
-    // The engine looks for the image first: a missing image is an error that the client can act on.
+    // The engine looks up the image first: a missing image is an error that the client can act on.
     if !name.is_empty() && proxy.manager.image(&wanted.image).is_some() {
         check_name(&name)?;
     }
@@ -124,7 +124,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     Ok(reply)
 }
 
-/// The strategy that a label asks for.
+/// Returns the strategy requested by a label.
 pub(crate) fn strategy(policies: &Policies) -> Result<Option<Strategy>, ApiError> {
     let asked = policies.strategy.as_deref().map(str::parse);
     asked.transpose().map_err(|error: NoStrategy| {

@@ -1,9 +1,9 @@
-//! Errors of engines name a container as its client did. The engine was asked by id.
+//! Rewrites engine errors to use the client's container reference instead of the ID that the engine received.
 
 use api_compat::error::ApiError;
 
-/// The texts before a name that an engine repeats as it was given (moby `daemon/delete.go`, `stop.go`, `restart.go`,
-/// `kill.go`, `attach.go`, `export.go`, `archive.go`). Elsewhere the engine writes the id.
+/// Prefixes after which an engine echoes the reference (moby `daemon/delete.go`, `stop.go`, `restart.go`, `kill.go`,
+/// `attach.go`, `export.go`, `archive.go`). Elsewhere the engine writes the ID.
 const BEFORE_A_NAME: [&str; 10] = [
     "No such container: ",
     "removal of container ",
@@ -17,14 +17,14 @@ const BEFORE_A_NAME: [&str; 10] = [
     " in container ",
 ];
 
-/// The texts after such a name, where only `container ` or `Container ` stands before it.
+/// Suffixes that identify an echoed reference if the prefix is just `container ` or `Container `.
 const AFTER_A_NAME: [&str; 3] = [
     " is paused, unpause the container before attach",
     " is paused, unpause the container before exec",
     " is restarting, wait until the container is running",
 ];
 
-/// Puts the client's own reference into an engine's error. The engine was asked by id, and repeats that in some errors.
+/// Replaces `id` with `reference` in errors that echo the requested name.
 pub(crate) fn in_the_clients_words(error: ApiError, id: &str, reference: &str) -> ApiError {
     let Some((before, after)) = error.message.split_once(id) else {
         return error;

@@ -1,5 +1,4 @@
-//! `GET /containers/{id}/json`: the engine's own bytes, with the node added. For a container on a lost node, the data
-//! that lists have.
+//! `GET /containers/{id}/json`: the engine's response with the node added, or inventory data if the node is down.
 
 use api_compat::error::ApiError;
 use api_compat::inspect::{self, Node, ShownAs};

@@ -1,4 +1,4 @@
-//! The inspect of a container whose engine does not answer.
+//! Inspects a container whose engine is unreachable.
 
 use api_compat::error::{ApiError, JSON_CONTENT_TYPE};
 use api_compat::last_known::LastKnown;
@@ -11,7 +11,7 @@ use jiff::Timestamp;
 
 use super::wait::LOST;
 
-/// Describes a container whose engine cannot be asked, from what lists know of it. `why` is the reason.
+/// Builds an inspect response from the inventory. `why` explains why the engine is unreachable.
 pub(super) fn last_known(container: &Container, why: &str) -> Result<EngineReply, ApiError> {
     let mut item = Vec::new();
     container.render(&mut item, ApiVersion::MAX, "", "");

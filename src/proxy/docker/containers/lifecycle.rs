@@ -1,7 +1,7 @@
 //! Changes to one container: start, stop, restart, kill, pause, unpause, rename, update, remove.
 //!
-//! The engine makes the change, and its answer goes back to the client. Before that, the manager commits any reservation
-//! that the change needs. The lists show the change before the answer leaves.
+//! The manager commits any required reservation, then the engine applies the change. The engine's response is returned
+//! once the inventory reflects the change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,19 +34,19 @@ use crate::docker::volumes::on_lost_node;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, Reply, from_manager};
 
-/// What an engine says of a container that it is removing.
+/// The engine's error for starting a container that is being removed.
 const LEAVES: &str = "is marked for removal and cannot be started";
-/// What an engine says of a rename that changes nothing.
+/// The engine's error for a rename to the current name.
 const SAME_NAME: &str = "Renaming a container with the same name as its current name";
-/// The time for which a removal waits for one that an earlier leader began.
+/// How long to wait for a removal that an earlier leader began.
 const REMOVAL_PATIENCE: Duration = Duration::from_secs(30);
-/// The pause between two looks at such a removal.
+/// Polling interval for such a removal.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 /// Changes a container.
 pub(super) async fn change(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let operation = exchange.route.operation;
-    // An engine checks the new name before it looks for the container.
+    // An engine checks the new name before it looks up the container.
     if operation == Operation::ContainerRename && exchange.query()?.text("name").is_empty() {
         return Err(ApiError::bad_parameter(
             "Neither old nor new names may be empty",
@@ -82,7 +82,7 @@ pub(super) async fn change(proxy: &Proxy, exchange: Exchange) -> Outcome {
         _ => String::new(),
     };
     if is_stop(operation, &signal) && host.is_up() {
-        // It is stopped already, and runs again at the end of the move.
+        // A volume move has already stopped the container and will restart it.
         let stays = proxy.manager.expect_volumes_stay(&container);
         stays.map_err(from_manager)?;
         let caller = &exchange.peer.caller;
@@ -110,7 +110,7 @@ pub(super) async fn change(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
 }
 
-/// Stops or kills a container, and waits until the lists show its end and the state has recorded it.
+/// Stops or kills a container, and waits until the inventory and the state reflect its exit.
 async fn stop(
     proxy: &Proxy,
     exchange: Exchange,
@@ -123,7 +123,7 @@ async fn stop(
     // The event `stop` may come before `die`, and only `die` changes the container's state.
     let mut outcome = finish(proxy, exchange, at, stopped, Some("die")).await;
     if outcome.is_ok() {
-        // An engine answers a kill first and sends the event a little later.
+        // An engine responds to a kill shortly before it sends the event.
         if is_kill {
             let inventory = &proxy.fleet.inventory;
             End::Exit.shown(inventory, &host, &container).await;
@@ -136,7 +136,8 @@ async fn stop(
     outcome
 }
 
-/// The error for a start or stop that the engine has carried out, but that a rescheduling of the container would undo.
+/// Returns the error for a start or stop that the engine has executed, but that a rescheduling of the container would
+/// undo.
 fn not_recorded(container: &Container, done: &str, error: flotilla_control::Error) -> ApiError {
     let (name, node) = (container.name(), &container.host.name);
     if matches!(error, flotilla_control::Error::Rescheduled { .. }) {
@@ -145,7 +146,7 @@ fn not_recorded(container: &Container, done: &str, error: flotilla_control::Erro
         ));
     }
     let error = from_manager(error);
-    // The request is repeated at the next leader.
+    // The request is retried on the next leader.
     if error.status == StatusCode::MISDIRECTED_REQUEST {
         return error;
     }
@@ -155,7 +156,7 @@ fn not_recorded(container: &Container, done: &str, error: flotilla_control::Erro
     ))
 }
 
-/// Starts or restarts a container. One that had ended reserves its resources again first.
+/// Starts or restarts a container. An exited container first reserves its resources again.
 async fn start(
     proxy: &Proxy,
     exchange: Exchange,
@@ -168,7 +169,7 @@ async fn start(
     let claimed = proxy.manager.claim_for_start(&container, &caller).await;
     let outcome = match claimed {
         Ok(_starting) => {
-            // The engine will now listen on the container's ports, so nobody else may hold them.
+            // The engine is about to bind the container's ports, so the managers must release them.
             let cluster = proxy.manager.cluster();
             let placement = container
                 .request
@@ -182,12 +183,12 @@ async fn start(
             let (on, starting) = (Arc::clone(&host), Arc::clone(&container));
             let started = finish(proxy, exchange, on, starting, Some(last)).await;
             match started {
-                // It was started for an earlier leader, has ended, and leaves because of `--rm`.
+                // An earlier leader started it. It has exited and is being removed because of `--rm`.
                 Err(error) if is_repeated && error.message.contains(LEAVES) => {
                     Ok(reply::status(StatusCode::NO_CONTENT))
                 }
                 Err(error) => {
-                    // After these the start may still succeed: on the engine, or repeated at the next leader.
+                    // After these errors the start may still succeed, on the engine or in a retry on the next leader.
                     let is_undecided = matches!(
                         error.status,
                         StatusCode::SERVICE_UNAVAILABLE | StatusCode::MISDIRECTED_REQUEST
@@ -218,15 +219,17 @@ async fn start(
     outcome.map_err(|error| blame_volume(proxy, &host, &container, error))
 }
 
-/// Returns true if a successful start must be retried when its term is over, because the next leader may have released the
-/// resources of a container that it saw as ended. A restart, or a start of a container that has ended again, would run twice.
+/// Returns true if a successful start must be retried when its term is over, because the next leader may have released
+/// the resources of a container that it saw as ended. A restart, or a start of a container that has ended again, would
+/// run twice.
 fn needs_confirmation(proxy: &Proxy, host: &Host, before: &Container, last: &str) -> bool {
     let now = proxy.fleet.inventory.get(&before.id);
     let may_run = !host.is_up() || now.is_some_and(|now| now.state.is_up());
     last == "start" && before.state == RunState::Exited && may_run
 }
 
-/// Explains why a compose project stays on a lost node. Compose 5 inspects no volume, so the start is its first request that fails.
+/// Explains why a Compose project stays on a lost node. Compose 5 inspects no volume, so the start is its first request
+/// that fails.
 fn blame_volume(proxy: &Proxy, host: &Host, container: &Container, error: ApiError) -> ApiError {
     if error.status != StatusCode::SERVICE_UNAVAILABLE || container.label(labels::GROUP).is_none() {
         return error;
@@ -248,10 +251,10 @@ fn blame_volume(proxy: &Proxy, host: &Host, container: &Container, error: ApiErr
     }
 }
 
-/// Has an engine finish a start although this manager is killed meanwhile, for the client of another one.
+/// Ensures that the engine completes a start forwarded by another manager even if this manager crashes.
 ///
-/// An engine gives up what it starts when the connection closes, and then removes a container that was made with `--rm`. It
-/// watches the connection only once the body has been read, and nobody reads the body of a start. It refuses long ones.
+/// An engine cancels a start when the connection closes, and then removes a `--rm` container. It watches the connection
+/// only after reading the body, and never reads the body of a start. The body must be short, or it is rejected.
 fn unwatched(exchange: Exchange) -> Exchange {
     let is_empty = exchange.request.body().is_end_stream();
     match exchange.peer.is_manager() && is_empty {
@@ -260,7 +263,7 @@ fn unwatched(exchange: Exchange) -> Exchange {
     }
 }
 
-/// Passes the request on, and waits until the lists show the change. `last` is the last event of a successful change.
+/// Forwards the request and waits until the inventory reflects it. `last` is the final event of a successful change.
 async fn finish(
     proxy: &Proxy,
     exchange: Exchange,
@@ -330,7 +333,7 @@ async fn remove(
     change.finish(None).await;
     proxy.manager.changed_by_us(changing).await;
     if can_wait && reply.is_err() && !host.is_up() {
-        // The node was lost meanwhile. Whether the container is gone shows when the node is back.
+        // The node was lost during the removal. The outcome is unknown until it returns.
         let deferred = remove_later(proxy, &host, &container, &caller).await;
         let unknown = |error: ApiError| {
             ApiError::unavailable(format!(
@@ -392,7 +395,7 @@ async fn rename(
     let caller = exchange.peer.caller.clone();
     let bound = proxy.manager.ensure_bound(&container).await;
     bound.map_err(from_manager)?;
-    // The engine refuses an invalid name, in its own words.
+    // The engine reports invalid names itself.
     let is_valid = check_name(&new_name).is_ok();
     let sensible = is_valid && !is_own;
     let changing = proxy.manager.changing(&container).map_err(from_manager)?;
@@ -418,7 +421,7 @@ async fn rename(
         Some("rename"),
     )
     .await;
-    // The container's name by now decides which of the two names is released. One that is gone releases both.
+    // The container's current name determines which name is released. If the container is gone, both are.
     let is_gone = matches!(&reply, Err(error) if error.status == StatusCode::NOT_FOUND)
         && proxy.fleet.inventory.get(&container.id).is_none();
     let ended = match is_valid {
@@ -438,13 +441,14 @@ async fn rename(
             "another container took the name {new_name} during the rename, which will be reverted"
         ))),
         Ok(reply) => ended.map(|()| reply).map_err(from_manager),
-        // A refusal says that nothing has changed, so the new name must have been released.
+        // A 4xx implies that nothing changed, so the new name must have been released.
         Err(error) if error.status.is_client_error() => ended.map_err(from_manager).and(Err(error)),
         Err(error) => Err(error),
     }
 }
 
-/// The error for a rename that lists do not show. After a success, clients would look for the new name in vain.
+/// Returns the error for a rename that the inventory does not reflect. After a success, clients would expect the new
+/// name to resolve.
 fn not_shown(container: &Container, new_name: &str) -> ApiError {
     let (node, name) = (&container.host.name, container.name());
     ApiError::unavailable(format!(
@@ -459,14 +463,14 @@ async fn update(
     container: Arc<Container>,
 ) -> Outcome {
     let body = exchange.read_body().await?;
-    // Observations made before the engine has answered do not undo the new reservation.
+    // Keeps observations from before the engine's response from undoing the new reservation.
     let changing = proxy.manager.changing(&container).map_err(from_manager)?;
-    // The engine of a container that must not run twice keeps the policy that it has.
+    // The cluster restarts exclusive containers, so the engine's restart policy must not change.
     let taken = proxy.manager.restart_policy(&container);
     let taken = taken.and_then(|_| restart_policy::take(&body).ok());
     let (body, policy) = match taken {
         Some((rest, policy)) => {
-            // The length follows from the new body.
+            // The length is recomputed for the new body.
             exchange.request.headers_mut().remove(CONTENT_LENGTH);
             (rest.into(), policy)
         }
@@ -521,8 +525,8 @@ async fn claim_and_update(
     reply
 }
 
-/// The resources that a managed container will request after the update. `None` if its engine does not report the
-/// present ones: the update will fail there too.
+/// Returns the resources that a managed container will request after the update. `None` if its engine does not report
+/// the present ones: the update will fail there too.
 async fn stated_after(host: &Host, container: &Container, update: &[u8]) -> Option<Resources> {
     container.request?;
     let update = Json::parse(update).ok()?;

@@ -1,7 +1,7 @@
-//! `GET /containers/json`: the containers of all nodes as one list, from memory.
+//! `GET /containers/json`: lists the containers of all nodes from memory.
 //!
-//! The inventory is at most one event behind. Only `size=1` asks engines, because only they know sizes. Containers of a
-//! node that does not answer in time are shown without sizes.
+//! The inventory is at most one event behind. Only `size=1` queries engines; containers of a node that times out are
+//! listed without sizes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use crate::forward::exchange::Exchange;
 use crate::forward::fan_out;
 use crate::forward::reply::{self, Outcome};
 
-/// Time limit for the engines to measure their containers.
+/// Timeout for the engines to measure their containers.
 const SIZE_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Lists containers.
@@ -95,13 +95,13 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     Ok(reply)
 }
 
-/// The current images of the tags that the containers of one reply were created from.
+/// Caches tag resolutions for one response.
 #[derive(Default)]
 struct Named(BTreeMap<String, Option<Arc<Image>>>);
 
 impl Named {
     /// Returns true if the tag that a container was created from now belongs to another image, or to none. An engine
-    /// then shows the image's id, but it does not know where else in the cluster a tag has moved.
+    /// then shows the image's ID, but it does not know where else in the cluster a tag has moved.
     fn means_another(&mut self, proxy: &Proxy, container: &Container) -> bool {
         let Some((name, id)) = container.image() else {
             return false;
@@ -110,7 +110,7 @@ impl Named {
             return false;
         }
         if !self.0.contains_key(&name) {
-            // An id or a digest always names the same image.
+            // An ID or a digest always names the same image.
             let Some(tag) = tag_name(&name) else {
                 return false;
             };
@@ -124,7 +124,7 @@ impl Named {
             return false;
         };
         match meant {
-            // The other kind of image store has the image under another id, which may not be recorded yet.
+            // The other kind of image store has the image under another ID, which may not be recorded yet.
             Some(image) => {
                 let kind = |host: &Host| host.facts().images_in_containerd;
                 let mut holders = proxy.fleet.hosts_of(&image.holders).into_iter();
@@ -135,7 +135,7 @@ impl Named {
     }
 }
 
-/// Gathers what all items of one reply share. `down` has the nodes that are down.
+/// Gathers the data shared by all items of one response.
 async fn moment(proxy: &Proxy, down: &BTreeMap<NodeId, Arc<Host>>) -> Moment {
     let now = clock::now();
     let last_seen = down.iter().map(|(id, host)| (*id, host.health().last_seen));
@@ -148,7 +148,7 @@ async fn moment(proxy: &Proxy, down: &BTreeMap<NodeId, Arc<Host>>) -> Moment {
     Moment::new(now, last_seen, waiting, moving)
 }
 
-/// The containers that match the query, newest first. Some may be lost only if a node is down.
+/// Returns the matching containers, newest first. `some_are_lost` is true if any node is down.
 fn select(
     proxy: &Proxy,
     query: &ListQuery,
@@ -195,7 +195,7 @@ fn select(
     Ok(moving.into_iter().chain(others).take(limit).collect())
 }
 
-/// The containers that an `id` filter with full ids names.
+/// Returns the containers that an `id` filter with full IDs names.
 fn by_id(proxy: &Proxy, query: &ListQuery) -> Option<Vec<Arc<Container>>> {
     let ids: Vec<ContainerId> = query
         .ids()
@@ -246,8 +246,8 @@ fn resolve(proxy: &Proxy, query: &ListQuery) -> Result<Resolved, ApiError> {
     })
 }
 
-/// The cluster's id for a container's image, if the container uses its node's own image of that name. This matters only
-/// while other nodes have a different image of the name and nobody has decided between them.
+/// Returns the cluster's ID for a container's image if the container uses a node-local image of the same name. This
+/// matters only while nodes have different images under a name that the cluster has not recorded.
 fn image_of_its_node(proxy: &Proxy, container: &Container) -> Option<String> {
     let (name, id) = container.image()?;
     let host = proxy.fleet.host(&container.host.id)?;

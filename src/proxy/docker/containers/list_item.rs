@@ -1,12 +1,12 @@
-//! Changes to one item of a list of containers, as bytes.
+//! Byte-level edits to one item of a container list.
 //!
-//! **Invariant**: whatever else the item has stays as it is.
+//! **Invariant**: the rest of the item is unchanged.
 
 use api_compat::labels;
 use serde::Deserialize;
 
-/// Replaces the image in the item's compose label. Compose recreates containers whose image differs from the one it is
-/// told, although on their own engine it would leave these alone.
+/// Replaces the image in the item's Compose label. Compose would otherwise see a mismatch with the cluster's image and
+/// recreate containers that it would keep on their own engine.
 pub(super) fn with_image_label(item: &[u8], image: &str) -> Vec<u8> {
     let label = format!("\"{}\":\"", labels::COMPOSE_IMAGE);
     let Some(place) = memchr::memmem::find(item, label.as_bytes()) else {
@@ -17,14 +17,16 @@ pub(super) fn with_image_label(item: &[u8], image: &str) -> Vec<u8> {
     [before, image.as_bytes(), &rest[end..]].concat()
 }
 
-/// Returns true for the `User-Agent` of a docker CLI that takes each name with a slash for a link, and leaves it out of `docker ps`.
+/// Returns true for the `User-Agent` of a docker CLI that treats names with a slash as links and omits them from
+/// `docker ps`.
 pub(super) fn hides_qualified_names(agent: &str) -> bool {
     let version = agent.strip_prefix("Docker-Client/");
     let major = version.and_then(|version| version.split('.').next()?.parse::<u32>().ok());
     major.is_some_and(|major| major >= 29)
 }
 
-/// Adds `/name` to an item whose only own name is `/node/name`. `None` if it needs none. No name contains a bracket or an escape.
+/// Adds `/name` to an item whose only own name is `/node/name`. `None` if it needs none. No name contains a bracket or
+/// an escape.
 pub(super) fn with_bare_name(item: &[u8]) -> Option<Vec<u8>> {
     const NAMES: &[u8] = b"\"Names\":[";
     let start = memchr::memmem::find(item, NAMES)? + NAMES.len();
@@ -46,8 +48,8 @@ pub(super) struct Size {
     size_root_fs: Option<i64>,
 }
 
-/// Inserts the sizes before the labels, as an engine does. No text inside the item can look like that place, because its
-/// quotes would be escaped.
+/// Inserts the sizes before the labels, as an engine does. No text inside the item can look like that place, because
+/// its quotes would be escaped.
 pub(super) fn with_size(item: &[u8], size: &Size) -> Vec<u8> {
     const PLACE: &[u8] = b",\"Labels\":";
     let place = memchr::memmem::find(item, PLACE).unwrap_or(item.len().saturating_sub(1));

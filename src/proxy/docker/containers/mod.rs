@@ -33,7 +33,7 @@ use crate::forward::{forward, read_error, splice, with_query};
 pub(crate) use crate::docker::containers::engine_errors::in_the_clients_words;
 pub(crate) use create::strategy;
 
-/// Answers requests about containers.
+/// Handles requests for containers.
 pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     use Operation as O;
     if let Some(error) = validation::malformed_for_container(proxy, &mut exchange).await {
@@ -60,7 +60,7 @@ pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
             attach(proxy, exchange).await
         }
         O::Commit => commit(proxy, exchange).await,
-        // What is written to a volume while it is copied would be lost.
+        // Writes to a volume that is being copied would be lost.
         O::ContainerExtract => {
             let (host, container) = proxy.container(exchange.name())?;
             let stays = proxy.manager.expect_volumes_stay(&container);
@@ -71,13 +71,13 @@ pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     }
 }
 
-/// Passes the request to the container's engine, and the answer back.
+/// Forwards the request to the container's engine.
 async fn pass(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let (host, container) = proxy.container(exchange.name())?;
     pass_to(&host, exchange, &container).await
 }
 
-/// Passes the request to the container's engine. Errors name the container as the client did.
+/// Forwards the request to `host`. Errors use the client's container reference.
 async fn pass_to(host: &Arc<Host>, exchange: Exchange, container: &Container) -> Outcome {
     let reference = exchange.name().to_owned();
     let bodyless = exchange.request.method() == Method::HEAD;
@@ -95,7 +95,7 @@ async fn pass_to(host: &Arc<Host>, exchange: Exchange, container: &Container) ->
     Err(in_the_clients_words(error, &id, &reference))
 }
 
-/// Attaches to a container. A failure is sent as a stream, since an engine has taken the connection over by then.
+/// Attaches to a container. Errors are sent as a stream, because an engine would have hijacked the connection by then.
 async fn attach(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let (host, container) = match proxy.container(exchange.name()) {
         Ok(found) => found,

@@ -1,15 +1,15 @@
-//! Explains why an engine could not listen on a container's port.
+//! Explains why an engine could not bind a container's port.
 //!
-//! **Invariant**: the engine's own words stay. Something is only added.
+//! **Invariant**: the engine's message is only appended to.
 
 use api_compat::error::ApiError;
 use flotilla_model::PublishedPort;
 use flotilla_model::inventory::Container;
 use flotilla_planner::view::View;
 
-/// Adds the cause to an engine's error about an address or a port. The engine itself says neither which node lacks the
-/// address nor who holds the port. A port that the cluster chose may be held by a process that no engine knows. The
-/// container keeps its port for good, so only a new container gets another one.
+/// Appends the cause to a bind error: the engine names neither the node nor the port's owner. A port allocated by the
+/// cluster may be held by a process outside Docker. Allocations are permanent, so only a new container gets another
+/// port.
 pub(super) fn blame_port(
     view: &View<'_>,
     container: &Container,

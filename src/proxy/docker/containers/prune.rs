@@ -1,6 +1,7 @@
-//! `POST /containers/prune`: every engine prunes its own containers, and the answers are added up.
+//! `POST /containers/prune`: each engine prunes its own containers, and the results are summed.
 //!
-//! On a node with containers that the cluster starts again, the manager removes the others one by one (`pruning.rs`).
+//! On a node with containers that the cluster will restart, the manager removes the others individually
+//! (`prune_rules.rs`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ struct Pruned {
     space_reclaimed: u64,
 }
 
-/// Containers that stopped for a volume move run again at its end, so a prune must not take them.
+/// Fails during a volume move: its containers are stopped only temporarily and must not be pruned.
 fn expect_no_volume_moves(proxy: &Proxy) -> Result<(), ApiError> {
     let cluster = proxy.manager.cluster();
     let mut moves = cluster.volume_moves().filter(|one| one.is_open());
@@ -80,7 +81,7 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
         let pruned: Pruned = fan_out::read(&host, &answer.body)?;
         for id in pruned.containers_deleted.unwrap_or_default() {
             proxy.manager.observed_removal(&id).await;
-            // A switch may have stopped just now. It is made anew.
+            // A switch that has just stopped may have been pruned. It will be recreated.
             if switches.iter().all(|it| id.parse().ok() != Some(it.id)) {
                 total.containers_deleted.get_or_insert_default().push(id);
             }
@@ -92,7 +93,7 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     Ok(reply)
 }
 
-/// The nodes that have containers of an overlay network and no switch for it.
+/// Returns the nodes that have containers of an overlay network and no switch for it.
 fn nodes_without_their_switch(proxy: &Proxy) -> BTreeSet<NodeId> {
     proxy.manager.view(|view| {
         let overlays = view.cluster.networks().filter(|it| it.crosses_hosts());
@@ -112,7 +113,7 @@ fn switches_on(proxy: &Proxy, hosts: &[Arc<Host>]) -> Vec<Arc<Container>> {
     })
 }
 
-/// Prunes a node as its engine would, but keeps the containers that the cluster starts again.
+/// Prunes a node as its engine would, but keeps containers that the cluster will restart.
 async fn prune_one_by_one(
     proxy: &Proxy,
     host: Arc<Host>,
@@ -140,12 +141,12 @@ async fn remove_stopped(
         .map_err(|error| host.client.invalid_response(error))?;
     let mut pruned = Pruned::default();
     for container in listed {
-        // Looked up for each, since the cluster may have decided on one meanwhile.
+        // Reread the state for each container: the cluster may have scheduled a restart in the meantime.
         if !container.is_wanted(wanted, until) || container.is_awaited(&proxy.manager.cluster()) {
             continue;
         }
         let target = Operation::ContainerRemove.target(&[&container.id]);
-        // Like an engine, it goes on after a container that cannot be removed, such as one that runs again.
+        // Like an engine, skip containers that cannot be removed, such as restarted ones.
         if host
             .call(EngineCall::delete(target))
             .await?

@@ -1,9 +1,10 @@
-//! Decides which stopped containers a prune takes, where no engine can be left to decide it.
+//! Selects the stopped containers to prune where the engine cannot be trusted to.
 //!
-//! A container that must not run twice is started again by the cluster. While it waits for that, it looks to its engine like any
-//! other that has stopped. No filter keeps it: an engine keeps what has *all* labels of `label!`, so a second one undoes the first.
+//! To its engine, an exclusive container waiting for the cluster to restart it looks like any stopped container. A
+//! filter cannot protect it: an engine keeps only containers that have *all* `label!` labels, so adding one would
+//! weaken the client's.
 //!
-//! **Invariant**: the other rules are those of engines (moby `daemon/prune.go`).
+//! **Invariant**: all other rules match the engine's (moby `daemon/prune.go`).
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,7 @@ use crate::forward::with_query;
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct Stopped {
     pub(super) id: String,
-    /// Seconds since 1970.
+    /// Seconds since the Unix epoch.
     created: i64,
     size_rw: i64,
     names: Option<Vec<String>>,
@@ -32,7 +33,7 @@ pub(super) struct Stopped {
 }
 
 impl Stopped {
-    /// The list of all stopped containers, with their sizes.
+    /// Returns the request target that lists stopped containers with their sizes.
     pub(super) fn list() -> String {
         let mut filters = Filters::default();
         for status in ["created", "exited", "dead"] {
@@ -45,13 +46,13 @@ impl Stopped {
         with_query(Operation::ContainerList.target(&[]), &query.encode())
     }
 
-    /// Returns true if an engine would prune the container by these filters. `until` is the time of the filter of that name.
+    /// Returns true if the container matches the prune filters. `until` is the parsed `until` filter.
     pub(super) fn is_wanted(&self, wanted: &Filters, until: Option<Timestamp>) -> bool {
         let is_old = until.is_none_or(|until| self.created < until.as_second());
         is_old && wanted.match_labels_and_not(|name| self.label(name))
     }
 
-    /// Returns true if the cluster starts the container again. It does so with all switches.
+    /// Returns true if the cluster will restart the container, as it does with all switches.
     pub(super) fn is_awaited(&self, cluster: &Cluster) -> bool {
         let request = self.label(labels::ID).and_then(|id| id.parse().ok());
         let placement = request.and_then(|request: RequestId| cluster.placement(request));
@@ -60,7 +61,7 @@ impl Stopped {
             || placement.is_some_and(|placement| placement.must_be_gone())
     }
 
-    /// The bytes that its removal frees.
+    /// Returns the bytes that its removal frees.
     pub(super) fn size_bytes(&self) -> u64 {
         u64::try_from(self.size_rw).unwrap_or_default()
     }
@@ -70,7 +71,7 @@ impl Stopped {
     }
 }
 
-/// Returns true if a node may have containers that the cluster starts again.
+/// Returns true if the node may have containers that the cluster will restart.
 pub(super) fn needs_care(cluster: &Cluster, node: NodeId) -> bool {
     let mut placements = cluster.placements_on(node);
     placements.any(|placement| placement.must_be_gone())

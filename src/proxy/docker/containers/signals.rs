@@ -1,8 +1,8 @@
-//! Signals, as far as they say whether a container is to run.
+//! Classifies signals by whether they are intended to stop a container.
 
 use api_compat::route::Operation;
 
-/// Returns true if a request wants the container to end and not to start again by itself.
+/// Returns true if the request should stop the container and suppress automatic restarts.
 pub(super) fn is_stop(operation: Operation, signal: &str) -> bool {
     match operation {
         Operation::ContainerStop => true,
@@ -11,7 +11,7 @@ pub(super) fn is_stop(operation: Operation, signal: &str) -> bool {
     }
 }
 
-/// Returns true for a signal that tells a process something, and not to end.
+/// Returns true for signals that notify a process rather than terminate it.
 fn is_message(signal: &str) -> bool {
     const MESSAGES: [&str; 11] = [
         "HUP", "1", "USR1", "10", "USR2", "12", "WINCH", "28", "CONT", "STOP", "TSTP",
@@ -20,7 +20,7 @@ fn is_message(signal: &str) -> bool {
     MESSAGES.contains(&name.strip_prefix("SIG").unwrap_or(&name))
 }
 
-/// Returns true for a signal that no process survives. An empty signal means `KILL`.
+/// Returns true for `SIGKILL`, which is also the default.
 pub(super) fn is_deadly(signal: &str) -> bool {
     let name = signal.to_ascii_uppercase();
     matches!(name.as_str(), "" | "KILL" | "SIGKILL" | "9")

@@ -1,6 +1,6 @@
-//! The state and status of containers in lists, also of those whose node is down and of those that are being made anew.
+//! The listed state and status of containers, including those on down nodes and those being rescheduled.
 //!
-//! **Invariant**: filters see a container as it is shown.
+//! **Invariant**: filters match the displayed state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,20 +13,20 @@ use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, NodeId};
 use jiff::Timestamp;
 
-/// The data that all items of one reply share.
+/// The data that all items of one response share.
 pub(super) struct Moment {
-    /// Nanoseconds since 1970.
+    /// Nanoseconds since the Unix epoch.
     now: i64,
     /// The nodes that are down, with the status of their containers.
     down: BTreeMap<NodeId, String>,
     /// Why containers wait for the nodes that are down.
     waiting: BTreeMap<NodeId, Waiting>,
-    /// The containers that are being made anew.
+    /// The containers being rescheduled.
     moving: BTreeMap<ContainerId, BeingMoved>,
 }
 
 impl Moment {
-    /// `down` has the nodes that are down, with the times of their last answers.
+    /// `down` maps each down node to the time it was last seen.
     pub(super) fn new(
         now: Timestamp,
         down: BTreeMap<NodeId, Timestamp>,
@@ -49,7 +49,7 @@ impl Moment {
         }
     }
 
-    /// The containers that are being made anew, as they were.
+    /// Returns the originals of the containers being rescheduled.
     pub(super) fn moving(&self) -> impl Iterator<Item = &Arc<Container>> {
         self.moving.values().map(|one| &one.container)
     }
@@ -61,7 +61,7 @@ impl Moment {
         self.down.contains_key(&node)
     }
 
-    /// The state and status to show. Running containers of a lost node are shown as dead.
+    /// Returns the state and status to show. Running containers of a lost node are shown as dead.
     pub(super) fn shown(&self, container: &Container) -> (&'static str, String) {
         if let Some(moving) = self.moving.get(&container.id) {
             return match self.down.get(&moving.to) {
@@ -89,8 +89,7 @@ impl Moment {
         container.render(out, version, state, &status);
     }
 
-    /// Returns true if the container matches the query as it is shown now. `scratch` saves memory from one container to the
-    /// next.
+    /// Returns true if the container, as displayed, matches the query. `scratch` is a reusable buffer.
     pub(super) fn matches(
         &self,
         container: &Container,

@@ -1,5 +1,4 @@
-//! `DELETE /containers/{parent}/{alias}?link=1`: removes the name that one container has for another. Both are on one
-//! node.
+//! `DELETE /containers/{parent}/{alias}?link=1`: removes a legacy link between two containers on one node.
 
 use std::sync::Arc;
 
@@ -15,10 +14,10 @@ use crate::forward::exchange::Exchange;
 use crate::forward::reply::{Outcome, from_engine};
 use crate::forward::{forward, with_query};
 
-/// Removes a link. The engine refuses a container's own name.
+/// Removes a link. The engine rejects a container's own name.
 pub(super) async fn unlink(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let link = exchange.name().trim_start_matches('/');
-    // A container's own name may have its node in front.
+    // The slash may belong to a node-qualified container name.
     if let Ok((host, container)) = proxy.container(link)
         && !container.is_linked_as(link)
     {
@@ -37,7 +36,7 @@ pub(super) async fn unlink(proxy: &Proxy, exchange: Exchange) -> Outcome {
     reply
 }
 
-/// The container that the link points to.
+/// Returns the container that the link points to.
 async fn linked(host: &Arc<Host>, link: &str) -> Result<ContainerId, ApiError> {
     let inspect = EngineCall::get(Operation::ContainerInspect.target(&[link]));
     let inspected = host.ask(inspect).await.map_err(from_engine)?.body;

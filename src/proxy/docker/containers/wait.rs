@@ -1,8 +1,8 @@
-//! `POST /containers/{id}/wait`: sends the headers at once and the exit code later. If the node is lost meanwhile, the
-//! wait ends with an error.
+//! `POST /containers/{id}/wait`: sends the headers immediately and the exit code later. Ends with an error if the node
+//! is lost.
 //!
-//! **Invariant**: a client that was told of a container's end does not find it running in our lists, nor its resources
-//! still reserved. The exception is an engine that, asked again since, still lists it as running.
+//! **Invariant**: once a client has the exit code, the container is not listed as running and its resources are
+//! released, unless the engine itself still lists it as running after a refresh.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::forward::exchange::Exchange;
 use crate::forward::reply::{Outcome, Reply};
 use crate::forward::{forward_with_final_chunk, with_query};
 
-/// Most times that the engine's list is read until it shows the end. Each time, the event is awaited first.
+/// Maximum number of refreshes until the exit is visible. Each first waits for the event.
 const LOOKS: usize = 8;
 
 /// The exit code of a container whose node is lost.
@@ -71,8 +71,8 @@ impl End {
         }
     }
 
-    /// Returns once our lists show the end. An engine answers a wait a little before it sends the event, and its own
-    /// list may be older still.
+    /// Waits until the inventory reflects the condition. An engine responds to a wait shortly before it sends the
+    /// event, and its list may lag further.
     pub(super) async fn shown(
         self,
         inventory: &SharedInventory,

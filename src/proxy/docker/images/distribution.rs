@@ -1,8 +1,8 @@
-//! `GET /distribution/{name}/json`: the manifest of a name in its registry, or the cluster's own if the registry cannot
-//! be reached.
+//! `GET /distribution/{name}/json`: an image's manifest from its registry, or from the cluster if the registry is
+//! unreachable.
 //!
-//! **Invariant**: a registry's answer is passed on, refusals included. The cluster's own knowledge is used only if no
-//! node reaches the registry, and never for a pull.
+//! **Invariant**: a registry's response is passed through, including rejections. Local data is used only if no node
+//! reaches the registry, and never for a pull.
 
 use std::time::Duration;
 
@@ -19,10 +19,10 @@ use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome};
 use crate::forward::{any_node, nodes};
 
-/// Time limit for an engine to describe an image.
+/// Timeout for an engine to describe an image.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Asks nodes about the registry, then the cluster's own images.
+/// Queries the registry through the nodes, falling back to the cluster's images.
 pub(crate) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let name = exchange.name().to_owned();
     let asked = any_node::of_a_registry(proxy, exchange).await;
@@ -30,7 +30,7 @@ pub(crate) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
         Ok(reply) => reply.status().is_server_error(),
         Err(error) => error.status.is_server_error(),
     };
-    // A one-node cluster answers as its engine does.
+    // A single-node cluster behaves like its engine.
     if !unreached || proxy.fleet.only().is_some() {
         return asked;
     }
@@ -55,7 +55,7 @@ async fn in_catalogue(proxy: &Proxy, name: &str) -> Option<Described> {
     for host in nodes::order_by_health(nodes::up(proxy)) {
         let images = host.images();
         let meant = image.id_on(&host.images());
-        // The other kind of image store has the image under another id, which may not be recorded yet.
+        // The other kind of image store has the image under another ID, which may not be recorded yet.
         let other = || images.named(&reference).map(|image| image.id.clone());
         let Some(id) = meant.clone().or_else(other) else {
             continue;
@@ -75,9 +75,8 @@ async fn in_catalogue(proxy: &Proxy, name: &str) -> Option<Described> {
     None
 }
 
-/// The digests that the image has in its registry. Only nodes without containerd's image store are asked. That store
-/// gives every image a digest, pushed or not, and an image from an archive may get another digest than it has in the
-/// registry.
+/// Returns the image's registry digests. Ignores nodes with containerd's image store, which assigns a digest even to
+/// unpushed images and may assign a different one to an image loaded from an archive.
 fn told_by_registry(proxy: &Proxy, image: &Image, name: &ImageRef) -> Vec<String> {
     let repository = format!("{}@", name.familiar_name());
     let mut told = Vec::new();

@@ -9,10 +9,10 @@ use flotilla_engine::Host;
 use crate::Proxy;
 use crate::forward::nodes;
 
-/// Most image warnings in `docker info`.
+/// Maximum number of image warnings in `docker info`.
 const WARNINGS_MAX: usize = 8;
 
-/// Warnings about images that differ between nodes.
+/// Returns warnings about images that differ between nodes.
 pub(crate) fn warnings(proxy: &Proxy) -> Vec<String> {
     let hosts = nodes::up(proxy);
     let names = |hosts: Vec<&Arc<Host>>| {

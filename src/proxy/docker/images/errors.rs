@@ -1,6 +1,6 @@
-//! The error for an image that no node has which is up.
+//! Errors for images that no live node has.
 //!
-//! **Invariant**: an image that exists only on a node that is down is never reported as missing.
+//! **Invariant**: an image that exists only on a down node is never reported as missing.
 
 use api_compat::error::ApiError;
 use api_compat::image_ref::ImageRef;
@@ -10,7 +10,7 @@ use flotilla_planner::view::View;
 /// A node that is down, and the error of a request to it.
 pub(super) type Down = (NodeId, ApiError);
 
-/// The error when no node that is up has the image. It names a node that is down and had it, if there is one.
+/// Returns the error for an image that no live node has, naming a down node that had it, if any.
 pub(super) fn nowhere(view: &View<'_>, down: &[Down], reference: &str) -> ApiError {
     match down_holder(view, down, reference) {
         Some(down) => ApiError {
@@ -21,8 +21,8 @@ pub(super) fn nowhere(view: &View<'_>, down: &[Down], reference: &str) -> ApiErr
     }
 }
 
-/// Adds to a failed pull's error that a node which is down has the image. Clients pull an image that a create does not
-/// find. It may be in no registry at all, so the registry's error alone would mislead.
+/// Extends a pull error if a down node has the image. Clients pull when a create finds no image. The image may not be
+/// in any registry, so the registry's error alone would mislead.
 pub(super) fn pulled_in_vain(
     view: &View<'_>,
     down: &[Down],
@@ -41,7 +41,7 @@ pub(super) fn pulled_in_vain(
     }
 }
 
-/// The error of a node that is down and had the image.
+/// Returns the error of a node that is down and had the image.
 fn down_holder<'a>(view: &View<'_>, down: &'a [Down], reference: &str) -> Option<&'a ApiError> {
     let has_it = |node: NodeId| {
         let node = view.inventory.node(node);
@@ -51,7 +51,7 @@ fn down_holder<'a>(view: &View<'_>, down: &'a [Down], reference: &str) -> Option
     holder.map(|(_, error)| error)
 }
 
-/// The engine's error for an unknown name.
+/// Returns the engine's error for an unknown name.
 pub(super) fn no_such_image(reference: &str) -> ApiError {
     let shown = ImageRef::parse(reference).map(|name| name.or_latest().familiar());
     ApiError::not_found(format!(

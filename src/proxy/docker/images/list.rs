@@ -20,11 +20,11 @@ use crate::forward::fan_out::{self, Missing, Part};
 use crate::forward::reply::{self, Outcome};
 use crate::forward::{engines_query, with_query};
 
-/// Time limit for the engines to list what is not kept here.
+/// Timeout for fetching data that the inventory lacks.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Lists images. In a one-node cluster the engine answers itself. Else the lists last read are used, unless the client
-/// asks for more than they hold.
+/// Lists images. A single-node cluster forwards to its engine. Otherwise the inventory is used, unless the client
+/// requests data that it lacks.
 pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let query = exchange.query()?;
     let wanted = ImageQuery::parse(&query, exchange.version, clock::now())?;
@@ -88,7 +88,7 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     Ok(reply)
 }
 
-/// The build times of the named images. An unknown name is the engine's 404.
+/// Returns the build times of the named images. An unknown name is the engine's 404.
 async fn built<'a>(
     proxy: &Proxy,
     references: impl Iterator<Item = &'a str>,
@@ -106,7 +106,7 @@ async fn built<'a>(
     Ok(all)
 }
 
-/// Asks for the exact build time of images built in the same second as a filter's image. Lists have only seconds.
+/// Fetches the exact build time of images built in the same second as a filter's image. Lists have only seconds.
 async fn look_closer(hosts: &[Arc<Host>], rows: &mut [Row<'_>], resolved: &Resolved) {
     let near = rows
         .iter_mut()
@@ -120,7 +120,7 @@ async fn look_closer(hosts: &[Arc<Host>], rows: &mut [Row<'_>], resolved: &Resol
     join_all(asked).await;
 }
 
-/// The nanoseconds within the second in which an image was built, or 0 if its node does not answer in time.
+/// Returns the subsecond part of an image's build time, or 0 if the request fails.
 async fn nanos_of(host: &Host, id: &str) -> i32 {
     let asked = host.ask(EngineCall::get(Operation::ImageInspect.target(&[id])));
     match tokio::time::timeout(PATIENCE, asked).await {
@@ -129,7 +129,7 @@ async fn nanos_of(host: &Host, id: &str) -> i32 {
     }
 }
 
-/// Asks the engines for their lists. A node that does not answer in time keeps its old list.
+/// Fetches the engines' image lists. A node that times out keeps its cached list.
 async fn ask(hosts: &[Arc<Host>], call: &EngineCall) -> Vec<Listed> {
     let parts = fan_out::ask(hosts.to_vec(), call, PATIENCE).await;
     let now = |Part { host, answer }: Part| match answer {

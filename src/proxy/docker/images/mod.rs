@@ -1,6 +1,6 @@
 //! `/images/…` and `/distribution/…`: an image is in the cluster if any node has it.
 //!
-//! **Invariant**: an image on several nodes is shown once, under one id.
+//! **Invariant**: an image on several nodes is shown once, under one ID.
 
 mod distribution;
 mod drift;
@@ -45,7 +45,7 @@ use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, from_engine};
 use crate::forward::{any_node, forward, with_query};
 
-/// Answers requests about images.
+/// Handles requests for images.
 pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     use Operation as O;
     let is_of_a_registry = matches!(
@@ -83,8 +83,8 @@ pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
 }
 
-/// Passes the request to a node that has the image. If none has, any engine gives the error: it also tells an invalid
-/// name from an unknown one.
+/// Forwards the request to a node that has the image. Otherwise any engine produces the error, which distinguishes
+/// invalid from unknown names.
 async fn from_holder(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let reference = exchange.name().to_owned();
     let Some((host, name)) =
@@ -99,7 +99,7 @@ async fn from_holder(proxy: &Proxy, exchange: Exchange) -> Outcome {
     forward(&host, &target, exchange).await
 }
 
-/// Inspects an image. With several nodes, the answer names those that have it.
+/// Inspects an image. With several nodes, the response names those that have it.
 async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let reference = exchange.name().to_owned();
     let mut lost = BTreeSet::new();
@@ -139,7 +139,7 @@ async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
         .collect();
     nodes.sort_unstable();
     edit.set(&["Nodes"], &format!("[{}]", nodes.join(",")));
-    // The other kind of image store has the image under another id.
+    // The other kind of image store has the image under another ID.
     if found.id_on(&host.images()).is_some_and(|id| id != found.id) {
         edit.set(&["Id"], &quote(&found.id));
     }

@@ -1,7 +1,7 @@
-//! `POST /images/prune`: every engine prunes its own images, and the answers are added up.
+//! `POST /images/prune`: each engine prunes its own images, and the results are summed.
 //!
-//! Where an engine would remove an image that a container of another node uses, the manager removes the node's images one
-//! by one instead, by the same rules. `pruning.rs` decides that.
+//! If an engine would remove an image used on another node, the manager removes that node's images individually, by the
+//! same rules (`prune_rules.rs`).
 
 use std::sync::Arc;
 
@@ -60,7 +60,7 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     })
 }
 
-/// Leaves images that are still on some node out of the answer.
+/// Builds the response, omitting images that remain on some node.
 async fn finish(proxy: &Proxy, mut total: Pruned, caller: &Caller) -> Outcome {
     proxy.manager.view(|view| total.retain_gone(view));
     let records = total.images_deleted.as_deref();
@@ -68,7 +68,7 @@ async fn finish(proxy: &Proxy, mut total: Pruned, caller: &Caller) -> Outcome {
     ok_json(&total)
 }
 
-/// The placeholder answer of a node whose images were removed one by one.
+/// Returns the placeholder response of a node whose images were removed one by one.
 fn done() -> EngineReply {
     EngineReply {
         status: http::StatusCode::OK,
@@ -77,8 +77,8 @@ fn done() -> EngineReply {
     }
 }
 
-/// Prunes a node as its engine would, but keeps images that containers of other nodes use. Like an engine, it goes on
-/// after an image that cannot be removed.
+/// Prunes a node as its engine would, but keeps images used on other nodes. Like an engine, skips images that cannot be
+/// removed.
 async fn prune_one_by_one(
     proxy: &Proxy,
     host: &Arc<Host>,
@@ -114,13 +114,13 @@ async fn prune_one_by_one(
     })
 }
 
-/// Asks an engine for a list of images.
+/// Fetches an image list from an engine.
 async fn images(host: &Arc<Host>, target: String) -> Result<Images, Error> {
     let answer = patiently(host, host.ask(EngineCall::get(target))).await?;
     Images::read(&answer.body).map_err(|error| invalid_response(host, &error))
 }
 
-/// The disk space of a node's images, in bytes.
+/// Returns the disk space of a node's images, in bytes.
 async fn layers_size(host: &Arc<Host>) -> Result<u64, Error> {
     let call = EngineCall::get("/system/df?type=image");
     let answer = patiently(host, host.call(call)).await?;

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::removal_plan::Record;
 use crate::forward::{engines_query, with_query};
 
-/// The answer to a prune, from one engine or from the cluster.
+/// The result of a prune, for one engine or the cluster.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Pruned {
@@ -28,7 +28,7 @@ pub(super) struct Pruned {
 }
 
 impl Pruned {
-    /// Adds a node's answer. What several nodes have pruned is listed once.
+    /// Adds a node's result, deduplicating records.
     pub(super) fn add(&mut self, other: Self) {
         for record in other.images_deleted.unwrap_or_default() {
             let all = self.images_deleted.get_or_insert_default();
@@ -58,7 +58,7 @@ pub(super) fn is_careless(view: &View<'_>, node: &Node) -> bool {
         })
 }
 
-/// Returns true if a container of any node uses the image with this id.
+/// Returns true if a container of any node uses the image with this ID.
 pub(super) fn is_in_use(view: &View<'_>, image: &str) -> bool {
     is_used_anywhere(view, &view.image_ids(), image)
 }
@@ -68,7 +68,7 @@ fn is_used_anywhere(view: &View<'_>, ids: &ImageIds, image: &str) -> bool {
     nodes.any(|node| ids.all(image).any(|id| view.is_image_used(node, id)))
 }
 
-/// The list of the images that an engine would prune by these filters if nothing used them.
+/// Returns the request target that lists the images matching these prune filters, used or not.
 pub(super) fn candidates(wanted: &Filters) -> String {
     let mut filters = wanted.clone();
     let all = wanted

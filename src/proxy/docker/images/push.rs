@@ -23,9 +23,9 @@ use crate::forward::exchange::Exchange;
 use crate::forward::reply::Outcome;
 use crate::forward::{any_node, forward_progress, read_error, with_query};
 
-/// The first words of a push.
+/// The prefix of a push's first status line.
 const HEADING: &str = "The push refers to repository ";
-/// Longest line of progress.
+/// Maximum length of a progress line.
 const LINE_MAX_BYTES: usize = 1 << 20;
 
 /// Pushes a tag, or a whole repository.
@@ -99,7 +99,7 @@ pub(super) async fn push(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }))
 }
 
-/// One tag that a node is to push.
+/// The push of one tag from one node.
 struct Turn {
     host: Arc<Host>,
     target: String,
@@ -113,7 +113,7 @@ impl Turn {
         Ok(reply.map(|body| reread_at_end(body, self.host, ()).boxed_unsync()))
     }
 
-    /// The engine's progress. An error becomes a line of it, since the answer has begun.
+    /// Returns the engine's progress stream. Errors become a progress line, since the response has already started.
     async fn told(self) -> Body {
         let error = match self.begin().await {
             Ok(reply) if reply.status().is_success() => return reply.into_body(),

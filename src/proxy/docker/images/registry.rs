@@ -1,7 +1,6 @@
-//! Resolves a tag in its registry at the beginning of a pull, so that nodes which pull at different moments get the same
-//! image.
+//! Resolves a tag to a digest before a pull, so that nodes that pull at different times get the same image.
 //!
-//! **Invariant**: a pull never depends on this. Without an answer, each node resolves the tag itself.
+//! **Invariant**: this is best effort. If it fails, each node resolves the tag itself.
 
 use std::time::Duration;
 
@@ -22,9 +21,9 @@ use super::tag::TAG_PATIENCE;
 use crate::Proxy;
 use crate::forward::{nodes, with_query};
 
-/// Time limit for the registry's answer, and so the longest delay of a pull.
+/// Timeout for the registry lookup, which bounds the added delay.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Largest answer of a registry about one image.
+/// Maximum size of the registry's response.
 const ANSWER_MAX_BYTES: usize = 1 << 20;
 /// Header with the client's registry credentials.
 pub(super) const REGISTRY_AUTH: HeaderName = HeaderName::from_static("x-registry-auth");
@@ -39,17 +38,17 @@ pub(crate) struct InRegistry {
     pub(super) platforms: Vec<Platform>,
 }
 
-/// Instructions for a node to end up with the same image under the tag as the first one.
+/// Pins a node's pull to the same digest as the first node's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Follow {
     repository: String,
     tag: String,
     digest: String,
-    /// The request that pulls the digest, whatever the tag means by then.
+    /// The request target that pulls by digest.
     pub(super) by_digest: String,
 }
 
-/// Asks one node to resolve the pulled tag in its registry. `None` if the name is no tag, or there is no answer in time.
+/// Resolves the tag in its registry through one node. Returns `None` if the name is not a tag or the lookup fails.
 pub(crate) async fn in_registry(
     proxy: &Proxy,
     query: &Query,
@@ -115,9 +114,9 @@ impl InRegistry {
 }
 
 impl Follow {
-    /// The pull request for another node, when the first one gets `by_tag`. With containerd's image store that is the
-    /// tag as well: there a digest is a name like any other, and an image pulled by digest would never be dangling and
-    /// never pruned.
+    /// Returns the pull request for another node, when the first one gets `by_tag`. With containerd's image store that
+    /// is the tag as well: there a digest is a name like any other, and an image pulled by digest would never be
+    /// dangling and never pruned.
     pub(super) fn target(&self, host: &Host, by_tag: &str) -> String {
         if host.facts().images_in_containerd {
             by_tag.to_owned()

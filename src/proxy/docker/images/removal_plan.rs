@@ -1,9 +1,9 @@
-//! Decides how an image is removed: on which nodes, in which order, and what is gone from the cluster afterwards.
+//! Plans an image removal: the nodes, their order, and the records to report.
 //!
-//! An engine refuses to remove an image that its containers use. Without care, one node would lose an image which
-//! another refuses to remove. So a removal is refused if a container of any node uses the image.
+//! An engine refuses to remove an image that its containers use. To avoid a partial removal, the request is rejected if
+//! a container on any node uses the image.
 //!
-//! **Invariant**: no image is deleted by a name that may have meant another one, unless a registry has it.
+//! **Invariant**: an ambiguous name never deletes an image unless a registry has it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use flotilla_planner::view::View;
 use flotilla_state::ImageRemoval;
 use serde::{Deserialize, Serialize};
 
-/// One thing that an engine removed: either a name or an image.
+/// An engine's record of a removed name or image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     #[serde(rename = "Untagged", default, skip_serializing_if = "Option::is_none")]
@@ -41,17 +41,17 @@ impl Record {
 /// The removal of an image, or of one of its names.
 #[derive(Debug)]
 pub(super) struct Removal {
-    /// The name or id for the engines.
+    /// The name or ID for the engines.
     pub(super) reference: String,
-    /// The nodes that know it, and those that may. Never empty.
+    /// The nodes that have or may have it. Never empty.
     pub(super) targets: Vec<Target>,
 }
 
-/// The object that a name stands for on one node.
+/// What the reference resolves to on one node.
 #[derive(Debug, Clone)]
 pub(super) struct Target {
     pub(super) node: Arc<Node>,
-    /// The image's id there. Empty if the node's images are not known.
+    /// The image's ID there. Empty if the node's images are not known.
     pub(super) id: String,
     /// The name to remove. `None` removes the image with all its names.
     name: Option<String>,
@@ -62,7 +62,7 @@ pub(super) struct Target {
 }
 
 impl Removal {
-    /// Finds what `name` stands for. It may be a name, an id, or `node/name` for one node. `None` if no node knows it.
+    /// Resolves a name, an ID, or `node/name`. Returns `None` if no node has it.
     pub(super) fn of(view: &View<'_>, name: &str) -> Option<Self> {
         let all = view.inventory.nodes_by_name();
         let everywhere = known_on(&all, name);
@@ -82,14 +82,14 @@ impl Removal {
         })
     }
 
-    /// Refuses a removal by which a node would lose an image that is not meant, or that another node keeps.
+    /// Rejects a removal that would delete an unintended image, or one that another node must keep.
     pub(super) fn check(&self, view: &View<'_>, removal: ImageRemoval) -> Result<(), ApiError> {
         self.check_no_image_lost(view)?;
         let mut targets = self.targets.iter();
         targets.try_for_each(|target| target.check_removable(view, &self.reference, removal))
     }
 
-    /// Refuses a name or id prefix that stands for different images, if one of them would be lost.
+    /// Rejects a name or ID prefix that matches different images, if one of them would be lost.
     fn check_no_image_lost(&self, view: &View<'_>) -> Result<(), ApiError> {
         let tag = self.targets.iter().find_map(|target| target.name.as_ref());
         let pointed = tag.and_then(|tag| view.cluster.tag(Realm::DEFAULT, tag));
@@ -115,7 +115,7 @@ impl Removal {
     }
 }
 
-/// The nodes that know a name, each with its own image of it. All are removed, even if the images differ.
+/// Returns the nodes that know a name, each with its own image of it. All are removed, even if the images differ.
 fn known_on(nodes: &[&Arc<Node>], reference: &str) -> Vec<Target> {
     let known = |node: &&Arc<Node>| {
         let image = node.images.find(reference)?;
@@ -131,8 +131,8 @@ fn known_on(nodes: &[&Arc<Node>], reference: &str) -> Vec<Target> {
     nodes.iter().filter_map(known).collect()
 }
 
-/// The nodes that were down before this manager started: they may have the tag too. Whether a container uses the image
-/// there is not known. If one does, its engine keeps the tag.
+/// Returns the nodes that were down before this manager started: they may have the tag too. Whether a container uses
+/// the image there is not known. If one does, its engine keeps the tag.
 fn unread(view: &View<'_>, targets: &[Target]) -> Vec<Target> {
     let Some(tag) = targets.iter().find_map(|target| target.name.as_ref()) else {
         return Vec::new();
@@ -155,7 +155,7 @@ fn unread(view: &View<'_>, targets: &[Target]) -> Vec<Target> {
 }
 
 impl Target {
-    /// The record that an engine would return for the removal.
+    /// Returns the record that an engine would return for the removal.
     fn record(&self) -> Record {
         let deleted = self.name.is_none().then(|| self.id.clone());
         Record {
@@ -164,8 +164,7 @@ impl Target {
         }
     }
 
-    /// Refuses, in an engine's words, what the engine would refuse because of a container. So no node loses an image
-    /// that another one keeps.
+    /// Returns the error that the engine would return for an image in use, before any node removes it.
     fn check_removable(
         &self,
         view: &View<'_>,
@@ -210,7 +209,7 @@ fn short(id: &str) -> String {
 struct Copy<'a> {
     id: &'a str,
     digests: &'a [String],
-    /// True if the image goes with the name, and no registry is known to have it.
+    /// True if removing the name deletes the image, and no registry is known to have it.
     can_be_lost: bool,
 }
 
@@ -225,7 +224,7 @@ impl<'a> Copy<'a> {
         }
     }
 
-    /// Returns true if both copies are the same image. It has several ids if nodes keep images in different kinds of
+    /// Returns true if both copies are the same image. It has several IDs if nodes keep images in different kinds of
     /// stores.
     fn is(&self, other: &Copy<'_>, meant: &[&str]) -> bool {
         let is_meant = |id: &str| meant.contains(&id);
@@ -236,8 +235,8 @@ impl<'a> Copy<'a> {
     }
 }
 
-/// Returns true if the copies are different images, and one would be lost that is not `meant`. `meant` has the ids of
-/// the cluster's own image of the name, and is empty if the cluster has never handled the name.
+/// Returns true if the copies differ and an unintended one would be lost. `meant` has the IDs that the cluster has
+/// recorded for the name, if any.
 fn another_is_lost(copies: &[Copy<'_>], meant: &[&str]) -> bool {
     copies.iter().any(|copy| {
         let differs = |other: &Copy<'_>| !copy.is(other, meant);
@@ -245,8 +244,8 @@ fn another_is_lost(copies: &[Copy<'_>], meant: &[&str]) -> bool {
     })
 }
 
-/// The order in which engines are asked: those with containers that use the image first, one after the other, then the
-/// others at once. If one of the first refuses, no image is lost.
+/// Splits the targets into nodes that use the image, which go first and sequentially, and the rest, which run
+/// concurrently. A rejection in the first group therefore loses no image.
 pub(super) fn in_order<'a>(
     view: &View<'_>,
     targets: &'a [Target],
@@ -255,7 +254,7 @@ pub(super) fn in_order<'a>(
     targets.iter().partition(is_used)
 }
 
-/// The removals to defer until nodes are back, each with its nodes.
+/// Returns the removals to defer until nodes are back, each with its nodes.
 pub(super) fn deferred(lost: &[Target]) -> BTreeMap<String, Vec<NodeId>> {
     let mut by_name: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for target in lost {
@@ -266,8 +265,8 @@ pub(super) fn deferred(lost: &[Target]) -> BTreeMap<String, Vec<NodeId>> {
     by_name
 }
 
-/// The records of what is gone from the whole cluster, each once. `removed` has each engine's records, and `lost` the nodes
-/// that remove the image later. Their records count only if there are no others.
+/// Returns the deduplicated records that hold cluster-wide. `removed` has each engine's records. The deferred removals
+/// in `lost` are reported only if there are no others.
 pub(super) fn gone(view: &View<'_>, removed: Vec<Vec<Record>>, lost: &[Target]) -> Vec<Record> {
     let lost_nodes: Vec<_> = lost.iter().map(|target| target.node.info.id).collect();
     let mut all = Vec::new();
@@ -284,8 +283,8 @@ pub(super) fn gone(view: &View<'_>, removed: Vec<Vec<Record>>, lost: &[Target]) 
     all
 }
 
-/// The records of one engine that hold for the whole cluster. An engine lists an image's layers after the image. If the
-/// image is still on another node, so are they.
+/// Returns the records of one engine that hold for the whole cluster. An engine lists an image's layers after the
+/// image. If the image is still on another node, so are they.
 fn gone_of(mut records: Vec<Record>, is_left: impl Fn(&Record) -> bool) -> Vec<Record> {
     let stays = |record: &Record| record.deleted.is_some() && is_left(record);
     if let Some(at) = records.iter().position(stays) {
@@ -314,7 +313,7 @@ mod tests {
         world.view(|view| Removal::of(view, name))
     }
 
-    /// The records of a removal, and the nodes: `host1=record`.
+    /// Returns the records of a removal, and the nodes: `host1=record`.
     fn shown(removal: &Removal) -> String {
         let each = removal.targets.iter().map(|target| {
             let Record { untagged, deleted } = target.record();
@@ -429,7 +428,7 @@ mod tests {
         assert_eq!(told(&world, vec![untagged(), untagged()], &[]), untagged());
     }
 
-    /// Each word is one node's copy: the image's id, `@` and its digest if it has one, `!` if it would be lost.
+    /// Each word is one node's copy: the image's ID, `@` and its digest if it has one, `!` if it would be lost.
     #[track_caller]
     fn check_loss(copies: &str, meant: &[&str], is_refused: bool) {
         let read = |word: &str| {
@@ -455,7 +454,7 @@ mod tests {
         check_loss("a!", &[], false);
         check_loss("a! a!", &[], false);
         check_loss("a! b!", &[], true);
-        // The cluster knows which image is meant. The other one was built on its node.
+        // The cluster has recorded one image for the name. The other was built directly on its node.
         check_loss("a! b!", &["a"], true);
         check_loss("a! b", &["a"], false);
         // A registry has the image, or it has another name.

@@ -1,5 +1,5 @@
-//! `DELETE /images/{name}`: removes the image on every node that knows the name or id. `removal.rs` decides how. Nodes
-//! that are down remove it when they are back.
+//! `DELETE /images/{name}`: removes an image from every node, as planned by `removal_plan.rs`. Down nodes remove it
+//! when they return.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::forward::fan_out::{self, Missing, Part, Parts};
 use crate::forward::reply::{Outcome, from_manager, ok_json};
 use crate::forward::with_query;
 
-/// Time limit for one engine's removal. Large images take a while.
+/// Timeout for one engine's removal. Large images take a while.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Removes an image, or one of its names.
@@ -68,14 +68,14 @@ pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
     Ok(reply)
 }
 
-/// The names and ids that a removal would report. `None` if no node knows the image.
+/// Returns the names and IDs that a removal would report. `None` if no node knows the image.
 pub(crate) fn would_remove(proxy: &Proxy, name: &str) -> Option<Vec<Record>> {
     proxy
         .manager
         .view(|view| Some(gone(view, Vec::new(), &Removal::of(view, name)?.targets)))
 }
 
-/// The nodes that did not answer. They may have done nothing.
+/// Returns the nodes that did not respond, where the outcome is unknown.
 fn silent(parts: &Parts) -> Vec<NodeId> {
     let is_silent = |part: &&Part| {
         let error = part.answer.as_ref().err();
@@ -85,7 +85,7 @@ fn silent(parts: &Parts) -> Vec<NodeId> {
     silent.map(|part| part.host.info.id).collect()
 }
 
-/// Asks the engines. If one refuses whose containers use the image, the others are not asked.
+/// Sends the removal to the engines. Stops if a node that uses the image rejects it.
 async fn ask(proxy: &Proxy, targets: &[Target], call: &EngineCall) -> Parts {
     let (using, rest) = proxy.manager.view(|view| in_order(view, targets));
     let host_of = |target: &&Target| proxy.fleet.host(&target.node.info.id);
@@ -108,7 +108,7 @@ async fn ask(proxy: &Proxy, targets: &[Target], call: &EngineCall) -> Parts {
     Parts(parts)
 }
 
-/// Has an engine remove the image. Returns once the lists show that.
+/// Removes the image from one engine and waits until the inventory reflects it.
 async fn remove_on(host: Arc<Host>, image: &str, call: &EngineCall) -> Part {
     let change = host.change_images().await;
     let answer = host.within(PATIENCE, host.call(call.clone())).await;

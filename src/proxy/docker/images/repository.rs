@@ -1,6 +1,6 @@
-//! Repositories: a name without a tag means all images in it, whichever nodes have them.
+//! Resolves an untagged name to all images of that repository, across nodes.
 //!
-//! **Invariant**: nothing here asks an engine.
+//! **Invariant**: no engine is queried.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +39,7 @@ impl Repository {
         let names_in_it = |names: &'a [String], mark: char| {
             let is_in_it = move |of: &&String| {
                 let rest = of.strip_prefix(name);
-                // A registry's port follows the same mark as a tag.
+                // A colon may also introduce a registry's port.
                 rest.is_some_and(|rest| rest.starts_with(mark) && !rest.contains('/'))
             };
             names.iter().filter(is_in_it).cloned()

@@ -1,6 +1,6 @@
-//! Resolves a client's image reference, finds a node that has the image, and builds the error if none has.
+//! Resolves an image reference to an image and a node that has it.
 //!
-//! `view::Image` decides which image a reference names when nodes differ, and `absent.rs` words the errors.
+//! `view::Image` picks the image if nodes disagree, and `errors.rs` builds the errors.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub(crate) fn resolve(proxy: &Proxy, reference: &str) -> Option<Arc<Image>> {
     found.or_else(|| own().map(Arc::new))
 }
 
-/// Chooses a node to ask about this image, and the name to use there.
+/// Chooses a node that has the image, and the name to use there.
 pub(super) fn ask(proxy: &Proxy, image: &Image, reference: &str) -> Option<(Arc<Host>, String)> {
     let (node, name) = proxy
         .manager
@@ -33,14 +33,14 @@ pub(super) fn ask(proxy: &Proxy, image: &Image, reference: &str) -> Option<(Arc<
     Some((proxy.fleet.host(&node)?, name))
 }
 
-/// The error when no node that is up has the image.
+/// Returns the error when no node that is up has the image.
 pub(super) fn nowhere(proxy: &Proxy, reference: &str) -> ApiError {
     let down = down(proxy);
     let manager = &proxy.manager;
     manager.view(|view| errors::nowhere(view, &down, reference))
 }
 
-/// The error of a failed pull. It says if a node that is down has the image.
+/// Returns the error of a failed pull, extended if a down node has the image.
 pub(super) fn pulled_in_vain(proxy: &Proxy, reference: &str, failure: ApiError) -> ApiError {
     if resolve(proxy, reference).is_some() {
         return failure;
@@ -73,7 +73,7 @@ pub(crate) fn joined(repository: &str, tag: &str) -> String {
     }
 }
 
-/// Commits a name that a node has just given to an image. From now on the name means that image in the whole cluster.
+/// Commits a tag that a node has just assigned, which makes it cluster-wide.
 pub(crate) async fn learn_name(
     proxy: &Proxy,
     host: &Host,

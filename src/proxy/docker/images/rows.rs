@@ -18,14 +18,14 @@ use flotilla_state::{Cluster, ImageIds};
 
 use crate::forward::with_query;
 
-/// One node's images, as last read or as just answered.
+/// One node's images, cached or freshly fetched.
 pub(super) enum Listed {
     Before(Arc<Images>),
     Now(EngineReply),
 }
 
 impl Listed {
-    /// The items of the list.
+    /// Returns the items of the list.
     pub(super) fn items(&self) -> Vec<Json<'_>> {
         match self {
             Self::Before(images) => {
@@ -41,8 +41,8 @@ impl Listed {
     }
 }
 
-/// The request for lists that have more than the inventory keeps. It has no filters, since only the cluster knows which
-/// image a tag names.
+/// Returns the request for lists that have more than the inventory keeps. It has no filters, since only the cluster
+/// knows which image a tag names.
 pub(super) fn unfiltered(query: &Query) -> String {
     let mut query = query.clone();
     query.remove("filters");
@@ -50,7 +50,7 @@ pub(super) fn unfiltered(query: &Query) -> String {
     with_query(Operation::ImageList.target(&[]), &query.encode())
 }
 
-/// The images that tags mean, and the ids that belong together.
+/// Returns the cluster's tags and the IDs that denote the same image.
 pub(super) fn known<'a>(cluster: &'a Cluster, ids: &'a ImageIds) -> Known<'a> {
     let tags = cluster.tags();
     Known {
@@ -61,7 +61,7 @@ pub(super) fn known<'a>(cluster: &'a Cluster, ids: &'a ImageIds) -> Known<'a> {
     }
 }
 
-/// The rows that the client asked for, with their numbers of containers.
+/// Filters the rows and adds their container counts.
 pub(super) fn chosen<'a>(
     view: &View<'_>,
     ids: &ImageIds,
@@ -90,7 +90,7 @@ pub(super) fn render(rows: &[Row<'_>], version: ApiVersion) -> Result<Vec<u8>, A
     Ok(body)
 }
 
-/// The number of containers created from an image, on all its nodes.
+/// Returns the number of containers created from an image, on all its nodes.
 fn containers(view: &View<'_>, row: &Row<'_>, ids: &ImageIds) -> i64 {
     let nodes = view.inventory.nodes();
     let holders = nodes.filter(|node| row.nodes.contains(&node.info.name.as_str()));
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
     use flotilla_planner::view::testing::World;
 
-    /// The answer to a client: each image with its tags and its number of containers.
+    /// Formats the list: each image with its tags and container count.
     fn listed(world: &World, query: &str) -> String {
         let query = Query::parse(query).expect("a query");
         let version = ApiVersion::MAX;

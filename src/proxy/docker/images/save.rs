@@ -94,7 +94,7 @@ fn by_names(mut query: Query, names: &[String]) -> String {
     with_query(Operation::ImageSaveMany.target(&[]), &query.encode())
 }
 
-/// The error for a name that no node has. Any engine can write it.
+/// Returns the error for a name that no node has. Any engine can write it.
 async fn nobody_has(proxy: &Proxy, exchange: Exchange, name: &str, lost: Lost) -> Outcome {
     let error = resolution::nowhere(proxy, name);
     match lost.error {
@@ -112,14 +112,14 @@ struct Lost {
 }
 
 impl Lost {
-    /// The image without the lost nodes among its holders.
+    /// Returns the image without the lost nodes among its holders.
     fn without(&self, image: &Image) -> Image {
         let mut image = image.clone();
         image.holders.retain(|node| !self.nodes.contains(node));
         image
     }
 
-    /// Returns the node's result. If it failed, returns `None` and the node is not asked again.
+    /// Returns the node's result, or excludes the node and returns `None` if it failed.
     fn unless<T>(&mut self, host: &Host, outcome: Result<T, ApiError>) -> Option<T> {
         match outcome {
             Ok(given) => Some(given),
@@ -133,7 +133,8 @@ impl Lost {
     }
 }
 
-/// Returns the answer once its first part is here: until then another node can take over. A refusal is an answer too.
+/// Waits for the response's first frame, until which another node can take over. Error responses are returned as they
+/// are.
 async fn begin(host: &Arc<Host>, target: &str, question: Exchange) -> Outcome {
     let reply = forward(host, target, question).await?;
     if !reply.status().is_success() {
@@ -153,7 +154,7 @@ async fn begin(host: &Arc<Host>, target: &str, question: Exchange) -> Outcome {
     Ok(Reply::from_parts(parts, body))
 }
 
-/// The node that has most of the images.
+/// Returns the node that has most of the images.
 fn most_of(proxy: &Proxy, found: &[(&String, Image)]) -> Option<Arc<Host>> {
     let count = |host: &Arc<Host>| {
         let has = |(name, image): &&(&String, Image)| image.is_meant_on(&host.images(), name);
@@ -175,7 +176,7 @@ async fn gather(
     for (name, image) in found {
         let known_as = match image.id_on(&host.images()) {
             _ if image.is_meant_on(&host.images(), name) => None,
-            // The id suffices if no tag would have to be moved for the name.
+            // The ID suffices if no tag would have to be moved for the name.
             Some(id) if image.tag.is_none() => Some(id),
             _ => {
                 let brought = proxy.manager.ensure_image(name, host, caller).await;

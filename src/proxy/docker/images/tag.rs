@@ -1,6 +1,7 @@
 //! `POST /images/{name}/tag`: moves a tag in the cluster, and on every node that has the image.
 //!
-//! **Invariant**: if no engine moves the tag, the cluster's record is restored, unless another request has moved it too.
+//! **Invariant**: if no engine moves the tag, the cluster's record is restored, unless another request has moved it
+//! too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use crate::forward::fan_out::{self, Part, Parts};
 use crate::forward::reply::{self, Outcome, from_manager};
 use crate::forward::{forward, with_query};
 
-/// Time limit for an engine to move a tag.
+/// Timeout for an engine to move a tag.
 pub(super) const TAG_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Moves a tag in the cluster, and on every node that has the image. The other nodes get it when they need it.

@@ -1,7 +1,7 @@
-//! `POST /images/create` and `/images/load`: a pull and a load bring an image to the nodes that may need it.
+//! `POST /images/create` and `/images/load`: pulls or loads an image on the nodes that may need it.
 //!
-//! One task per node does the work and reports, and the reports are merged into one stream. Nodes that are down are
-//! skipped and named. An import runs on one node only, since two nodes would give the image two ids.
+//! One task per node reports progress, which is merged into one stream. Down nodes are skipped and reported. An import
+//! runs on one node only, since each node would assign a different ID.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,19 +39,19 @@ use crate::forward::fan_out::{Part, Parts};
 use crate::forward::reply::{self, Outcome, strip_hop_by_hop};
 use crate::forward::{forward_progress, nodes, with_query};
 
-/// With more nodes than this, not all pull at once: they share a registry and the network to it.
+/// Above this many nodes, pulls are throttled, because they share a registry and its network link.
 const ALL_AT_ONCE: usize = 16;
-/// Nodes that pull at once in that case.
+/// Number of concurrent pulls when throttled.
 const AT_ONCE: usize = 8;
 /// Capacity of the queue of reports.
 const REPORTS_WAITING: usize = 64;
-/// Archive parts queued per node. Hyper reads a body in parts of up to some hundred kilobytes.
+/// Archive chunks queued per node. Hyper reads chunks of up to a few hundred kilobytes.
 const PARTS_WAITING: usize = 32;
 /// Time after which a node that accepts no archive data is dropped from the load.
 const STALL: Duration = Duration::from_secs(30);
-/// Longest line of progress.
+/// Maximum length of a progress line.
 const LINE_MAX_BYTES: usize = 1 << 20;
-/// Longest error body.
+/// Maximum size of an error body.
 const REFUSAL_MAX_BYTES: usize = 1 << 20;
 
 /// Pulls an image, or imports one if no image is named.
@@ -61,7 +61,7 @@ pub(super) async fn create(proxy: &Proxy, exchange: Exchange) -> Outcome {
     if query.text("fromImage").is_empty() {
         let name = resolution::joined(query.text("repo"), query.text("tag"));
         let host = nodes::choose(&nodes::up(proxy), &name).ok_or_else(|| nodes::nobody(proxy))?;
-        // During an upload an engine sends nothing until the image exists. Some clients wait for nothing more than that.
+        // During an upload an engine sends nothing until the image exists, and some clients wait only for the headers.
         let told = match query.text("fromSrc") {
             "-" => Told::Done,
             _ => Told::Progress,
@@ -127,7 +127,7 @@ pub(super) async fn create(proxy: &Proxy, exchange: Exchange) -> Outcome {
     pulled.map_err(|failure| resolution::pulled_in_vain(proxy, &name, failure))
 }
 
-/// The number of nodes that pull at once.
+/// Returns the number of concurrent pulls.
 fn at_once(nodes: usize) -> usize {
     if nodes > ALL_AT_ONCE { AT_ONCE } else { nodes }
 }
@@ -173,13 +173,13 @@ pub(super) async fn load(proxy: &Proxy, exchange: Exchange) -> Outcome {
     on_all(proxy, hosts, works, merger, skipped, learning).await
 }
 
-/// The node of a one-node cluster.
+/// Returns the node of a single-node cluster.
 fn only(proxy: &Proxy) -> Result<Arc<Host>, ApiError> {
     let up = nodes::up(proxy).into_iter().next();
     up.ok_or_else(|| nodes::nobody(proxy))
 }
 
-/// The nodes that get an image, sorted by name.
+/// Returns the nodes that get an image, sorted by name.
 fn receivers(proxy: &Proxy, name: &str, platforms: &[Platform]) -> Vec<Arc<Host>> {
     let cluster = proxy.manager.cluster();
     let mut hosts = nodes::up(proxy);
@@ -203,7 +203,7 @@ fn receivers(proxy: &Proxy, name: &str, platforms: &[Platform]) -> Vec<Arc<Host>
     hosts
 }
 
-/// The moment at which an engine begins to answer.
+/// When an engine starts its response.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Told {
     /// While it works.
@@ -212,7 +212,7 @@ enum Told {
     Done,
 }
 
-/// Has one node do the work, and passes its stream on.
+/// Runs the request on one node and streams its response.
 async fn on_one(
     proxy: &Proxy,
     host: Arc<Host>,
@@ -239,14 +239,13 @@ async fn on_one(
     Ok(reply.map(|body| result_after(body, shown, guard).boxed_unsync()))
 }
 
-/// Commits the tags that the work has moved. From then on they hold for the whole cluster.
+/// Commits the tags moved by a pull, import or load, which makes them cluster-wide.
 struct Learning {
     manager: Arc<Manager>,
     caller: Caller,
     /// The requested name, or empty.
     name: String,
-    /// The nodes, each with its images from before the work. `None` if it had not listed them yet: all its tags would seem to
-    /// have moved.
+    /// Each node with its previous images. `None` for an unsynced node, all of whose tags would seem to have moved.
     before: Vec<(Arc<Host>, Option<Arc<Images>>)>,
 }
 
@@ -267,7 +266,7 @@ impl Learning {
         let moves: Vec<_> = hosts
             .filter_map(|(host, before)| Some(moved(before.as_ref()?, &host.images())))
             .collect();
-        // Where nodes differ, the first one counts.
+        // If nodes disagree, the first wins.
         let mut tags: BTreeMap<_, _> = moves.iter().flatten().collect();
         // An image that the node already had has not moved there. The cluster may still have used another image for the
         // tag.
@@ -322,14 +321,14 @@ fn skipped(proxy: &Proxy, line: impl Fn(&str, &str) -> String) -> Vec<String> {
     .collect()
 }
 
-/// One node's share of an archive that goes to several.
+/// Feeds an archive to one node's task.
 struct Taker {
     parts: mpsc::Sender<Result<Bytes, BoxError>>,
     /// Tells the node's task why it gets no more data.
     leave: oneshot::Sender<String>,
 }
 
-/// Reads the archive once, and gives each part to all nodes that still accept it.
+/// Reads the archive once and broadcasts each chunk to the remaining nodes.
 async fn share(mut archive: Body, mut takers: Vec<Taker>) {
     while !takers.is_empty() {
         let part = match archive.frame().await {
@@ -353,7 +352,7 @@ async fn share(mut archive: Body, mut takers: Vec<Taker>) {
 }
 
 impl Taker {
-    /// Gives one part to the node. Returns the taker if the node goes on.
+    /// Sends one chunk. Returns `None` if the node has dropped out.
     async fn give(mut self, part: Bytes) -> Option<Self> {
         let why = tokio::select! {
             biased;
@@ -400,13 +399,13 @@ struct Order {
 
 /// A report from one node's task. The number is the node's index.
 enum Report {
-    /// The engine has begun to answer without an error.
+    /// The engine has responded with a success status.
     Began(usize),
     /// One line of progress.
     Line(usize, Bytes),
-    /// The work is done and the lists show it, or it failed after it had begun.
+    /// The operation completed and the inventory reflects it, or it failed midway.
     Ended(usize, Result<(), String>),
-    /// The work did not begin.
+    /// The operation did not start.
     Refused(usize, Result<EngineReply, Error>),
 }
 
@@ -418,18 +417,18 @@ struct Work {
     turn: Turn,
 }
 
-/// The permission for a node to begin.
+/// A node's permit to start.
 enum Turn {
-    /// No permission is needed.
+    /// No permit is needed.
     None,
-    /// The node may begin now.
+    /// The permit is held.
     Now(OwnedSemaphorePermit),
-    /// The node waits for its turn.
+    /// The permit has yet to be acquired.
     Later(Arc<Semaphore>),
 }
 
 impl Work {
-    /// Creates a pull. The first ones created get their turns at once.
+    /// Creates a pull. The first pulls get their permits immediately.
     fn pull(order: Order, turns: &Arc<Semaphore>) -> Self {
         let now = Arc::clone(turns).try_acquire_owned();
         Self {
@@ -442,7 +441,7 @@ impl Work {
 }
 
 impl Turn {
-    /// Waits for the turn. The turn ends when the returned permit is dropped.
+    /// Waits for the permit, which is released on drop.
     async fn come(self) -> Option<OwnedSemaphorePermit> {
         match self {
             Self::None => None,
@@ -453,7 +452,7 @@ impl Turn {
     }
 }
 
-/// Runs the work on all nodes. If no node begins, the merged error is the answer. Else the reports follow as a stream.
+/// Runs the work on all nodes and streams their progress. Returns the merged error if no node starts.
 async fn on_all(
     proxy: &Proxy,
     hosts: Vec<Arc<Host>>,
@@ -530,7 +529,7 @@ async fn on_all(
     Ok(reply)
 }
 
-/// Turns a report into lines for the client.
+/// Converts a report into lines for the client.
 fn tell(merger: &mut Merger, report: Report) -> Vec<String> {
     match report {
         Report::Began(node) => merger.began(node).into_iter().collect(),
@@ -565,7 +564,7 @@ struct Worker {
 }
 
 impl Worker {
-    /// Runs the work. It ends at once when the client leaves, and the engine then stops too.
+    /// Runs the work. A client disconnect cancels it, which also stops the engine.
     async fn run(self, work: Work) {
         let Work {
             order,
@@ -592,7 +591,7 @@ impl Worker {
                 self.work(order, body).await
             } => report,
         };
-        // Nobody reads the report if the client has left.
+        // Fails only if the client has disconnected.
         let _ = self.reports.send(report).await;
     }
 
@@ -644,8 +643,8 @@ impl Worker {
         }
     }
 
-    /// Passes progress lines on. From a node that follows another, only lines about layers and errors are passed: the
-    /// first node names the image.
+    /// Forwards progress lines. For all but the first node, which names the image, only layer progress and errors are
+    /// forwarded.
     async fn pass_lines(
         &self,
         mut body: hyper::body::Incoming,
@@ -663,7 +662,7 @@ impl Worker {
                 if follows && !progress::is_of_a_layer_or_an_error(&line) {
                     continue;
                 }
-                // The send fails if the client has left. The whole task then ends.
+                // The send fails if the client has disconnected. The whole task then ends.
                 let _ = self.reports.send(Report::Line(self.node, line)).await;
             }
             if kept.len() > LINE_MAX_BYTES {

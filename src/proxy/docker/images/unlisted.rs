@@ -1,5 +1,5 @@
-//! Images that engines have and this manager does not know: the intermediate ones of the classic builder, which are listed by no
-//! engine, and what another manager has just built.
+//! Finds images missing from the inventory: the classic builder's intermediate images, which engines do not list, and
+//! images just built through another manager.
 
 use std::time::Duration;
 
@@ -13,11 +13,10 @@ use crate::Proxy;
 use crate::forward::fan_out::{self, Part};
 use crate::forward::nodes;
 
-/// Time limit for the engines to look for an image.
+/// Timeout for the engines to look for an image.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Asks the engines for an image that none of them lists, if the reference may be an id. The nodes that have it are then
-/// recorded as its holders.
+/// Looks up an unknown reference on the engines if it may be an ID, and records the nodes that have the image.
 pub(crate) async fn look_for(proxy: &Proxy, reference: &str) {
     let resolved = proxy.manager.image(reference);
     if resolved.is_none_or(|image| proxy.manager.is_substitute(reference, &image)) {

@@ -21,7 +21,7 @@ use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, from_engine, from_manager};
 use crate::forward::{nodes, with_query};
 
-/// The most characters of a client's network reference that are written to the log.
+/// Maximum length of a network reference in the Raft log, in characters.
 const MAX_NAME: usize = 255;
 
 /// A request for a container to join or leave a network.
@@ -68,12 +68,12 @@ impl Asked {
         self.operation == Operation::NetworkConnect
     }
 
-    /// Returns true if the container is to leave even when its engine cannot be asked.
+    /// Returns true for a forced disconnect, which applies even if the engine is unreachable.
     fn cuts_off(&self) -> bool {
         self.forced && !self.joins()
     }
 
-    /// The call for an engine that knows the network by this id.
+    /// Returns the call for an engine that knows the network by this ID.
     fn call(&self, network: &str, body: Bytes) -> EngineCall {
         let target = with_query(self.operation.target(&[network]), &self.query);
         EngineCall::post(target, Some(body)).at(self.version)
@@ -87,7 +87,7 @@ fn member_in(operation: Operation, body: &[u8]) -> Result<Member, ApiError> {
     }
 }
 
-/// True if the container of a request is in its network. `None` if this manager does not know both.
+/// Returns true if the container of a request is in its network. `None` if this manager does not know both.
 pub(crate) fn membership_of(proxy: &Proxy, exchange: &Exchange, body: &[u8]) -> Option<bool> {
     let member = member_in(exchange.route.operation, body).ok()?;
     let (_, container) = proxy.container(&member.container).ok()?;
@@ -129,13 +129,13 @@ pub(super) async fn join_or_leave(proxy: &Proxy, exchange: Exchange) -> Outcome 
     proxy.manager.changed_by_us(changing).await;
     proxy.manager.until_recipe_follows(&container).await;
     if asked.cuts_off() && outcome.is_err() && !host.is_up() {
-        // The node was lost meanwhile. Whether the container has left shows when the node is back.
+        // The node was lost during the request. The outcome is unknown until it returns.
         return leave_later(proxy, &asked, &host, placement()).await;
     }
     outcome
 }
 
-/// Has the container's engine make the change.
+/// Connects or disconnects the container on its engine.
 async fn change(proxy: &Proxy, asked: &Asked, host: &Arc<Host>, container: &Container) -> Outcome {
     let manager = &proxy.manager;
     let ours = match manager.view(|view| find(view, &asked.network)) {
@@ -205,7 +205,7 @@ async fn change(proxy: &Proxy, asked: &Asked, host: &Arc<Host>, container: &Cont
     })
 }
 
-/// Asks the container's engine, and returns once the lists show the change. `network` is the engine's id.
+/// Sends the request to the engine and waits until the inventory reflects it. `network` is the engine's ID.
 async fn ask(
     asked: &Asked,
     host: &Host,
@@ -257,7 +257,7 @@ async fn cut_off_what_is_left(proxy: &Proxy, asked: &Asked) -> Outcome {
     })
 }
 
-/// Disconnects a container of a node that is down from a network of the cluster. The engine is told when it is back.
+/// Commits a disconnect from a cluster network, to be applied when the container's node returns.
 async fn leave_later(
     proxy: &Proxy,
     asked: &Asked,
@@ -272,8 +272,8 @@ async fn leave_later(
     Ok(reply::status(StatusCode::OK))
 }
 
-/// Passes an engine's answer about a network of the cluster. Errors name the network as clients do, since no client
-/// knows the engine's id.
+/// Passes an engine's response through. In errors, replaces the engine's network ID, which clients never see, with the
+/// name.
 fn told_by_name(answer: EngineReply, engine_id: &str, name: &str) -> Outcome {
     match membership::told_by_name(answer.status, &answer.message(), engine_id, name) {
         Some(error) => Err(error),
@@ -281,7 +281,7 @@ fn told_by_name(answer: EngineReply, engine_id: &str, name: &str) -> Outcome {
     }
 }
 
-/// The error for a request that must wait because the container's node is down.
+/// Returns the error for a request that must wait because the container's node is down.
 fn down(host: &Host) -> ApiError {
     let down = host.ready().err().map(from_engine);
     down.unwrap_or_else(|| {

@@ -17,14 +17,14 @@ use crate::forward::{forward, nodes, with_query};
 const SWARM_SCOPE_WARNING: &str =
     "a swarm-scoped bridge network connects its containers across nodes, like an overlay network";
 
-/// Records a network, whose first container decides on its node. `node/name` decides at once.
+/// Records a network. Its first container binds it to a node, unless it is created as `node/name`.
 pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let alone = passes_through(proxy);
     let body = match &alone {
         Some(_) => exchange.read_body().await?,
         None => exchange.read_json().await?,
     };
-    // Also with a single engine: a network with internal labels would pass for one of the cluster.
+    // Needed even with one engine: a network with internal labels would be mistaken for a cluster network.
     for (label, _) in Create::read(&body).iter().flat_map(|asked| &asked.labels) {
         labels::check_of_network(label)?;
     }

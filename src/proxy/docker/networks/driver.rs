@@ -1,12 +1,12 @@
-//! Decides whether a new network crosses hosts.
+//! Decides whether a new network is an overlay network.
 //!
-//! | the client names | the network |
+//! | requested driver | result |
 //! | --- | --- |
-//! | `overlay` | crosses hosts, or is refused |
-//! | another driver, as `docker network create` always does | has it |
-//! | none, as compose does | has the driver of the cluster's setting. It is a bridge if it could not cross hosts as it is wanted |
+//! | `overlay` | an overlay network, or an error |
+//! | any other (`docker network create` always sends one) | that driver |
+//! | none (Compose) | the cluster's default driver, or a bridge if the options rule out an overlay |
 //!
-//! **Invariant**: a network that a plain engine would make is not refused because of the cluster's setting.
+//! **Invariant**: the cluster's default never causes a network to be rejected that a plain engine would create.
 
 use api_compat::network_create::Create;
 use api_compat::network_overlay::{DRIVER, has_bridge_options};
@@ -15,7 +15,7 @@ use flotilla_planner::view::{View, WantedOverlay};
 
 use super::overlay::wanted;
 
-/// The prefix length of the smallest subnet that crosses hosts although its client names no driver.
+/// Prefix length of the smallest subnet that becomes an overlay network by default.
 const SMALLEST: u8 = 20;
 
 pub(super) fn crosses_hosts(view: &View<'_>, asked: &Create<'_>, body: &[u8]) -> bool {
@@ -23,7 +23,7 @@ pub(super) fn crosses_hosts(view: &View<'_>, asked: &Create<'_>, body: &[u8]) ->
         return asked.driver == DRIVER;
     }
     let is_default = view.policy().default_network_driver == NetworkDriver::Overlay;
-    // In smaller subnets a node has too few addresses for what fits on a plain bridge.
+    // Smaller subnets leave each node too few addresses compared with a plain bridge.
     let has_room = |wanted: WantedOverlay| {
         let subnet = wanted.subnet;
         subnet.is_none_or(|subnet| subnet.bits() <= SMALLEST)

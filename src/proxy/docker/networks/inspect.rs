@@ -17,7 +17,7 @@ use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, from_engine};
 use crate::forward::{fan_out, forward, nodes, with_query};
 
-/// Time limit for a node to say which containers are in its builtin network.
+/// Timeout for fetching the endpoints of a node's builtin network.
 const INSPECT_PATIENCE: Duration = Duration::from_secs(2);
 
 pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
@@ -47,7 +47,7 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
 }
 
-/// Shows a network of the cluster: its engine's answer with our id, or the record if it is on no node yet.
+/// Inspects a cluster network: its engine's response with the cluster's ID, or its record if it is not on a node yet.
 async fn inspect_ours(
     proxy: &Proxy,
     exchange: Exchange,
@@ -81,7 +81,7 @@ async fn inspect_ours(
     Ok(reply::json(StatusCode::OK, json))
 }
 
-/// Shows the first ready node's builtin network, with the containers of all nodes in it.
+/// Renders the first ready node's builtin network, with the containers of all nodes in it.
 async fn inspect_builtin(proxy: &Proxy, exchange: Exchange, places: &[Place]) -> Outcome {
     let name = places.first().map(|place| &*place.name).unwrap_or_default();
     let target = with_query(

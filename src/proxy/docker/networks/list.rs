@@ -14,8 +14,8 @@ use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome};
 use crate::forward::{engines_query, nodes, with_query};
 
-/// Lists networks. In a one-node cluster the engine answers itself. Else the lists last read are used, unless only the
-/// engines know the answer.
+/// Lists networks. A single-node cluster forwards to its engine. Otherwise the inventory is used, unless the query
+/// needs data that only engines have.
 pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let query = exchange.query()?;
     let wanted = NetworkQuery::parse(&query)?;

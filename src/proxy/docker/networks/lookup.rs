@@ -23,14 +23,14 @@ pub(super) struct Place {
 /// The network that a reference names.
 #[derive(Debug)]
 pub(super) enum Meant {
-    /// A network of the cluster.
+    /// A cluster network.
     Cluster(Arc<flotilla_model::Network>),
-    /// An engine's own network. There are several only if it is a builtin one, or if several nodes know it by one id.
-    /// Ready nodes come first.
+    /// An unmanaged network. It has several locations only if it is builtin or has the same ID on several nodes. Ready
+    /// nodes come first.
     Engines(Vec<Place>),
 }
 
-/// Finds a network by an id, a name, `node/name`, or the beginning of an id.
+/// Resolves an ID, a name, `node/name` or an ID prefix.
 pub(super) fn find(view: &View<'_>, reference: &str) -> Result<Meant, ApiError> {
     if let Some(network) = called(view.cluster, reference) {
         return Ok(Meant::Cluster(Arc::clone(network)));
@@ -68,7 +68,7 @@ pub(super) fn find(view: &View<'_>, reference: &str) -> Result<Meant, ApiError> 
     }
 }
 
-/// The network that a service means: its id, or the name of one that each host has.
+/// Resolves a service's network to its ID, or to the name of a builtin network.
 pub(crate) fn find_for_service(view: &View<'_>, reference: &str) -> Result<String, ApiError> {
     let of_one_host = |name: &str| {
         Err(ApiError::forbidden(format!(
@@ -86,7 +86,7 @@ pub(crate) fn find_for_service(view: &View<'_>, reference: &str) -> Result<Strin
     }
 }
 
-/// Finds a network to show. If several nodes have one of that name, it is the one of its compose project.
+/// Resolves a network for an inspect. An ambiguous name resolves to the network on its Compose project's node.
 pub(super) fn find_to_show(view: &View<'_>, reference: &str) -> Result<Meant, ApiError> {
     find(view, reference).or_else(|error| {
         let its_own = with_its_project(view, reference).ok_or(error)?;
@@ -94,7 +94,7 @@ pub(super) fn find_to_show(view: &View<'_>, reference: &str) -> Result<Meant, Ap
     })
 }
 
-/// Finds a network whose name exists on several nodes by its compose project: the one on the project's node.
+/// Finds a network whose name exists on several nodes by its Compose project: the one on the project's node.
 fn with_its_project(view: &View<'_>, name: &str) -> Option<Place> {
     let gathered = gather(view);
     let all = networks(view.settings.cluster, &gathered, &[]);
@@ -115,12 +115,12 @@ fn with_its_project(view: &View<'_>, name: &str) -> Option<Place> {
     })
 }
 
-/// The node that has a network of the cluster, and the engine's id for it.
+/// Returns the node that has a cluster network, and the engine's ID for it.
 pub(super) fn its_place(
     view: &View<'_>,
     network: &flotilla_model::Network,
 ) -> Option<(Arc<NodeInfo>, NetworkId)> {
-    // One that crosses hosts has many places. Any of them may know a container that is gone.
+    // An overlay network is on many nodes, any of which may have a stale endpoint.
     let of_many = || view.cluster.network_nodes(network.id).next();
     let node = view.node_of_network(network).or_else(of_many)?;
     let node = view.inventory.node(node)?;

@@ -1,7 +1,6 @@
-//! Decides how a container joins or leaves a network: which network its engine is asked about, what happens while the
-//! node is down, and the words of a refusal.
+//! Decisions for connect and disconnect: the engine's network ID, deferral while a node is down, and error messages.
 //!
-//! **Invariant**: no client is told an engine's own id of a network of the cluster.
+//! **Invariant**: clients never see an engine's ID for a cluster network.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -19,8 +18,8 @@ use super::lookup::{Meant, find, its_place};
 use super::rows::{gather, networks};
 use crate::forward::reply::from_manager;
 
-/// The id by which the container's engine knows a network that is not the cluster's own. If no engine has the network,
-/// the reference itself is returned and the container's engine gives the error.
+/// Returns an unmanaged network's ID on the container's engine. An unknown reference is returned unchanged, so that the
+/// engine reports the error.
 pub(super) fn id_for_its_engine(
     view: &View<'_>,
     reference: &str,
@@ -41,7 +40,7 @@ pub(super) fn id_for_its_engine(
         Found::One(found) | Found::SameName(found) => found,
         Found::None | Found::SamePrefix(_) => return Ok(reference.to_owned()),
     };
-    // A builtin network that was named by its id on another node.
+    // A builtin network that was named by its ID on another node.
     if let Some(network) = found.iter().find(|network| is_here(network.node)) {
         return Ok(network.id.to_string());
     }
@@ -70,7 +69,8 @@ pub(super) fn is_in(container: &Container, network: &Meant) -> bool {
     places.iter().any(|place| joined.get(&place.name).is_some())
 }
 
-/// The warning for a container that has joined an overlay network, and whose `resolv.conf` could not be pointed at a switch.
+/// Returns the warning for a container that has joined an overlay network, and whose `resolv.conf` could not be pointed
+/// at a switch.
 pub(super) fn warning(container: &Container, network: &Network) -> String {
     let (name, network) = (container.name(), &network.name);
     format!(
@@ -79,16 +79,16 @@ pub(super) fn warning(container: &Container, network: &Network) -> String {
     )
 }
 
-/// A network on the engine that may still have the endpoint of a container that is gone.
+/// The location of a network that may have a stale endpoint.
 pub(super) struct LastPlace {
     pub(super) node: Arc<NodeInfo>,
-    /// The engine's id for the network.
+    /// The engine's ID for the network.
     pub(super) id: String,
-    /// The network, if it is the cluster's own.
+    /// The network's record, unless it is unmanaged.
     pub(super) ours: Option<Arc<Network>>,
 }
 
-/// Finds the engine to ask about the endpoint of a container that is gone. A network on no node has no endpoints.
+/// Finds the engine that may have a removed container's endpoint. Returns `None` if the network is not on any node.
 pub(super) fn last_place(view: &View<'_>, reference: &str) -> Result<Option<LastPlace>, ApiError> {
     Ok(match find(view, reference)? {
         Meant::Cluster(network) => its_place(view, &network).map(|(node, id)| LastPlace {
@@ -104,8 +104,8 @@ pub(super) fn last_place(view: &View<'_>, reference: &str) -> Result<Option<Last
     })
 }
 
-/// The container and the network that it leaves although its node is down: the engine is told later. That can be
-/// recorded for containers and networks of the cluster only. `down` is the error that says that the node is down.
+/// Returns the placement and network for a deferred disconnect. Both must be managed by the cluster. `down` is the
+/// node's error.
 pub(super) fn left_later(
     view: &View<'_>,
     reference: &str,
@@ -128,7 +128,7 @@ pub(super) fn left_later(
     Ok((placement, network.id))
 }
 
-/// The error for a container that cannot leave because its node is down, with what to do about it.
+/// Adds a hint to the error for a disconnect on a down node.
 pub(super) fn cannot_leave_now(down: ApiError, is_of_cluster: bool) -> ApiError {
     let way_out = match is_of_cluster {
         true => "with force (-f) it is cut off when the node is back",
@@ -142,7 +142,7 @@ fn with_way_out(error: ApiError, way_out: &str) -> ApiError {
     ApiError { message, ..error }
 }
 
-/// An engine's refusal with the network's name in place of the engine's id. `None` if it does not have that id.
+/// Replaces the engine's network ID in an error with the name. Returns `None` if the ID does not occur.
 pub(super) fn told_by_name(
     status: StatusCode,
     message: &str,
@@ -156,15 +156,15 @@ pub(super) fn told_by_name(
     })
 }
 
-/// The engine's error for a container that is not in the network.
+/// Returns the engine's error for a container that is not in the network.
 pub(super) fn not_connected(container: &dyn Display, network: &str) -> ApiError {
     ApiError::internal(format!(
         "container {container} is not connected to network {network}"
     ))
 }
 
-/// The error of a container that cannot join a network. If the network is on another node, the error ends with the
-/// command to type.
+/// Returns the error of a container that cannot join a network. If the network is on another node, the error ends with
+/// the command to type.
 pub(super) fn cannot_join(
     error: flotilla_control::Error,
     container: &str,

@@ -1,7 +1,7 @@
-//! `/networks/…`: networks of the cluster, of single engines, and the builtin ones.
+//! `/networks/…`: cluster networks, unmanaged networks and builtin networks.
 //!
-//! The cluster's networks are shown from the state, or by their node's engine if they are on one. Unmanaged networks
-//! belong to their engines. The builtin ones, which every engine has, are shown as one.
+//! A cluster network is rendered from the state, or by its engine once it is on a node. Unmanaged networks belong to
+//! their engines. The engines' builtin networks are merged by name.
 
 mod connect;
 mod create;
@@ -30,7 +30,7 @@ use crate::forward::reply::Outcome;
 
 pub(crate) use crate::docker::networks::connect::membership_of;
 
-/// Answers requests about networks.
+/// Handles requests for networks.
 pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     // These resolve a reference from the lists, even if there is only one node.
     let needs_lists = matches!(
@@ -60,7 +60,7 @@ pub(crate) fn is_known(proxy: &Proxy, reference: &str) -> bool {
     found.map_or_else(|error| error.status != StatusCode::NOT_FOUND, |_| true)
 }
 
-/// The id of the network that the reference resolves to.
+/// Returns the ID of the network that the reference resolves to.
 pub(crate) fn id_of(proxy: &Proxy, reference: &str) -> Option<String> {
     match proxy
         .manager
@@ -74,7 +74,7 @@ pub(crate) fn id_of(proxy: &Proxy, reference: &str) -> Option<String> {
     }
 }
 
-/// The only engine, if it can answer for the cluster: one node, and no networks of the cluster's own.
+/// Returns the engine to forward to if the cluster has one node and no cluster networks.
 fn passes_through(proxy: &Proxy) -> Option<Arc<Host>> {
     let only = proxy.fleet.only()?;
     let has_own = proxy.manager.cluster().networks().next().is_some();

@@ -1,6 +1,6 @@
-//! Decides on a new network: whether a node could create it, its name, and its node if the client named one.
+//! Validates a new network and determines its name and, if specified, its node.
 //!
-//! **Invariant**: nothing is recorded that no engine of the cluster could create.
+//! **Invariant**: a network is recorded only if some engine could create it.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use flotilla_planner::view::View;
 use super::overlay;
 use super::rows::{gather, networks};
 
-/// The name of a new network, and the node that `node/name` asks for.
+/// A new network's name, and the node specified by `node/name`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Place<'a> {
     node: Option<NodeId>,
@@ -24,7 +24,7 @@ pub(super) struct Place<'a> {
     crosses_hosts: bool,
 }
 
-/// Splits `node/name`. Refuses a network that no node could create.
+/// Splits `node/name`. Rejects a network that no node could create.
 pub(super) fn place<'a>(
     view: &View<'_>,
     managers: &[Ipv4Addr],
@@ -57,7 +57,7 @@ pub(super) fn place<'a>(
     })
 }
 
-/// The record to commit. Refuses a name that an unmanaged network of an engine has.
+/// Returns the record to commit. Rejects a name that an unmanaged network of an engine has.
 pub(super) fn record(
     view: &View<'_>,
     asked: &Create<'_>,
@@ -97,7 +97,7 @@ fn check_supported(asked: &Create<'_>) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Refuses a driver that the node lacks, or that all nodes lack.
+/// Rejects a driver that the node lacks, or that all nodes lack.
 fn check_driver(
     view: &View<'_>,
     asked: &Create<'_>,
@@ -113,7 +113,7 @@ fn check_driver(
     is_known.then_some(()).ok_or_else(unknown)
 }
 
-/// Refuses a subnet that contains the address of a node or manager: the host with that network would look for it inside.
+/// Rejects a subnet that contains a node's or manager's address, which the host would then route into the network.
 fn check_subnet(
     view: &View<'_>,
     managers: &[Ipv4Addr],

@@ -1,6 +1,6 @@
-//! Networks that cross hosts: what a create may ask for, and how they are shown.
+//! Validates and renders overlay networks.
 //!
-//! **Invariant**: such a network is shown from its record, never as one engine knows its own part.
+//! **Invariant**: an overlay network is rendered from its record, never from one engine's local bridge.
 
 use std::time::Duration;
 
@@ -21,10 +21,10 @@ use crate::forward::exchange::Exchange;
 use crate::forward::fan_out;
 use crate::forward::reply::{self, Outcome};
 
-/// Time limit for a node to say which containers are in its part.
+/// Timeout for fetching a node's endpoints.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Reads what a create asks for, and refuses what the cluster cannot give.
+/// Parses and validates the address options of a create request.
 pub(super) fn wanted(body: &[u8]) -> Result<WantedOverlay, ApiError> {
     let AskedAddresses { subnet, range, mtu } = AskedAddresses::read(body)?;
     let parsed = |text: Option<String>| text.map(|text| text.parse()).transpose();
@@ -49,7 +49,7 @@ pub(super) fn wanted(body: &[u8]) -> Result<WantedOverlay, ApiError> {
     Ok(wanted)
 }
 
-/// The network without its containers, as lists show it.
+/// Returns the network without its containers, as lists show it.
 pub(super) fn listed(network: &Network, members: &[String]) -> Result<Vec<u8>, ApiError> {
     let subnet = network.overlay.as_ref().map(|overlay| overlay.subnet);
     let subnet = subnet.map(|subnet| subnet.to_string()).unwrap_or_default();
@@ -59,7 +59,7 @@ pub(super) fn listed(network: &Network, members: &[String]) -> Result<Vec<u8>, A
         .map_err(|error| unreadable(network, &error))
 }
 
-/// Shows a network with its containers on all nodes.
+/// Renders a network with its containers on all nodes.
 pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange, network: &Network) -> Outcome {
     let scope = exchange.query()?.text("scope").to_owned();
     if !matches!(&*scope, "" | "swarm") {
@@ -67,14 +67,14 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange, network: &Network
     }
     let cluster = proxy.manager.cluster();
     let nodes: Vec<NodeId> = cluster.network_nodes(network.id).collect();
-    // All engines know their part by the same name.
+    // The local bridge has the same name on all engines.
     let path = exchange.route.operation.target(&[&network.name]);
     let call = EngineCall::get(path).at(exchange.version);
     let mut members = Vec::new();
     let mut missing = fan_out::Missing::default();
     if !nodes.is_empty() {
         let asked = fan_out::ask(proxy.fleet.hosts_of(&nodes), &call, PATIENCE).await;
-        // A node may not have made its part yet.
+        // A node may not have created its bridge yet.
         if let Ok((answers, silent)) = asked.merge() {
             missing = silent;
             for (_, answer) in &answers {
@@ -100,7 +100,7 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange, network: &Network
     Ok(reply)
 }
 
-/// The members of `Containers` in an engine's answer, without switches.
+/// Returns the members of `Containers` in an engine's response, without switches.
 fn containers(answer: &[u8], is_switch: impl Fn(&str) -> bool) -> Vec<String> {
     let all = Json::parse(answer)
         .ok()

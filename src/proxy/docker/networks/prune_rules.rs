@@ -1,6 +1,6 @@
-//! Decides which networks of the cluster a prune removes, and what engines prune of their own.
+//! Selects the cluster networks to prune, and the filters for the engines' own prunes.
 //!
-//! **Invariant**: no engine prunes a network of the cluster. It does not know which containers will join.
+//! **Invariant**: an engine never prunes a cluster network, because it cannot know which containers will join.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use flotilla_model::Network;
 use flotilla_model::inventory::NodeInfo;
 use flotilla_planner::view::View;
 
-/// The cluster's networks that pass the filters and that nothing uses.
+/// Returns the cluster's networks that pass the filters and that nothing uses.
 pub(super) fn unused(view: &View<'_>, wanted: &Filters) -> Result<Vec<Arc<Network>>, ApiError> {
     let until = wanted.get("until").next();
     let until = until.map(|until| timestamp::parse(until, view.now));
@@ -43,7 +43,7 @@ fn is_on_wanted(view: &View<'_>, network: &Network, wanted: &Filters) -> bool {
     }
 }
 
-/// The filters for the engines' own networks.
+/// Returns the filters for the engines' own networks.
 pub(super) fn for_engines(wanted: &Filters) -> Filters {
     let mut theirs = wanted.clone();
     theirs.add("label!", labels::NETWORK);
@@ -51,7 +51,7 @@ pub(super) fn for_engines(wanted: &Filters) -> Filters {
 }
 
 /// Returns true if the node can prune with [`for_engines`]. An engine keeps networks that have all labels of `label!`,
-/// not any of them, so with another such label it would prune networks of the cluster.
+/// not any of them, so with another such label it would prune cluster networks.
 pub(super) fn may_prune(node: &NodeInfo, wanted: &Filters) -> bool {
     !wanted.contains("label!") || node.networks.here().is_empty()
 }
@@ -100,7 +100,7 @@ mod tests {
         check(r#"{"node":["host2"]}"#, "");
         check(r#"{"label":["of=back"]}"#, "back");
         check(r#"{"label!":["of=back"]}"#, "front");
-        // All were made at the time 0, which is now.
+        // All networks were created at time 0, which is now.
         check(r#"{"until":["1h"]}"#, "");
     }
 

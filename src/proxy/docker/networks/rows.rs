@@ -1,4 +1,4 @@
-//! Networks as clients see them: the cluster's own under our ids, and unmanaged ones unchanged.
+//! Renders network lists: cluster networks under their cluster IDs, unmanaged networks unchanged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use flotilla_planner::view::View;
 use super::overlay;
 use crate::docker::node_lists::Gathered;
 
-/// The networks that the nodes last listed.
+/// Returns the networks that the nodes last listed.
 pub(super) fn gather(view: &View<'_>) -> Gathered {
     Gathered::kept(view, |node| &node.networks.items)
 }
 
-/// The body of a list. Each of `lists` has the same nodes in the same order. The first one says which networks there
-/// are; the others have those of the cluster that engines leave out because of a filter.
+/// Renders a list. All `lists` have the same nodes in the same order. The first determines the networks; the others
+/// supply cluster networks that the engines filtered out.
 pub(super) fn list(
     view: &View<'_>,
     wanted: &NetworkQuery,
@@ -72,7 +72,7 @@ fn retain_wanted(
     });
 }
 
-/// A network of the cluster, as clients see it.
+/// A cluster network, as clients see it.
 pub(super) struct Ours {
     pub(super) network: Arc<flotilla_model::Network>,
     json: Vec<u8>,
@@ -80,7 +80,7 @@ pub(super) struct Ours {
     node: usize,
 }
 
-/// The cluster's networks. Each is in its engine's words if an engine has it, taken from the first list that names it.
+/// Returns the cluster networks, using the engine's JSON from the first list that has it.
 pub(super) fn ours(view: &View<'_>, lists: &[Gathered]) -> Result<Vec<Ours>, ApiError> {
     let told: Vec<_> = lists.iter().map(|list| there(view, list)).collect();
     let all = view.cluster.networks();
@@ -106,7 +106,7 @@ pub(super) fn ours(view: &View<'_>, lists: &[Gathered]) -> Result<Vec<Ours>, Api
     .collect()
 }
 
-/// The cluster's networks as engines list them, each from the engine of its node.
+/// Returns the cluster's networks as engines list them, each from the engine of its node.
 fn there<'a>(view: &View<'_>, list: &'a Gathered) -> BTreeMap<NetworkId, (usize, Json<'a>)> {
     let all = list.views().filter_map(|(node, json)| {
         let own = OwnNetwork::read(json, view.settings.cluster)?;
@@ -117,7 +117,7 @@ fn there<'a>(view: &View<'_>, list: &'a Gathered) -> BTreeMap<NetworkId, (usize,
     all.collect()
 }
 
-/// The description of a network that no engine has.
+/// Returns the description of a network that no engine has.
 pub(super) fn not_there(network: &flotilla_model::Network) -> Result<String, Malformed> {
     let (spec, name) = (network.spec.as_bytes(), &network.name);
     shown(spec, name, network.id, network.created)
@@ -127,7 +127,7 @@ pub(super) fn unreadable(network: &flotilla_model::Network, error: &Malformed) -
     ApiError::internal(format!("network {}: {error}", network.name))
 }
 
-/// All networks: unmanaged ones from the engines, then the cluster's own.
+/// Returns all networks: unmanaged ones from the engines, then the cluster's own.
 pub(super) fn networks<'a>(
     cluster: ClusterId,
     gathered: &'a Gathered,

@@ -1,8 +1,8 @@
-//! The services of a network that crosses hosts, as `docker network inspect --verbose` shows them.
+//! The services of an overlay network, for `docker network inspect --verbose`.
 //!
 //! Source: moby 28.5.2 `daemon/network.go` and `api/types/network`.
 //!
-//! **Invariant**: the tasks shown are those that new connections go to.
+//! **Invariant**: only tasks that receive new connections are listed.
 
 use std::collections::BTreeMap;
 

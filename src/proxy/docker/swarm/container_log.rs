@@ -1,9 +1,9 @@
-//! The log of one container, line by line, from its engine.
+//! Streams one container's log from its engine, line by line.
 //!
-//! If the node is lost while a client follows, a line says so. The log goes on after its last line once the node is back, or ends
-//! if the container is gone.
+//! If the node is lost while following, a notice is inserted. The log resumes after its last line when the node
+//! returns, or ends if the container is gone.
 //!
-//! **Invariant**: a line is never shown twice.
+//! **Invariant**: no line is retried.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,12 +27,12 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::forward::with_query;
 
-/// The pause before a log is asked for again that has broken off.
+/// Delay before reopening an interrupted log.
 const RESUME: Duration = Duration::from_secs(1);
 /// A longer line is cut into several. Engines cut theirs at 16 KiB.
 const LINE_BYTES: usize = 1 << 20;
 
-/// Largest error that is read from an engine.
+/// Maximum size of an error that is read from an engine.
 const ERROR_BYTES: usize = 64 << 10;
 
 /// The log of one container.
@@ -45,20 +45,20 @@ pub(crate) struct ContainerLog {
     has_terminal: bool,
     state: State,
     decoder: Decoder,
-    /// The line that has begun to arrive.
+    /// The incomplete current line.
     partial: Vec<u8>,
     ready: VecDeque<Line>,
     /// The time of the last line.
     last: Option<Timestamp>,
-    /// A line has said that the stream is lost, and it has not been open since.
+    /// Whether the current interruption has been reported.
     is_loss_told: bool,
 }
 
 enum State {
-    /// Its engine is to be asked.
+    /// The stream needs to be opened.
     Closed,
     Open(Arc<Host>, Box<Incoming>),
-    /// Its stream is over, and the container may still run.
+    /// The stream has ended, but the container may still be running.
     Interrupted,
     Ended,
 }
@@ -86,7 +86,7 @@ impl ContainerLog {
         }
     }
 
-    /// Its lines. They end with the log, or with the container if the client follows.
+    /// Returns the lines up to the end of the log or, if following, until the container exits.
     pub(crate) fn lines(self) -> BoxStream<'static, Line> {
         stream::unfold(self, |mut log| async move {
             let line = log.next().await?;
@@ -176,7 +176,7 @@ impl ContainerLog {
 
     async fn resume_if_running(&mut self) {
         self.state = State::Ended;
-        // An engine ends the log before it says that the container has ended.
+        // An engine closes the log before it reports the exit.
         tokio::time::sleep(RESUME).await;
         let container = self.fleet.inventory.get(&self.container);
         if container.is_some_and(|container| container.state.is_up()) {
@@ -185,7 +185,7 @@ impl ContainerLog {
         }
     }
 
-    /// Has the next request begin after the last line.
+    /// Makes the next request start after the last line.
     fn resume_after_last(&mut self) {
         self.decoder = Decoder::default();
         self.partial.clear();
@@ -204,7 +204,7 @@ impl ContainerLog {
         self.is_loss_told = true;
     }
 
-    /// Says something about the log in the log.
+    /// Inserts a notice into the log.
     fn notice(&mut self, host: &Host, text: &str) {
         let text = format!("[{}] {text}", host.info.name);
         self.ready.push_back(Line::notice(clock::now(), &text));
@@ -222,7 +222,7 @@ impl ContainerLog {
         }
     }
 
-    /// Takes the output of a terminal, which has no frames.
+    /// Consumes TTY output, which has no frames.
     fn take_lines(&mut self, data: &[u8]) {
         for part in data.split_inclusive(|byte| *byte == b'\n') {
             self.partial.extend_from_slice(part);

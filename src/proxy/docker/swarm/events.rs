@@ -1,9 +1,8 @@
-//! Events of services, nodes, secrets, configs and networks that cross hosts, which no engine has: they follow from the difference
-//! between two states.
+//! Publishes events for services, nodes, secrets, configs and overlay networks, which no engine emits.
 //!
-//! Each manager sees the same changes, and tells them to its own clients. What happened before it started is not among them.
+//! Each manager derives them from the state changes since it started, and sends them to its own clients.
 //!
-//! **Invariant**: nothing but clients hears these events.
+//! **Invariant**: only clients consume these events.
 
 use std::sync::Arc;
 
@@ -14,7 +13,7 @@ use futures_util::future::BoxFuture;
 use super::state_diff::{events, network_events, overlays};
 use crate::Proxy;
 
-/// Tells clients what happens to them, until the manager stops.
+/// Publishes swarm events until the manager stops.
 pub fn follow_services(proxy: Arc<Proxy>, mut stopping: Stopping) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut news = proxy.manager.watch();

@@ -1,6 +1,6 @@
 //! `/secrets…` and `/configs…`.
 //!
-//! **Invariant**: the data of a secret is in no answer.
+//! **Invariant**: responses never contain a secret's data.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ impl Named for &Arc<ServiceFile> {
     }
 }
 
-/// Answers requests about secrets and configs.
+/// Handles requests for secrets and configs.
 pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     use Operation as O;
     let kind = match exchange.route.operation {
@@ -127,7 +127,7 @@ async fn body_of(exchange: &mut Exchange) -> Result<String, ApiError> {
         .map_err(|_| ApiError::bad_parameter("invalid JSON: it is not UTF-8"))
 }
 
-/// Finds a secret or a config by id, name, or the beginning of its id.
+/// Finds a secret or a config by ID, name, or ID prefix.
 pub(super) fn named(
     cluster: &Cluster,
     kind: Kind,
@@ -146,7 +146,7 @@ fn spec_of(known: &ServiceFile, data: Vec<u8>) -> FileSpec {
     }
 }
 
-/// A secret without its data, or a config with it.
+/// Returns a secret without its data, or a config with it.
 async fn shown(proxy: &Proxy, known: &ServiceFile) -> Result<String, ApiError> {
     let data = match known.kind {
         Kind::Secret => Vec::new(),
@@ -166,7 +166,7 @@ async fn shown(proxy: &Proxy, known: &ServiceFile) -> Result<String, ApiError> {
     }))
 }
 
-/// Refuses a service with secrets or configs that do not exist.
+/// Rejects a service with secrets or configs that do not exist.
 pub(super) fn check_references(cluster: &Cluster, spec: &ServiceSpec) -> Result<(), ApiError> {
     let container = &spec.task.container;
     for (kind, references) in [

@@ -1,8 +1,8 @@
-//! Pins the image of a service to what its tag means in its registry now. Clients do that themselves since API 1.30.
+//! Pins a service's image to its current registry digest. Clients do this themselves since API 1.30.
 //!
 //! Source: moby 28.5.2 `daemon/cluster/services.go`.
 //!
-//! **Invariant**: a service is taken also if no registry answers. Its client is told.
+//! **Invariant**: if the registry is unreachable, the service is accepted with a warning.
 
 use api_compat::ApiVersion;
 use api_compat::error::ApiError;
@@ -15,10 +15,10 @@ use http::HeaderValue;
 use crate::Proxy;
 use crate::docker::images::in_registry;
 
-/// The first version of which clients pin images.
+/// The first API version in which clients pin images.
 const CLIENTS_PIN: ApiVersion = ApiVersion::new(1, 30);
 
-/// The spec with the image's digest, and a warning if nobody knows it.
+/// Returns the spec with the image's digest, or unchanged with a warning if the lookup fails.
 pub(super) async fn pinned(
     proxy: &Proxy,
     text: String,

@@ -15,10 +15,10 @@ use crate::Proxy;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, Reply, from_manager};
 
-/// What `docker swarm join-token` shows. Engines refuse it at once.
+/// The placeholder that `docker swarm join-token` prints. Engines reject it immediately.
 const NO_TOKEN: &str = "use-flotilla-node-add";
 
-/// Answers requests about the swarm itself.
+/// Handles requests for the swarm itself.
 pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     match exchange.route.operation {
         Operation::SwarmInit => init(proxy, exchange).await,
@@ -40,7 +40,7 @@ pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
 }
 
-/// A 503 as the engine sends it, without `Retry-After`: waiting would not help.
+/// Returns a 503 as the engine sends it, without `Retry-After`: waiting would not help.
 fn refused(why: &str) -> Reply {
     let error = ApiError::unavailable(why);
     reply::json(error.status, error.json_body())
@@ -59,7 +59,7 @@ async fn init(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     }
     let body = exchange.read_json().await?;
     let asked = requests::init(&String::from_utf8_lossy(&body))?;
-    // First, so that no swarm begins with other addresses than those that were asked for.
+    // Set the pool first, so that a swarm never starts with the wrong one.
     if let Some(pool) = &asked.address_pool {
         set_overlay_pool(proxy, pool, &exchange.peer.caller).await?;
     }
@@ -124,7 +124,7 @@ async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     Ok(reply::status(StatusCode::OK))
 }
 
-/// The swarm as clients see it.
+/// Returns the swarm as clients see it.
 fn shown(proxy: &Proxy, tokens: Option<JoinTokens<'_>>) -> Option<String> {
     let cluster = proxy.manager.cluster();
     let swarm = cluster.swarm()?;
@@ -146,7 +146,7 @@ fn shown(proxy: &Proxy, tokens: Option<JoinTokens<'_>>) -> Option<String> {
     }))
 }
 
-/// The member `Swarm` of `docker info`. `None` for a cluster that is no swarm.
+/// Returns the `Swarm` field of `docker info`, or `None` without a swarm.
 pub(crate) async fn in_info(proxy: &Proxy) -> Option<info::Swarm> {
     let cluster = RawValue::from_string(shown(proxy, None)?).ok()?;
     let all = nodes::entries(proxy);

@@ -29,7 +29,7 @@ impl Named for &Arc<Service> {
     }
 }
 
-/// A task with its name: that of its service, its place in it, and its id.
+/// A task with its name, `service.slot.id`.
 #[derive(Clone)]
 struct NamedTask<'a> {
     task: &'a Arc<Task>,
@@ -46,7 +46,7 @@ impl Named for NamedTask<'_> {
     }
 }
 
-/// Why tasks have no node yet. Those of one spec wait for the same, unless each has a node of its own.
+/// The reasons why tasks are pending, shared per spec unless tasks are pinned to nodes.
 #[derive(Default)]
 struct Waiting(BTreeMap<(ServiceId, u64, Option<NodeId>), Option<String>>);
 
@@ -67,7 +67,7 @@ impl Waiting {
     }
 }
 
-/// Answers requests that change nothing.
+/// Handles read-only requests.
 pub(super) fn handle(proxy: &Proxy, exchange: &Exchange) -> Outcome {
     let query = exchange.query()?;
     let filters = Filters::parse(query.text("filters"))?;
@@ -103,7 +103,7 @@ pub(super) fn handle(proxy: &Proxy, exchange: &Exchange) -> Outcome {
     Ok(reply::json(StatusCode::OK, body))
 }
 
-/// Finds a service by id, name, or the beginning of its id.
+/// Finds a service by ID, name, or ID prefix.
 pub(super) fn find_service<'a>(
     view: &View<'a>,
     reference: &str,
@@ -117,7 +117,7 @@ pub(super) fn find_service<'a>(
     find("service", reference, all.into_iter())
 }
 
-/// Finds a task by id, name, or the beginning of its id.
+/// Finds a task by ID, name, or ID prefix.
 pub(super) fn find_task<'a>(view: &View<'a>, reference: &str) -> Result<&'a Arc<Task>, ApiError> {
     find("task", reference, all_tasks(view)).map(|found| found.task)
 }
@@ -145,7 +145,7 @@ fn tasks(proxy: &Proxy, filters: &Filters) -> Result<String, ApiError> {
     filters.validate(filters::TASKS)?;
     let filters = with_node_ids(proxy, filters)?;
     let found = proxy.manager.view(|view| matching(view, &filters))?;
-    // The scheduler is asked, which has a view of its own.
+    // Outside `view`, because the scheduler takes its own.
     let waiting = Waiting::of(proxy, found.iter());
     let shown = proxy.manager.view(|view| {
         let found = found.iter();
@@ -189,7 +189,7 @@ fn matching(view: &View<'_>, filters: &Filters) -> Result<Vec<Arc<Task>>, ApiErr
             service: &task.service.to_string(),
             node: node.as_deref(),
             desired: view.shown_desired(task),
-            // By these the CLI knows that an update is complete.
+            // The CLI uses this filter to detect that an update is complete.
             is_up_to_date: service.is_some_and(|one| one.spec.version == task.spec_version)
                 && !view.is_spared(task),
         })
@@ -197,7 +197,7 @@ fn matching(view: &View<'_>, filters: &Filters) -> Result<Vec<Arc<Task>>, ApiErr
     Ok(tasks.cloned().collect())
 }
 
-/// The labels by which a task is found: those of its container and of its service.
+/// Returns the labels by which a task is found: those of its container and of its service.
 fn labels_of(spec: ServiceSpec) -> BTreeMap<String, String> {
     let mut labels = spec.labels;
     labels.extend(spec.task.container.labels);

@@ -1,6 +1,6 @@
-//! The list of services. Between two requests, only those are rendered anew that have changed.
+//! Caches the service list, re-rendering only services that have changed.
 //!
-//! **Invariant**: a list shows one state of the cluster, whoever has asked before.
+//! **Invariant**: each list reflects a single cluster state, regardless of earlier requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::render;
 
-/// The services as the last list with or without their numbers of tasks had them.
+/// The cached lists, with and without task counts.
 #[derive(Debug, Default)]
 pub(crate) struct Listed {
     plain: Mutex<Known>,
@@ -27,7 +27,7 @@ struct Known {
     items: BTreeMap<ServiceId, Item>,
 }
 
-/// A service, and what filters ask of it.
+/// A rendered service and its filterable fields.
 #[derive(Debug)]
 struct Item {
     id: String,
@@ -38,7 +38,7 @@ struct Item {
 }
 
 impl Listed {
-    /// The services that a client wants to see.
+    /// Renders the services that match the filters.
     pub(super) fn services(
         &self,
         manager: &Manager,

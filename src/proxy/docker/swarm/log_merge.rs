@@ -1,9 +1,9 @@
-//! Several logs as one, ordered by time.
+//! Merges logs by timestamp.
 //!
-//! The oldest line is next once every log has shown its next one. A log that is followed may be silent forever, so it is waited for
-//! only while it delivers its backlog. After that its lines are passed on as they arrive.
+//! The oldest line is emitted once every log has a line ready. A followed log may stay idle forever, so it is awaited
+//! only while it delivers its backlog. After that its lines are emitted as they arrive.
 //!
-//! **Invariant**: each log has one line here at most, however long it is.
+//! **Invariant**: at most one line per log is buffered.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -15,10 +15,10 @@ use tokio::time::{Instant, Sleep};
 
 /// The time for which a followed log may keep the others waiting before it counts as caught up.
 const WAIT_BUDGET: Duration = Duration::from_millis(250);
-/// What each line adds back to that budget. A backlog arrives faster than this, and so stays in order however long it is.
+/// The budget regained per line. A backlog arrives faster than this, so it stays in order however long it is.
 const WAIT_PER_LINE: Duration = Duration::from_millis(2);
 
-/// The logs. `W` says who writes one.
+/// The merged logs. `W` identifies a log's writer.
 pub(super) struct Merged<W> {
     logs: Vec<Log<W>>,
     follows: bool,
@@ -111,7 +111,7 @@ impl<W: Clone> Merged<W> {
         self.logs.is_empty()
     }
 
-    /// Returns the next line and its writer. `None` once all logs have ended. Nothing is lost if the caller stops waiting.
+    /// Returns the next line and its writer, or `None` once all logs have ended. Cancel safe.
     pub(super) async fn next(&mut self) -> Option<(W, Line)> {
         std::future::poll_fn(|context| self.poll(context)).await
     }
@@ -142,7 +142,7 @@ mod tests {
 
     use super::*;
 
-    /// A log with lines at these seconds.
+    /// Returns a log with lines at these seconds.
     fn log(seconds: &[u8]) -> BoxStream<'static, Line> {
         let line = |second: &u8| {
             let line = format!("2026-01-02T03:04:{second:02}Z  x\n");
@@ -181,7 +181,7 @@ mod tests {
         assert_eq!(order(merged, 3).await, [1, 2, 1]);
     }
 
-    /// A followed log whose lines arrive one by one, as an engine sends them.
+    /// Returns a followed log whose lines arrive one by one, as an engine sends them.
     fn paced(seconds: &[u8], pause: Duration) -> BoxStream<'static, Line> {
         let lines = log(seconds).then(move |line| async move {
             tokio::time::sleep(pause).await;

@@ -37,7 +37,7 @@ use crate::Proxy;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome};
 
-/// The pause between two looks for containers that have started since.
+/// Polling interval for newly started containers.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 /// The tasks whose logs a client wants.
@@ -58,12 +58,12 @@ struct Logs {
     fleet: Arc<Fleet>,
     known: BTreeSet<ContainerId>,
     merged: Merged<Writer>,
-    /// The time of the next look for new containers.
+    /// The time of the next poll.
     look_at: Instant,
     stopping: Stopping,
 }
 
-/// Answers with the logs.
+/// Streams the logs.
 pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let query = exchange.query()?;
     if !query.bool("stdout") && !query.bool("stderr") {
@@ -91,7 +91,7 @@ pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
         stopping: proxy.fleet.stopping(),
     };
     logs.join_new();
-    // The client wants the last lines of what was there, and all of what is new.
+    // `tail` applies only to existing containers.
     logs.query.remove("tail");
     let lines = stream::unfold(logs, move |mut logs| async move {
         let (writer, line) = logs.next().await?;
@@ -139,7 +139,7 @@ fn find(view: &View<'_>, exchange: &Exchange) -> Result<(Wanted, bool), ApiError
     Ok((wanted, terminal == Some(true)))
 }
 
-/// The query for each engine. Time and details are always needed.
+/// Returns the query for each engine. Time and details are always needed.
 fn for_engines(query: &Query) -> Query {
     let mut asked = Query::default();
     for key in ["stdout", "stderr", "follow", "since", "tail"] {
@@ -204,7 +204,7 @@ impl Logs {
         }
     }
 
-    /// The containers that have a log.
+    /// Returns the containers that have a log.
     fn started(&self, view: &View<'_>) -> Vec<(ContainerId, Writer)> {
         let is_wanted = |task: &&Arc<Task>| self.wanted.task.is_none_or(|only| only == task.id);
         let tasks = view.cluster.tasks_of(self.wanted.service);

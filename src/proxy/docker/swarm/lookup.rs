@@ -1,18 +1,18 @@
-//! What a reference in a path means: an id, a name, or the beginning of an id, in this order.
+//! Resolves a reference as an ID, a name or an ID prefix, in that order.
 //!
-//! **Invariant**: the first two name one object or none, so that no object hides another.
+//! **Invariant**: an ID or name matches at most one object, so no object hides another.
 
 use api_compat::error::ApiError;
 
 /// An object that can be looked up.
 pub(super) trait Named {
-    /// Its id.
+    /// Returns the object's ID.
     fn id(&self) -> String;
-    /// Its name.
+    /// Returns the object's name.
     fn name(&self) -> &str;
 }
 
-/// Finds the object that `reference` names. `kind` is the word for it in messages.
+/// Finds the object that `reference` names. `kind` names the object type in errors.
 pub(super) fn find<T: Named>(
     kind: &str,
     reference: &str,
@@ -41,7 +41,7 @@ pub(super) fn find<T: Named>(
 mod tests {
     use super::*;
 
-    /// Id and name.
+    /// ID and name.
     #[derive(Clone)]
     struct Object(&'static str, &'static str);
 

@@ -1,7 +1,7 @@
 //! Repairs a service whose network an earlier release has removed.
 //!
-//! The CLI cannot take such a network out of a spec, because `--network-rm` inspects it first. So an update that adds another
-//! network replaces it.
+//! The CLI cannot take such a network out of a spec, because `--network-rm` inspects it first. So an update that adds
+//! another network replaces it.
 //!
 //! **Invariant**: tasks never fall back to the default bridge network without the client asking for it.
 

@@ -1,9 +1,9 @@
-//! `/swarm…`, `/services…`, `/tasks…`, `/nodes…`, `/secrets…` and `/configs…`: the cluster as a swarm, once somebody has asked for one.
+//! `/swarm…`, `/services…`, `/tasks…`, `/nodes…`, `/secrets…` and `/configs…`: the swarm API, once it is enabled.
 //!
-//! Lists are made from the state and the inventory, so no engine is asked. What a body means is in `api_compat::swarm`, and what
-//! follows from a change is decided by the leader.
+//! Lists come from the state and the inventory, without engine requests. `api_compat::swarm` parses the bodies, and the
+//! leader reconciles changes.
 //!
-//! **Invariant**: without a swarm, every answer is that of an engine outside of one.
+//! **Invariant**: without a swarm, all responses match those of an engine that is not in one.
 
 mod container_log;
 mod events;
@@ -39,7 +39,7 @@ pub(crate) use crate::docker::swarm::services::Rollback;
 pub(crate) use container_log::ContainerLog;
 pub use events::follow_services;
 
-/// Answers requests about the swarm and what is in it.
+/// Handles requests for the swarm and its objects.
 pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     use Operation as O;
     let operation = exchange.route.operation;
@@ -68,7 +68,7 @@ pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
 }
 
-/// The version of an object that the client has seen. `kind` is the word for it in messages.
+/// Returns the version of an object that the client has seen. `kind` names the object type in errors.
 fn version_in(exchange: &Exchange, kind: &str) -> Result<u64, ApiError> {
     let query = exchange.query()?;
     let version = query.text("version");

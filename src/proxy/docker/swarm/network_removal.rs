@@ -1,9 +1,9 @@
-//! Networks whose last users are tasks that are about to go.
+//! Delays the removal of a network until its stopping tasks have left.
 //!
-//! `docker stack rm` removes networks some milliseconds after the services in them. Swarm mode refuses that while tasks are
-//! stopping; here the request waits for them.
+//! `docker stack rm` removes networks milliseconds after their services. Swarm mode rejects that while tasks are
+//! stopping; Flotilla waits.
 //!
-//! **Invariant**: nobody waits for a task that is to run.
+//! **Invariant**: a removal never waits for a task that should keep running.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use flotilla_planner::view::View;
 use crate::Proxy;
 use crate::forward::reply::from_manager;
 
-/// Time limit for tasks to stop.
+/// Timeout for tasks to stop.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Waits until tasks that are not needed any more have left a network. Fails if a service needs it.
@@ -32,12 +32,13 @@ pub(crate) async fn until_tasks_have_left(
             }
         }
     };
-    // What is still there then is named by the refusal.
+    // After a timeout, the removal's error lists the remaining containers.
     let _ = tokio::time::timeout(PATIENCE, left).await;
     Ok(())
 }
 
-/// Returns true if all containers that run in the network are tasks that are about to go, and there are any. Ended ones keep no network.
+/// Returns true if the network has running containers and all are tasks being shut down. Exited containers do not
+/// count.
 fn is_being_left(view: &View<'_>, network: &Network) -> bool {
     let is_leaving = |placement: &Placement| match &placement.owner {
         Owner::Task { service, task, .. } => {

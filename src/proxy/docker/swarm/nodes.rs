@@ -1,9 +1,9 @@
-//! `/nodes…`: the engines and the managers of the cluster, as the nodes of a swarm.
+//! `/nodes…`: presents engines and managers as swarm nodes.
 //!
-//! An engine is a worker. A manager that runs beside an engine is one node with it; one that does not is a node without tasks. Each
-//! manager has told the state where it runs, so that all give the same answer.
+//! An engine is a worker. A manager and an engine on one host form one node; a standalone manager is a node without
+//! tasks. Each manager's host is in the replicated state, so all managers return the same list.
 //!
-//! **Invariant**: each manager finds itself in this list, by the id that it gives as its own in `docker info`.
+//! **Invariant**: each manager is listed under the node ID that it reports in `docker info`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -36,12 +36,12 @@ const UNKNOWN_ADDRESS: &str = "0.0.0.0";
 /// The version that nodes without an engine show.
 const OURSELVES: &str = concat!("Flotilla ", env!("CARGO_PKG_VERSION"));
 
-/// An engine, a manager, or both in one place.
+/// An engine, a manager, or both on one host.
 #[derive(Debug, Clone)]
 pub(super) struct Entry {
     id: String,
     name: String,
-    /// The time since which it is as it is.
+    /// The time of the last status change.
     since: Timestamp,
     engine: Option<(Arc<flotilla_model::Node>, Arc<Host>)>,
     manager: Option<Known>,
@@ -57,7 +57,7 @@ impl Named for &Entry {
     }
 }
 
-/// Answers requests about nodes.
+/// Handles requests for nodes.
 pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let all = entries(proxy);
     if exchange.route.operation == Operation::NodeList {
@@ -71,7 +71,7 @@ pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
 }
 
-/// All nodes: first the engines by name, then the managers that are beside none of them.
+/// Returns all nodes: engines by name, then standalone managers.
 pub(super) fn entries(proxy: &Proxy) -> Vec<Entry> {
     let cluster = proxy.manager.cluster();
     let mut managers: BTreeMap<Option<NodeId>, Vec<Known>> = BTreeMap::new();
@@ -105,7 +105,7 @@ pub(super) fn entries(proxy: &Proxy) -> Vec<Entry> {
     entries
 }
 
-/// The entry of this manager.
+/// Returns the entry of this manager.
 pub(super) fn own<'a>(proxy: &Proxy, all: &'a [Entry]) -> Option<&'a Entry> {
     let me = proxy.manager.id();
     let is_own = |entry: &&Entry| entry.manager.as_ref().is_some_and(|it| it.id == me);
@@ -127,13 +127,13 @@ fn all_managers(proxy: &Proxy) -> Vec<Known> {
         .unwrap_or_else(|| vec![alone()])
 }
 
-/// The address of a manager without its port.
+/// Returns the address of a manager without its port.
 fn host_of(manager: &Known) -> Option<String> {
     let (host, _) = manager.address.as_deref()?.rsplit_once(':')?;
     Some(host.trim_matches(['[', ']']).to_owned())
 }
 
-/// The IP address at which an engine's host is reached.
+/// Returns the IP address at which an engine's host is reached.
 fn address_of(host: &Host) -> String {
     let fallback = match host.info.endpoint.published_address() {
         Some(address) if address.parse::<IpAddr>().is_ok() => address,
@@ -181,7 +181,7 @@ async fn update(proxy: &Proxy, mut exchange: Exchange, entry: Entry) -> Outcome 
     };
     if version != entry.version() {
         let is_as_asked = node.availability == availability && node.labels == wanted.labels;
-        // An earlier leader has carried it out.
+        // An earlier leader has applied the update.
         if exchange.attempt.is_repeated && is_as_asked {
             return Ok(reply::status(StatusCode::OK));
         }
@@ -219,18 +219,18 @@ async fn remove(proxy: &Proxy, exchange: Exchange, entry: Entry) -> Outcome {
 }
 
 impl Entry {
-    /// Its id.
+    /// Returns the node ID.
     pub(super) fn id(&self) -> &str {
         &self.id
     }
 
-    /// The address by which it is reached, with the port if it is a manager's.
+    /// Returns the manager's address and port, or an empty string.
     pub(super) fn address(&self) -> String {
         let manager = self.manager.as_ref().and_then(|it| it.address.clone());
         manager.unwrap_or_default()
     }
 
-    /// The IP address of its host.
+    /// Returns the IP address of its host.
     pub(super) fn host(&self) -> String {
         let engine = self.engine.as_ref().map(|(_, host)| address_of(host));
         let manager =
@@ -253,13 +253,13 @@ impl Entry {
         }
     }
 
-    /// Changes with the settings that clients can change.
+    /// Returns a hash of the settings that clients can update.
     fn version(&self) -> u64 {
         let Some((node, _)) = &self.engine else {
             return 1;
         };
         let settings = format!("{:?} {:?}", node.availability, node.labels);
-        // FNV-1a, cut to what JavaScript can count.
+        // FNV-1a, truncated to JavaScript's safe integer range.
         let hash = settings
             .bytes()
             .fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {

@@ -1,6 +1,6 @@
-//! Services and tasks as clients see them: the state's records, and what is seen of the containers.
+//! Renders services and tasks from their records and observed containers.
 //!
-//! **Invariant**: nothing here decides. What a client reads is what the cluster decides by.
+//! **Invariant**: nothing is decided here. Clients see the same data that the cluster acts on.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +15,13 @@ use flotilla_model::inventory::Container;
 use flotilla_model::{NetworkId, Service, ServiceId, Slot, Task, UpdateState};
 use flotilla_planner::view::View;
 
-/// A service. `with_status` adds the numbers of its tasks.
+/// Renders a service. `with_status` adds task counts.
 pub(super) fn service(view: &View<'_>, service: &Service, with_status: bool) -> String {
     let spec = normalize::service_spec(&service.spec.text);
     service_with_spec(view, service, &spec, with_status)
 }
 
-/// A service, with swarm mode's defaults in its spec.
+/// Renders a service with swarm mode's defaults in its spec.
 pub(super) fn service_with_defaults(view: &View<'_>, service: &Service) -> String {
     let spec = normalize::service_spec_with_defaults(&service.spec.text);
     service_with_spec(view, service, &spec, false)
@@ -66,7 +66,7 @@ fn service_with_spec(view: &View<'_>, service: &Service, spec: &str, with_status
     })
 }
 
-/// The service's own address in each of its networks.
+/// Returns the service's virtual IP in each of its networks.
 fn virtual_ips(view: &View<'_>, service: &Service) -> Vec<show::VirtualIp> {
     let addresses = service.addresses.iter();
     let shown = addresses.map(|(network, address)| show::VirtualIp {
@@ -76,7 +76,7 @@ fn virtual_ips(view: &View<'_>, service: &Service) -> Vec<show::VirtualIp> {
     shown.collect()
 }
 
-/// The service's ports with the numbers that the cluster chose.
+/// Returns the service's ports with the numbers that the cluster chose.
 fn ports(service: &Service, spec: Option<&ServiceSpec>) -> Vec<PortConfig> {
     let asked = spec.into_iter().flat_map(|spec| &spec.ports);
     let chosen = service.spec.ports.iter();
@@ -87,7 +87,7 @@ fn ports(service: &Service, spec: Option<&ServiceSpec>) -> Vec<PortConfig> {
     ports.collect()
 }
 
-/// An address with the length of its network's prefix. Clients refuse a whole list that has one without.
+/// Formats an address in CIDR notation. Clients reject the whole list if a prefix length is missing.
 fn with_prefix(view: &View<'_>, network: NetworkId, address: &str) -> String {
     let network = view.cluster.network(network);
     let overlay = network.and_then(|network| network.overlay.as_ref());
@@ -120,7 +120,7 @@ fn status(view: &View<'_>, service: &Service, spec: Option<&ServiceSpec>) -> sho
     }
 }
 
-/// Returns true if a service runs to its end. Reads no more of its spec than that, since lists have many tasks.
+/// Returns true if the service is a job. Parses only the mode, since lists have many tasks.
 fn is_job(spec: &str) -> bool {
     let spec = json_view::View::parse(spec.as_bytes()).ok();
     let mode = spec.and_then(|spec| spec.get_folded("Mode"));
@@ -133,7 +133,7 @@ fn is_job(spec: &str) -> bool {
 /// Normalized task specs by service and spec version, so that a list normalizes each only once.
 pub(super) type TaskSpecs = BTreeMap<(ServiceId, u64), String>;
 
-/// A task. `why_it_waits` says why it has no node yet.
+/// Renders a task. `why_it_waits` explains why it is not scheduled yet.
 pub(super) fn task(
     view: &View<'_>,
     task: &Task,
@@ -165,7 +165,7 @@ pub(super) fn task(
         service_spec: spec,
         service: &task.service.to_string(),
         slot: match task.slot {
-            // Clients count the slots of a job from 0, and leave that out.
+            // Job slots are zero-based, and slot 0 is omitted.
             Slot::Replica(number) if is_job => {
                 Some(number.saturating_sub(1)).filter(|slot| *slot > 0)
             }
@@ -199,7 +199,7 @@ pub(super) fn task(
     .json_with_spec(normalized)
 }
 
-/// The ports that a task has on its node for clients, as its engine lists them.
+/// Returns a task's host-mode ports, as its engine lists them.
 fn host_ports(spec: &str, container: &Container) -> Vec<PortConfig> {
     let asked = ServiceSpec::parse(spec).map_or_else(|_| Vec::new(), |spec| spec.ports);
     let asked = asked.into_iter();
@@ -226,7 +226,7 @@ fn host_ports(spec: &str, container: &Container) -> Vec<PortConfig> {
     ports.collect()
 }
 
-/// The networks that a task has joined, each with its address there.
+/// Returns the networks that a task has joined, each with its address there.
 fn attachments(view: &View<'_>, container: Option<&Container>) -> Vec<(String, String)> {
     let joined = container.into_iter().flat_map(|one| &one.crossing);
     let joined = joined.filter_map(|joined| {

@@ -81,7 +81,8 @@ pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     reply::ok_json(&serde_json::json!({"Warnings": warnings}))
 }
 
-/// A rollback that a client asks for. The request does not say to which spec, so the next leader cannot tell whether it is done.
+/// A requested rollback. The request does not name the target spec, so the next leader cannot detect that it was
+/// applied.
 #[derive(Debug)]
 pub(crate) struct Rollback {
     service: ServiceId,
@@ -109,7 +110,7 @@ impl Rollback {
         })
     }
 
-    /// Returns true if the service has gone back.
+    /// Returns true if the rollback has been applied.
     pub(crate) fn is_done(&self, cluster: &Cluster) -> bool {
         let now = cluster.service(self.service);
         now.is_some_and(|now| now.version != self.version && *now.spec.text == *self.spec)
@@ -141,14 +142,13 @@ fn id_of(proxy: &Proxy, exchange: &Exchange) -> Result<ServiceId, ApiError> {
     proxy.manager.view(find)
 }
 
-/// The credentials that a client sends along. An empty set of them is none.
+/// Returns the client's registry credentials, unless they are empty.
 fn registry_auth(exchange: &Exchange) -> Option<String> {
     let auth = exchange.headers().get(REGISTRY_AUTH)?.to_str().ok()?;
     (!auth.is_empty()).then(|| auth.to_owned())
 }
 
-/// Reads the spec in the body of an update, and returns it with warnings. Refuses what can only be decided when a service is
-/// created.
+/// Parses an update's spec and returns it with warnings. Rejects changes to immutable fields.
 async fn changed_spec_in(
     proxy: &Proxy,
     exchange: &mut Exchange,
@@ -172,7 +172,7 @@ fn with_network_ids(proxy: &Proxy, text: &str) -> Result<String, ApiError> {
         .view(|view| kept::with_network_ids(text, |network| find_for_service(view, network)))
 }
 
-/// Reads the spec in a body. Refuses ports that nobody would open.
+/// Parses the spec in the body. Rejects ports that the ingress cannot serve.
 async fn spec_in(proxy: &Proxy, exchange: &mut Exchange) -> Result<String, ApiError> {
     let body = exchange.read_json().await?;
     let text = String::from_utf8(body.to_vec())

@@ -1,6 +1,6 @@
-//! Decides which events of services, nodes, secrets, configs and networks that cross hosts lie between two states.
+//! Derives events for services, nodes, secrets, configs and overlay networks from two states.
 //!
-//! **Invariant**: the events follow from the two states alone, so all managers tell the same.
+//! **Invariant**: events depend only on the two states, so all managers report the same ones.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use flotilla_model::{Network, Node, NodeId, Service, ServiceFile};
 use flotilla_state::Cluster;
 use jiff::Timestamp;
 
-/// Something that has happened to a service, node, secret, config or network.
+/// An event of a service, node, secret, config or network.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Event {
     kind: &'static str,
@@ -21,7 +21,7 @@ pub(super) struct Event {
     pub(super) at: Timestamp,
 }
 
-/// The events that lie between two states of a swarm.
+/// Returns the swarm events between two states.
 pub(super) fn events(before: &Cluster, now: &Cluster) -> Vec<Event> {
     if now.swarm().is_none() && before.swarm().is_none() {
         return Vec::new();
@@ -74,7 +74,7 @@ pub(super) fn overlays(cluster: &Cluster) -> impl Iterator<Item = &Arc<Network>>
     cluster.networks().filter(|network| network.crosses_hosts())
 }
 
-/// The events of networks that cross hosts between two states.
+/// Returns the overlay network events between two states.
 pub(super) fn network_events(before: &Cluster, now: &Cluster) -> Vec<Event> {
     let changed = move || {
         now.networks_changed_since(before)
@@ -123,7 +123,7 @@ fn of_file(file: &ServiceFile, action: &'static str, at: Timestamp) -> Event {
     }
 }
 
-/// The event of a changed service, with what is old and new of it.
+/// Returns a service's update event, with old and new values.
 fn updated(old: &Service, new: &Service) -> Event {
     let mut event = of_service(new, "update", new.updated_at);
     let state = |service: &Service| {
@@ -188,7 +188,7 @@ fn changed_node(old: &Node, new: &Node, at: Timestamp) -> Option<Event> {
 }
 
 impl Event {
-    /// The line for clients.
+    /// Returns the line for clients.
     pub(super) fn line(&self, nanos: i64) -> Vec<u8> {
         let event = serde_json::json!({
             "Type": self.kind,

@@ -1,6 +1,6 @@
-//! The cluster in `docker info`: rows for the managers and for each node, and sums over all nodes.
+//! The cluster in `docker info`: rows for managers and nodes, and totals.
 //!
-//! **Invariant**: what a node has that is down does not count, but its containers do.
+//! **Invariant**: the totals include a down node's containers but not its resources.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use jiff::Timestamp;
 
 use super::versions::OURSELVES;
 
-/// Begins with the rows for the cluster as a whole.
+/// Creates the cluster-wide rows.
 pub(super) fn begin(cluster: &Cluster, nodes: usize, joining: usize, now: Timestamp) -> Pool {
     let plural = if nodes == 1 { "" } else { "s" };
     let row = |key: &str, value: String| (key.to_owned(), value);
@@ -31,7 +31,7 @@ pub(super) fn begin(cluster: &Cluster, nodes: usize, joining: usize, now: Timest
     }
 }
 
-/// Adds how many managers there are, which one leads, and a warning for each that does not answer.
+/// Adds the manager count, the leader, and a warning for each unreachable manager.
 pub(super) fn add_managers(pool: &mut Pool, managers: &[Known]) {
     if managers.len() < 2 {
         return;
@@ -125,7 +125,7 @@ pub(super) fn add_node(
     row.rows(&mut pool.rows);
 }
 
-/// Two clusters over one engine harm each other. It comes to that if a manager starts without its data and without `--join`.
+/// Warns that two clusters share an engine, which happens if a manager starts without its data and without `--join`.
 fn another_cluster(node: &NodeName, containers: usize) -> String {
     let plural = if containers == 1 { "" } else { "s" };
     format!(
@@ -182,7 +182,7 @@ mod tests {
     use flotilla_planner::view::testing::{World, node};
     use flotilla_state::Command;
 
-    /// Adds node 1 of the cluster to an empty answer.
+    /// Adds node 1 of the cluster to an empty response.
     fn info(world: &World) -> Pool {
         let mut pool = Pool::default();
         let now = Timestamp::from_second(7).expect("a time");

@@ -31,15 +31,15 @@ use crate::forward::reply::{self, Outcome, Reply};
 use crate::forward::{any_node, fan_out, with_query};
 use crate::server::tls;
 
-/// Time for which the advertised version is kept. It is recomputed earlier if a node comes or goes.
+/// How long the advertised version is cached, unless the number of nodes changes.
 const ADVERTISED_FOR: Duration = Duration::from_secs(1);
-/// Time limit for the engine of a one-node cluster. After that its last known answer is used.
+/// Timeout for the engine of a single-node cluster. After that its last known response is used.
 const ONE_ENGINE_PATIENCE: Duration = Duration::from_secs(2);
-/// Time limit for disk usage: engines walk all their volumes for it.
+/// Timeout for disk usage: engines walk all their volumes for it.
 const DISK_USAGE_PATIENCE: Duration = Duration::from_secs(30);
 
-/// The identity in replies, and the newest API version that any reply has named. That version never drops while the
-/// manager runs, or long-lived clients would break when an older node joins.
+/// The cached identity and the highest API version advertised so far. That version never drops while the manager runs,
+/// or long-lived clients would break when an older node joins.
 #[derive(Debug, Default)]
 pub(crate) struct Advertised(Mutex<Kept>);
 
@@ -49,7 +49,7 @@ struct Kept {
     identity: Option<(Instant, usize, Identity)>,
 }
 
-/// The identity headers of a reply sent now.
+/// Returns the current identity headers for responses.
 pub(crate) fn identity(proxy: &Proxy) -> Identity {
     let hosts = proxy.fleet.hosts();
     let now = clock::instant();
@@ -77,7 +77,7 @@ pub(crate) fn identity(proxy: &Proxy) -> Identity {
     identity
 }
 
-/// Answers requests about the system as a whole.
+/// Handles requests for the system as a whole.
 pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let agent = exchange.headers().get(USER_AGENT);
     let is_cli = agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Docker-Client/"));
@@ -109,7 +109,7 @@ fn ping(proxy: &Proxy, operation: Operation) -> Reply {
     reply
 }
 
-/// `GET /version`: with one node, its engine's own answer plus a component for Flotilla.
+/// `GET /version`: with one node, its engine's own response plus a component for Flotilla.
 async fn version(proxy: &Proxy, client: ApiVersion) -> Outcome {
     let identity = identity(proxy);
     let ours = our_component(proxy);
@@ -135,7 +135,7 @@ fn our_component(proxy: &Proxy) -> String {
     versions::component(hosts.len(), ready, proxy.fleet.joining().len())
 }
 
-/// Asks the only engine. Returns `None` if it does not answer in time.
+/// Queries the only engine. Returns `None` on failure or timeout.
 async fn ask_only(host: &Arc<Host>, path: &str, client: ApiVersion) -> Option<bytes::Bytes> {
     let asked = host.ask(EngineCall::get(path).at(client));
     tokio::time::timeout(ONE_ENGINE_PATIENCE, asked)
@@ -145,8 +145,8 @@ async fn ask_only(host: &Arc<Host>, path: &str, client: ApiVersion) -> Option<by
         .map(|answer| answer.body)
 }
 
-/// `GET /info`: with one node, its engine's own answer. With several, their last known answers, so that no node delays
-/// it.
+/// `GET /info`: with one node, its engine's own response. With several, their last known responses, so that no node
+/// delays it.
 async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer, is_cli: bool) -> Outcome {
     let invalid_response =
         |error: Malformed| ApiError::internal(format!("an engine's info: {error}"));
@@ -200,7 +200,7 @@ async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer, is_cli: boo
     Ok(reply::json(StatusCode::OK, body))
 }
 
-/// The names of containers that wait, with a reason for all that have the same one.
+/// Formats the waiting containers, grouped by reason.
 fn by_reason(waiting: &BTreeMap<String, String>) -> String {
     let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (name, why) in waiting {
@@ -294,7 +294,7 @@ async fn disk_usage(proxy: &Proxy, exchange: Exchange) -> Outcome {
     Ok(reply)
 }
 
-/// One node's containers, rendered as in lists.
+/// Returns one node's containers, rendered as in lists.
 fn shown_containers(
     list: Json<'_>,
     host: &Host,

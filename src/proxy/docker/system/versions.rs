@@ -1,6 +1,7 @@
-//! The versions that the cluster names as its own, although its engines may differ.
+//! The versions that the cluster advertises for its possibly different engines.
 //!
-//! **Invariant**: the API version never drops while the manager runs, or long-lived clients would break when an older node joins.
+//! **Invariant**: the API version never drops while the manager runs, or long-lived clients would break when an older
+//! node joins.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,8 +19,8 @@ const REFERENCE_ENGINE: &str = "28.5.2";
 /// Lowest API version to advertise if any node supports it: newer clients refuse to speak to older engines.
 const ADVERTISED_AT_LEAST: ApiVersion = ApiVersion::new(1, 44);
 
-/// The newest version that all nodes which are up support. `None` if there are no nodes. `engines` says of each whether it is
-/// up, and its newest version. `before` is what clients were told before.
+/// Returns the newest version that all live nodes support, or `None` without nodes. `engines` has each node's liveness
+/// and maximum version; `before` is the previously advertised version.
 pub(super) fn advertised(
     engines: &[(bool, ApiVersion)],
     before: Option<ApiVersion>,
@@ -38,7 +39,7 @@ pub(super) fn advertised(
     Some(common.max(floor).max(before.unwrap_or(common)))
 }
 
-/// The identity of a cluster of these engines: the oldest one's, with what all of them have.
+/// Returns the cluster's identity: the oldest engine version and the features common to all engines.
 pub(super) fn identity(engines: &[Arc<Facts>], api_version: ApiVersion) -> Identity {
     let versions = engines.iter().map(|facts| facts.version.as_str());
     let oldest = versions.min_by_key(|version| numbers(version));
@@ -60,7 +61,7 @@ fn numbers(version: &str) -> Vec<u64> {
         .collect()
 }
 
-/// The operating system and architecture that most nodes have.
+/// Returns the operating system and architecture that most nodes have.
 pub(super) fn majority(platforms: impl Iterator<Item = (String, String)>) -> (String, String) {
     let mut counts: BTreeMap<(String, String), usize> = BTreeMap::new();
     for platform in platforms {
@@ -82,7 +83,7 @@ pub(super) fn component(nodes: usize, ready: usize, joining: usize) -> String {
     format!("{{\"Name\":\"Flotilla\",\"Version\":{version},\"Details\":{details}}}")
 }
 
-/// The answer of the only engine to `GET /version`, with `ours` among its components.
+/// Returns the response of the only engine to `GET /version`, with `ours` among its components.
 pub(super) fn of_one(body: &[u8], identity: &Identity, ours: &str) -> Result<Vec<u8>, Malformed> {
     let mut edit = Edit::new(body)?;
     let root = edit.root();
@@ -97,7 +98,7 @@ pub(super) fn of_one(body: &[u8], identity: &Identity, ours: &str) -> Result<Vec
     Ok(edit.finish())
 }
 
-/// The answer to `GET /version` for several engines. `os_and_arch` is their platform.
+/// Returns the response to `GET /version` for several engines. `os_and_arch` is their platform.
 pub(super) fn of_all(identity: &Identity, os_and_arch: &(String, String), ours: &str) -> String {
     let (os, arch) = os_and_arch;
     let details = serde_json::json!({
@@ -166,7 +167,7 @@ mod tests {
         // A node that is down does not count, unless all are.
         check("1.51 1.48!", "", "1.51");
         check("1.50! 1.48!", "", "1.48");
-        // Clients that go on would break.
+        // Connected clients would break.
         check("1.48", "1.51", "1.51");
     }
 

@@ -91,11 +91,11 @@ async fn make_on_the_only_one(
     Ok(reply)
 }
 
-/// Records a volume that the engine has created. Without a record it could be taken for a stray, and a manager that starts while
-/// the node is down would not know of it.
+/// Records a volume that the engine has created. Without a record it could be taken for a stray, and a manager that
+/// starts while the node is down would not know of it.
 async fn record(proxy: &Proxy, host: &Host, name: &str, caller: &Caller) -> Result<(), ApiError> {
     let Some(spec) = host.volumes().spec(name) else {
-        // The node was lost before it listed the volume, or somebody has removed it on the engine.
+        // The node was lost before it listed the volume, or the volume was removed directly on the engine.
         return host.ready().map_err(from_engine);
     };
     let added = proxy.manager.add_volume(spec, Some(host.info.id), caller);
@@ -126,7 +126,7 @@ async fn make_there(
     Ok(name)
 }
 
-/// Turns a failed create, or an engine's refusal of it, into the client's error.
+/// Converts a failed create, or an engine's rejection of it, into the client's error.
 fn check_created(
     name: &str,
     outcome: Result<Option<EngineReply>, flotilla_control::Error>,
@@ -140,7 +140,7 @@ fn check_created(
     }
 }
 
-/// Adds the prefix that an engine puts before its refusal of a create.
+/// Adds the prefix that an engine puts before its rejection of a create.
 fn in_a_create(name: &str, error: flotilla_control::Error) -> ApiError {
     let error = from_manager(error);
     if error.status == StatusCode::CONFLICT {

@@ -1,6 +1,6 @@
 //! Decides which volumes a list shows.
 //!
-//! **Invariant**: a volume that a compose project's list shows belongs to that project. Compose removes what it finds.
+//! **Invariant**: a volume that a Compose project's list shows belongs to that project. Compose removes what it finds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,15 +18,15 @@ use super::records::rendered;
 use super::rows::{Place, Row, Source, rows};
 use crate::docker::node_lists::Gathered;
 
-/// A request for a list, with all that is known to answer it.
+/// A list request and the data to serve it.
 pub(super) struct Listing<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) wanted: &'a VolumeQuery,
     /// The lists that the nodes last sent.
     pub(super) kept: &'a Gathered,
-    /// The engines' own answers, if only they know which volumes are in use.
+    /// The engines' filtered lists, if the query depends on which volumes are in use.
     pub(super) asked: Option<&'a Gathered>,
-    /// The nodes whose volumes belong to the compose project in the filters, or `None` for all nodes.
+    /// The nodes whose volumes belong to the Compose project in the filters, or `None` for all nodes.
     pub(super) project_nodes: Option<BTreeSet<NodeId>>,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct Listing<'a> {
 type ByPlace<'a> = Vec<((usize, String), Listed<'a>)>;
 
 impl Listing<'_> {
-    /// The body of the list. `silent` says why nodes cannot be asked: their volumes are shown as last seen.
+    /// Renders the list. `silent` has the errors of unreachable nodes, whose volumes are shown as last seen.
     pub(super) fn body(&self, silent: &[String]) -> Result<Vec<u8>, ApiError> {
         let mut body = br#"{"Volumes":["#.to_vec();
         body.extend_from_slice(&self.items()?.join(&b','));
@@ -47,8 +47,8 @@ impl Listing<'_> {
     fn items(&self) -> Result<Vec<Vec<u8>>, ApiError> {
         let present = by_place(self.kept);
         let asked = self.asked.map(by_place);
-        // Compose 5 recreates a container whose mount is not named as the project's list names the volume, so a project on one
-        // node gets no `node/` before its names.
+        // Compose 5 recreates a container whose mount is not named as the project's list names the volume, so a project
+        // on one node gets no `node/` before its names.
         let is_one_node = self
             .project_nodes
             .as_ref()
@@ -73,7 +73,7 @@ impl Listing<'_> {
         Ok(items)
     }
 
-    /// Returns true if the volume passes the filters by node, project and use. `is_kept` is the engine's word.
+    /// Returns true if the volume passes the node, project and usage filters. `is_kept` is the engine's result.
     fn shows(&self, volume: &Listed<'_>, is_kept: bool) -> bool {
         let node = &self.kept.nodes[volume.node].info;
         let record = self.cluster.volume(Realm::DEFAULT, &volume.name);
@@ -98,7 +98,7 @@ impl Listing<'_> {
                 || home.is_none_or(|home| home == node.id))
     }
 
-    /// The volume of a record that no node lists, if it passes the filters.
+    /// Returns the volume of a record that no node lists, if it passes the filters.
     fn recorded(&self, name: &str) -> Result<Option<Vec<u8>>, ApiError> {
         let Some(record) = self.cluster.volume(Realm::DEFAULT, name) else {
             return Ok(None);
@@ -127,7 +127,7 @@ impl Listing<'_> {
         self.cluster.volume_users(volume.realm, &volume.spec.name) > 0
     }
 
-    /// The rows of the whole list. Strays and volumes with a deferred removal are left out.
+    /// Returns the rows of the whole list. Strays and volumes with a deferred removal are left out.
     fn rows(&self, present: &ByPlace<'_>) -> Vec<Row> {
         let nodes = || self.kept.nodes.iter().enumerate();
         let due: BTreeSet<(usize, &str)> = nodes()
@@ -153,7 +153,7 @@ impl Listing<'_> {
         rows(&listed, &due, &superseded, &names, &places)
     }
 
-    /// The places of the volumes that have a record, by name.
+    /// Returns the places of the volumes that have a record, by name.
     fn places(&self) -> BTreeMap<&str, Place> {
         let index = |id| self.kept.nodes.iter().position(|node| node.info.id == id);
         let places = self.cluster.volumes().map(|volume| {
@@ -169,7 +169,7 @@ impl Listing<'_> {
     }
 }
 
-/// All volumes that the nodes list, sorted by node index and name.
+/// Returns all volumes that the nodes list, sorted by node index and name.
 fn by_place(gathered: &Gathered) -> ByPlace<'_> {
     let mut all: Vec<_> = gathered
         .views()
@@ -207,9 +207,9 @@ fn warnings(silent: &[String]) -> String {
     format!("[{}]", warnings.collect::<Vec<_>>().join(","))
 }
 
-/// Returns true if a volume's use matches the `dangling` filter. `is_kept` is the engine's word, which knows only its
-/// own containers. `is_used` comes from the reservations on all nodes, if the volume has a record. Only `is_used` counts
-/// if the volume is on `several` nodes or on none.
+/// Applies the `dangling` filter. `is_kept` is the engine's result, which covers only its own containers. `is_used`
+/// comes from the reservations on all nodes, if the volume has a record, and alone decides if the volume is on
+/// `several` nodes or on none.
 fn use_is_wanted(
     dangling: Option<bool>,
     is_kept: bool,
@@ -258,7 +258,7 @@ mod tests {
         world
     }
 
-    /// `unused` is what the engine of host1 says to the filter `dangling`.
+    /// `unused` is host1's response to the `dangling` filter.
     #[track_caller]
     fn check(world: &World, filters: &str, unused: Option<&[&str]>, expected: &str) {
         let mut query = Query::default();
@@ -341,7 +341,7 @@ mod tests {
         assert!(!use_is_wanted(Some(true), true, Some(true), false));
         assert!(!use_is_wanted(Some(true), false, Some(false), false));
         assert!(use_is_wanted(Some(false), true, None, false));
-        // On several nodes or none, only the reservations of all nodes tell.
+        // On several nodes or none, only the reservations decide.
         assert!(use_is_wanted(Some(true), false, Some(false), true));
         assert!(!use_is_wanted(Some(true), true, Some(true), true));
         assert!(use_is_wanted(Some(false), false, Some(true), true));

@@ -20,11 +20,11 @@ pub(super) struct Found {
     pub(super) in_part: bool,
 }
 
-/// The error for a name that stands for different volumes on several nodes.
+/// The error for a name that matches different volumes on several nodes.
 #[derive(Debug)]
 pub(super) struct Ambiguous {
     pub(super) error: ApiError,
-    /// A node whose volume belongs to a compose project. Compose cannot name a volume by its node.
+    /// A node whose volume belongs to a Compose project. Compose cannot name a volume by its node.
     pub(super) of_project: Option<NodeId>,
 }
 
@@ -40,13 +40,13 @@ impl Found {
         self.nodes.len() < 2 || self.record.as_ref().is_some_and(is_recorded)
     }
 
-    /// The ids of its nodes.
+    /// Returns the IDs of its nodes.
     pub(super) fn node_ids(&self) -> Vec<NodeId> {
         self.nodes.iter().map(|node| node.info.id).collect()
     }
 
-    /// The node to ask about the volume, or `None` if only a record exists. Fails if several nodes have different
-    /// volumes of this name, unless their project is on one of them.
+    /// Returns the node to query, or `None` if only a record exists. Fails if several nodes have different volumes of
+    /// this name, unless their project is on one of them.
     pub(super) fn one(
         &self,
         view: &View<'_>,
@@ -85,7 +85,7 @@ pub(super) fn find(view: &View<'_>, reference: &str) -> Found {
     }
     let by_node = reference.split_once('/');
     let by_node = by_node.map(|(node, name)| on_node(view, node, name));
-    // A volume that is nowhere keeps the name that the client used.
+    // An unknown volume keeps the client's reference as its name.
     by_node
         .filter(|by_node| !by_node.is_nothing())
         .unwrap_or(found)
@@ -173,7 +173,7 @@ fn on_node(view: &View<'_>, node: &str, name: &str) -> Found {
     }
 }
 
-/// The error for a name that stands for different volumes on several nodes.
+/// Returns the error for a name that matches different volumes on several nodes.
 pub(super) fn ambiguous(name: &str, nodes: &[Arc<Node>]) -> ApiError {
     let nodes: Vec<_> = nodes.iter().map(|node| node.info.name.as_str()).collect();
     let ways: Vec<_> = nodes.iter().map(|node| format!("{node}/{name}")).collect();
@@ -267,7 +267,7 @@ mod tests {
         check(&world, "nfs", "host2");
         let three = "volume own exists on host1 and host2 and host3: use host1/own or host2/own or host3/own";
         check(&world, "own", &format!("{three} false"));
-        // With a compose project that runs on host2, its volume is meant.
+        // The name resolves to the volume on the Compose project's node.
         let project = json!({"com.docker.compose.project": "app"});
         let own = json!({"Name": "own", "Driver": "local", "Labels": project});
         (1..=3).for_each(|number| world.lists_volumes(number, &json!([own])));

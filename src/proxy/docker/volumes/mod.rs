@@ -37,7 +37,7 @@ use remove::no_such_volume;
 
 pub(crate) use records::unmade;
 
-/// Answers requests about volumes.
+/// Handles requests for volumes.
 pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     if proxy.fleet.only().is_none() {
         proxy.fleet.until_listed().await;
@@ -62,7 +62,7 @@ pub(crate) fn is_known(proxy: &Proxy, reference: &str) -> bool {
         .is_nothing()
 }
 
-/// The name of the volume that a reference means, and its node.
+/// Resolves a reference to a volume's name and node.
 pub(crate) fn place_of(
     proxy: &Proxy,
     reference: &str,
@@ -78,8 +78,8 @@ pub(crate) fn place_of(
     })
 }
 
-/// Lists volumes. In a one-node cluster the engine answers itself, unless there are records that it does not know, or
-/// volumes with secrets, which nobody is shown. Else the lists last read are used, unless only the engines know the answer.
+/// Lists volumes. A single-node cluster forwards to its engine, unless there are records unknown to it or hidden
+/// volumes with secrets. Otherwise the inventory is used, unless the query needs data that only engines have.
 async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let query = exchange.query()?;
     let wanted = VolumeQuery::parse(&query)?;
@@ -124,7 +124,7 @@ async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     Ok(reply)
 }
 
-/// Passes the request to the volume's engine. Records are shown from memory.
+/// Forwards the request to the volume's engine. Records are shown from memory.
 async fn pass(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let reference = exchange.name().to_owned();
     let found = proxy.manager.view(|view| find(view, &reference));
@@ -140,7 +140,7 @@ async fn pass(proxy: &Proxy, exchange: Exchange) -> Outcome {
     forward(&host, &target, exchange).await
 }
 
-/// Shows a volume as its engine does, else from its record.
+/// Renders a volume as its engine does, else from its record.
 async fn show(proxy: &Proxy, reference: &str, version: ApiVersion) -> Outcome {
     let found = proxy.manager.view(|view| find(view, reference));
     if let Some(host) = its_host(proxy, &found, reference)? {
@@ -161,7 +161,7 @@ async fn show(proxy: &Proxy, reference: &str, version: ApiVersion) -> Outcome {
     }
 }
 
-/// The engine to ask about a volume; see [`Found::one`].
+/// Returns the engine to query for a volume; see [`Found::one`].
 fn its_host(proxy: &Proxy, found: &Found, reference: &str) -> Result<Option<Arc<Host>>, ApiError> {
     let one = proxy.manager.view(|view| found.one(view, reference));
     let one = one.map_err(|Ambiguous { error, of_project }| {
@@ -175,8 +175,8 @@ fn its_host(proxy: &Proxy, found: &Found, reference: &str) -> Result<Option<Arc<
     Ok(one.and_then(|node| proxy.fleet.host(&node)))
 }
 
-/// The error for a volume whose node cannot be asked. Compose 2 inspects a project's volumes first, so here it learns
-/// why the project cannot start.
+/// Extends the error for a volume on a down node. Compose 2 inspects volumes first, so this is the error that its user
+/// sees.
 pub(crate) fn on_lost_node(mut error: ApiError, host: &Host, volume: &str) -> ApiError {
     if !host.is_up() {
         error.message = format!(

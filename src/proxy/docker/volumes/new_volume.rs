@@ -1,6 +1,6 @@
-//! Decides on a new volume: its name, whether it can be created, and whether an existing volume is meant.
+//! Validates a volume create and resolves its name and node.
 //!
-//! **Invariant**: as on an engine, a create whose volume exists returns that volume.
+//! **Invariant**: as on an engine, creating an existing volume returns that volume.
 
 use api_compat::error::ApiError;
 use api_compat::volume_create::{
@@ -21,7 +21,7 @@ pub(super) enum NewVolume {
     MakeOn(NodeId, VolumeSpec),
 }
 
-/// Decides on a create. Fails as an engine would. `made_up_name` is for a volume without a name.
+/// Plans a create, failing as an engine would. `made_up_name` is used for an anonymous volume.
 pub(super) fn new_volume(
     view: &View<'_>,
     wanted: VolumeCreate,
@@ -43,7 +43,7 @@ pub(super) fn new_volume(
     }
 }
 
-/// The refusal of a volume that only a swarm can have.
+/// Rejects CSI cluster volumes.
 pub(super) fn check_supported(wanted: &VolumeCreate) -> Result<(), ApiError> {
     if wanted.is_cluster_volume {
         return Err(ApiError::not_implemented(
@@ -54,7 +54,7 @@ pub(super) fn check_supported(wanted: &VolumeCreate) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// The spec of the volume. Refuses one that no node could create.
+/// Returns the spec of the volume. Rejects one that no node could create.
 fn spec(
     view: &View<'_>,
     wanted: VolumeCreate,
@@ -99,7 +99,7 @@ fn check_driver(view: &View<'_>, spec: &VolumeSpec) -> Result<(), ApiError> {
     check_local_options(name, spec.options.as_ref().unwrap_or(&Default::default()))
 }
 
-/// The volume to record. If a node already has one of that name, that one is recorded.
+/// Returns the volume to record. If a node already has one of that name, that one is recorded.
 fn recorded(view: &View<'_>, spec: VolumeSpec) -> Result<NewVolume, ApiError> {
     let name = &spec.name;
     let found = find(view, name);
@@ -116,8 +116,8 @@ fn recorded(view: &View<'_>, spec: VolumeSpec) -> Result<NewVolume, ApiError> {
     }
 }
 
-/// The volume to create on this node. If the node has one of that name, that one is meant. A superseded volume comes back
-/// into use this way.
+/// Returns the spec to create on this node, preferring an existing volume of that name. This also reactivates a
+/// superseded volume.
 fn made_on(view: &View<'_>, spec: VolumeSpec, node: &Node) -> Result<VolumeSpec, ApiError> {
     let name = &spec.name;
     let found = find(view, name).nodes;

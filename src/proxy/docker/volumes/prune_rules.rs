@@ -12,8 +12,8 @@ use flotilla_planner::view::View;
 
 use super::records::is_nowhere;
 
-/// The names of records that no node has a volume for and that the filters select. Volumes in use are kept when the
-/// removal is committed.
+/// Returns the names of records that no node has a volume for and that the filters select. Volumes in use are kept when
+/// the removal is committed.
 pub(super) fn unused_records(view: &View<'_>, wanted: &Filters) -> Result<Vec<String>, ApiError> {
     if wanted.contains("node") {
         return Ok(Vec::new());
@@ -34,7 +34,7 @@ pub(super) fn unused_records(view: &View<'_>, wanted: &Filters) -> Result<Vec<St
     Ok(volumes.map(|volume| volume.spec.name.clone()).collect())
 }
 
-/// Returns true for volumes that engines prune. Volumes with options or another driver may be more than a folder.
+/// Returns true for volumes that engines prune. Volumes with options or another driver may be more than a directory.
 fn is_prunable(spec: &VolumeSpec) -> bool {
     spec.driver == LOCAL_DRIVER && spec.options.as_ref().is_none_or(BTreeMap::is_empty)
 }

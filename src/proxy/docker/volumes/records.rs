@@ -1,4 +1,4 @@
-//! Shows the record of a volume as an engine shows a new volume, without a mount point.
+//! Renders the record of a volume as an engine shows a new volume, without a mount point.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ pub(super) fn is_nowhere(volume: &Volume) -> bool {
     volume.residence.nodes().next().is_none()
 }
 
-/// The volumes that are on no node yet, as an engine's `system/df` shows a volume that takes no space.
+/// Returns the volumes that are on no node yet, as an engine's `system/df` shows a volume that takes no space.
 pub(crate) fn unmade(cluster: &Cluster) -> Result<Vec<Vec<u8>>, ApiError> {
     let unmade = cluster.volumes().filter(|volume| is_nowhere(volume));
     let shown = unmade.map(|volume| {

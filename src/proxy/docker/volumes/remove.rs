@@ -22,7 +22,7 @@ use crate::forward::fan_out::{self, Parts};
 use crate::forward::reply::{self, Outcome, from_manager, ok_json};
 use crate::forward::with_query;
 
-/// Removes a volume. A name that stands for different volumes on several nodes is refused, even with force: the client
+/// Removes a volume. A name that matches different volumes on several nodes is rejected, even with force: the client
 /// must choose the data to delete by `node/name`.
 pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let reference = exchange.name();
@@ -57,7 +57,7 @@ pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
 }
 
-/// The engine's error for a volume that it does not have.
+/// Returns the engine's error for a volume that it does not have.
 pub(super) fn no_such_volume(reference: &str) -> ApiError {
     ApiError::not_found(format!("get {reference}: no such volume"))
 }
@@ -71,7 +71,7 @@ struct Pruned {
     space_reclaimed: u64,
 }
 
-/// Fails if a container is being made anew that has volumes. They look unused until it is there.
+/// Fails while a container with volumes is being recreated, because they appear unused until it exists.
 fn expect_none_awaited(proxy: &Proxy) -> Result<(), ApiError> {
     let cluster = proxy.manager.cluster();
     let mut awaited = cluster.being_made();
@@ -84,13 +84,13 @@ fn expect_none_awaited(proxy: &Proxy) -> Result<(), ApiError> {
     }
 }
 
-/// Has every node prune its own volumes. Records that no node has a volume for follow the same rules.
+/// Prunes every node's volumes, and by the same rules the records that are not on any node.
 pub(super) async fn prune_all(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let mut query = exchange.query()?;
     let mut wanted = Filters::parse(query.text("filters"))?;
     wanted.validate(filters::VOLUME_PRUNE)?;
     if exchange.version < ApiVersion::new(1, 42) && !wanted.contains("all") {
-        // The rule of older clients, spelt out for engines that are called at a newer version.
+        // Make the older API's default explicit for engines that are called with a newer version.
         wanted.add("all", "true");
         query.set("filters", &wanted.to_json());
     }
@@ -119,7 +119,7 @@ pub(super) async fn prune_all(proxy: &Proxy, exchange: Exchange) -> Outcome {
     Ok(reply)
 }
 
-/// Prunes one node, while no container gets volumes there. The second value names the removed volumes.
+/// Prunes one node while holding its volume lock. Also returns the removed volumes' names.
 async fn prune_one(
     proxy: &Proxy,
     host: Arc<Host>,

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The place of a volume, by its record.
+/// A volume's recorded location.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Place {
     /// On no node so far.
@@ -37,8 +37,8 @@ pub(super) enum Source {
 }
 
 /// Builds the rows of a list. `listed` are volumes as nodes list them, each with the index of its node in `nodes`.
-/// Volumes of healthy nodes come first. Volumes that are `due` for a deferred removal are left out. A name gets its node
-/// in front if the volume is `superseded`, or if several nodes have an unrecorded volume of that name.
+/// Volumes of healthy nodes come first. Volumes that are `due` for a deferred removal are left out. A name gets its
+/// node in front if the volume is `superseded`, or if several nodes have an unrecorded volume of that name.
 pub(super) fn rows(
     listed: &[(usize, &str)],
     due: &BTreeSet<(usize, &str)>,
@@ -157,7 +157,7 @@ mod tests {
         check("n1/a!", &[], "");
         check("n1/a! n2/a", &[], "a");
         check("n1/a!", &[("a", On(Some(1)))], "a*");
-        // A volume replaced while its node was out: it never gets the bare name back, even if the new one is gone.
+        // A volume replaced while its node was down: it never gets the bare name back, even if the new one is gone.
         check("n1/a~ n2/a", &[("a", On(Some(1)))], "n1/a a");
         check("n1/a~ n2/a", &[], "n1/a a");
         check("n1/a~", &[], "n1/a");
