@@ -25,7 +25,7 @@ pub(super) async fn send(proxy: &Proxy, transport: Transport) -> Outcome {
         match source.next().await {
             Ok(bytes) => Some((Ok(Frame::data(bytes?)), Some(source))),
             Err(error) => {
-                tracing::error!(%error, "a backup broke off");
+                tracing::error!(%error, "backup failed");
                 Some((Err(BoxError::from(error)), None))
             }
         }
@@ -42,8 +42,8 @@ fn check(transport: Transport) -> Result<(), ApiError> {
         Transport::Unix | Transport::Tls => Ok(()),
         Transport::Loopback | Transport::Tcp | Transport::Browser | Transport::Manager => {
             Err(ApiError::forbidden(
-                "a backup has the key of the cluster, so it is sent only by the manager's unix socket, or by TLS to a client with a \
-             certificate",
+                "a backup contains the cluster key, so it is sent only over the manager's unix socket, or over TLS to \
+                 a client with a certificate",
             ))
         }
     }
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_key_leaves_only_to_clients_that_are_known() {
+    fn backup_requires_an_authenticated_transport() {
         for (transport, expected) in [
             (Transport::Unix, true),
             (Transport::Tls, true),

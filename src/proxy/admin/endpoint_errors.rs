@@ -8,12 +8,12 @@ use flotilla_model::Endpoint;
 use crate::forward::reply::from_manager;
 
 /// Converts the error of a failed join.
-pub(super) fn not_added(endpoint: &Endpoint, error: flotilla_control::Error) -> ApiError {
+pub(super) fn join_error(endpoint: &Endpoint, error: flotilla_control::Error) -> ApiError {
     refused(endpoint, "cannot join", error)
 }
 
 /// Converts the error of a failed endpoint change.
-pub(super) fn not_moved(
+pub(super) fn endpoint_change_error(
     node: &str,
     endpoint: &Endpoint,
     error: flotilla_control::Error,
@@ -35,7 +35,7 @@ fn refused(endpoint: &Endpoint, verdict: &str, error: flotilla_control::Error) -
         flotilla_control::Error::Engine(flotilla_engine::Error::InvalidResponse {
             why, ..
         }) => ApiError::conflict(format!(
-            "what listens at {endpoint} is no Docker Engine, or none that can be understood: {why}"
+            "the server at {endpoint} is not a compatible Docker Engine: {why}"
         )),
         flotilla_control::Error::Conflict(why) => {
             ApiError::conflict(format!("the engine at {endpoint} {verdict}: {why}"))
@@ -54,9 +54,9 @@ mod tests {
         let endpoint: Endpoint = "tcp://10.0.0.1:2375".parse().expect("an endpoint");
         let node: NodeName = "10.0.0.1".parse().expect("a name");
         let check = |error: flotilla_control::Error, status: u16, expected: &str| {
-            let told = not_added(&endpoint, error);
-            assert_eq!(told.message, expected);
-            assert_eq!(told.status.as_u16(), status);
+            let actual = join_error(&endpoint, error);
+            assert_eq!(actual.message, expected);
+            assert_eq!(actual.status.as_u16(), status);
         };
         let refused = std::io::Error::other("connection refused");
         let unreachable = flotilla_engine::Error::Unreachable {

@@ -13,18 +13,19 @@ use crate::forward::reply::{self, Outcome, from_manager};
 pub(super) fn list(proxy: &Proxy) -> Outcome {
     let mut all = managers(proxy)?.list();
     all.sort_by(|a, b| (&a.address, a.id).cmp(&(&b.address, b.id)));
-    reply::ok_json(&all.into_iter().map(shown).collect::<Vec<_>>())
+    reply::ok_json(&all.into_iter().map(render).collect::<Vec<_>>())
 }
 
 /// Responds with the join token for managers.
-pub(super) async fn token(proxy: &Proxy, asked: AskToken, caller: Caller) -> Outcome {
+pub(super) async fn token(proxy: &Proxy, request: AskToken, caller: Caller) -> Outcome {
     let managers = managers(proxy)?;
     let Some(address) = managers.address() else {
         return Err(ApiError::conflict(
-            "this manager listens for no others: start it with `--listen tcp://0.0.0.0:2376` besides its socket",
+            "this manager does not listen for other managers: start it with `--listen tcp://0.0.0.0:2376` besides its \
+             socket",
         ));
     };
-    if asked.rotate {
+    if request.rotate {
         let rotated = proxy.manager.rotate_join_token(caller).await;
         rotated.map_err(from_manager)?;
     }
@@ -36,23 +37,23 @@ pub(super) async fn token(proxy: &Proxy, asked: AskToken, caller: Caller) -> Out
 
 /// Transfers leadership to another manager.
 pub(super) async fn step_down(proxy: &Proxy) -> Outcome {
-    managers(proxy)?.step_down().await.map_err(refused)?;
+    managers(proxy)?.step_down().await.map_err(member_error)?;
     Ok(reply::status(StatusCode::NO_CONTENT))
 }
 
 /// Removes a manager by address or ID prefix.
 pub(super) async fn remove(proxy: &Proxy, manager: &str, force: bool) -> Outcome {
     let removed = managers(proxy)?.remove(manager, force).await;
-    removed.map_err(refused)?;
+    removed.map_err(member_error)?;
     Ok(reply::status(StatusCode::NO_CONTENT))
 }
 
 pub(super) fn managers(proxy: &Proxy) -> Result<&Managers, ApiError> {
     let managers = proxy.settings.managers.as_deref();
-    managers.ok_or_else(|| ApiError::unavailable("this manager is alone"))
+    managers.ok_or_else(|| ApiError::unavailable("this manager has no peers"))
 }
 
-fn refused(error: MemberError) -> ApiError {
+fn member_error(error: MemberError) -> ApiError {
     let text = error.to_string();
     match error {
         MemberError::Unknown(_) => ApiError::not_found(text),
@@ -69,7 +70,7 @@ fn refused(error: MemberError) -> ApiError {
     }
 }
 
-fn shown(known: Known) -> Manager {
+fn render(known: Known) -> Manager {
     Manager {
         id: known.id.to_string(),
         address: known.address,

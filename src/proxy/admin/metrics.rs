@@ -17,7 +17,7 @@ pub(crate) fn is_scrape<B>(request: &Request<B>) -> bool {
 }
 
 /// Renders the metrics. Only the leader reports usage, so that engines are not sampled once per manager.
-pub(crate) fn answer(proxy: &Proxy, query: Option<&str>) -> Outcome {
+pub(crate) fn respond(proxy: &Proxy, query: Option<&str>) -> Outcome {
     let query = Query::parse(query.unwrap_or_default())?;
     let leads = proxy.manager.leader() == Leader::Me;
     let measures = leads && query.bool_or("usage", true);

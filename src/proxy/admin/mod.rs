@@ -42,20 +42,20 @@ use http::header::CONTENT_TYPE;
 use http::{Method, Request, StatusCode};
 
 use crate::Proxy;
-use crate::admin::endpoint_errors::{not_added, not_moved};
+use crate::admin::endpoint_errors::{endpoint_change_error, join_error};
 use crate::failover::attempt::for_client;
 use crate::forward::exchange::read_body;
 use crate::forward::reply::{self, Outcome, Reply, from_manager};
 use crate::server::cross_origin::Transport;
 
-pub(super) use routes::is_ours;
+pub(super) use routes::is_admin_path;
 use routes::{Operation, lookup};
 
 /// Timeout for sampling usage for the node list.
-const MEASURING: Duration = Duration::from_secs(2);
+const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Answers one request.
-pub(super) async fn answer(
+pub(super) async fn respond(
     proxy: &Arc<Proxy>,
     mut request: Request<Body>,
     caller: Caller,
@@ -65,7 +65,7 @@ pub(super) async fn answer(
     let Some(operation) = lookup(request.method(), uri.path()) else {
         return reply::error(&ApiError::page_not_found());
     };
-    tracing::debug!(?operation, "asked");
+    tracing::debug!(?operation, "admin request");
     let query = Query::parse(uri.query().unwrap_or_default());
     let content_type = request.headers().get(CONTENT_TYPE).cloned();
     let content_type = content_type.as_ref().and_then(|value| value.to_str().ok());
@@ -86,7 +86,7 @@ pub(super) async fn answer(
                     operation => perform(&proxy, operation, &query, &body, caller).await,
                 }
             };
-            let broken = || Err(ApiError::internal("the manager failed: its log says why"));
+            let broken = || Err(ApiError::internal("internal error: see the manager's log"));
             to_its_end(work).await.unwrap_or_else(broken)
         }
         Err(error) => Err(error),
@@ -96,7 +96,7 @@ pub(super) async fn answer(
 }
 
 /// Returns true if the request removes a manager or node that this manager knows.
-pub(super) fn removes_what_is_there(proxy: &Proxy, method: &Method, path: &str) -> bool {
+pub(super) fn removes_known_member(proxy: &Proxy, method: &Method, path: &str) -> bool {
     match lookup(method, path) {
         Some(Operation::RemoveManager(manager)) => {
             managers::managers(proxy).is_ok_and(|managers| managers.knows(&manager))
@@ -117,7 +117,7 @@ async fn perform(
         Operation::List => {
             let mut nodes = list(proxy);
             if query.bool("usage") {
-                let used = proxy.fleet.measure(MEASURING).await;
+                let used = proxy.fleet.measure(USAGE_TIMEOUT).await;
                 for node in &mut nodes {
                     let id = node.id.as_ref().and_then(|id| id.parse::<NodeId>().ok());
                     node.used_memory_bytes = id.and_then(|id| Some(used.get(&id)?.memory_bytes));
@@ -142,8 +142,8 @@ async fn perform(
             reply::ok_json(&proxy.manager.plan_rebalance(limit).await)
         }
         Operation::Rebalance => {
-            let asked: AskRebalance = crate::admin::requests::read_json(body)?;
-            let begun = proxy.manager.rebalance(asked.max_moves).await;
+            let request: AskRebalance = crate::admin::requests::read_json(body)?;
+            let begun = proxy.manager.rebalance(request.max_moves).await;
             reply::ok_json(&begun.map_err(from_manager)?)
         }
         Operation::Settings => reply::ok_json(&shown_policy(&proxy.manager.cluster().policy())),
@@ -213,22 +213,24 @@ async fn explain(proxy: &Proxy, container: &str) -> Outcome {
     }
     let found = proxy.container(container).ok().map(|(_, found)| found);
     // A superseded container's name may now belong to another container.
-    let is_ours = found
+    let is_current = found
         .as_ref()
         .is_none_or(|found| found.superseded.is_none());
-    let decision = is_ours.then(|| proxy.manager.explain(container)).flatten();
-    let waits = match &found {
-        Some(found) if is_ours => waits(proxy, found).await,
+    let decision = is_current
+        .then(|| proxy.manager.explain(container))
+        .flatten();
+    let wait_reason = match &found {
+        Some(found) if is_current => wait_reason(proxy, found).await,
         _ => None,
     };
     let Some(mut decision) = decision else {
         return Err(crate::admin::render::no_decision(
             container,
             found.as_deref(),
-            waits,
+            wait_reason,
         ));
     };
-    decision.since = waits.or_else(|| {
+    decision.since = wait_reason.or_else(|| {
         let node = &found.as_ref()?.host.name;
         let has_moved = decision.node.as_deref() != Some(node.as_str());
         has_moved.then(|| format!("It has moved to {node} since"))
@@ -237,7 +239,7 @@ async fn explain(proxy: &Proxy, container: &str) -> Outcome {
 }
 
 /// Returns the reason why a container waits for its lost node.
-async fn waits(proxy: &Proxy, container: &Container) -> Option<String> {
+async fn wait_reason(proxy: &Proxy, container: &Container) -> Option<String> {
     let node = &container.host;
     if !proxy.fleet.lost().contains_key(&node.id) {
         return None;
@@ -248,15 +250,15 @@ async fn waits(proxy: &Proxy, container: &Container) -> Option<String> {
 }
 
 async fn plan(proxy: &Proxy, query: &Query, body: &Bytes) -> Outcome {
-    let asked = crate::admin::requests::plan(body)?;
-    let losing = match asked.lose {
+    let request = crate::admin::requests::plan(body)?;
+    let losing = match request.lose {
         Some(node) => {
-            let because = match asked.drain {
+            let because = match request.drain {
                 true => MoveReason::Planned,
                 false => MoveReason::Lost,
             };
             let plan = proxy.manager.node_loss_plan(find(proxy, &node)?, because);
-            let volumes = match asked.with_volumes {
+            let volumes = match request.with_volumes {
                 true => WithVolumes::Leave,
                 false => WithVolumes::Stay,
             };
@@ -264,11 +266,11 @@ async fn plan(proxy: &Proxy, query: &Query, body: &Bytes) -> Outcome {
         }
         None => None,
     };
-    let Some(create) = asked.create else {
+    let Some(create) = request.create else {
         let plan = proxy.manager.plan(None, losing.as_ref());
         return reply::ok_json(&plan.map_err(from_manager)?);
     };
-    let (create, count) = (create.to_string(), asked.count.unwrap_or(1));
+    let (create, count) = (create.to_string(), request.count.unwrap_or(1));
     let plan = order(proxy, create.as_bytes(), query.clone(), |order| {
         proxy.manager.plan(Some((order, count)), losing.as_ref())
     });
@@ -307,7 +309,7 @@ fn order<T>(
 async fn add(proxy: &Proxy, body: &Bytes) -> Outcome {
     let (member, labels) = crate::admin::requests::new_node(body)?;
     let added = proxy.manager.add_node(&member, labels).await;
-    let node = added.map_err(|error| not_added(&member.endpoint, error))?;
+    let node = added.map_err(|error| join_error(&member.endpoint, error))?;
     let body = serde_json::to_vec(&node_of(proxy, node)?)
         .map_err(|error| ApiError::internal(error.to_string()))?;
     Ok(reply::json(StatusCode::CREATED, body))
@@ -327,7 +329,7 @@ async fn set_endpoint(proxy: &Proxy, reference: &str, body: &Bytes) -> Outcome {
     let changed = proxy.manager.set_node_endpoint(node, &endpoint, address);
     changed
         .await
-        .map_err(|error| not_moved(reference, &endpoint, error))?;
+        .map_err(|error| endpoint_change_error(reference, &endpoint, error))?;
     reply::ok_json(&node_of(proxy, node)?)
 }
 
@@ -344,7 +346,7 @@ fn find(proxy: &Proxy, reference: &str) -> Result<NodeId, ApiError> {
     }
     Err(ApiError::not_found(match joining(proxy, reference) {
         Some((endpoint, reason)) => format!(
-            "the engine at {0} is no node yet ({reason}): `flotilla node rm {0}` gives it up",
+            "the engine at {0} has not joined yet ({reason}): remove it with `flotilla node rm {0}`",
             endpoint.shown()
         ),
         None => format!("No such node: {reference}"),
@@ -353,12 +355,12 @@ fn find(proxy: &Proxy, reference: &str) -> Result<NodeId, ApiError> {
 
 /// Finds a pending engine by endpoint or configured name, with the reason why it has not joined.
 fn joining(proxy: &Proxy, reference: &str) -> Option<(Endpoint, String)> {
-    let is_meant = |endpoint: &Endpoint| {
+    let is_match = |endpoint: &Endpoint| {
         let name = proxy.manager.given_name(endpoint);
         endpoint.shown() == reference || name.is_some_and(|name| name.as_str() == reference)
     };
     let mut joining = proxy.fleet.joining().into_iter();
-    joining.find(|(endpoint, _)| is_meant(endpoint))
+    joining.find(|(endpoint, _)| is_match(endpoint))
 }
 
 /// Returns all nodes, sorted by name, then the engines that have not joined yet.

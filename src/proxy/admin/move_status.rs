@@ -5,7 +5,7 @@ use flotilla_model::{VolumeMove as Known, VolumeMovePhase};
 use flotilla_planner::view::View;
 
 /// Returns the move's status, without byte counts.
-pub(super) fn shown(view: &View<'_>, known: &Known) -> VolumeMove {
+pub(super) fn render(view: &View<'_>, known: &Known) -> VolumeMove {
     let containers: Vec<_> = known.running.values().cloned().collect();
     let runs = |name: &&String| {
         let placement = view.cluster.placement_named(known.realm, name);

@@ -7,7 +7,7 @@ use crate::Proxy;
 use crate::forward::reply::{self, Outcome};
 
 /// Number of networks checked concurrently.
-const AT_ONCE: usize = 8;
+const CONCURRENCY: usize = 8;
 
 /// Checks all overlay networks, in name order.
 pub(super) async fn check_all(proxy: &Proxy) -> Outcome {
@@ -18,7 +18,7 @@ pub(super) async fn check_all(proxy: &Proxy) -> Outcome {
     let checks: Vec<_> = checks
         .map(|network| proxy.manager.check_network(network))
         .collect();
-    let checks: Vec<_> = stream::iter(checks).buffered(AT_ONCE).collect().await;
+    let checks: Vec<_> = stream::iter(checks).buffered(CONCURRENCY).collect().await;
     reply::ok_json(&checks.into_iter().flatten().collect::<Vec<_>>())
 }
 
@@ -30,7 +30,8 @@ pub(super) async fn check(proxy: &Proxy, reference: &str) -> Outcome {
     let check = proxy.manager.check_network(&network).await;
     let check = check.ok_or_else(|| {
         ApiError::conflict(format!(
-            "network {} does not cross hosts, so there is nothing to check: `docker network create -d overlay` makes one that does",
+            "network {} is not an overlay network, so there is nothing to check: create one with `docker network \
+             create -d overlay`",
             network.name
         ))
     })?;

@@ -44,10 +44,10 @@ pub(super) fn joining(endpoint: &Endpoint, reason: String) -> Node {
 
 /// Describes a node. `health` is `None` if its endpoint cannot be used.
 pub(super) fn one(view: &View<'_>, node: &flotilla_model::Node, health: Option<Health>) -> Node {
-    let seen = view.inventory.node(node.id).map(AsRef::as_ref);
+    let observed = view.inventory.node(node.id).map(AsRef::as_ref);
     let counts = view.inventory.counts(&node.id);
-    let promised = view.cluster.totals(node.id);
-    let counted = seen.is_some_and(|seen| seen.usage_known);
+    let committed = view.cluster.totals(node.id);
+    let counted = observed.is_some_and(|observed| observed.usage_known);
     let last_seen = health.as_ref().map(|health| health.last_seen);
     let (state, message) = status(view, node, health, counted);
     let message = with_maintenance(node, message, view.now);
@@ -58,7 +58,7 @@ pub(super) fn one(view: &View<'_>, node: &flotilla_model::Node, health: Option<H
             labels: node.labels.clone(),
             availability: node.availability,
         },
-        description: Some(description(node, seen)),
+        description: Some(description(node, observed)),
         status: admin_api::Status {
             state,
             message,
@@ -68,9 +68,9 @@ pub(super) fn one(view: &View<'_>, node: &flotilla_model::Node, health: Option<H
         // Reservations count where nothing has been observed since the manager started.
         containers: counts
             .containers
-            .max(usize::try_from(promised.placements).unwrap_or(usize::MAX)),
+            .max(usize::try_from(committed.placements).unwrap_or(usize::MAX)),
         running: counts.running,
-        reserved: amount(promised.claimed.saturating_add(counts.unmanaged_claims)),
+        reserved: amount(committed.claimed.saturating_add(counts.unmanaged_claims)),
         used_memory_bytes: None,
         generic: generic(view, node.id),
         counted,
@@ -87,11 +87,11 @@ fn superseded(view: &View<'_>, node: &flotilla_model::Node) -> Vec<Superseded> {
         .filter_map(|container| {
             let was = container.superseded.as_ref()?.name.to_string();
             let name = container.name();
-            let is_clear = inventory.named(&name).len() == 1;
+            let is_unique = inventory.named(&name).len() == 1;
             let now = cluster.placement_named(Realm::DEFAULT, &was);
             Some(Superseded {
                 kind: Kind::Container,
-                name: if is_clear {
+                name: if is_unique {
                     name
                 } else {
                     format!("{}/{name}", node.name)
@@ -136,7 +136,7 @@ fn status(
     counted: bool,
 ) -> (State, String) {
     let Some(health) = health else {
-        let why = "its endpoint cannot be used: the manager's log says why";
+        let why = "its endpoint cannot be used: see the manager's log";
         return (State::Down, why.to_owned());
     };
     match health.liveness {
@@ -146,7 +146,7 @@ fn status(
         Liveness::Ready => {
             let why = match view.leftover_tasks(node.id).first() {
                 Some(task) => format!("stopping leftover tasks, such as {}", task.name()),
-                None => "its containers are being counted".to_owned(),
+                None => "its containers are being synced".to_owned(),
             };
             (State::Joining, why)
         }
@@ -167,9 +167,9 @@ fn with_maintenance(node: &flotilla_model::Node, message: String, now: Timestamp
 
 fn description(
     node: &flotilla_model::Node,
-    seen: Option<&inventory::Node>,
+    observed: Option<&inventory::Node>,
 ) -> admin_api::Description {
-    let facts = seen.map(|seen| &seen.facts);
+    let facts = observed.map(|observed| &observed.facts);
     let engine = node.engine.as_ref();
     let platform = engine.map(|engine| &engine.platform);
     let version = engine.map(|engine| &engine.engine_version);
@@ -205,28 +205,32 @@ fn amount(resources: flotilla_model::Resources) -> admin_api::Resources {
 pub(super) fn no_decision(
     container: &str,
     found: Option<&Container>,
-    waits: Option<String>,
+    wait_reason: Option<String>,
 ) -> ApiError {
-    let of_newest = "the newest 256 are, since the manager began";
+    let retention = "only the last 256 since the manager started are kept";
     let Some(found) = found else {
         return ApiError::not_found(format!(
-            "no decision about {container} is remembered: {of_newest}"
+            "no decision about {container} is remembered: {retention}"
         ));
     };
     let node = &found.host.name;
     ApiError::not_found(match &found.superseded {
         Some(superseded) => format!(
-            "{container} is superseded: another container took the place of {0} of node {node}, or {0} was removed while that node was out. \
-             It takes no part in anything. Once there is no other {0}, `docker rename {container} {0}` has it used again",
+            "{container} is superseded: another container took the place of {0} of node {node}, or {0} was removed \
+             while that node was down. The cluster ignores it. Once there is no other {0}, `docker rename {container} \
+             {0}` reactivates it",
             superseded.name
         ),
         None if found.request.is_none() => {
-            format!("nothing was decided about {container}: it was made on node {node} itself")
+            format!(
+                "{container} was not scheduled by the cluster: it was created directly on node {node}"
+            )
         }
         None => {
-            let waits = waits.map_or_else(String::new, |waits| format!(". {waits}"));
+            let wait_reason =
+                wait_reason.map_or_else(String::new, |wait_reason| format!(". {wait_reason}"));
             format!(
-                "{container} is on node {node}, and the decision is not remembered: {of_newest}{waits}"
+                "{container} is on node {node}, and the decision is not remembered: {retention}{wait_reason}"
             )
         }
     })

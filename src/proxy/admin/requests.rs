@@ -20,21 +20,21 @@ const PLAN_MAX: u32 = 10_000;
 
 /// Parses a plan request.
 pub(super) fn plan(body: &[u8]) -> Result<AskPlan, ApiError> {
-    let asked: AskPlan = read_json(body)?;
-    let count = asked.count.unwrap_or(1);
+    let request: AskPlan = read_json(body)?;
+    let count = request.count.unwrap_or(1);
     if !(1..=PLAN_MAX).contains(&count) {
         return Err(ApiError::bad_parameter(format!(
-            "Count must be a number from 1 to {PLAN_MAX}, and is {count}"
+            "Count must be a number from 1 to {PLAN_MAX}, got {count}"
         )));
     }
-    if asked.create.is_none() && (asked.lose.is_none() || asked.count.is_some()) {
+    if request.create.is_none() && (request.lose.is_none() || request.count.is_some()) {
         return Err(ApiError::bad_parameter(
             "a plan needs Create, the body of a container create, or Lose, the name of a node; Count goes with Create",
         ));
     }
     Ok(AskPlan {
-        create: asked.create.map(with_command),
-        ..asked
+        create: request.create.map(with_command),
+        ..request
     })
 }
 
@@ -54,51 +54,57 @@ pub(super) fn max_moves(query: &Query) -> Result<Option<u32>, ApiError> {
         return Ok(None);
     }
     let number = text.parse().map(Some);
-    number
-        .map_err(|_| ApiError::bad_parameter(format!("max-moves must be a number, and is {text}")))
+    number.map_err(|_| ApiError::bad_parameter(format!("max-moves must be a number, got {text}")))
 }
 
 /// Parses a request to add a node, and returns the engine and its labels.
 pub(super) fn new_node(body: &[u8]) -> Result<(Member, BTreeMap<String, String>), ApiError> {
-    let asked: AddNode = read_json(body)?;
+    let request: AddNode = read_json(body)?;
     let bad = |error: &dyn std::error::Error| ApiError::bad_parameter(error.to_string());
-    let endpoint = asked.endpoint.trim().parse().map_err(|error| bad(&error))?;
-    let name = asked.name.as_deref().map(str::parse::<NodeName>);
+    let endpoint = request
+        .endpoint
+        .trim()
+        .parse()
+        .map_err(|error| bad(&error))?;
+    let name = request.name.as_deref().map(str::parse::<NodeName>);
     let member = Member {
         endpoint,
         name: name.transpose().map_err(|error| bad(&error))?,
-        address: asked.address.as_deref().map(address).transpose()?,
+        address: request.address.as_deref().map(address).transpose()?,
         assumed: false,
     };
-    check_labels(&asked.labels)?;
-    Ok((member, asked.labels))
+    check_labels(&request.labels)?;
+    Ok((member, request.labels))
 }
 
 /// Reads a node's new endpoint, and its address if one is given.
 pub(super) fn endpoint(body: &[u8]) -> Result<(Endpoint, Option<String>), ApiError> {
-    let asked: SetEndpoint = read_json(body)?;
-    let endpoint = asked.endpoint.trim().parse::<Endpoint>();
+    let request: SetEndpoint = read_json(body)?;
+    let endpoint = request.endpoint.trim().parse::<Endpoint>();
     let endpoint = endpoint.map_err(|error| ApiError::bad_parameter(error.to_string()))?;
-    Ok((endpoint, asked.address.as_deref().map(address).transpose()?))
+    Ok((
+        endpoint,
+        request.address.as_deref().map(address).transpose()?,
+    ))
 }
 
 /// Reads a change of a node's settings.
 pub(super) fn change(body: &[u8]) -> Result<NodeChange, ApiError> {
-    let asked: UpdateNode = read_json(body)?;
-    check_labels(&asked.add_labels)?;
-    let both = |key: &&String| asked.add_labels.contains_key(*key);
-    if let Some(key) = asked.remove_labels.iter().find(both) {
+    let request: UpdateNode = read_json(body)?;
+    check_labels(&request.add_labels)?;
+    let both = |key: &&String| request.add_labels.contains_key(*key);
+    if let Some(key) = request.remove_labels.iter().find(both) {
         return Err(ApiError::bad_parameter(format!(
-            "label {key} is both to be added and to be removed"
+            "label {key} cannot be both added and removed"
         )));
     }
     Ok(NodeChange {
-        address: asked.address.as_deref().map(address).transpose()?,
-        availability: asked.availability,
-        with_volumes: asked.with_volumes,
-        add_labels: asked.add_labels,
-        remove_labels: asked.remove_labels,
-        maintenance: asked
+        address: request.address.as_deref().map(address).transpose()?,
+        availability: request.availability,
+        with_volumes: request.with_volumes,
+        add_labels: request.add_labels,
+        remove_labels: request.remove_labels,
+        maintenance: request
             .maintenance_seconds
             .map(|seconds| Duration::from_secs(seconds.into())),
     })
@@ -106,9 +112,9 @@ pub(super) fn change(body: &[u8]) -> Result<NodeChange, ApiError> {
 
 /// Reads a change of the cluster's settings.
 pub(super) fn policy(body: &[u8], now: Policy) -> Result<Policy, ApiError> {
-    let asked: BTreeMap<String, String> = read_json(body)?;
+    let request: BTreeMap<String, String> = read_json(body)?;
     let mut policy = now;
-    for (key, text) in &asked {
+    for (key, text) in &request {
         set_policy(&mut policy, key, text)
             .map_err(|problem| ApiError::bad_parameter(format!("{key}: {problem}")))?;
     }
@@ -136,19 +142,19 @@ fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), ApiError> {
         let begins = key.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
         if !begins || !key.chars().all(in_key) {
             return Err(ApiError::bad_parameter(format!(
-                "`{key}` is not a label: it begins with a letter, a digit or _, and goes on with letters, digits, -, _, . \
-                 and /"
+                "`{key}` is not a label: it must start with a letter, a digit or _, followed by letters, digits, -, \
+                 _, . and /"
             )));
         }
         if SLOTS_LABELS.contains(&key.as_str()) && slots(value).is_none() {
             return Err(ApiError::bad_parameter(format!(
-                "label {key} says how many containers a node takes at most, and {value:?} is no number"
+                "label {key} sets a node's container limit, and {value:?} is not a number"
             )));
         }
         api_compat::labels::check_of_node(key, value)?;
         if value.contains(char::is_control) {
             return Err(ApiError::bad_parameter(format!(
-                "the value of label {key} holds a control character"
+                "the value of label {key} contains a control character"
             )));
         }
     }
@@ -160,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_is_for_containers_or_for_a_loss() {
+    fn plan_requires_a_create_or_a_node_loss() {
         let check = |body: &str, expected: &str| {
             let why = plan(body.as_bytes()).err().map(|error| error.message);
             let why = why.unwrap_or_default();
@@ -180,25 +186,25 @@ mod tests {
         check(r#"{"Lose":"host1","Count":2}"#, "a plan needs Create");
         check("{}", "a plan needs Create");
         check("{", "invalid JSON");
-        let asked = plan(br#"{"Create":{"Image":"it","cmd":["a"]}}"#).expect("a plan");
-        let create = asked.create.expect("a create").to_string();
+        let request = plan(br#"{"Create":{"Image":"it","cmd":["a"]}}"#).expect("a plan");
+        let create = request.create.expect("a create").to_string();
         assert_eq!(create, r#"{"Cmd":["true"],"Image":"it"}"#);
     }
 
     #[test]
-    fn a_change_adds_or_removes_a_label() {
+    fn adding_and_removing_the_same_label_is_rejected() {
         let both = br#"{"AddLabels":{"zone":"a"},"RemoveLabels":["zone"]}"#;
         let Err(refused) = change(both) else {
             panic!("accepted");
         };
         assert_eq!(
             refused.message,
-            "label zone is both to be added and to be removed"
+            "label zone cannot be both added and removed"
         );
     }
 
     #[test]
-    fn labels_are_such_that_constraints_can_name_them() {
+    fn labels_must_be_usable_in_constraints() {
         let check = |key: &str, value: &str, good: bool| {
             let labels = [(key.to_owned(), value.to_owned())].into();
             assert_eq!(check_labels(&labels).is_ok(), good, "{key}={value}");

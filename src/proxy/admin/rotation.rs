@@ -17,13 +17,13 @@ pub(super) async fn rotate(
     proxy: &Proxy,
     kind: Kind,
     name: &str,
-    asked: AskRotation,
+    request: AskRotation,
     caller: &Caller,
 ) -> Outcome {
     let known = proxy.manager.cluster().file_named(kind, name).cloned();
     let known = known.ok_or_else(|| ApiError::not_found(format!("{kind} {name} not found")))?;
-    let signal = asked.signal.as_deref().map(read_signal).transpose()?;
-    let spec = serde_json::json!({"Name": name, "Data": asked.data});
+    let signal = request.signal.as_deref().map(read_signal).transpose()?;
+    let spec = serde_json::json!({"Name": name, "Data": request.data});
     let data = FileSpec::parse(kind, &spec.to_string())?.data;
     let rotated = proxy.manager.rotate_file(&known, data, signal, caller);
     reply::ok_json(&rotated.await.map_err(from_manager)?)
@@ -34,8 +34,6 @@ fn read_signal(text: &str) -> Result<&'static str, ApiError> {
     let name = name.strip_prefix("SIG").unwrap_or(&name);
     SIGNALS.into_iter().find(|one| *one == name).ok_or_else(|| {
         let all = SIGNALS.join(", ");
-        ApiError::bad_parameter(format!(
-            "`{text}` is no signal for a reload: use one of {all}"
-        ))
+        ApiError::bad_parameter(format!("`{text}` is not a reload signal: use one of {all}"))
     })
 }

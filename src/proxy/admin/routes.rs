@@ -8,7 +8,7 @@ use http::Method;
 use percent_encoding::percent_decode_str;
 
 /// Returns true for a path of this API.
-pub(crate) fn is_ours(path: &str) -> bool {
+pub(crate) fn is_admin_path(path: &str) -> bool {
     path.starts_with("/flotilla/")
 }
 
@@ -51,8 +51,8 @@ pub(super) fn lookup(method: &Method, path: &str) -> Option<Operation> {
         let container = container
             .strip_prefix('/')
             .filter(|text| !text.is_empty())?;
-        let asked = method == Method::GET;
-        return name(container).filter(|_| asked).map(Operation::Explain);
+        let is_get = method == Method::GET;
+        return name(container).filter(|_| is_get).map(Operation::Explain);
     }
     if path == admin_api::PLAN {
         return (method == Method::POST).then_some(Operation::Plan);
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_path_has_one_meaning() {
+    fn routes_map_to_operations() {
         let check = |method: Method, path: &str, expected: Option<Operation>| {
             assert_eq!(lookup(&method, path), expected, "{method} {path}");
         };

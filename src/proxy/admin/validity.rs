@@ -9,38 +9,38 @@ use flotilla_model::{ClientCertificate, Serial};
 use jiff::{SignedDuration, Timestamp};
 
 /// Default validity in days.
-const DAYS: u32 = 365;
+const DEFAULT_DAYS: u32 = 365;
 
 /// Maximum validity in days.
 const DAYS_MAX: u32 = 3650;
 
 /// Returns the expiry time of a new certificate.
 pub(super) fn expiry(now: Timestamp, days: Option<u32>) -> Result<Timestamp, ApiError> {
-    let days = days.unwrap_or(DAYS);
+    let days = days.unwrap_or(DEFAULT_DAYS);
     let valid = SignedDuration::from_hours(i64::from(days) * 24);
     let expires = now.checked_add(valid).ok();
     let expires = expires.filter(|_| (1..=DAYS_MAX).contains(&days));
     expires.ok_or_else(|| {
-        ApiError::bad_parameter(format!("Days must be from 1 to {DAYS_MAX}, and is {days}"))
+        ApiError::bad_parameter(format!("Days must be from 1 to {DAYS_MAX}, got {days}"))
     })
 }
 
 /// Returns the certificates that can still be revoked and belong to `client`, a name or a serial number.
-pub(super) fn meant<'a>(
+pub(super) fn revocable<'a>(
     all: impl Iterator<Item = &'a Arc<ClientCertificate>>,
     client: &str,
     now: Timestamp,
 ) -> BTreeSet<Serial> {
     let is_valid = |it: &&Arc<ClientCertificate>| it.revoked.is_none() && it.expires > now;
-    let is_meant = |it: &&Arc<ClientCertificate>| {
+    let is_match = |it: &&Arc<ClientCertificate>| {
         it.name.as_str() == client || it.serial.to_string() == client
     };
-    let meant = all.filter(is_valid).filter(is_meant);
-    meant.map(|it| it.serial).collect()
+    let revocable = all.filter(is_valid).filter(is_match);
+    revocable.map(|it| it.serial).collect()
 }
 
 /// Converts a certificate to its API representation.
-pub(super) fn shown(certificate: &ClientCertificate) -> Certificate {
+pub(super) fn render(certificate: &ClientCertificate) -> Certificate {
     Certificate {
         id: certificate.serial.to_string(),
         name: certificate.name.to_string(),
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_meant_by_name_or_one_certificate_by_id() {
+    fn certificates_match_by_client_name_or_serial() {
         let one = |number: u8, name: &str, expires: i64, is_revoked: bool| {
             Arc::new(ClientCertificate {
                 serial: Serial::from_bytes([number; 16]),
@@ -79,7 +79,7 @@ mod tests {
             one(5, "bob", 100, false),
         ];
         let check = |client: &str, expected: &[u8]| {
-            let found = meant(all.iter(), client, second(10));
+            let found = revocable(all.iter(), client, second(10));
             let found: Vec<_> = found.iter().map(|serial| serial.as_bytes()[0]).collect();
             assert_eq!(found, expected, "{client}");
         };
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_valid_for_some_days() {
+    fn validity_defaults_to_a_year_and_is_bounded() {
         let check = |days: Option<u32>, expected: Option<i64>| {
             let expires = expiry(second(0), days).ok();
             let expires = expires.map(|at| at.as_second() / (24 * 3600));

@@ -11,7 +11,7 @@ use flotilla_model::{Caller, Realm, VolumeMove as Known};
 use http::StatusCode;
 
 use super::find;
-use super::move_status::shown;
+use super::move_status::render;
 use crate::Proxy;
 use crate::docker::volumes;
 use crate::forward::reply::{self, Outcome, from_manager};
@@ -20,10 +20,10 @@ use crate::forward::reply::{self, Outcome, from_manager};
 pub(super) async fn begin(
     proxy: &Proxy,
     volume: &str,
-    asked: AskVolumeMove,
+    request: AskVolumeMove,
     caller: Caller,
 ) -> Outcome {
-    let to = find(proxy, &asked.node)?;
+    let to = find(proxy, &request.node)?;
     let (volume, from) = volumes::place_of(proxy, volume)?;
     let from = from.ok_or_else(|| {
         ApiError::conflict(format!(
@@ -31,11 +31,11 @@ pub(super) async fn begin(
         ))
     })?;
     if from == to {
-        let why = format!("volume {volume} is on node {} already", asked.node);
+        let why = format!("volume {volume} is on node {} already", request.node);
         return Err(ApiError::conflict(why));
     }
     let order = VolumeMoveOrder { volume, from, to };
-    if asked.dry_run {
+    if request.dry_run {
         let departure = proxy.manager.plan_volume_move(&order).await;
         let departure = departure.map_err(from_manager)?;
         let name = |node| proxy.manager.view(|view| view.node_name(node));
@@ -62,19 +62,19 @@ pub(super) async fn begin(
 /// Renders the latest move of a volume.
 pub(super) fn show(proxy: &Proxy, volume: &str) -> Outcome {
     let known = latest(proxy, volume)?;
-    let mut shown = proxy.manager.view(|view| shown(view, &known));
+    let mut status = proxy.manager.view(|view| render(view, &known));
     if let Some(copied) = proxy.manager.volume_copied(known.id) {
-        shown.copied_bytes = Some(copied.copied);
-        shown.checked_bytes = Some(copied.checked);
+        status.copied_bytes = Some(copied.copied);
+        status.checked_bytes = Some(copied.checked);
     }
-    reply::ok_json(&shown)
+    reply::ok_json(&status)
 }
 
 /// Cancels a volume move.
 pub(super) async fn stop(proxy: &Proxy, volume: &str, caller: Caller) -> Outcome {
     let known = latest(proxy, volume)?;
-    let given_up = proxy.manager.give_up_volume_move(known.id, &caller);
-    given_up.await.map_err(from_manager)?;
+    let cancelled = proxy.manager.give_up_volume_move(known.id, &caller);
+    cancelled.await.map_err(from_manager)?;
     Ok(reply::status(StatusCode::NO_CONTENT))
 }
 
@@ -82,5 +82,5 @@ fn latest(proxy: &Proxy, volume: &str) -> Result<Arc<Known>, ApiError> {
     let cluster = proxy.manager.cluster();
     let name = volume.rsplit('/').next().unwrap_or(volume);
     let known = cluster.volume_move_of(Realm::DEFAULT, name).cloned();
-    known.ok_or_else(|| ApiError::not_found(format!("volume {volume} does not move")))
+    known.ok_or_else(|| ApiError::not_found(format!("volume {volume} is not being moved")))
 }

@@ -23,7 +23,7 @@ type Next = Result<String, ApiError>;
 
 pub(super) async fn perform(visitor: Visitor, action: Action, form: Query) -> Next {
     let (visitor, name) = (&visitor, form.text("name"));
-    tracing::info!(?action, name, caller = %visitor.peer.caller, "asked on the dashboard");
+    tracing::info!(?action, name, caller = %visitor.peer.caller, "dashboard action requested");
     match action {
         Action::Create => create(visitor, &form).await,
         Action::Scale => scale(visitor, name, form.text("replicas")).await,
@@ -94,7 +94,8 @@ async fn pull(visitor: &Visitor, image: &str) -> Result<(), ApiError> {
 }
 
 async fn scale(visitor: &Visitor, name: &str, replicas: &str) -> Next {
-    let no_number = |_| ApiError::bad_parameter(format!("\"{replicas}\" is no number of replicas"));
+    let no_number =
+        |_| ApiError::bad_parameter(format!("\"{replicas}\" is not a valid number of replicas"));
     let replicas: u64 = replicas.trim().parse().map_err(no_number)?;
     update_service(visitor, name, "", |spec| {
         spec["Mode"] = json!({"Replicated": {"Replicas": replicas}})

@@ -24,9 +24,9 @@ use super::visitor::{Visitor, escaped};
 /// Maximum number of archive bytes to read.
 const ARCHIVE_BYTES: usize = 256 << 20;
 /// Maximum size of an engine's error body.
-const REFUSAL_BYTES: usize = 64 << 10;
+const ERROR_MAX_BYTES: usize = 64 << 10;
 /// Timeout for one page.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Renders the page for the `container` and `path` query parameters.
 pub(super) async fn page(visitor: &Visitor, query: &Query) -> Gathered {
@@ -38,12 +38,12 @@ pub(super) async fn page(visitor: &Visitor, query: &Query) -> Gathered {
 }
 
 async fn read(visitor: &Visitor, container: ContainerId, path: String) -> Result<Content, String> {
-    let until = clock::deadline(PATIENCE);
+    let until = clock::deadline(TIMEOUT);
     let body = timeout_at(until.into(), open(visitor, container, &path)).await;
-    let body = body.map_err(|_| "its node did not answer: try again")??;
+    let body = body.map_err(|_| "its node did not respond: try again")??;
     let archive = Blocking {
         body: Limited::new(body, ARCHIVE_BYTES),
-        piece: Bytes::new(),
+        chunk: Bytes::new(),
         until,
     };
     let content = tokio::task::spawn_blocking(move || Content::read(&path, archive)).await;
@@ -54,12 +54,12 @@ async fn read(visitor: &Visitor, container: ContainerId, path: String) -> Result
 async fn open(visitor: &Visitor, container: ContainerId, path: &str) -> Result<Body, String> {
     let target = format!("/containers/{container}/archive?path={}", escaped(path));
     let reply = visitor.send(Method::GET, &target, None).await;
-    let (head, body) = reply.map_err(|error| error.message)?.into_parts();
-    if head.status.is_success() {
+    let (parts, body) = reply.map_err(|error| error.message)?.into_parts();
+    if parts.status.is_success() {
         return Ok(body);
     }
-    let body = read_whole(body, REFUSAL_BYTES).await.unwrap_or_default();
-    let (status, headers) = (head.status, head.headers);
+    let body = read_whole(body, ERROR_MAX_BYTES).await.unwrap_or_default();
+    let (status, headers) = (parts.status, parts.headers);
     Err(EngineReply {
         status,
         headers,
@@ -71,23 +71,23 @@ async fn open(visitor: &Visitor, container: ContainerId, path: &str) -> Result<B
 /// Adapts a body to blocking reads.
 struct Blocking {
     body: Limited<Body>,
-    piece: Bytes,
+    chunk: Bytes,
     until: Instant,
 }
 
 impl Read for Blocking {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.piece.is_empty() {
+        while self.chunk.is_empty() {
             let next = timeout_at(self.until.into(), self.body.frame());
             // An archive has an end marker, so reading past the body means that it was truncated.
             let frame = Handle::current()
                 .block_on(next)?
                 .ok_or(io::ErrorKind::UnexpectedEof)?;
-            self.piece = frame
+            self.chunk = frame
                 .map_err(io::Error::other)?
                 .into_data()
                 .unwrap_or_default();
         }
-        (&mut self.piece).reader().read(buffer)
+        (&mut self.chunk).reader().read(buffer)
     }
 }

@@ -15,11 +15,11 @@ use parking_lot::Mutex;
 use super::visitor::Visitor;
 
 /// Maximum number of cached failures.
-const KEPT: usize = 128;
+const CACHE_SIZE: usize = 128;
 /// Maximum log size per failure.
 const MAX_BYTES: usize = 8 << 10;
 /// Timeout for the engine.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Cached lines by container and exit time, newest first.
 pub(super) type LastLines = Mutex<VecDeque<((ContainerId, Option<i64>), String)>>;
@@ -29,23 +29,23 @@ pub(super) async fn last_lines(visitor: &Visitor, container: Option<&Arc<Contain
     let Some(end) = container.map(|one| (one.id, one.since.finished)) else {
         return String::new();
     };
-    let kept = &visitor.proxy.dashboard.last_lines;
-    if let Some((_, lines)) = kept.lock().iter().find(|(known, _)| *known == end) {
+    let cache = &visitor.proxy.dashboard.last_lines;
+    if let Some((_, lines)) = cache.lock().iter().find(|(known, _)| *known == end) {
         return lines.clone();
     }
     let lines = read(visitor, end.0).await;
-    let mut kept = kept.lock();
-    kept.push_front((end, lines.clone()));
-    kept.truncate(KEPT);
+    let mut cache = cache.lock();
+    cache.push_front((end, lines.clone()));
+    cache.truncate(CACHE_SIZE);
     lines
 }
 
 async fn read(visitor: &Visitor, id: ContainerId) -> String {
     let target = format!("/containers/{id}/logs?stdout=1&stderr=1&tail=10");
-    let log = match tokio::time::timeout(PATIENCE, visitor.call(Method::GET, &target, None)).await {
+    let log = match tokio::time::timeout(TIMEOUT, visitor.call(Method::GET, &target, None)).await {
         Ok(Ok(log)) => without_frames(&log).unwrap_or_else(|| log.to_vec()),
         Ok(Err(error)) => format!("(no log: {})", error.message).into(),
-        Err(_) => "(no log: its node did not answer)".into(),
+        Err(_) => "(no log: its node did not respond)".into(),
     };
     String::from_utf8_lossy(&log[log.len().saturating_sub(MAX_BYTES)..]).into_owned()
 }

@@ -26,35 +26,35 @@ const PAUSE: Duration = Duration::from_millis(400);
 /// Refresh interval for ages and usage metrics, which change without an event.
 pub(super) const REFRESH: Duration = Duration::from_secs(2);
 /// The pause after a rendering as a multiple of its duration, up to [`LONGEST_PAUSE`].
-const REST: u32 = 40;
+const PAUSE_FACTOR: u32 = 40;
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 /// Number of idle polls before a keep-alive is sent, because proxies close idle connections.
-const SILENT_LOOKS: usize = 40;
+const KEEP_ALIVE_POLLS: usize = 40;
 
-type KeptPage = Kept<Arc<Gathered>>;
+type CachedPage = Cached<Arc<Gathered>>;
 
 /// The pages that are open, by role and address.
 #[derive(Debug, Default)]
-pub(super) struct Pages(Mutex<BTreeMap<(Role, String), Weak<KeptPage>>>);
+pub(super) struct Pages(Mutex<BTreeMap<(Role, String), Weak<CachedPage>>>);
 
 /// A cached value that is recomputed when the cluster changes.
 #[derive(Debug)]
-pub(super) struct Kept<T>(tokio::sync::Mutex<Option<Computed<T>>>);
+pub(super) struct Cached<T>(tokio::sync::Mutex<Option<Computed<T>>>);
 
 #[derive(Debug)]
 struct Computed<T> {
     value: T,
     /// The log index and event number that the value reflects.
     changes: (u64, u64),
-    rests_until: Instant,
+    throttled_until: Instant,
     stale_at: Instant,
 }
 
 /// One open page.
-struct Follower {
+struct Subscriber {
     visitor: Visitor,
     query: Query,
-    page: Arc<KeptPage>,
+    page: Arc<CachedPage>,
     sent: Option<Arc<Gathered>>,
 }
 
@@ -69,13 +69,13 @@ pub(super) fn stream(visitor: Visitor, query: Query) -> Reply {
     let mut stopping = visitor.proxy.fleet.stopping();
     let page = visitor.proxy.dashboard.pages.open(visitor.role, &query);
     let events = stream::unfold(
-        Follower {
+        Subscriber {
             visitor,
             query,
             page,
             sent: None,
         },
-        Follower::next,
+        Subscriber::next,
     );
     let events = events.take_until(async move { stopping.wait().await });
     let body = StreamBody::new(events.map(|event| Ok(Frame::data(Bytes::from(event)))));
@@ -83,7 +83,7 @@ pub(super) fn stream(visitor: Visitor, query: Query) -> Reply {
 }
 
 impl Pages {
-    fn open(&self, role: Role, query: &Query) -> Arc<KeptPage> {
+    fn open(&self, role: Role, query: &Query) -> Arc<CachedPage> {
         let mut pages = self.0.lock();
         pages.retain(|_, page| page.strong_count() > 0);
         let known = pages.entry((role, query.encode())).or_default();
@@ -93,13 +93,13 @@ impl Pages {
     }
 }
 
-impl<T> Default for Kept<T> {
+impl<T> Default for Cached<T> {
     fn default() -> Self {
         Self(tokio::sync::Mutex::default())
     }
 }
 
-impl<T: Clone> Kept<T> {
+impl<T: Clone> Cached<T> {
     /// Returns the cached value if it is valid, otherwise awaits `compute`. Without changes, a value expires after
     /// `refresh`.
     pub(super) async fn get(
@@ -108,36 +108,40 @@ impl<T: Clone> Kept<T> {
         refresh: Duration,
         compute: impl Future<Output = T>,
     ) -> T {
-        let mut kept = self.0.lock().await;
+        let mut cached = self.0.lock().await;
         let (begun, changes) = (
             clock::instant(),
             (proxy.manager.applied(), proxy.fleet.ring.follow().0),
         );
-        if let Some(kept) = kept.as_ref().filter(|kept| kept.holds(begun, changes)) {
-            return kept.value.clone();
+        if let Some(cached) = cached
+            .as_ref()
+            .filter(|cached| cached.is_valid(begun, changes))
+        {
+            return cached.value.clone();
         }
         let value = compute.await;
-        let rest = (clock::instant().duration_since(begun) * REST).clamp(PAUSE, LONGEST_PAUSE);
+        let pause =
+            (clock::instant().duration_since(begun) * PAUSE_FACTOR).clamp(PAUSE, LONGEST_PAUSE);
         let computed = Computed {
             value,
             changes,
-            rests_until: begun + rest,
+            throttled_until: begun + pause,
             stale_at: begun + refresh,
         };
-        kept.insert(computed).value.clone()
+        cached.insert(computed).value.clone()
     }
 }
 
 impl<T> Computed<T> {
-    fn holds(&self, now: Instant, changes: (u64, u64)) -> bool {
-        now < self.rests_until || (changes == self.changes && now < self.stale_at)
+    fn is_valid(&self, now: Instant, changes: (u64, u64)) -> bool {
+        now < self.throttled_until || (changes == self.changes && now < self.stale_at)
     }
 }
 
-impl Follower {
+impl Subscriber {
     /// Waits for the next event.
     async fn next(mut self) -> Option<(String, Self)> {
-        for _ in 0..SILENT_LOOKS {
+        for _ in 0..KEEP_ALIVE_POLLS {
             if let Some(sent) = &self.sent {
                 // Rendering a static page may query engines, so do not repeat it.
                 if sent.as_ref().as_ref().is_ok_and(|page| !page.is_live()) {
@@ -145,7 +149,7 @@ impl Follower {
                 }
                 tokio::time::sleep(PAUSE).await;
             }
-            let now = self.look().await;
+            let now = self.current_page().await;
             let before = self.sent.replace(Arc::clone(&now));
             if before.as_ref() != Some(&now) {
                 return Some((event(before.as_deref(), &now), self));
@@ -154,7 +158,7 @@ impl Follower {
         Some((":\n\n".to_owned(), self))
     }
 
-    async fn look(&self) -> Arc<Gathered> {
+    async fn current_page(&self) -> Arc<Gathered> {
         let render = async {
             Arc::new(Box::pin(gather(&self.visitor, self.query.text("page"), &self.query)).await)
         };

@@ -29,15 +29,15 @@ use crate::Proxy;
 use crate::docker::swarm::ContainerLog;
 
 /// Maximum number of logs followed concurrently.
-const OPEN: usize = 64;
+const MAX_OPEN_LOGS: usize = 64;
 /// Maximum number of containers per log.
-const CONTAINERS: usize = 50;
+const MAX_CONTAINERS: usize = 50;
 /// How long a log is followed after it was last viewed.
-const INTEREST: Duration = Duration::from_secs(15);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a page waits for the backlog.
-const FIRST_LINES: Duration = Duration::from_secs(3);
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(3);
 /// Polling interval for a container whose log stream is closed.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The logs that are followed.
 pub(super) type Tails = Mutex<BTreeMap<Source, Arc<Tail>>>;
@@ -51,7 +51,7 @@ pub(super) struct Tail {
     /// Held by each reader until it has loaded its backlog.
     loading: Arc<RwLock<()>>,
     opened: Instant,
-    looked_at: Mutex<Instant>,
+    viewed_at: Mutex<Instant>,
 }
 
 /// Aborts a reader on drop.
@@ -84,8 +84,8 @@ pub(super) async fn page(visitor: &Visitor, query: &Query) -> Gathered {
             .cloned()
             .ok_or(error)?,
     };
-    *tail.looked_at.lock() = clock::instant();
-    drop(timeout_at((tail.opened + FIRST_LINES).into(), tail.loading.write()).await);
+    *tail.viewed_at.lock() = clock::instant();
+    drop(timeout_at((tail.opened + BACKLOG_TIMEOUT).into(), tail.loading.write()).await);
     Ok(logs::page(&tail.title, &source, &tail.lines.lock(), query))
 }
 
@@ -127,9 +127,9 @@ fn open(proxy: &Arc<Proxy>, source: &Source, title: String) -> Result<Arc<Tail>,
     if let Some(tail) = tails.get(source) {
         return Ok(Arc::clone(tail));
     }
-    if tails.len() >= OPEN {
+    if tails.len() >= MAX_OPEN_LOGS {
         return Err(ApiError::unavailable(format!(
-            "{OPEN} logs are open at this manager: close one, or use docker logs"
+            "{MAX_OPEN_LOGS} logs are open at this manager: close one, or use docker logs"
         )));
     }
     let tail = Arc::new(Tail::new(title));
@@ -140,9 +140,9 @@ fn open(proxy: &Arc<Proxy>, source: &Source, title: String) -> Result<Arc<Tail>,
 }
 
 async fn close_when_unwatched(proxy: Arc<Proxy>, source: Source, tail: Arc<Tail>) {
-    let is_watched = || clock::instant() < *tail.looked_at.lock() + INTEREST;
+    let is_watched = || clock::instant() < *tail.viewed_at.lock() + IDLE_TIMEOUT;
     let mut stopping = proxy.fleet.stopping();
-    while timeout(LOOK_AGAIN, stopping.wait()).await.is_err() && is_watched() {}
+    while timeout(POLL_INTERVAL, stopping.wait()).await.is_err() && is_watched() {}
     proxy.dashboard.logs.lock().remove(&source);
 }
 
@@ -154,7 +154,7 @@ impl Tail {
             readers: Mutex::default(),
             loading: Arc::default(),
             opened: clock::instant(),
-            looked_at: Mutex::new(clock::instant()),
+            viewed_at: Mutex::new(clock::instant()),
         }
     }
 
@@ -162,8 +162,8 @@ impl Tail {
     fn follow(&self, fleet: &Arc<Fleet>, mut members: Vec<Arc<Container>>) {
         members.retain(|one| one.state != RunState::Created);
         members.sort_by_key(|one| Reverse((one.state.is_up(), one.created_nanos)));
-        self.lines.lock().left_out = members.len().saturating_sub(CONTAINERS);
-        members.truncate(CONTAINERS);
+        self.lines.lock().left_out = members.len().saturating_sub(MAX_CONTAINERS);
+        members.truncate(MAX_CONTAINERS);
         let mut readers = self.readers.lock();
         readers.retain(|id, _| members.iter().any(|one| one.id == *id));
         for one in members {
@@ -206,7 +206,7 @@ impl Reader {
             if std::mem::replace(&mut read, run) != run {
                 self.copy(true, has_terminal).await;
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -218,21 +218,21 @@ impl Reader {
                 return has_terminal;
             }
             let notice = format!(
-                "[{}] no answer, waiting for the node",
+                "[{}] no response, waiting for the node",
                 self.container.host.name
             );
             self.lines
                 .lock()
                 .add(&self.container, at, notice.as_bytes());
             self.loading = None;
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn inspect(&self) -> Option<bool> {
         let host = self.fleet.host(&self.container.host.id)?;
         let call = EngineCall::get(format!("/containers/{}/json", self.container.id));
-        let reply = timeout(INTEREST, host.call(call)).await.ok()?.ok()?;
+        let reply = timeout(IDLE_TIMEOUT, host.call(call)).await.ok()?.ok()?;
         let inspected: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
         Some(inspected["Config"]["Tty"] == true)
     }

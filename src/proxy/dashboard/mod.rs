@@ -54,7 +54,7 @@ pub(super) struct Shared {
 }
 
 /// Handles a request under [`admin_api::DASHBOARD`] with the given role.
-pub(super) async fn answer(
+pub(super) async fn respond(
     proxy: &Arc<Proxy>,
     request: Request<Body>,
     peer: Peer,
@@ -68,22 +68,22 @@ pub(super) async fn answer(
     let outcome = Box::pin(route(&visitor, request)).await;
     let refused =
         |error: ApiError| document(&visitor, error.status, &Page::refusal(&error.message), "");
-    guarded(outcome.unwrap_or_else(refused))
+    with_security_headers(outcome.unwrap_or_else(refused))
 }
 
 async fn route(visitor: &Visitor, request: Request<Body>) -> Outcome {
-    let (head, mut body) = request.into_parts();
-    let name = head
+    let (parts, mut body) = request.into_parts();
+    let name = parts
         .uri
         .path()
         .strip_prefix(admin_api::DASHBOARD)
         .ok_or_else(ApiError::page_not_found)?;
-    match head.method {
+    match parts.method {
         Method::GET | Method::HEAD => {
             get(
                 visitor,
                 name,
-                Query::parse(head.uri.query().unwrap_or_default())?,
+                Query::parse(parts.uri.query().unwrap_or_default())?,
             )
             .await
         }
@@ -124,7 +124,7 @@ async fn post(visitor: &Visitor, name: &str, form: Query) -> Outcome {
     }
     // Run to completion, so that a created container is started even if the visitor disconnects.
     let done = to_its_end(actions::perform(visitor.clone(), action, form.clone())).await;
-    match done.ok_or_else(|| ApiError::internal("the manager failed: its log says why"))? {
+    match done.ok_or_else(|| ApiError::internal("internal error: see the manager's log"))? {
         Ok(next) => see_other(&next),
         Err(error) if action == Action::Create => {
             let page = screens::create(visitor, &form, Some(&error.message)).await?;
@@ -162,7 +162,7 @@ fn see_other(address: &str) -> Outcome {
 }
 
 /// Adds headers that disable third-party content, caching and referrers.
-fn guarded(mut reply: Reply) -> Reply {
+fn with_security_headers(mut reply: Reply) -> Reply {
     let headers = [
         (CONTENT_SECURITY_POLICY, assets::CONTENT_SECURITY_POLICY),
         (REFERRER_POLICY, "no-referrer"),

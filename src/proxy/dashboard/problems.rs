@@ -9,7 +9,7 @@ use flotilla_model::{Node, NodeId, Service};
 use flotilla_planner::scheduler::Obstacle;
 use flotilla_state::MoveReason;
 
-use super::live::{Kept, REFRESH};
+use super::live::{Cached, REFRESH};
 use crate::Proxy;
 use crate::forward::reply::from_manager;
 
@@ -17,7 +17,7 @@ use crate::forward::reply::from_manager;
 const PLANNED_MAX: usize = 50 * 1000;
 
 /// The latest plans for the loss of each node.
-pub(super) type Losses = Kept<Option<Arc<[Loss]>>>;
+pub(super) type Losses = Cached<Option<Arc<[Loss]>>>;
 
 /// Returns all problems, starting with managers and nodes.
 pub(super) async fn all(proxy: &Proxy) -> Vec<Trouble> {
@@ -28,9 +28,7 @@ pub(super) async fn all(proxy: &Proxy) -> Vec<Trouble> {
         Trouble::new(&format!("{} has not joined yet", engine.shown()), &why)
     }));
     let networks = proxy.manager.network_warnings().into_iter();
-    all.extend(
-        networks.map(|why| Trouble::new(&why, "This says what to do: flotilla network check")),
-    );
+    all.extend(networks.map(|why| Trouble::new(&why, "For details, run: flotilla network check")));
     all.extend(
         proxy
             .manager
@@ -43,14 +41,14 @@ pub(super) async fn all(proxy: &Proxy) -> Vec<Trouble> {
 
 fn of_managers(proxy: &Proxy) -> Vec<Trouble> {
     let managers = proxy.settings.managers.iter().flat_map(|all| all.list());
-    let silent = managers
+    let unreachable = managers
         .filter(|one| !one.reachable)
         .map(|one| one.address.unwrap_or_else(|| one.id.to_string()));
-    let advice = "Start it again. If it is gone for good: flotilla manager rm";
-    silent
+    let advice = "Start it again. If it is permanently lost: flotilla manager rm";
+    unreachable
         .map(|one| {
             Trouble::new(
-                &format!("manager {one} does not answer"),
+                &format!("manager {one} is unreachable"),
                 &format!("{advice} {one}"),
             )
         })
@@ -58,24 +56,24 @@ fn of_managers(proxy: &Proxy) -> Vec<Trouble> {
 }
 
 /// Returns the problems of the down nodes that match the predicate.
-pub(super) async fn of_nodes(proxy: &Proxy, matters: impl Fn(&Node) -> bool) -> Vec<Trouble> {
+pub(super) async fn of_nodes(proxy: &Proxy, predicate: impl Fn(&Node) -> bool) -> Vec<Trouble> {
     let down: Vec<_> = proxy
         .manager
         .cluster()
         .nodes()
-        .filter(|node| node.is_down() && matters(node))
+        .filter(|node| node.is_down() && predicate(node))
         .cloned()
         .collect();
-    let mut troubles = Vec::new();
+    let mut problems = Vec::new();
     for node in down {
         let delay = proxy.manager.view(|view| view.why_containers_stay(node.id));
-        troubles.push(Trouble::of_node(
+        problems.push(Trouble::of_node(
             &node,
             delay.as_deref(),
             &*proxy.manager.waiting_for(node.id).await,
         ));
     }
-    troubles
+    problems
 }
 
 pub(super) fn of_service(proxy: &Proxy, service: &Service) -> Option<Trouble> {

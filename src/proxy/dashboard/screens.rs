@@ -71,14 +71,14 @@ pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Ga
 
 async fn pool(visitor: &Visitor, search: &Search) -> Page {
     let proxy = &visitor.proxy;
-    let troubles = problems::all(proxy).await;
+    let problems = problems::all(proxy).await;
     // Problems replace the node-loss plans on the page, and the scheduler has more urgent work then.
-    let losses = match troubles.is_empty() {
+    let losses = match problems.is_empty() {
         true => problems::losses(proxy).await,
         false => None,
     };
     proxy.manager.view(|view| {
-        flotilla_dashboard::pool::page(view, search, &troubles, losses.as_deref(), &|node| {
+        flotilla_dashboard::pool::page(view, search, &problems, losses.as_deref(), &|node| {
             used(visitor, node)
         })
     })
@@ -172,8 +172,8 @@ async fn service(visitor: &Visitor, name: &str) -> Gathered {
 async fn project(visitor: &Visitor, name: &str) -> Gathered {
     let (proxy, project) = (&visitor.proxy, find_project(visitor, name)?);
     let has_member = |node: &Node| project.containers.iter().any(|one| one.host.id == node.id);
-    let mut troubles = problems::of_nodes(proxy, has_member).await;
-    troubles.extend(
+    let mut problems = problems::of_nodes(proxy, has_member).await;
+    problems.extend(
         project
             .services
             .iter()
@@ -182,7 +182,7 @@ async fn project(visitor: &Visitor, name: &str) -> Gathered {
     let lines = last_lines(visitor, project.last_failure()).await;
     Ok(proxy
         .manager
-        .view(|view| project.page(view, name, &troubles, lines, visitor.role)))
+        .view(|view| project.page(view, name, &problems, lines, visitor.role)))
 }
 
 async fn container(visitor: &Visitor, name: &str) -> Gathered {

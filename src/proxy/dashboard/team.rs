@@ -37,14 +37,14 @@ use crate::Proxy;
 use crate::forward::exchange::{Peer, read_body};
 use crate::forward::reply::{self, Outcome, Reply};
 use crate::server::cross_origin::Transport;
-use crate::server::listener::ACCEPT_PAUSE;
+use crate::server::listener::ACCEPT_RETRY_DELAY;
 
 /// Session lifetime, measured from the creation of the link.
 const SESSION: SignedDuration = SignedDuration::from_hours(12);
 /// Timeout for the handshake and for each request's headers.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Size limit for request headers, which are read before authentication.
-const HEAD_BYTES: usize = 64 << 10;
+const HEADER_MAX_BYTES: usize = 64 << 10;
 /// Connection limit, so that unauthenticated clients cannot exhaust file descriptors.
 const CONNECTIONS_MAX: usize = 1024;
 
@@ -90,24 +90,24 @@ impl Team {
         mut stopping: Stopping,
     ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+            let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
             loop {
                 let accepted = tokio::select! {
                     biased;
                     () = stopping.wait() => return,
                     accepted = listener.accept() => accepted,
                 };
-                let (Ok((stream, address)), Ok(place)) =
-                    (accepted, Arc::clone(&room).try_acquire_owned())
+                let (Ok((stream, address)), Ok(permit)) =
+                    (accepted, Arc::clone(&permits).try_acquire_owned())
                 else {
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 };
                 let (team, proxy) = (Arc::clone(&self), Arc::clone(&proxy));
                 spawn_stream(tracing::debug_span!("browser", %address), async move {
-                    let _place = place;
+                    let _permit = permit;
                     if let Err(error) = team.serve_connection(stream, &proxy).await {
-                        tracing::debug!(%error, "a browser's connection broke off");
+                        tracing::debug!(%error, "browser connection failed");
                     }
                 });
             }
@@ -118,39 +118,39 @@ impl Team {
         stream.set_nodelay(true)?;
         keep_alive(&stream)?;
         let acceptor = TlsAcceptor::from(self.tls.config().map_err(io::Error::other)?);
-        let stream = tokio::time::timeout(HEAD_TIMEOUT, acceptor.accept(stream)).await??;
+        let stream = tokio::time::timeout(HEADER_TIMEOUT, acceptor.accept(stream)).await??;
         let service = hyper::service::service_fn(|request| async move {
-            let reply = Box::pin(self.answer(proxy, request)).await;
+            let reply = Box::pin(self.respond(proxy, request)).await;
             Ok::<_, Infallible>(reply.unwrap_or_else(|notice| notice.reply().map(full)))
         });
         let serving = hyper::server::conn::http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(HEAD_TIMEOUT)
-            .max_buf_size(HEAD_BYTES)
+            .header_read_timeout(HEADER_TIMEOUT)
+            .max_buf_size(HEADER_MAX_BYTES)
             .serve_connection(TokioIo::new(stream), service);
         serving.await.map_err(io::Error::other)
     }
 
-    async fn answer(
+    async fn respond(
         &self,
         proxy: &Arc<Proxy>,
         request: Request<Incoming>,
     ) -> Result<Reply, Notice> {
-        let (mut head, body) = request.into_parts();
-        let session = self.admit(&mut head)?;
-        if !lasts(proxy, &session) {
+        let (mut parts, body) = request.into_parts();
+        let session = self.admit(&mut parts)?;
+        if !is_valid(proxy, &session) {
             return Err(Notice::NotSignedIn(SignIn::Team));
         }
-        let request = Request::from_parts(head, body.map_err(Into::into).boxed_unsync());
+        let request = Request::from_parts(parts, body.map_err(Into::into).boxed_unsync());
         let reply =
-            super::answer(proxy, request, peer(&session.visitor), session.visitor.role).await;
-        Ok(reply.map(|body| while_it_lasts(body, Arc::clone(proxy), session)))
+            super::respond(proxy, request, peer(&session.visitor), session.visitor.role).await;
+        Ok(reply.map(|body| while_valid(body, Arc::clone(proxy), session)))
     }
 
-    fn admit(&self, head: &mut Parts) -> Result<Session, Notice> {
+    fn admit(&self, parts: &mut Parts) -> Result<Session, Notice> {
         match &self.admission {
-            Admission::Links { gate, .. } => gate.lock().admit(head, clock::now()),
-            Admission::Proxy => behind_proxy(head).map(|visitor| session(visitor, clock::now())),
+            Admission::Links { gate, .. } => gate.lock().admit(parts, clock::now()),
+            Admission::Proxy => behind_proxy(parts).map(|visitor| session(visitor, clock::now())),
         }
     }
 }
@@ -158,22 +158,22 @@ impl Team {
 /// Creates a sign-in link for an API client.
 pub(crate) async fn link(proxy: &Proxy, mut body: Body, peer: Peer) -> Outcome {
     let body = read_body(&mut body, proxy.settings.max_body).await?;
-    let asked: AskLink = serde_json::from_slice(&body)
+    let request: AskLink = serde_json::from_slice(&body)
         .map_err(|error| ApiError::bad_parameter(error.to_string()))?;
     let (gate, address) = gate(proxy)?;
-    tracing::info!(by = %peer.caller, role = ?asked.role, "a link to the dashboard was made");
+    tracing::info!(by = %peer.caller, role = ?request.role, "dashboard link created");
     let visitor = Visitor {
         name: format!("{} (by link)", peer.caller),
-        role: asked.role,
+        role: request.role,
         certificate: peer.certificate,
     };
-    let dice = Dice {
+    let entropy = Dice {
         token: clock::random_bytes(),
         path: clock::random_bytes(),
         nonce: clock::random_bytes(),
     };
     let now = clock::now();
-    let path = gate.lock().link(&session(visitor, now), &dice, now);
+    let path = gate.lock().link(&session(visitor, now), &entropy, now);
     reply::ok_json(&Link {
         url: format!("https://{address}{path}"),
         expires: now + LINK_VALIDITY,
@@ -207,15 +207,15 @@ fn peer(visitor: &Visitor) -> Peer {
     Peer::new(caller, visitor.name.clone(), Transport::Browser)
 }
 
-fn lasts(proxy: &Proxy, session: &Session) -> bool {
+fn is_valid(proxy: &Proxy, session: &Session) -> bool {
     let is_admitted = |serial| proxy.manager.cluster().admits(serial);
     clock::now() < session.expires && session.visitor.certificate.is_none_or(is_admitted)
 }
 
-fn while_it_lasts(body: Body, proxy: Arc<Proxy>, session: Session) -> Body {
+fn while_valid(body: Body, proxy: Arc<Proxy>, session: Session) -> Body {
     if body.size_hint().exact().is_some() {
         return body;
     }
-    let frames = BodyStream::new(body).take_while(move |_| ready(lasts(&proxy, &session)));
+    let frames = BodyStream::new(body).take_while(move |_| ready(is_valid(&proxy, &session)));
     StreamBody::new(frames).boxed_unsync()
 }

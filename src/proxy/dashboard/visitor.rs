@@ -16,7 +16,7 @@ use crate::forward::exchange::Peer;
 use crate::{Handling, Proxy};
 
 /// Maximum size of a buffered response.
-const ANSWER_MAX_BYTES: usize = 64 << 20;
+const RESPONSE_MAX_BYTES: usize = 64 << 20;
 
 /// A visitor of the dashboard.
 #[derive(Debug, Clone)]
@@ -60,15 +60,15 @@ impl Visitor {
         target: &str,
         body: Option<&Value>,
     ) -> Result<Bytes, ApiError> {
-        let (head, body) = self.send(method, target, body).await?.into_parts();
-        let body = whole(body).await?;
-        if head.status.is_client_error() || head.status.is_server_error() {
+        let (parts, body) = self.send(method, target, body).await?.into_parts();
+        let body = buffer_body(body).await?;
+        if parts.status.is_client_error() || parts.status.is_server_error() {
             let message = decoded::<Value>(&body)?["message"]
                 .as_str()
                 .unwrap_or_default()
                 .to_owned();
             return Err(ApiError {
-                status: head.status,
+                status: parts.status,
                 message,
             });
         }
@@ -84,7 +84,10 @@ impl Visitor {
         let request = request.body(full(body.map(Value::to_string).unwrap_or_default()));
         Box::pin(async move {
             let request = request.map_err(|error| ApiError::bad_parameter(error.to_string()))?;
-            Ok(self.proxy.answer_client(request, self.peer.clone()).await)
+            Ok(self
+                .proxy
+                .respond_to_client(request, self.peer.clone())
+                .await)
         })
     }
 }
@@ -94,20 +97,20 @@ pub(super) fn escaped(name: &str) -> String {
     utf8_percent_encode(name, NON_ALPHANUMERIC).to_string()
 }
 
-async fn whole(body: Body) -> Result<Bytes, ApiError> {
-    read_whole(body, ANSWER_MAX_BYTES)
+async fn buffer_body(body: Body) -> Result<Bytes, ApiError> {
+    read_whole(body, RESPONSE_MAX_BYTES)
         .await
         .map_err(|error| match error {
             NotWhole::TooLong => {
-                ApiError::too_large("that is too much for a page: use the docker CLI")
+                ApiError::too_large("the response is too large for a page: use the docker CLI")
             }
             NotWhole::Broken(error) => {
-                ApiError::unavailable(format!("the answer broke off: {error}"))
+                ApiError::unavailable(format!("the response was interrupted: {error}"))
             }
         })
 }
 
 fn decoded<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     serde_json::from_slice(body)
-        .map_err(|error| ApiError::internal(format!("an answer cannot be read: {error}")))
+        .map_err(|error| ApiError::internal(format!("invalid API response: {error}")))
 }

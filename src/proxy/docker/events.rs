@@ -35,17 +35,17 @@ use crate::forward::reply::{self, Outcome};
 /// Number of events to filter before yielding.
 const BATCH: usize = 128;
 /// A deadline further away than this is ignored.
-const LONGEST: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+const MAX_DURATION: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// A client's event selection.
-struct Wanted {
+struct Selection {
     filters: Filters,
     version: ApiVersion,
 }
 
 /// One client's stream.
-struct Follower {
-    wanted: Wanted,
+struct Subscriber {
+    selection: Selection,
     ring: Arc<Ring>,
     past: VecDeque<Arc<Happened>>,
     /// The next event's number, and the signal that there is one. `None` if only past events are wanted.
@@ -78,33 +78,33 @@ pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
         filters.add("network", &name);
     }
     proxy.manager.add_new_ids(&mut filters, "container");
-    let wanted = Wanted {
+    let selection = Selection {
         filters,
         version: exchange.version,
     };
     let ring = Arc::clone(&proxy.fleet.ring);
-    let (next, news) = ring.follow();
-    let asks_past = since.is_some() || until.is_some();
-    let past = if asks_past {
+    let (next, changes) = ring.follow();
+    let wants_history = since.is_some() || until.is_some();
+    let past = if wants_history {
         between(ring.history(next), since, until)
     } else {
         VecDeque::new()
     };
     let is_over = until.is_some_and(|until| until < now);
     let left = until.and_then(|until| Duration::try_from(until.duration_since(now)).ok());
-    let follower = Follower {
-        wanted,
+    let subscriber = Subscriber {
+        selection,
         ring,
         past,
-        live: (!is_over).then_some((next, news)),
+        live: (!is_over).then_some((next, changes)),
         until: left
-            .filter(|left| *left < LONGEST)
+            .filter(|left| *left < MAX_DURATION)
             .map(|left| Instant::now() + left),
         stopping: proxy.fleet.stopping(),
     };
-    let lines = stream::unfold(follower, |mut follower| async move {
-        let lines = follower.next().await?;
-        Some((Ok::<_, BoxError>(Frame::data(lines)), follower))
+    let lines = stream::unfold(subscriber, |mut subscriber| async move {
+        let lines = subscriber.next().await?;
+        Some((Ok::<_, BoxError>(Frame::data(lines)), subscriber))
     });
     let mut reply = reply::status(StatusCode::OK);
     reply
@@ -123,13 +123,13 @@ fn between(
 ) -> VecDeque<Arc<Happened>> {
     let nanos = |time: Timestamp| i64::try_from(time.as_nanosecond()).unwrap_or(i64::MAX);
     let (first, last) = (since.map_or(i64::MIN, nanos), until.map_or(i64::MAX, nanos));
-    let in_time = |happened: &Arc<Happened>| {
-        Event::parse(&happened.line).is_ok_and(|event| (first..=last).contains(&event.time_nanos))
+    let in_time = |entry: &Arc<Happened>| {
+        Event::parse(&entry.line).is_ok_and(|event| (first..=last).contains(&event.time_nanos))
     };
     all.into_iter().filter(in_time).collect()
 }
 
-impl Follower {
+impl Subscriber {
     /// Returns the next lines, or `None` when the stream is over.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
@@ -142,7 +142,7 @@ impl Follower {
             } else {
                 self.past.drain(..BATCH.min(self.past.len())).collect()
             };
-            let lines = self.wanted.lines(&batch);
+            let lines = self.selection.lines(&batch);
             if let (true, Some(last), Some((next, _))) =
                 (self.past.is_empty(), batch.last(), &mut self.live)
             {
@@ -155,12 +155,12 @@ impl Follower {
                 tokio::task::yield_now().await;
                 continue;
             }
-            let (_, news) = self.live.as_mut()?;
+            let (_, changes) = self.live.as_mut()?;
             tokio::select! {
                 biased;
                 () = self.stopping.wait() => return None,
                 () = ends(self.until) => return None,
-                changed = news.changed() => changed.ok()?,
+                changed = changes.changed() => changed.ok()?,
             }
         }
     }
@@ -173,23 +173,23 @@ async fn ends(until: Option<Instant>) {
     }
 }
 
-impl Wanted {
+impl Selection {
     fn lines(&self, batch: &[Arc<Happened>]) -> Bytes {
         let mut lines = BytesMut::new();
-        for happened in batch {
-            if self.wants(happened) {
-                lines.extend_from_slice(&happened.line);
+        for entry in batch {
+            if self.wants(entry) {
+                lines.extend_from_slice(&entry.line);
             }
         }
         lines.freeze()
     }
 
-    fn wants(&self, happened: &Happened) -> bool {
+    fn wants(&self, entry: &Happened) -> bool {
         if self.filters.is_empty() && self.version >= ApiVersion::new(1, 46) {
             return true;
         }
-        Event::parse(&happened.line).is_ok_and(|event| {
-            event.is_known_to(self.version) && event.is_wanted(&self.filters, &happened.origin())
+        Event::parse(&entry.line).is_ok_and(|event| {
+            event.is_known_to(self.version) && event.is_wanted(&self.filters, &entry.origin())
         })
     }
 }

@@ -13,37 +13,37 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http::StatusCode;
 
 use crate::Proxy;
-use crate::docker::containers::in_the_clients_words;
+use crate::docker::containers::with_client_reference;
 use crate::docker::validation;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, from_engine};
 use crate::forward::{forward, splice, with_query};
 
 /// Maximum number of cached exec instances. Older ones are looked up on the engines.
-const REMEMBERED: usize = 10_000;
+const CACHE_SIZE: usize = 10_000;
 /// Timeout for looking up an exec instance on the engines.
-const ASK_PATIENCE: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The nodes of the exec instances that were created through this manager.
 #[derive(Debug, Default)]
-pub(crate) struct Execs(Mutex<Remembered>);
+pub(crate) struct Execs(Mutex<ExecCache>);
 
 #[derive(Debug, Default)]
-struct Remembered {
+struct ExecCache {
     nodes: HashMap<String, NodeId>,
     order: VecDeque<String>,
 }
 
 impl Execs {
-    fn remember(&self, id: String, node: NodeId) {
-        let mut kept = self.lock();
-        if kept.nodes.insert(id.clone(), node).is_none() {
-            kept.order.push_back(id);
+    fn insert(&self, id: String, node: NodeId) {
+        let mut cache = self.lock();
+        if cache.nodes.insert(id.clone(), node).is_none() {
+            cache.order.push_back(id);
         }
-        if kept.order.len() > REMEMBERED
-            && let Some(oldest) = kept.order.pop_front()
+        if cache.order.len() > CACHE_SIZE
+            && let Some(oldest) = cache.order.pop_front()
         {
-            kept.nodes.remove(&oldest);
+            cache.nodes.remove(&oldest);
         }
     }
 
@@ -51,7 +51,7 @@ impl Execs {
         self.lock().nodes.get(id).copied()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Remembered> {
+    fn lock(&self) -> MutexGuard<'_, ExecCache> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -99,21 +99,21 @@ async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let call = EngineCall::post(target, Some(body))
         .at(exchange.version)
         .of_type(content_type);
-    let answer = host.call(call).await.map_err(from_engine)?;
-    if answer.status == StatusCode::CREATED
-        && let Ok(created) = serde_json::from_slice::<Created>(&answer.body)
+    let response = host.call(call).await.map_err(from_engine)?;
+    if response.status == StatusCode::CREATED
+        && let Ok(created) = serde_json::from_slice::<Created>(&response.body)
     {
-        proxy.execs.remember(created.id, host.info.id);
+        proxy.execs.insert(created.id, host.info.id);
     }
-    if answer.status.is_client_error() {
+    if response.status.is_client_error() {
         let error = ApiError {
-            status: answer.status,
-            message: answer.message(),
+            status: response.status,
+            message: response.message(),
         };
         let id = container.id.to_string();
-        return Err(in_the_clients_words(error, &id, exchange.name()));
+        return Err(with_client_reference(error, &id, exchange.name()));
     }
-    Ok(reply::passed_on(answer))
+    Ok(reply::pass_through(response))
 }
 
 /// Finds an exec instance's node in the cache, or by querying all engines. Returns 404 only if all of them responded.
@@ -126,30 +126,30 @@ pub(crate) async fn host(proxy: &Proxy, id: &str) -> Result<Arc<Host>, ApiError>
         return Ok(host);
     }
     let target = Operation::ExecInspect.target(&[id]);
-    let mut asked: FuturesUnordered<_> = proxy
+    let mut pending: FuturesUnordered<_> = proxy
         .fleet
         .by_name()
         .into_iter()
         .map(|host| {
             let call = EngineCall::get(target.clone());
             async move {
-                let answer = host.within(ASK_PATIENCE, host.call(call)).await;
-                answer.map(|reply| reply.status.is_success().then_some(host))
+                let response = host.within(LOOKUP_TIMEOUT, host.call(call)).await;
+                response.map(|reply| reply.status.is_success().then_some(host))
             }
         })
         .collect();
-    let mut silent = None;
-    while let Some(answer) = asked.next().await {
-        match answer {
+    let mut unreachable = None;
+    while let Some(response) = pending.next().await {
+        match response {
             Ok(Some(host)) => {
-                proxy.execs.remember(id.to_owned(), host.info.id);
+                proxy.execs.insert(id.to_owned(), host.info.id);
                 return Ok(host);
             }
             Ok(None) => {}
-            Err(error) => silent = Some(error),
+            Err(error) => unreachable = Some(error),
         }
     }
-    Err(match silent {
+    Err(match unreachable {
         Some(error) => ApiError::unavailable(format!("{error}: it may have exec instance {id}")),
         None => ApiError::not_found(format!("No such exec instance: {id}")),
     })

@@ -5,23 +5,23 @@ use std::time::Duration;
 use flotilla_engine::EngineCall;
 
 use crate::Proxy;
-use crate::docker::node_lists::{Gathered, List};
+use crate::docker::node_lists::{List, NodeLists};
 use crate::forward::fan_out::{self, Part};
 
 /// Timeout for an engine's list.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Refreshes the lists. A node that times out keeps its cached list.
-pub(crate) async fn ask(
+pub(crate) async fn fetch(
     proxy: &Proxy,
-    mut lists: Gathered,
+    mut lists: NodeLists,
     call: EngineCall,
     read: fn(&[u8]) -> serde_json::Result<List>,
-) -> Gathered {
+) -> NodeLists {
     let nodes: Vec<_> = lists.nodes.iter().map(|node| node.info.id).collect();
-    let parts = fan_out::ask(proxy.fleet.hosts_of(&nodes), &call, PATIENCE).await;
-    for Part { host, answer } in parts.0 {
-        if let Ok(reply) = answer
+    let parts = fan_out::send(proxy.fleet.hosts_of(&nodes), &call, TIMEOUT).await;
+    for Part { host, response } in parts.0 {
+        if let Ok(reply) = response
             && reply.status.is_success()
             && let Ok(fresh) = read(&reply.body)
         {

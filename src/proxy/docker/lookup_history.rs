@@ -17,36 +17,36 @@ use crate::Proxy;
 use crate::forward::exchange::Exchange;
 
 /// Maximum number of objects tracked per client.
-const MOST: usize = 64;
+const MAX_OBJECTS: usize = 64;
 
 /// The objects looked up on one connection.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct LookedUp(Arc<Mutex<Seen>>);
+pub(crate) struct LookupHistory(Arc<Mutex<Lookups>>);
 
 #[derive(Debug, Default)]
-struct Seen {
+struct Lookups {
     group: Option<String>,
     shared: BTreeSet<Shared>,
 }
 
-impl Seen {
+impl Lookups {
     /// Sets the client's project, discarding lookups made for a different one.
-    fn be_about(&mut self, group: &str) {
+    fn set_project(&mut self, group: &str) {
         if self.group.as_deref().is_some_and(|before| before != group) {
             self.shared.clear();
         }
         self.group = Some(group.to_owned());
     }
 
-    fn look_for(&mut self, shared: Shared) {
-        if self.shared.len() < MOST {
+    fn add(&mut self, shared: Shared) {
+        if self.shared.len() < MAX_OBJECTS {
             self.shared.insert(shared);
         }
     }
 }
 
 /// Records the objects that a request looks up.
-pub(crate) fn note(proxy: &Proxy, exchange: &Exchange) {
+pub(crate) fn record(proxy: &Proxy, exchange: &Exchange) {
     let network = |name: &str| {
         let cluster = proxy.manager.cluster();
         Some(Shared::Network(called(&cluster, name)?.id))
@@ -64,20 +64,20 @@ pub(crate) fn note(proxy: &Proxy, exchange: &Exchange) {
         Operation::VolumeInspect => (None, Some(Shared::Volume(exchange.name().to_owned()))),
         _ => return,
     };
-    let mut seen = exchange
+    let mut history = exchange
         .peer
-        .looked_up
+        .lookups
         .0
         .lock()
         .unwrap_or_else(PoisonError::into_inner);
     if let Some(group) = group {
-        seen.be_about(&group);
+        history.set_project(&group);
     }
     if let Some(shared) = shared {
-        seen.look_for(shared);
+        history.add(shared);
     }
-    if let Some(group) = &seen.group {
-        for shared in &seen.shared {
+    if let Some(group) = &history.group {
+        for shared in &history.shared {
             proxy.manager.looked_for(group, shared.clone());
         }
     }
@@ -99,15 +99,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_looked_for_belongs_to_one_project() {
-        let mut seen = Seen::default();
+    fn lookups_are_scoped_to_one_project() {
+        let mut history = Lookups::default();
         let volume = |name: &str| Shared::Volume(name.to_owned());
-        seen.look_for(volume("before"));
-        seen.be_about("app");
-        seen.look_for(volume("after"));
-        seen.be_about("app");
-        assert_eq!(seen.shared, [volume("after"), volume("before")].into());
-        seen.be_about("other");
-        assert!(seen.shared.is_empty());
+        history.add(volume("before"));
+        history.set_project("app");
+        history.add(volume("after"));
+        history.set_project("app");
+        assert_eq!(history.shared, [volume("after"), volume("before")].into());
+        history.set_project("other");
+        assert!(history.shared.is_empty());
     }
 }

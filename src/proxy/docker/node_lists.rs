@@ -15,14 +15,14 @@ pub(crate) type List = Arc<Vec<Box<RawValue>>>;
 
 /// The lists of several nodes.
 #[derive(Debug, Clone)]
-pub(crate) struct Gathered {
+pub(crate) struct NodeLists {
     pub(crate) nodes: Vec<Arc<Node>>,
     lists: Vec<List>,
 }
 
-impl Gathered {
+impl NodeLists {
     /// Gathers the lists that the nodes last sent.
-    pub(crate) fn kept(view: &View<'_>, list: impl Fn(&Node) -> &List) -> Self {
+    pub(crate) fn cached(view: &View<'_>, list: impl Fn(&Node) -> &List) -> Self {
         let nodes = view.nodes_by_health();
         let lists = nodes.iter().map(|node| Arc::clone(list(node))).collect();
         Self { nodes, lists }
@@ -64,16 +64,16 @@ mod tests {
         for number in 1..=3 {
             world.lists_volumes(number, &json!([{ "Name": format!("v{number}") }]));
         }
-        let mut gathered = world.view(|view| Gathered::kept(view, |node| &node.volumes.items));
-        let said = |gathered: &Gathered| {
+        let mut gathered = world.view(|view| NodeLists::cached(view, |node| &node.volumes.items));
+        let describe = |gathered: &NodeLists| {
             let names = gathered.names();
             let all = gathered.views();
             let all = all.map(|(node, item)| format!("{}/{}", names[node], item.text_of("Name")));
             all.collect::<Vec<_>>().join(" ")
         };
-        assert_eq!(said(&gathered), "host2/v2 host3/v3 host1/v1");
+        assert_eq!(describe(&gathered), "host2/v2 host3/v3 host1/v1");
         gathered.put(node(3), Arc::default());
         gathered.put(node(7), Arc::default());
-        assert_eq!(said(&gathered), "host2/v2 host1/v1");
+        assert_eq!(describe(&gathered), "host2/v2 host1/v1");
     }
 }

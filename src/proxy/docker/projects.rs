@@ -19,27 +19,28 @@ pub(crate) fn check_single_project(proxy: &Proxy, project: Option<&str>) -> Resu
         return Ok(());
     };
     match proxy.manager.view(|view| view.project_home(project)) {
-        ProjectHome::Several(nodes) => Err(several(proxy, project, &nodes)),
+        ProjectHome::Several(nodes) => Err(ambiguous_project(proxy, project, &nodes)),
         ProjectHome::Anywhere | ProjectHome::Node(_) => Ok(()),
     }
 }
 
-fn several(proxy: &Proxy, project: &str, nodes: &BTreeSet<NodeId>) -> ApiError {
+fn ambiguous_project(proxy: &Proxy, project: &str, nodes: &BTreeSet<NodeId>) -> ApiError {
     let mut hosts = proxy.fleet.by_name();
     hosts.retain(|host| nodes.contains(&host.info.id));
     let names: Vec<_> = hosts.iter().map(|host| host.info.name.as_str()).collect();
-    let way = hosts.first().map(|host| way_to(proxy, host));
+    let hint = hosts.first().map(|host| compose_hint(proxy, host));
     ApiError::conflict(format!(
         "project {project} exists on {}, and is a different one on each: {}",
         names.join(" and "),
-        way.unwrap_or_default()
+        hint.unwrap_or_default()
     ))
 }
 
 /// Returns a hint for pointing Compose at this node: through its socket, or its engine if there is none.
-pub(crate) fn way_to(proxy: &Proxy, host: &Host) -> String {
+pub(crate) fn compose_hint(proxy: &Proxy, host: &Host) -> String {
     let socket = proxy.settings.socket.as_ref();
-    let socket = socket.map(|pool| node_sockets::beside(pool, &host.info.name));
+    let socket = socket
+        .map(|cluster_socket| node_sockets::node_socket_path(cluster_socket, &host.info.name));
     let (endpoint, place) = match socket.filter(|socket| socket.exists()) {
         Some(socket) => (
             format!("unix://{}", socket.display()),

@@ -14,10 +14,10 @@ use crate::Proxy;
 use crate::forward::{engines_query, with_query};
 
 /// Timeout for one node's prune.
-pub(crate) const PRUNE_PATIENCE: Duration = Duration::from_secs(300);
+pub(crate) const PRUNE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Returns the nodes that are to prune, and the request for them.
-pub(crate) fn asked(
+pub(crate) fn prepare(
     proxy: &Proxy,
     path: &str,
     query: &Query,

@@ -17,7 +17,7 @@ use crate::forward::reply::{self, Outcome, Reply};
 use crate::forward::{any_node, fan_out, forward, with_query};
 
 /// Timeout for the engines to list their plugins.
-const LIST_PATIENCE: Duration = Duration::from_secs(2);
+const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The message of an engine outside a swarm.
 const NO_MANAGER: &str = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect \
@@ -40,7 +40,7 @@ pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
         | O::PluginSet
         | O::PluginCreate => plugins(proxy, exchange).await,
         O::SwarmJoin => Err(ApiError::not_implemented(
-            "swarm join is not supported on a cluster endpoint: a cluster takes engines in by `flotilla node add`",
+            "swarm join is not supported on a cluster endpoint: add engines with `flotilla node add`",
         )),
         O::SwarmLeave => Ok(refused(ApiError::unavailable(
             "This node is not part of a swarm",
@@ -106,11 +106,11 @@ async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     query.set("filters", &wanted.to_json());
     let target = with_query("/plugins".to_owned(), &query.encode());
     let call = EngineCall::get(target).at(exchange.version);
-    let (answers, missing) = fan_out::ask(hosts, &call, LIST_PATIENCE).await.merge()?;
+    let (responses, missing) = fan_out::send(hosts, &call, LIST_TIMEOUT).await.merge()?;
     let mut seen = BTreeSet::new();
     let mut rows = Vec::new();
-    for (host, answer) in &answers {
-        let list = View::parse(&answer.body).map_err(|error| {
+    for (host, response) in &responses {
+        let list = View::parse(&response.body).map_err(|error| {
             ApiError::internal(format!("[node {}] its plugins: {error}", host.info.name))
         })?;
         for plugin in list.elements() {

@@ -22,7 +22,7 @@ use crate::forward::exchange::Exchange;
 use crate::forward::{nodes, with_query};
 
 /// Timeout for the probe, after which the object is reported as missing.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the engine's error for a malformed request about a missing container. Returns `None` if the container exists
 /// or nothing else is wrong.
@@ -30,7 +30,7 @@ pub(crate) async fn malformed_for_container(
     proxy: &Proxy,
     exchange: &mut Exchange,
 ) -> Option<ApiError> {
-    if !is_judged_first(exchange) {
+    if !is_validated_first(exchange) {
         return None;
     }
     let query = exchange.query().ok()?;
@@ -46,7 +46,7 @@ pub(crate) async fn malformed_for_container(
 
 /// Returns the engine's error for a malformed request about a missing object. Returns `None` if nothing else is wrong.
 pub(crate) async fn malformed(proxy: &Proxy, exchange: &mut Exchange) -> Option<ApiError> {
-    if !is_judged_first(exchange) {
+    if !is_validated_first(exchange) {
         return None;
     }
     let body = match exchange.route.operation {
@@ -62,13 +62,13 @@ pub(crate) async fn malformed(proxy: &Proxy, exchange: &mut Exchange) -> Option<
     if let Some(body) = &body {
         *exchange.request.body_mut() = full(body.clone());
     }
-    let nothing = ContainerId::from_bytes(clock::random_bytes()).to_string();
+    let random_id = ContainerId::from_bytes(clock::random_bytes()).to_string();
     let (operation, mut query) = (exchange.route.operation, exchange.query().ok()?);
     let target = if operation == Operation::Commit {
-        query.set("container", &nothing);
+        query.set("container", &random_id);
         with_query(operation.target(&[]), &query.encode())
     } else {
-        let path = operation.target(&[&nothing, &exchange.route.checkpoint]);
+        let path = operation.target(&[&random_id, &exchange.route.checkpoint]);
         with_query(path, exchange.raw_query())
     };
     let call = EngineCall {
@@ -86,18 +86,18 @@ pub(crate) async fn malformed(proxy: &Proxy, exchange: &mut Exchange) -> Option<
     let host = nodes::order_by_health(nodes::up(proxy))
         .into_iter()
         .next()?;
-    let answer = tokio::time::timeout(PATIENCE, host.call(call)).await;
-    let answer = answer.ok()?.ok()?;
-    let is_judged = answer.status != StatusCode::NOT_FOUND
-        && (answer.status.is_client_error() || answer.status.is_server_error());
-    is_judged.then(|| ApiError {
-        status: answer.status,
-        message: answer.message().replace(&nothing, exchange.name()),
+    let response = tokio::time::timeout(TIMEOUT, host.call(call)).await;
+    let response = response.ok()?.ok()?;
+    let is_invalid = response.status != StatusCode::NOT_FOUND
+        && (response.status.is_client_error() || response.status.is_server_error());
+    is_invalid.then(|| ApiError {
+        status: response.status,
+        message: response.message().replace(&random_id, exchange.name()),
     })
 }
 
 /// Returns true if the request has a part that an engine checks before it looks up the object.
-fn is_judged_first(exchange: &Exchange) -> bool {
+fn is_validated_first(exchange: &Exchange) -> bool {
     use Operation as O;
     match exchange.route.operation {
         O::ContainerLogs

@@ -58,9 +58,13 @@ impl Attempt {
 
     /// Treats a version conflict on a retried update as success if the object already matches the request: an earlier
     /// leader applied it.
-    pub(crate) fn updated(self, result: Result<(), Error>, is_as_asked: bool) -> Result<(), Error> {
+    pub(crate) fn updated(
+        self,
+        result: Result<(), Error>,
+        matches_request: bool,
+    ) -> Result<(), Error> {
         match result {
-            Err(Error::Refused(Refusal::OutOfSequence)) if self.is_repeated && is_as_asked => {
+            Err(Error::Refused(Refusal::OutOfSequence)) if self.is_repeated && matches_request => {
                 Ok(())
             }
             result => result,
@@ -84,7 +88,7 @@ impl Attempt {
 }
 
 /// Returns true if the responding manager is no longer the leader.
-pub(crate) fn says_not_leader(outcome: &Outcome) -> bool {
+pub(crate) fn is_not_leader(outcome: &Outcome) -> bool {
     status_of(outcome) == StatusCode::MISDIRECTED_REQUEST
 }
 
@@ -111,15 +115,15 @@ mod tests {
     use flotilla_model::ManagerId;
 
     #[test]
-    fn an_update_is_not_out_of_sequence_with_itself() {
-        let succeeds = |refusal, is_repeated, is_as_asked| {
+    fn retried_update_does_not_conflict_with_itself() {
+        let succeeds = |refusal, is_repeated, matches_request| {
             let request = RequestId::from_bytes([1; 16]);
             let attempt = Attempt {
                 request,
                 is_repeated,
             };
             attempt
-                .updated(Err(Error::Refused(refusal)), is_as_asked)
+                .updated(Err(Error::Refused(refusal)), matches_request)
                 .is_ok()
         };
         assert!(succeeds(Refusal::OutOfSequence, true, true));
@@ -129,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_manager_reads_what_this_one_wrote() {
+    fn attempt_round_trips_through_headers() {
         let request = |number| RequestId::from_bytes([number; 16]);
         let manager = || Peer::manager(ManagerId::from_bytes([1; 16]));
         let caller = Caller::local();

@@ -23,27 +23,27 @@ use hyper::body::Incoming;
 
 use crate::docker::build::builders;
 use crate::docker::containers::lookup::is_id_of;
-use crate::failover::attempt::{Attempt, says_not_leader, status_of};
+use crate::failover::attempt::{Attempt, is_not_leader, status_of};
 use crate::failover::leader_wait::LeaderWait;
 use crate::failover::name_reuse::ReuseGuard;
-use crate::failover::operations::{Effect, effect, goes_by_images, is_about_the_state};
+use crate::failover::operations::{Effect, depends_on_tags, effect, reads_state};
 use crate::failover::peer_api::CONTAINERS_PATH;
-use crate::failover::precondition::Before;
+use crate::failover::precondition::Precondition;
 use crate::forward::exchange::{Exchange, Peer, read_body};
 use crate::forward::reply::{self, Outcome};
 use crate::{Proxy, admin};
 
 /// How long to wait for a container created by the leader to appear in the local inventory.
-const UNTIL_SHOWN: Duration = Duration::from_secs(10);
+const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which that container's event is presumed lost.
-const UNTIL_TOLD: Duration = Duration::from_secs(1);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a lookup on the leader, or for catching up with it.
-pub(crate) const UNTIL_FOUND: Duration = Duration::from_secs(2);
+pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Polling interval for the inventory.
-pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(5);
+pub(crate) const INVENTORY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Paths that are never forwarded: the manager list, which is the local view, and backups, which are large.
-const OWN_PATHS: [&str; 2] = [admin_api::MANAGERS, admin_api::BACKUP];
+const LOCAL_PATHS: [&str; 2] = [admin_api::MANAGERS, admin_api::BACKUP];
 
 /// Reads a request's attempt and caller from its headers.
 pub(crate) fn attempt(headers: &HeaderMap, peer: &mut Peer) -> Attempt {
@@ -60,23 +60,23 @@ pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         return proxy.handle(exchange).await;
     }
     if exchange.peer.is_manager() {
-        return as_forwarded(Box::pin(change_here(proxy, exchange))).await;
+        return as_forwarded(Box::pin(change_as_leader(proxy, exchange))).await;
     }
     let body = exchange.read_body().await?;
     let mut reuse = ReuseGuard::default();
-    let mut before = Before::default();
-    let mut patience = LeaderWait::default();
+    let mut before = Precondition::default();
+    let mut leader_wait = LeaderWait::default();
     loop {
-        let attempt = before.by_id(exchange.again(body.clone()));
+        let attempt = before.by_id(exchange.with_body(body.clone()));
         let operation = attempt.route.operation;
-        before.look(proxy, &exchange, &body);
+        before.capture(proxy, &exchange, &body);
         let leader = proxy.manager.leader();
         let is_repeated = exchange.attempt.is_repeated;
         if !before.catch_up(proxy, operation, is_repeated, leader).await {
-            patience.wait(leader).await?;
+            leader_wait.wait(leader).await?;
             continue;
         }
-        before.look(proxy, &exchange, &body);
+        before.capture(proxy, &exchange, &body);
         reuse.check(proxy, &exchange)?;
         if leader != Leader::Nobody && before.is_rename_begun(proxy, &exchange) {
             return before.wait_for_rename(proxy, exchange).await;
@@ -91,14 +91,14 @@ pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
                 let message = format!("No such container: {}", exchange.name());
                 Some(Err(ApiError::not_found(message)))
             }
-            Leader::Me => Some(change_here(proxy, attempt).await),
+            Leader::Me => Some(change_as_leader(proxy, attempt).await),
             Leader::Other(member) => {
-                if goes_by_images(operation) {
-                    builders::learn(proxy).await;
+                if depends_on_tags(operation) {
+                    builders::commit_tags(proxy).await;
                 }
-                let seen = Seen::before(proxy, operation, exchange.name()).await;
+                let pending_effect = PendingEffect::before(proxy, operation, exchange.name()).await;
                 let unbound = unbound_container(proxy, operation, exchange.name());
-                let reply = pass_on(
+                let reply = forward_to_leader(
                     proxy,
                     member,
                     attempt.request,
@@ -107,7 +107,7 @@ pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
                 );
                 let reply = reply.await;
                 if let Some(reply) = &reply {
-                    seen.after(proxy, reply).await;
+                    pending_effect.after(proxy, reply).await;
                     if let Some(container) = unbound
                         && reply.status() == StatusCode::NOT_FOUND
                         && wait_for_binding(proxy, &container).await?
@@ -120,16 +120,16 @@ pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
             Leader::Nobody => None,
         };
         match outcome {
-            Some(outcome) if !says_not_leader(&outcome) => {
+            Some(outcome) if !is_not_leader(&outcome) => {
                 return match exchange.attempt.is_repeated {
-                    true => before.answer(proxy, exchange, outcome).await,
+                    true => before.respond(proxy, exchange, outcome).await,
                     false => outcome,
                 };
             }
             _ => {
                 // A former leader may have begun the change even if it responded that it is not the leader.
                 exchange.attempt.is_repeated |= leader != Leader::Nobody;
-                patience.wait(leader).await?;
+                leader_wait.wait(leader).await?;
             }
         }
     }
@@ -149,7 +149,7 @@ fn unbound_container(proxy: &Proxy, operation: Operation, name: &str) -> Option<
 async fn wait_for_binding(proxy: &Proxy, container: &Container) -> Result<bool, ApiError> {
     let manager = &proxy.manager;
     if let Some(request) = container.request
-        && !manager.until_bound(request, UNTIL_SHOWN).await
+        && !manager.until_bound(request, VISIBILITY_TIMEOUT).await
     {
         return Err(ApiError::unavailable(format!(
             "container {} is still being created: try again",
@@ -161,7 +161,7 @@ async fn wait_for_binding(proxy: &Proxy, container: &Container) -> Result<bool, 
 
 /// Executes a change as the leader of several managers. A rejection commits nothing, so a quorum must confirm that it
 /// is not based on a deposed leader's stale state.
-async fn change_here(proxy: &Proxy, exchange: Exchange) -> Outcome {
+async fn change_as_leader(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let leadership = proxy.manager.leadership();
     let outcome = proxy.handle(exchange).await;
     if matches!(
@@ -176,14 +176,14 @@ async fn change_here(proxy: &Proxy, exchange: Exchange) -> Outcome {
 
 /// Forwards an admin API request to the leader, which has the scheduling decisions. Returns `None` if this manager must
 /// handle it. Sets `is_repeated` if an earlier leader may have executed it.
-pub(crate) async fn answer_elsewhere(
+pub(crate) async fn forward_admin_request(
     proxy: &Proxy,
     request: &mut Request<Body>,
     peer: &Peer,
     is_repeated: &mut bool,
 ) -> Option<Outcome> {
-    let is_own = request.method() == Method::GET && OWN_PATHS.contains(&request.uri().path());
-    if proxy.manager.is_alone() || peer.is_manager() || is_own || asks_for_link(request) {
+    let is_own = request.method() == Method::GET && LOCAL_PATHS.contains(&request.uri().path());
+    if proxy.manager.is_alone() || peer.is_manager() || is_own || is_link_request(request) {
         return None;
     }
     let body = read_body(request.body_mut(), proxy.settings.max_body).await;
@@ -192,28 +192,28 @@ pub(crate) async fn answer_elsewhere(
         Err(error) => return Some(Err(error)),
     };
     let mut attempt = Attempt::first(new_request());
-    let is_removal = admin::removes_what_is_there(proxy, request.method(), request.uri().path());
+    let is_removal = admin::removes_known_member(proxy, request.method(), request.uri().path());
     let is_step_down = request.uri().path() == format!("{}/step-down", admin_api::MANAGERS);
-    let mut asked = Leader::Nobody;
-    let mut patience = LeaderWait::default();
+    let mut contacted = Leader::Nobody;
+    let mut leader_wait = LeaderWait::default();
     loop {
         let leader = proxy.manager.leader();
         // The leader has changed, so the step-down is complete.
-        if is_step_down && ![asked, leader].contains(&Leader::Nobody) && asked != leader {
+        if is_step_down && ![contacted, leader].contains(&Leader::Nobody) && contacted != leader {
             return Some(Ok(reply::status(StatusCode::NO_CONTENT)));
         }
         if leader != Leader::Nobody {
-            asked = leader;
+            contacted = leader;
         }
         if let Leader::Other(member) = leader {
-            let again = copy(request, &body);
-            if let Some(reply) = pass_on(proxy, member, again, peer, attempt).await {
+            let resend = copy(request, &body);
+            if let Some(reply) = forward_to_leader(proxy, member, resend, peer, attempt).await {
                 let is_gone = is_removal && reply.status() == StatusCode::NOT_FOUND;
                 if is_gone && attempt.is_repeated {
                     return Some(Ok(reply::status(StatusCode::NO_CONTENT)));
                 }
                 let outcome = Ok(reply.map(full));
-                if !says_not_leader(&outcome) {
+                if !is_not_leader(&outcome) {
                     return Some(outcome);
                 }
             }
@@ -225,34 +225,34 @@ pub(crate) async fn answer_elsewhere(
         if leader == Leader::Me || request.method() == Method::GET {
             let (method, path) = (request.method(), request.uri().path());
             let is_done = is_removal && attempt.is_repeated;
-            if is_done && !admin::removes_what_is_there(proxy, method, path) {
+            if is_done && !admin::removes_known_member(proxy, method, path) {
                 return Some(Ok(reply::status(StatusCode::NO_CONTENT)));
             }
             *request.body_mut() = full(body);
             return None;
         }
-        if let Err(error) = patience.wait(leader).await {
+        if let Err(error) = leader_wait.wait(leader).await {
             return Some(Err(error));
         }
     }
 }
 
 /// Returns true for a request for a dashboard link. It is handled locally, because the link points to this manager.
-pub(crate) fn asks_for_link(request: &Request<Body>) -> bool {
+pub(crate) fn is_link_request(request: &Request<Body>) -> bool {
     request.method() == Method::POST && request.uri().path() == admin_api::LINKS
 }
 
 fn copy(request: &Request<Body>, body: &Bytes) -> Request<Body> {
-    let mut again = Request::new(full(body.clone()));
-    *again.method_mut() = request.method().clone();
-    *again.uri_mut() = request.uri().clone();
-    *again.headers_mut() = request.headers().clone();
-    again.headers_mut().remove(http::header::CONTENT_LENGTH);
-    again
+    let mut resend = Request::new(full(body.clone()));
+    *resend.method_mut() = request.method().clone();
+    *resend.uri_mut() = request.uri().clone();
+    *resend.headers_mut() = request.headers().clone();
+    resend.headers_mut().remove(http::header::CONTENT_LENGTH);
+    resend
 }
 
 /// Sends a request to the leader and buffers the response. Returns `None` if it fails or the leader changes first.
-async fn pass_on(
+async fn forward_to_leader(
     proxy: &Proxy,
     leader: ManagerId,
     mut request: Request<Body>,
@@ -265,7 +265,7 @@ async fn pass_on(
     let reply = async {
         let reply = manager.ask_manager(leader, &target, request).await;
         let reply: Response<Incoming> = reply
-            .inspect_err(|error| tracing::debug!(%error, "the leader did not answer"))
+            .inspect_err(|error| tracing::debug!(%error, "the leader did not respond"))
             .ok()?;
         let (mut parts, body) = reply.into_parts();
         let body = Limited::new(body, proxy.settings.max_body).collect().await;
@@ -282,7 +282,7 @@ async fn pass_on(
 }
 
 /// The effect that this manager must observe before responding, so that its client reads its own write.
-enum Seen {
+enum PendingEffect {
     Nothing,
     /// A container that is being created.
     Created,
@@ -292,7 +292,7 @@ enum Seen {
     Removed(Change),
 }
 
-impl Seen {
+impl PendingEffect {
     async fn before(proxy: &Proxy, operation: Operation, name: &str) -> Self {
         let effect = match effect(operation) {
             None => return Self::Nothing,
@@ -322,7 +322,7 @@ impl Seen {
             Self::Removed(change) => change.removed().await,
             Self::Created => {
                 if let Some(id) = container_in(reply) {
-                    until_shown(proxy, id).await;
+                    wait_until_visible(proxy, id).await;
                 }
             }
         }
@@ -341,9 +341,9 @@ fn host_of(proxy: &Proxy, container: ContainerId) -> Option<Arc<Host>> {
 }
 
 /// Periodically refreshes a container in case its event was lost. Never returns.
-async fn keep_reading(proxy: &Proxy, container: ContainerId) {
+async fn poll_container(proxy: &Proxy, container: ContainerId) {
     loop {
-        tokio::time::sleep(UNTIL_TOLD).await;
+        tokio::time::sleep(EVENT_TIMEOUT).await;
         if let Some(host) = host_of(proxy, container) {
             host.change(container).await.finish(None).await;
         }
@@ -351,33 +351,33 @@ async fn keep_reading(proxy: &Proxy, container: ContainerId) {
 }
 
 /// Waits until the inventory has a container, if this manager reaches its node.
-async fn until_shown(proxy: &Proxy, container: ContainerId) {
+async fn wait_until_visible(proxy: &Proxy, container: ContainerId) {
     // A missing host means that this manager is about to connect to the node.
-    let is_out_of_reach = || host_of(proxy, container).is_some_and(|host| !host.is_up());
+    let is_unreachable = || host_of(proxy, container).is_some_and(|host| !host.is_up());
     let shown = async {
-        while proxy.fleet.inventory.get(&container).is_none() && !is_out_of_reach() {
-            tokio::time::sleep(LOOK_AGAIN).await;
+        while proxy.fleet.inventory.get(&container).is_none() && !is_unreachable() {
+            tokio::time::sleep(INVENTORY_POLL_INTERVAL).await;
         }
     };
     tokio::select! {
         biased;
-        _ = tokio::time::timeout(UNTIL_SHOWN, shown) => {}
-        () = keep_reading(proxy, container) => {}
+        _ = tokio::time::timeout(VISIBILITY_TIMEOUT, shown) => {}
+        () = poll_container(proxy, container) => {}
     }
 }
 
 /// Handles a read. Catches up with the leader before returning 404, because the object may have just been created
 /// through another manager.
 pub(crate) async fn look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
-    if proxy.manager.is_alone() || !is_about_the_state(exchange.route.operation) {
+    if proxy.manager.is_alone() || !reads_state(exchange.route.operation) {
         return proxy.handle(exchange).await;
     }
-    let again = exchange.again(Bytes::new());
+    let resend = exchange.with_body(Bytes::new());
     let outcome = proxy.handle(exchange).await;
     let is_missing = status_of(&outcome) == StatusCode::NOT_FOUND;
-    let caught_up = tokio::time::timeout(UNTIL_FOUND, proxy.manager.has_caught_up());
+    let caught_up = tokio::time::timeout(LOOKUP_TIMEOUT, proxy.manager.has_caught_up());
     match is_missing && caught_up.await == Ok(true) {
-        true => proxy.handle(again).await,
+        true => proxy.handle(resend).await,
         false => outcome,
     }
 }
@@ -389,16 +389,16 @@ pub(crate) async fn look_up_container(proxy: &Proxy, exchange: Exchange) -> Outc
     let found = is_inspect.then(|| proxy.container(exchange.name()));
     let found = found.and_then(Result::ok);
     let by_name = found.filter(|(_, container)| !is_id_of(container, exchange.name()));
-    let retry = by_name.map(|found| (found, exchange.again(Bytes::new())));
+    let retry = by_name.map(|found| (found, exchange.with_body(Bytes::new())));
     let outcome = find_and_look_up(proxy, exchange).await;
     let is_missing = status_of(&outcome) == StatusCode::NOT_FOUND && !proxy.manager.is_alone();
     match retry {
-        Some(((_, found), again)) if is_replaced(proxy, found.id, again.name()) => {
-            find_and_look_up(proxy, again).await
+        Some(((_, found), resend)) if is_replaced(proxy, found.id, resend.name()) => {
+            find_and_look_up(proxy, resend).await
         }
-        Some(((host, gone), again)) if is_missing => {
+        Some(((host, gone), resend)) if is_missing => {
             host.change(gone.id).await.finish(None).await;
-            find_and_look_up(proxy, again).await
+            find_and_look_up(proxy, resend).await
         }
         _ => outcome,
     }
@@ -412,17 +412,17 @@ fn is_replaced(proxy: &Proxy, id: ContainerId, name: &str) -> bool {
 
 async fn find_and_look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let (name, peer) = (exchange.name().to_owned(), exchange.peer.clone());
-    let is_sure = look_for_container(proxy, &name, &peer).await;
+    let is_confirmed = confirm_container(proxy, &name, &peer).await;
     let outcome = look_up(proxy, exchange).await;
-    match is_sure {
+    match is_confirmed {
         true => outcome,
-        false => unless_missing(&name, outcome),
+        false => unconfirmed_not_found(&name, outcome),
     }
 }
 
 /// Looks up a locally unknown container on the leader: it may have just been created through another manager. Returns
 /// false if the leader is unreachable, or knows a container that this manager cannot observe.
-pub(crate) async fn look_for_container(proxy: &Proxy, name: &str, peer: &Peer) -> bool {
+pub(crate) async fn confirm_container(proxy: &Proxy, name: &str, peer: &Peer) -> bool {
     proxy.until_container_listed(name).await;
     if proxy.manager.refresh_named(name).await.is_err() {
         return false;
@@ -448,8 +448,8 @@ pub(crate) async fn look_for_container(proxy: &Proxy, name: &str, peer: &Peer) -
         Ok(uri) => *request.uri_mut() = uri,
         Err(_) => return true,
     }
-    let asked = pass_on(proxy, leader, request, peer, Attempt::first(new_request()));
-    let Ok(Some(reply)) = tokio::time::timeout(UNTIL_FOUND, asked).await else {
+    let lookup = forward_to_leader(proxy, leader, request, peer, Attempt::first(new_request()));
+    let Ok(Some(reply)) = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await else {
         return false;
     };
     let Some(id) = container_in(&reply) else {
@@ -460,7 +460,7 @@ pub(crate) async fn look_for_container(proxy: &Proxy, name: &str, peer: &Peer) -
     }
     // The container may be an unmanaged one, which the state does not have.
     if is_unknown() {
-        until_shown(proxy, id).await;
+        wait_until_visible(proxy, id).await;
     }
     proxy.container(name).is_ok() || host_of(proxy, id).is_none()
 }
@@ -472,16 +472,16 @@ pub(crate) async fn catch_up_on(proxy: &Proxy, name: &str) -> bool {
     if manager.is_alone() {
         return true;
     }
-    let caught_up = tokio::time::timeout(UNTIL_FOUND, manager.has_caught_up()).await;
+    let caught_up = tokio::time::timeout(LOOKUP_TIMEOUT, manager.has_caught_up()).await;
     caught_up == Ok(true) && manager.refresh_named(name).await.is_ok()
 }
 
 /// Replaces an unconfirmed 404 with a 503.
-fn unless_missing(name: &str, outcome: Outcome) -> Outcome {
+fn unconfirmed_not_found(name: &str, outcome: Outcome) -> Outcome {
     if status_of(&outcome) != StatusCode::NOT_FOUND {
         return outcome;
     }
     Err(ApiError::unavailable(format!(
-        "this manager does not reach the one that leads, or a node, and may not have heard of container {name} yet: try again"
+        "this manager cannot reach the leader or a node, and may not know about container {name} yet: try again"
     )))
 }

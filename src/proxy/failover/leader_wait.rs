@@ -7,12 +7,12 @@ use flotilla_control::Leader;
 use flotilla_runtime::clock;
 
 /// Timeout for an election.
-const WITHOUT_LEADER: Duration = Duration::from_secs(5);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout from the first failed attempt. It covers an election and one attempt over a dead connection, which takes 5 s
 /// to fail.
-const IN_TOTAL: Duration = Duration::from_secs(12);
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(12);
 /// Delay between retries.
-const TRY_AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The time for which a change has waited for a leader.
 #[derive(Debug, Default)]
@@ -24,31 +24,31 @@ pub(crate) struct LeaderWait {
 impl LeaderWait {
     /// Pauses after an attempt at `leader` has failed. Fails if the change has waited too long.
     pub(crate) async fn wait(&mut self, leader: Leader) -> Result<(), ApiError> {
-        if self.is_over(leader, clock::instant()) {
+        if self.has_expired(leader, clock::instant()) {
             return Err(match leader {
                 Leader::Nobody => no_leader(),
                 Leader::Me | Leader::Other(_) => {
-                    ApiError::unavailable("the manager that leads does not answer: try again")
+                    ApiError::unavailable("the leader is not responding: try again")
                 }
             });
         }
-        tokio::time::sleep(TRY_AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
         Ok(())
     }
 
-    fn is_over(&mut self, leader: Leader, now: Instant) -> bool {
+    fn has_expired(&mut self, leader: Leader, now: Instant) -> bool {
         let first_failure = *self.first_failure.get_or_insert(now);
         let since = self.leaderless_since.unwrap_or(now);
         self.leaderless_since = (leader == Leader::Nobody).then_some(since);
-        now >= first_failure + IN_TOTAL
-            || (leader == Leader::Nobody && now >= since + WITHOUT_LEADER)
+        now >= first_failure + TOTAL_TIMEOUT
+            || (leader == Leader::Nobody && now >= since + ELECTION_TIMEOUT)
     }
 }
 
 fn no_leader() -> ApiError {
     ApiError::unavailable(
-        "no manager leads, so nothing can be changed now: most managers must be up and reach each other. `flotilla manager \
-         ls` shows them. If most are lost for good, see `flotilla recover --help`",
+        "the cluster has no leader, so changes are not possible: a majority of managers must be up and reach each \
+         other. `flotilla manager ls` shows them. If the majority is permanently lost, see `flotilla recover --help`",
     )
 }
 
@@ -70,7 +70,7 @@ mod tests {
         for attempts in cases {
             let mut wait = LeaderWait::default();
             let last = attempts.iter().position(|&(leader, second)| {
-                wait.is_over(leader, start + Duration::from_secs(second))
+                wait.has_expired(leader, start + Duration::from_secs(second))
             });
             assert_eq!(last, Some(attempts.len() - 1), "{attempts:?}");
         }

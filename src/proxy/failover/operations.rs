@@ -6,7 +6,7 @@ use api_compat::route::Operation;
 
 /// Returns true for multi-step changes that must complete even if the client disconnects, so that no reservation leaks
 /// and no change is half recorded.
-pub(crate) fn is_finished_without_its_client(operation: Operation) -> bool {
+pub(crate) fn runs_to_completion(operation: Operation) -> bool {
     use Operation as O;
     matches!(
         operation,
@@ -50,7 +50,7 @@ pub(crate) fn is_finished_without_its_client(operation: Operation) -> bool {
 }
 
 /// Returns true for operations on one container that do not change its lifecycle state.
-pub(crate) fn is_about_a_container(operation: Operation) -> bool {
+pub(crate) fn needs_container_lookup(operation: Operation) -> bool {
     use Operation as O;
     matches!(
         operation,
@@ -72,7 +72,7 @@ pub(crate) fn is_about_a_container(operation: Operation) -> bool {
 }
 
 /// Returns true for reads of one object in the replicated state.
-pub(crate) fn is_about_the_state(operation: Operation) -> bool {
+pub(crate) fn reads_state(operation: Operation) -> bool {
     use Operation as O;
     matches!(
         operation,
@@ -87,7 +87,7 @@ pub(crate) fn is_about_the_state(operation: Operation) -> bool {
 }
 
 /// Returns true for removals of objects that the replicated state has.
-pub(crate) fn removes_from_the_state(operation: Operation) -> bool {
+pub(crate) fn removes_from_state(operation: Operation) -> bool {
     use Operation as O;
     matches!(
         operation,
@@ -102,7 +102,7 @@ pub(crate) fn removes_from_the_state(operation: Operation) -> bool {
 }
 
 /// Returns true if tags from this manager's builds must be committed before the operation is forwarded.
-pub(crate) fn goes_by_images(operation: Operation) -> bool {
+pub(crate) fn depends_on_tags(operation: Operation) -> bool {
     use Operation as O;
     matches!(
         operation,

@@ -34,7 +34,7 @@ async fn release(proxy: &Proxy, body: &mut Body) -> Outcome {
 }
 
 /// Handles a request from another manager. The response carries the applied log index.
-pub(crate) async fn answer_manager(
+pub(crate) async fn respond_to_manager(
     proxy: &Arc<Proxy>,
     mut request: Request<Body>,
     peer: Peer,
@@ -46,10 +46,10 @@ pub(crate) async fn answer_manager(
         PORTS_PATH => release(proxy, request.body_mut()).await,
         TRAFFIC_PATH => reply::ok_json(&proxy.entry.traffic()),
         path if path.starts_with(WAKE_PATH) => wake(proxy, path),
-        path if path.starts_with(REACHED_PATH) => Ok(is_reached(proxy, path)),
-        path if path.starts_with(CONNECTIONS_PATH) => leads_to(proxy, path),
+        path if path.starts_with(REACHED_PATH) => Ok(is_reachable(proxy, path)),
+        path if path.starts_with(CONNECTIONS_PATH) => has_connections(proxy, path),
         path if path.starts_with(CONTAINERS_PATH) => find_container(proxy, path).await,
-        _ => Ok(proxy.answer_client(request, peer).await),
+        _ => Ok(proxy.respond_to_client(request, peer).await),
     };
     let mut reply = outcome.unwrap_or_else(|error| reply::error(&error));
     let applied = HeaderValue::from(proxy.manager.applied());
@@ -64,11 +64,11 @@ async fn commit(proxy: &Proxy, body: &mut Body) -> Outcome {
 }
 
 /// Reports whether this manager's ingress has, or may have, connections to the container in the path.
-fn leads_to(proxy: &Proxy, path: &str) -> Outcome {
+fn has_connections(proxy: &Proxy, path: &str) -> Outcome {
     let id = path.strip_prefix(CONNECTIONS_PATH).unwrap_or_default();
     let id = id
         .parse()
-        .map_err(|_| ApiError::bad_parameter(format!("{id} is no container id")))?;
+        .map_err(|_| ApiError::bad_parameter(format!("invalid container ID: {id}")))?;
     reply::ok_json(&proxy.manager.leads_clients_to(id))
 }
 
@@ -77,7 +77,7 @@ fn wake(proxy: &Proxy, path: &str) -> Outcome {
     let id = path.strip_prefix(WAKE_PATH).unwrap_or_default();
     let id = id
         .parse()
-        .map_err(|_| ApiError::bad_parameter(format!("{id} is no service id")))?;
+        .map_err(|_| ApiError::bad_parameter(format!("invalid service ID: {id}")))?;
     proxy.manager.wake(id);
     Ok(reply::status(StatusCode::NO_CONTENT))
 }
@@ -97,11 +97,11 @@ async fn find_container(proxy: &Proxy, path: &str) -> Outcome {
 }
 
 /// Reports whether this manager can reach the node in the path.
-fn is_reached(proxy: &Proxy, path: &str) -> Reply {
+fn is_reachable(proxy: &Proxy, path: &str) -> Reply {
     let node = path.strip_prefix(REACHED_PATH);
     let node = node.and_then(|node| node.parse().ok());
-    let is_reached = node.is_some_and(|node| proxy.manager.reaches(node));
-    reply::status(match is_reached {
+    let is_reachable = node.is_some_and(|node| proxy.manager.reaches(node));
+    reply::status(match is_reachable {
         true => StatusCode::NO_CONTENT,
         false => StatusCode::NOT_FOUND,
     })

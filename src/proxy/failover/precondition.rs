@@ -16,14 +16,14 @@ use http::StatusCode;
 use crate::Proxy;
 use crate::docker::{images, networks, swarm, volumes};
 use crate::failover::attempt::status_of;
-use crate::failover::leader::{LOOK_AGAIN, UNTIL_FOUND};
-use crate::failover::operations::{effect, is_start_or_stop, removes_from_the_state};
-use crate::failover::verdict::{Refused, is_inconclusive, lost_status};
+use crate::failover::leader::{INVENTORY_POLL_INTERVAL, LOOKUP_TIMEOUT};
+use crate::failover::operations::{effect, is_start_or_stop, removes_from_state};
+use crate::failover::verdict::{Rejection, is_inconclusive, lost_status};
 use crate::forward::exchange::{Exchange, read_body};
 use crate::forward::reply::{self, Outcome, Reply};
 
 /// How long to wait for a container to leave the inventory.
-const UNTIL_GONE: Duration = Duration::from_secs(1);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for a rename, stop or removal that an earlier leader may have sent to the engine.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 /// The engine's default grace period before it kills a stopping container.
@@ -33,8 +33,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The state of a change's target before the change.
 #[derive(Debug, Default)]
-pub(crate) struct Before {
-    was_due: bool,
+pub(crate) struct Precondition {
+    was_applicable: bool,
     /// This manager's state may have been too stale to contain the object.
     was_behind: bool,
     container: Option<ContainerId>,
@@ -51,16 +51,16 @@ pub(crate) struct Before {
     removed: Option<Vec<images::Record>>,
 }
 
-impl Before {
+impl Precondition {
     /// Records the object's state before each attempt, until the change is applicable: the object may have just been
     /// created through another manager.
-    pub(crate) fn look(&mut self, proxy: &Proxy, exchange: &Exchange, body: &[u8]) {
+    pub(crate) fn capture(&mut self, proxy: &Proxy, exchange: &Exchange, body: &[u8]) {
         use Operation as O;
-        if self.was_due {
+        if self.was_applicable {
             return;
         }
         let (operation, name) = (exchange.route.operation, exchange.name());
-        self.was_due = match operation {
+        self.was_applicable = match operation {
             O::NetworkRemove => {
                 self.network = networks::id_of(proxy, name);
                 networks::is_known(proxy, name)
@@ -73,14 +73,14 @@ impl Before {
             }
             O::SwarmLeave => proxy.manager.cluster().swarm().is_some(),
             O::ServiceUpdate => {
-                self.rollback = swarm::Rollback::asked(proxy, exchange);
+                self.rollback = swarm::Rollback::from_request(proxy, exchange);
                 self.rollback.is_some()
             }
             O::ImageRemove => {
                 self.removed = images::would_remove(proxy, name);
                 self.removed.is_some()
             }
-            _ => effect(operation).is_some() && self.note_container(proxy, operation, name),
+            _ => effect(operation).is_some() && self.record_container(proxy, operation, name),
         };
     }
 
@@ -94,7 +94,7 @@ impl Before {
         leader: Leader,
     ) -> bool {
         let is_follower = matches!(leader, Leader::Other(_));
-        let may_be_behind = !self.was_due && is_follower && removes_from_the_state(operation);
+        let may_be_behind = !self.was_applicable && is_follower && removes_from_state(operation);
         let is_recorded = self.version.is_some() || self.stopped_placement(operation).is_some();
         let may_have_begun = is_recorded && is_repeated && leader != Leader::Nobody;
         if !may_be_behind && !may_have_begun {
@@ -104,7 +104,7 @@ impl Before {
         let caught_up = tokio::select! {
             biased;
             () = manager.until_not_led_by(leader) => return false,
-            caught_up = tokio::time::timeout(UNTIL_FOUND, manager.has_caught_up()) => caught_up,
+            caught_up = tokio::time::timeout(LOOKUP_TIMEOUT, manager.has_caught_up()) => caught_up,
         };
         if may_have_begun {
             return caught_up == Ok(true);
@@ -133,7 +133,7 @@ impl Before {
         };
         let renamed = async {
             while !is_renamed() {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(INVENTORY_POLL_INTERVAL).await;
             }
             proxy.manager.refresh_named(new).await
         };
@@ -189,7 +189,7 @@ impl Before {
     }
 
     /// Records the container. Returns true if the operation would affect it.
-    fn note_container(&mut self, proxy: &Proxy, operation: Operation, name: &str) -> bool {
+    fn record_container(&mut self, proxy: &Proxy, operation: Operation, name: &str) -> bool {
         let Ok((_, container)) = proxy.container(name) else {
             // The leader may reach a node that this manager does not, or have seen the container earlier.
             let placement = proxy.manager.view(|view| {
@@ -242,7 +242,7 @@ impl Before {
     }
 
     /// Replaces a retry's error with the lost response if an earlier leader applied the change.
-    pub(crate) async fn answer(
+    pub(crate) async fn respond(
         self,
         proxy: &Proxy,
         exchange: Exchange,
@@ -252,24 +252,24 @@ impl Before {
         if status < StatusCode::BAD_REQUEST {
             return outcome;
         }
-        let is_shown = match is_start_or_stop(operation) {
+        let is_reflected = match is_start_or_stop(operation) {
             true => {
                 status == StatusCode::NOT_FOUND
                     && self.may_auto_remove
-                    && !stays(proxy, self.container).await
+                    && !still_exists(proxy, self.container).await
             }
-            false => self.is_shown(proxy, &exchange),
+            false => self.is_reflected(proxy, &exchange),
         };
         let message = &message_of(&mut outcome, exchange.max_body).await;
-        let refused = Refused {
+        let rejection = Rejection {
             status,
             message,
-            was_due: self.was_due,
+            was_applicable: self.was_applicable,
             was_behind: self.was_behind,
-            is_shown,
+            is_reflected,
         };
         let unknown = || Err(unknown_outcome(message));
-        let lost_status = lost_status(operation, refused);
+        let lost_status = lost_status(operation, rejection);
         if lost_status.is_some() {
             let name = exchange.name().to_owned();
             let removed = async {
@@ -285,7 +285,7 @@ impl Before {
             }
         }
         match (lost_status, operation) {
-            (None, _) if is_inconclusive(operation, refused) => unknown(),
+            (None, _) if is_inconclusive(operation, rejection) => unknown(),
             (Some(_), Operation::ContainerRename) if self.lacks_new_name(proxy, &exchange) => {
                 unknown()
             }
@@ -332,7 +332,7 @@ impl Before {
         placement.name != new
     }
 
-    fn is_shown(&self, proxy: &Proxy, exchange: &Exchange) -> bool {
+    fn is_reflected(&self, proxy: &Proxy, exchange: &Exchange) -> bool {
         let cluster = proxy.manager.cluster();
         match exchange.route.operation {
             Operation::ContainerRename => has_new_name(proxy, self.container, exchange),
@@ -355,9 +355,9 @@ pub(crate) async fn unknown_if_conflict(reply: Reply, max_body: usize) -> Reply 
 }
 
 /// Returns the error for a request whose retry was rejected for a reason that proves nothing about the first attempt.
-fn unknown_outcome(refusal: &str) -> ApiError {
+fn unknown_outcome(rejection: &str) -> ApiError {
     ApiError::unavailable(format!(
-        "the leader changed during this request, which may have taken effect; the retry was refused: {refusal}"
+        "the leader changed during this request, which may have taken effect; the retry was refused: {rejection}"
     ))
 }
 
@@ -386,14 +386,14 @@ fn has_new_name(proxy: &Proxy, container: Option<ContainerId>, exchange: &Exchan
 }
 
 /// Waits briefly for a container to leave the inventory. Returns true if it remains.
-async fn stays(proxy: &Proxy, container: Option<ContainerId>) -> bool {
+async fn still_exists(proxy: &Proxy, container: Option<ContainerId>) -> bool {
     let Some(container) = container else {
         return false;
     };
     let gone = async {
         while proxy.fleet.inventory.get(&container).is_some() {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(INVENTORY_POLL_INTERVAL).await;
         }
     };
-    tokio::time::timeout(UNTIL_GONE, gone).await.is_err()
+    tokio::time::timeout(REMOVAL_TIMEOUT, gone).await.is_err()
 }

@@ -7,24 +7,24 @@ use http::StatusCode;
 
 /// A rejected retry, with the forwarding manager's knowledge of the object.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Refused<'a> {
+pub(crate) struct Rejection<'a> {
     pub(crate) status: StatusCode,
     pub(crate) message: &'a str,
     /// When the request arrived, the object existed and was not yet in the requested state.
-    pub(crate) was_due: bool,
+    pub(crate) was_applicable: bool,
     /// The manager could not catch up with the log, so it may have missed the object.
     pub(crate) was_behind: bool,
     /// The object now reflects the change. Used only if the error is ambiguous.
-    pub(crate) is_shown: bool,
+    pub(crate) is_reflected: bool,
 }
 
 /// Returns the status of the response that was lost. `None` if the rejection stands.
-pub(crate) fn lost_status(operation: Operation, refused: Refused<'_>) -> Option<StatusCode> {
+pub(crate) fn lost_status(operation: Operation, rejection: Rejection<'_>) -> Option<StatusCode> {
     use Operation as O;
     let (ok, no_content) = (StatusCode::OK, StatusCode::NO_CONTENT);
-    let is_missing = refused.status == StatusCode::NOT_FOUND;
+    let is_missing = rejection.status == StatusCode::NOT_FOUND;
     // Engines have no distinct status for these errors.
-    let says = |words: &str| refused.message.contains(words);
+    let mentions = |fragment: &str| rejection.message.contains(fragment);
     let (is_done, status) = match operation {
         O::ContainerRemove
         | O::NetworkRemove
@@ -34,38 +34,42 @@ pub(crate) fn lost_status(operation: Operation, refused: Refused<'_>) -> Option<
         O::ServiceRemove | O::NodeRemove | O::ImageRemove => (is_missing, ok),
         // A `--rm` container may have exited by now. If it still exists, the 404 refers to one of its networks.
         O::ContainerStart | O::ContainerStop | O::ContainerRestart => {
-            (is_missing && refused.is_shown, no_content)
+            (is_missing && rejection.is_reflected, no_content)
         }
         O::ContainerKill => (
-            is_missing || refused.status == StatusCode::CONFLICT,
+            is_missing || rejection.status == StatusCode::CONFLICT,
             no_content,
         ),
         O::ContainerRename => (
-            refused.is_shown || says("the same name as its current name"),
+            rejection.is_reflected || mentions("the same name as its current name"),
             no_content,
         ),
-        O::ContainerPause => (says("is already paused"), no_content),
-        O::ContainerUnpause => (says("is not paused"), no_content),
+        O::ContainerPause => (mentions("is already paused"), no_content),
+        O::ContainerUnpause => (mentions("is not paused"), no_content),
         O::NetworkConnect => (
-            says("already exists in network") || says("already attached to network"),
+            mentions("already exists in network") || mentions("already attached to network"),
             ok,
         ),
-        O::NetworkDisconnect => (says("is not connected to"), ok),
-        O::ServiceUpdate | O::SwarmLeave => (refused.is_shown, ok),
+        O::NetworkDisconnect => (mentions("is not connected to"), ok),
+        O::ServiceUpdate | O::SwarmLeave => (rejection.is_reflected, ok),
         _ => return None,
     };
-    (refused.was_due && is_done).then_some(status)
+    (rejection.was_applicable && is_done).then_some(status)
 }
 
 /// Returns true if the rejection depends on state that may have been different for an earlier attempt, so it does not
 /// prove that nothing was changed. For example, the node may have gone down since, or that attempt may still be on its
 /// way to the engine.
-pub(crate) fn is_inconclusive(operation: Operation, refused: Refused<'_>) -> bool {
-    match refused.status {
-        StatusCode::FORBIDDEN | StatusCode::CONFLICT => refused.was_due || refused.was_behind,
+pub(crate) fn is_inconclusive(operation: Operation, rejection: Rejection<'_>) -> bool {
+    match rejection.status {
+        StatusCode::FORBIDDEN | StatusCode::CONFLICT => {
+            rejection.was_applicable || rejection.was_behind
+        }
         // The container may have been renamed first, and then removed.
-        StatusCode::NOT_FOUND if refused.was_due => operation == Operation::ContainerRename,
-        StatusCode::NOT_FOUND => refused.was_behind,
+        StatusCode::NOT_FOUND if rejection.was_applicable => {
+            operation == Operation::ContainerRename
+        }
+        StatusCode::NOT_FOUND => rejection.was_behind,
         _ => false,
     }
 }
@@ -78,45 +82,45 @@ mod tests {
     #[track_caller]
     fn check(operation: Operation, message: &str, expected: u16) {
         let status = message[..3].parse().expect("a status");
-        let is_shown = message.contains("shown");
-        let told = |was_due| {
-            let refused = Refused {
+        let is_reflected = message.contains("shown");
+        let actual = |was_applicable| {
+            let rejection = Rejection {
                 status,
                 message,
-                was_due,
+                was_applicable,
                 was_behind: false,
-                is_shown,
+                is_reflected,
             };
             let unknown =
-                is_inconclusive(operation, refused).then_some(StatusCode::SERVICE_UNAVAILABLE);
-            lost_status(operation, refused).or(unknown)
+                is_inconclusive(operation, rejection).then_some(StatusCode::SERVICE_UNAVAILABLE);
+            lost_status(operation, rejection).or(unknown)
         };
-        assert_eq!(told(true).unwrap_or(status), expected);
-        assert_eq!(told(false), None);
+        assert_eq!(actual(true).unwrap_or(status), expected);
+        assert_eq!(actual(false), None);
     }
 
     #[test]
-    fn a_manager_that_was_behind_cannot_tell_that_the_object_never_existed() {
+    fn rejection_is_inconclusive_on_a_lagging_manager() {
         for (status, expected) in [
             (StatusCode::NOT_FOUND, true),
             (StatusCode::CONFLICT, true),
             (StatusCode::BAD_REQUEST, false),
         ] {
-            let refused = Refused {
+            let rejection = Rejection {
                 status,
                 message: "",
-                was_due: false,
+                was_applicable: false,
                 was_behind: true,
-                is_shown: false,
+                is_reflected: false,
             };
             let operation = Operation::ContainerRemove;
-            assert_eq!(lost_status(operation, refused), None);
-            assert_eq!(is_inconclusive(operation, refused), expected, "{status}");
+            assert_eq!(lost_status(operation, rejection), None);
+            assert_eq!(is_inconclusive(operation, rejection), expected, "{status}");
         }
     }
 
     #[test]
-    fn a_repeated_request_is_answered_as_if_it_was_done_once() {
+    fn retry_gets_the_status_of_the_first_attempt() {
         use Operation as O;
         check(O::ContainerRemove, "404", 204);
         check(O::ContainerRemove, "409 must not run twice", 503);

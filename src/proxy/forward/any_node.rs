@@ -11,14 +11,14 @@ use futures_util::stream::FuturesUnordered;
 
 use crate::Proxy;
 use crate::forward::exchange::Exchange;
-use crate::forward::nodes::{nobody, order_by_health, up};
+use crate::forward::nodes::{no_node_error, order_by_health, up};
 use crate::forward::reply::Outcome;
 use crate::forward::{forward, with_query};
 
 /// Timeout for a registry request.
-const REGISTRY_PATIENCE: Duration = Duration::from_secs(15);
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Delay after which the request is also sent to the next node.
-const REGISTRY_IS_SLOW: Duration = Duration::from_secs(3);
+const REGISTRY_HEDGE_DELAY: Duration = Duration::from_secs(3);
 /// Maximum number of nodes tried for a registry request.
 const REGISTRY_NODES: usize = 3;
 
@@ -29,18 +29,18 @@ pub(crate) async fn any_node(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let body = exchange.read_body().await?;
     let mut last = None;
     for host in order_by_health(up(proxy)) {
-        let again = exchange.again(body.clone());
-        match forward(&host, &target, again).await {
+        let attempt = exchange.with_body(body.clone());
+        match forward(&host, &target, attempt).await {
             Ok(reply) => return Ok(reply),
             Err(error) => last = Some(error),
         }
     }
-    Err(last.unwrap_or_else(|| nobody(proxy)))
+    Err(last.unwrap_or_else(|| no_node_error(proxy)))
 }
 
 /// Forwards a registry request to a node, and to another if the first fails or is slow. A node without internet access
 /// may hang for minutes while others can reach the registry.
-pub(crate) async fn of_a_registry(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
+pub(crate) async fn query_registry(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     if proxy.fleet.only().is_some() {
         return any_node(proxy, exchange).await;
     }
@@ -49,47 +49,47 @@ pub(crate) async fn of_a_registry(proxy: &Proxy, mut exchange: Exchange) -> Outc
     hosts.truncate(REGISTRY_NODES);
     let route = &exchange.route;
     let target = with_query(route.operation.target(&[&route.name]), exchange.raw_query());
-    let questions: Vec<_> = hosts
+    let requests: Vec<_> = hosts
         .into_iter()
-        .map(|host| (host, exchange.again(body.clone()), target.clone()))
+        .map(|host| (host, exchange.with_body(body.clone()), target.clone()))
         .collect();
     drop(exchange);
-    let questions = questions.into_iter();
-    let answer =
-        first_good(questions.map(|(host, question, target)| async move {
-            forward(&host, &target, question).await
-        }));
-    match tokio::time::timeout(REGISTRY_PATIENCE, answer).await {
+    let requests = requests.into_iter();
+    let response = first_success(
+        requests
+            .map(|(host, request, target)| async move { forward(&host, &target, request).await }),
+    );
+    match tokio::time::timeout(REGISTRY_TIMEOUT, response).await {
         Ok(Some(outcome)) => outcome,
-        Ok(None) => Err(nobody(proxy)),
+        Ok(None) => Err(no_node_error(proxy)),
         Err(_) => Err(ApiError::unavailable(format!(
-            "the registry has not answered within {}s: check that the nodes can reach it",
-            REGISTRY_PATIENCE.as_secs()
+            "the registry did not respond within {}s: check that the nodes can reach it",
+            REGISTRY_TIMEOUT.as_secs()
         ))),
     }
 }
 
 /// Returns the first response that is not a server error, otherwise the first failure. `None` without requests.
-async fn first_good<F: Future<Output = Outcome>>(
-    mut questions: impl ExactSizeIterator<Item = F>,
+async fn first_success<F: Future<Output = Outcome>>(
+    mut requests: impl ExactSizeIterator<Item = F>,
 ) -> Option<Outcome> {
-    let mut asked = FuturesUnordered::new();
-    asked.extend(questions.next());
+    let mut pending = FuturesUnordered::new();
+    pending.extend(requests.next());
     let mut failed = None;
     loop {
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
-            answer = asked.next() => answer,
-            () = tokio::time::sleep(REGISTRY_IS_SLOW), if questions.len() > 0 => {
-                asked.extend(questions.next());
+            response = pending.next() => response,
+            () = tokio::time::sleep(REGISTRY_HEDGE_DELAY), if requests.len() > 0 => {
+                pending.extend(requests.next());
                 continue;
             }
         };
-        match answer {
+        match response {
             Some(Ok(reply)) if !reply.status().is_server_error() => return Some(Ok(reply)),
             Some(failure) => {
                 failed.get_or_insert(failure);
-                asked.extend(questions.next());
+                pending.extend(requests.next());
             }
             None => return failed,
         }

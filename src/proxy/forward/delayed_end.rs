@@ -12,14 +12,14 @@ use flotilla_transport::{Body, BoxError};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 
 /// Refreshes the image lists of these nodes in parallel.
-pub(crate) async fn reread_all(hosts: &[Arc<Host>]) {
+pub(crate) async fn refresh_all(hosts: &[Arc<Host>]) {
     let up = hosts.iter().filter(|host| host.is_up());
     futures_util::future::join_all(up.map(|host| host.reread(ListKind::Images))).await;
 }
 
 /// Streams `body` and refreshes the images of `host` before ending. `guard` is dropped with the stream, even if the
 /// client disconnects early.
-pub(crate) fn reread_at_end(
+pub(crate) fn refresh_at_end(
     body: Body,
     host: Arc<Host>,
     guard: impl Send + 'static,
@@ -34,17 +34,17 @@ pub(crate) fn delay_end(
     work: impl Future<Output = ()> + Send + 'static,
     guard: impl Send + 'static,
 ) -> impl HttpBody<Data = Bytes, Error = BoxError> + Send + 'static {
-    Rereading::new(body, work, None, guard)
+    DelayedBody::new(body, work, None, guard)
 }
 
 /// Streams `body` and awaits `work` before the last frame. Some clients treat that frame as the result and do not wait
 /// for the end.
-pub(crate) fn result_after(
+pub(crate) fn delay_last_frame(
     body: Body,
     work: impl Future<Output = ()> + Send + 'static,
     guard: impl Send + 'static,
 ) -> impl HttpBody<Data = Bytes, Error = BoxError> + Send + 'static {
-    Rereading::new(body, work, Some(Last::default()), guard)
+    DelayedBody::new(body, work, Some(Last::default()), guard)
 }
 
 /// The latest frame, held back in case it is the last.
@@ -53,7 +53,7 @@ struct Last(Option<Frame<Bytes>>);
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-struct Rereading<G> {
+struct DelayedBody<G> {
     state: State,
     work: Option<Work>,
     /// Set if the last frame waits for the work.
@@ -61,7 +61,7 @@ struct Rereading<G> {
     _guard: G,
 }
 
-impl<G> Rereading<G> {
+impl<G> DelayedBody<G> {
     fn new(
         body: Body,
         work: impl Future<Output = ()> + Send + 'static,
@@ -84,9 +84,9 @@ enum State {
 }
 
 // Nothing here is pinned in place: the parts that need pinning are boxed.
-impl<G> Unpin for Rereading<G> {}
+impl<G> Unpin for DelayedBody<G> {}
 
-impl<G> HttpBody for Rereading<G> {
+impl<G> HttpBody for DelayedBody<G> {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -144,22 +144,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_result_is_told_only_after_the_work() {
+    fn last_frame_is_sent_after_the_work() {
         for (parts, at_once) in [(1, 0), (3, 2)] {
             let frames = (0..parts).map(|_| Ok(Frame::data(Bytes::from_static(b"x"))));
             let body = StreamBody::new(stream::iter(frames)).boxed_unsync();
             let is_done = Arc::new(AtomicBool::new(false));
             let done = Arc::clone(&is_done);
             let work = async move { done.store(true, Ordering::Relaxed) };
-            let mut told = result_after(body, work, ());
+            let mut delayed = delay_last_frame(body, work, ());
             for part in 0..parts {
-                assert!(!told.is_end_stream());
-                let frame = told.frame().now_or_never().flatten().expect("a frame");
+                assert!(!delayed.is_end_stream());
+                let frame = delayed.frame().now_or_never().flatten().expect("a frame");
                 assert!(frame.is_ok());
                 assert_eq!(is_done.load(Ordering::Relaxed), part >= at_once);
             }
-            assert!(told.frame().now_or_never().expect("ready").is_none());
-            assert!(told.is_end_stream());
+            assert!(delayed.frame().now_or_never().expect("ready").is_none());
+            assert!(delayed.is_end_stream());
         }
     }
 }

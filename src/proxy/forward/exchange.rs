@@ -11,7 +11,7 @@ use flotilla_transport::{Body, NotWhole, empty, full, read_whole};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, Request};
 
-use crate::docker::lookup_history::LookedUp;
+use crate::docker::lookup_history::LookupHistory;
 use crate::failover::attempt::Attempt;
 use crate::server::cross_origin::Transport;
 use crate::server::node_scope::Scope;
@@ -28,7 +28,7 @@ pub(crate) struct Peer {
     /// The serial number of the client's certificate, if the cluster issued it.
     pub(crate) certificate: Option<Serial>,
     /// The networks, volumes and projects that the client has looked up.
-    pub(crate) looked_up: LookedUp,
+    pub(crate) lookups: LookupHistory,
     /// The scope of the client's requests.
     pub(crate) scope: Scope,
 }
@@ -41,7 +41,7 @@ impl Peer {
             identity,
             transport,
             certificate: None,
-            looked_up: LookedUp::default(),
+            lookups: LookupHistory::default(),
             scope: Scope::Cluster,
         }
     }
@@ -110,7 +110,7 @@ impl Exchange {
     }
 
     /// Copies the request with this body, to send it once more.
-    pub(crate) fn again(&self, body: Bytes) -> Self {
+    pub(crate) fn with_body(&self, body: Bytes) -> Self {
         let mut request = Request::new(full(body));
         *request.method_mut() = self.request.method().clone();
         *request.uri_mut() = self.request.uri().clone();
@@ -133,8 +133,10 @@ pub(crate) async fn read_body(body: &mut Body, max: usize) -> Result<Bytes, ApiE
     let body = std::mem::replace(body, empty());
     read_whole(body, max).await.map_err(|error| match error {
         NotWhole::TooLong => ApiError::too_large(format!(
-            "the request body is larger than {max} bytes, the most this manager reads whole (--max-body)"
+            "the request body is larger than {max} bytes, this manager's limit (--max-body)"
         )),
-        NotWhole::Broken(error) => ApiError::bad_parameter(format!("the request body broke off: {error}")),
+        NotWhole::Broken(error) => {
+            ApiError::bad_parameter(format!("the request body was interrupted: {error}"))
+        }
     })
 }

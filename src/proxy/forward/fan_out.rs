@@ -20,55 +20,55 @@ pub(crate) struct Part {
     /// The node.
     pub(crate) host: Arc<Host>,
     /// The node's response or error.
-    pub(crate) answer: Result<EngineReply, Error>,
+    pub(crate) response: Result<EngineReply, Error>,
 }
 
 impl Part {
     /// Returns true if the request succeeded.
-    pub(crate) fn is_good(&self) -> bool {
-        let answer = self.answer.as_ref();
-        answer.is_ok_and(|reply| reply.status.is_success())
+    pub(crate) fn is_success(&self) -> bool {
+        let response = self.response.as_ref();
+        response.is_ok_and(|reply| reply.status.is_success())
     }
 }
 
 /// The successful responses, each with its node.
-pub(crate) type Answers = Vec<(Arc<Host>, EngineReply)>;
+pub(crate) type Responses = Vec<(Arc<Host>, EngineReply)>;
 
 /// The responses of several engines.
 pub(crate) struct Parts(pub(crate) Vec<Part>);
 
 /// Sends `call` to all `hosts` concurrently. A node that times out counts as unreachable.
-pub(crate) async fn ask(hosts: Vec<Arc<Host>>, call: &EngineCall, patience: Duration) -> Parts {
-    let asked = hosts.into_iter().map(|host| {
+pub(crate) async fn send(hosts: Vec<Arc<Host>>, call: &EngineCall, timeout: Duration) -> Parts {
+    let requests = hosts.into_iter().map(|host| {
         let call = call.clone();
         async move {
-            let answer = tokio::time::timeout(patience, host.call(call))
+            let response = tokio::time::timeout(timeout, host.call(call))
                 .await
                 .unwrap_or_else(|_| {
                     Err(Error::Unreachable {
                         node: host.info.name.clone(),
                         source: std::io::Error::new(
                             std::io::ErrorKind::TimedOut,
-                            format!("no answer within {}s", patience.as_secs()),
+                            format!("no response within {}s", timeout.as_secs()),
                         ),
                     })
                 });
-            Part { host, answer }
+            Part { host, response }
         }
     });
-    Parts(join_all(asked).await)
+    Parts(join_all(requests).await)
 }
 
 impl Parts {
     /// Returns the successful responses and the unreachable nodes. Fails if a node returned an error other than 404, or
     /// if no node has the object.
-    pub(crate) fn merge(self) -> Result<(Answers, Missing), ApiError> {
-        let asked = self.0.len();
-        let (mut good, mut missing) = (Vec::new(), Missing::default());
+    pub(crate) fn merge(self) -> Result<(Responses, Missing), ApiError> {
+        let requests = self.0.len();
+        let (mut successes, mut missing) = (Vec::new(), Missing::default());
         let (mut absent, mut failed) = (Vec::new(), Vec::new());
-        for Part { host, answer } in self.0 {
-            match answer {
-                Ok(reply) if reply.status.is_success() => good.push((host, reply)),
+        for Part { host, response } in self.0 {
+            match response {
+                Ok(reply) if reply.status.is_success() => successes.push((host, reply)),
                 Ok(EngineReply { status, .. }) if status == StatusCode::NOT_MODIFIED => {}
                 Ok(reply) => {
                     let status = reply.status;
@@ -85,13 +85,15 @@ impl Parts {
                 Err(error) => failed.push((host, from_engine(error))),
             }
         }
-        if good.is_empty() {
+        if successes.is_empty() {
             failed.append(&mut absent);
         }
         match failed.is_empty() {
-            true if good.is_empty() && asked == missing.0.len() => missing.nobody_answered(),
-            true => Ok((good, missing)),
-            false => Err(worst(failed, good.is_empty(), asked)),
+            true if successes.is_empty() && requests == missing.0.len() => {
+                missing.all_unreachable()
+            }
+            true => Ok((successes, missing)),
+            false => Err(merge_errors(failed, successes.is_empty(), requests)),
         }
     }
 }
@@ -103,14 +105,14 @@ pub(crate) fn read<'a, T: serde::Deserialize<'a>>(
 ) -> Result<T, ApiError> {
     serde_json::from_slice(body).map_err(|error| {
         ApiError::internal(format!(
-            "[node {}] its answer cannot be read: {error}",
+            "[node {}] its response cannot be read: {error}",
             host.info.name
         ))
     })
 }
 
 /// Merges several errors: the common one if all agree, else the worst status with each node's message.
-fn worst(failed: Vec<(Arc<Host>, ApiError)>, none_ok: bool, asked: usize) -> ApiError {
+fn merge_errors(failed: Vec<(Arc<Host>, ApiError)>, none_ok: bool, requests: usize) -> ApiError {
     let first = &failed[0].1;
     let is_like_first = |error: &ApiError| {
         error.status == first.status && say_the_same(&error.message, &first.message)
@@ -123,15 +125,15 @@ fn worst(failed: Vec<(Arc<Host>, ApiError)>, none_ok: bool, asked: usize) -> Api
         .map(|(_, error)| error.status)
         .max()
         .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let said = failed
+    let messages = failed
         .iter()
         .map(|(host, error)| (host.info.name.as_str(), &*error.message));
     ApiError {
         status,
         message: format!(
-            "{} of {asked} nodes failed: {}",
+            "{} of {requests} nodes failed: {}",
             failed.len(),
-            each_once(said)
+            each_once(messages)
         ),
     }
 }
@@ -173,7 +175,7 @@ impl Missing {
         self.mark(reply);
         let now = clock::now();
         for (node, reason) in &self.0 {
-            tracing::warn!(node = %node.name, operation, reason, "a change has passed a node by");
+            tracing::warn!(node = %node.name, operation, reason, "change was not applied on an unreachable node");
             let at_nanos = i64::try_from(now.as_nanosecond()).unwrap_or(i64::MAX);
             let event = serde_json::json!({
                 "Type": "node",
@@ -201,7 +203,7 @@ impl Missing {
         }
     }
 
-    fn nobody_answered<T>(self) -> Result<T, ApiError> {
+    fn all_unreachable<T>(self) -> Result<T, ApiError> {
         if self.0.is_empty() {
             return Err(ApiError::unavailable(NO_NODES));
         }

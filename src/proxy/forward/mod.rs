@@ -35,7 +35,7 @@ use crate::forward::reply::{Outcome, Reply, from_engine, strip_hop_by_hop};
 
 /// Forwards the request to `target`, a path with a query.
 pub(crate) async fn forward(host: &Arc<Host>, target: &str, exchange: Exchange) -> Outcome {
-    pass(host, target, exchange, None).await
+    forward_and_adapt(host, target, exchange, None).await
 }
 
 /// Like [`forward`], but ends the body with `final_chunk` instead of an error if the node is lost.
@@ -45,7 +45,7 @@ pub(crate) async fn forward_with_final_chunk(
     exchange: Exchange,
     final_chunk: impl Into<Bytes>,
 ) -> Outcome {
-    pass(host, target, exchange, Some(final_chunk.into())).await
+    forward_and_adapt(host, target, exchange, Some(final_chunk.into())).await
 }
 
 /// Like [`forward`], for progress streams. Ends with an error line if the node is lost.
@@ -64,7 +64,7 @@ pub(crate) async fn forward_progress(
 /// Requests with a longer body get a connection of their own.
 const SHORT_BYTES: u64 = 64 << 10;
 
-async fn pass(
+async fn forward_and_adapt(
     host: &Arc<Host>,
     target: &str,
     mut exchange: Exchange,
@@ -100,14 +100,14 @@ async fn for_older_client(older: OlderClient, operation: Operation, mut reply: R
         return Ok(reply);
     }
     let (mut parts, body) = reply.into_parts();
-    let unreadable = |why: &str| ApiError::internal(format!("the engine's answer {why}"));
+    let parse_error = |why: &str| ApiError::internal(format!("the engine's response {why}"));
     let body = read_whole(body, CHANGED_MAX_BYTES).await;
     let body = body.map_err(|error| match error {
-        NotWhole::TooLong => unreadable("is too long"),
-        NotWhole::Broken(error) => unreadable(&format!("broke off: {error}")),
+        NotWhole::TooLong => parse_error("is too long"),
+        NotWhole::Broken(error) => parse_error(&format!("was interrupted: {error}")),
     })?;
     let body = older.reply(operation, &body);
-    let body = body.map_err(|error| unreadable(&format!("cannot be read: {error}")))?;
+    let body = body.map_err(|error| parse_error(&format!("cannot be read: {error}")))?;
     parts
         .headers
         .insert(CONTENT_LENGTH, HeaderValue::from(body.len()));
@@ -147,21 +147,19 @@ pub(crate) async fn read_error(reply: Reply) -> Result<ApiError, ApiError> {
     let body = read_whole(body, ERROR_MAX_BYTES)
         .await
         .map_err(|error| match error {
-            NotWhole::TooLong => {
-                ApiError::internal("the engine's error is longer than any sentence")
-            }
-            NotWhole::Broken(error) => {
-                ApiError::internal(format!("the engine's error broke off: {error}"))
-            }
+            NotWhole::TooLong => ApiError::internal("the engine's error response is too large"),
+            NotWhole::Broken(error) => ApiError::internal(format!(
+                "the engine's error response was interrupted: {error}"
+            )),
         })?;
-    let answer = EngineReply {
+    let response = EngineReply {
         status: parts.status,
         headers: parts.headers,
         body,
     };
     Ok(ApiError {
-        status: answer.status,
-        message: answer.message(),
+        status: response.status,
+        message: response.message(),
     })
 }
 
@@ -187,7 +185,7 @@ pub(crate) fn engines_query(query: &Query, filters: &Filters) -> String {
 
 /// How long to wait after a connection error for the node to be marked as lost. A killed engine's connections fail
 /// shortly before that.
-const LOSS_NOTICED: Duration = Duration::from_secs(5);
+const LOSS_DETECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A response body that ends when its node is lost. A lost node closes no connections, so the client would otherwise
 /// hang.
@@ -229,8 +227,8 @@ impl HttpBody for WhileUp {
                 State::Ended => return Poll::Ready(None),
                 State::Streaming(body) => match Pin::new(body).poll_frame(cx) {
                     Poll::Ready(Some(Err(error))) if this.final_chunk.is_some() => {
-                        let soon = Box::pin(tokio::time::sleep(LOSS_NOTICED));
-                        this.state = State::Broken(Some(error), soon);
+                        let timer = Box::pin(tokio::time::sleep(LOSS_DETECTION_TIMEOUT));
+                        this.state = State::Broken(Some(error), timer);
                         continue;
                     }
                     Poll::Ready(frame) => {
@@ -238,8 +236,8 @@ impl HttpBody for WhileUp {
                     }
                     Poll::Pending => {}
                 },
-                State::Broken(error, soon) => {
-                    if soon.as_mut().poll(cx).is_ready() {
+                State::Broken(error, timer) => {
+                    if timer.as_mut().poll(cx).is_ready() {
                         let error = error.take();
                         this.state = State::Ended;
                         return Poll::Ready(error.map(|error| Err(error.into())));

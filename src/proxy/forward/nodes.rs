@@ -53,23 +53,23 @@ pub(crate) fn host(proxy: &Proxy, node: &NodeInfo) -> Result<Arc<Host>, ApiError
 }
 
 /// Returns the unreachable nodes and their errors. Lists show their last known state.
-pub(crate) fn silent(proxy: &Proxy) -> Vec<(Arc<Host>, Error)> {
+pub(crate) fn unreachable(proxy: &Proxy) -> Vec<(Arc<Host>, Error)> {
     let hosts = order_by_health(proxy.fleet.by_name()).into_iter();
-    let silent = hosts.filter_map(|host| host.ready().err().map(|error| (host, error)));
-    silent.collect()
+    let unreachable = hosts.filter_map(|host| host.ready().err().map(|error| (host, error)));
+    unreachable.collect()
 }
 
 /// Names these nodes in a header of a list.
-pub(crate) fn mark_silent(silent: &[(Arc<Host>, Error)], reply: &mut Reply) {
+pub(crate) fn mark_unreachable(unreachable: &[(Arc<Host>, Error)], reply: &mut Reply) {
     let mut missing = Missing::default();
-    for (host, error) in silent {
+    for (host, error) in unreachable {
         missing.note(host, error);
     }
     missing.mark(reply);
 }
 
 /// Returns the error when no node is up.
-pub(crate) fn nobody(proxy: &Proxy) -> ApiError {
+pub(crate) fn no_node_error(proxy: &Proxy) -> ApiError {
     let down: Vec<_> = proxy
         .fleet
         .by_name()

@@ -41,10 +41,10 @@ pub(crate) fn ok_json(value: &impl serde::Serialize) -> Outcome {
 }
 
 /// Converts an engine's buffered response.
-pub(crate) fn passed_on(answer: flotilla_engine::EngineReply) -> Reply {
-    let mut reply = Response::new(full(answer.body));
-    *reply.status_mut() = answer.status;
-    *reply.headers_mut() = answer.headers;
+pub(crate) fn pass_through(response: flotilla_engine::EngineReply) -> Reply {
+    let mut reply = Response::new(full(response.body));
+    *reply.status_mut() = response.status;
+    *reply.headers_mut() = response.headers;
     strip_hop_by_hop(reply.headers_mut());
     reply
 }
@@ -167,20 +167,20 @@ fn network_in_use(network: &str, holders: &[(String, ContainerId)]) -> ApiError 
 /// Removes the headers that concern one connection only (RFC 9110 7.6.1).
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     let connection: Vec<_> = headers.get_all(CONNECTION).iter().cloned().collect();
-    let ours: Vec<HeaderName> = headers
+    let hop_by_hop: Vec<HeaderName> = headers
         .keys()
         .filter(|name| {
             is_hop_by_hop(name, None) || connection.iter().any(|c| is_hop_by_hop(name, Some(c)))
         })
         .cloned()
         .collect();
-    for name in ours {
+    for name in hop_by_hop {
         headers.remove(name);
     }
 }
 
 /// Returns the error for a stream request as an engine writes it: plain text with the stream's content type.
-pub(crate) fn in_place_of_a_stream(error: &ApiError) -> Reply {
+pub(crate) fn stream_error(error: &ApiError) -> Reply {
     with_type(
         error.status,
         RAW_STREAM,
@@ -218,7 +218,7 @@ pub(crate) fn error(error: &ApiError) -> Reply {
 }
 
 /// Returns true for an error that an engine would write to a hijacked connection, without identity headers.
-pub(crate) fn is_in_place_of_a_stream(reply: &Reply) -> bool {
+pub(crate) fn is_stream_error(reply: &Reply) -> bool {
     let content_type = reply.headers().get(CONTENT_TYPE);
     reply.status().is_client_error() && content_type.is_some_and(|value| value == RAW_STREAM)
 }
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn an_engines_own_words_stay_as_they_are() {
+    fn engine_messages_are_preserved() {
         let refused = |status: StatusCode| flotilla_engine::Error::Refused {
             node: node(),
             status,
@@ -325,19 +325,19 @@ mod tests {
     }
 
     #[test]
-    fn a_client_learns_whether_trying_again_may_help() {
+    fn only_transient_errors_are_retryable() {
         let down = flotilla_engine::Error::Down {
             node: node(),
             last_seen: "last seen 41s ago".to_owned(),
         };
-        let said = "node host1 is not reachable (last seen 41s ago)";
-        check(down, 503, said);
+        let expected = "node host1 is not reachable (last seen 41s ago)";
+        check(down, 503, expected);
         let invalid = flotilla_engine::Error::InvalidResponse {
             node: node(),
             why: "no JSON".to_owned(),
         };
-        let said = "node host1 gave an answer that cannot be read: no JSON";
-        check(invalid, 500, said);
+        let expected = "node host1 gave an answer that cannot be read: no JSON";
+        check(invalid, 500, expected);
         let later = error(&ApiError::unavailable("later"));
         assert!(later.headers().contains_key(RETRY_AFTER));
         let never = error(&ApiError::conflict("never"));
@@ -345,41 +345,41 @@ mod tests {
     }
 
     #[test]
-    fn conflicts_read_as_an_engine_writes_them() {
+    fn conflict_errors_match_the_engines() {
         let id = ContainerId::from_bytes([0xab; 32]);
         let in_use = |holder| flotilla_control::Error::NameInUse {
             name: "web".to_owned(),
             holder,
         };
-        let said = |holder: &str| {
+        let expected = |holder: &str| {
             format!(
                 "Conflict. The container name \"/web\" is already in use by container {holder}. You have to remove (or \
                  rename) that container to be able to reuse that name."
             )
         };
-        check(in_use(None), 409, &said("that is being created"));
-        check(in_use(Some(id)), 409, &said(&format!("\"{id}\"")));
+        check(in_use(None), 409, &expected("that is being created"));
+        check(in_use(Some(id)), 409, &expected(&format!("\"{id}\"")));
         let network = flotilla_control::Error::NetworkInUse {
             network: "back".to_owned(),
             holders: vec![("web".to_owned(), id)],
         };
-        let said = "error while removing network: network back has active endpoints (name:\"web\" id:\"abababababab\")";
-        check(network, 403, said);
+        let expected = "error while removing network: network back has active endpoints (name:\"web\" id:\"abababababab\")";
+        check(network, 403, expected);
     }
 
     #[test]
-    fn an_image_that_is_nowhere_is_named_as_an_engine_names_it() {
+    fn missing_image_error_matches_the_engines() {
         let missing = |image: &str| Unplaceable::NoImage {
             image: image.to_owned(),
         };
         check(missing("busybox"), 404, "No such image: busybox:latest");
         let id = "a".repeat(64);
-        let said = format!("No such image: sha256:{id}");
-        check(missing(&format!("sha256:{id}")), 404, &said);
+        let expected = format!("No such image: sha256:{id}");
+        check(missing(&format!("sha256:{id}")), 404, &expected);
     }
 
     #[test]
-    fn headers_of_one_connection_are_not_passed_on() {
+    fn hop_by_hop_headers_are_stripped() {
         let mut headers = HeaderMap::new();
         for (name, value) in [
             ("connection", "x-own"),
@@ -394,14 +394,14 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_that_failed_is_told_from_other_errors() {
+    fn stream_errors_are_distinguished_from_other_errors() {
         let missing = ApiError::not_found("No such container: web");
-        assert!(is_in_place_of_a_stream(&in_place_of_a_stream(&missing)));
-        assert!(!is_in_place_of_a_stream(&error(&missing)));
+        assert!(is_stream_error(&stream_error(&missing)));
+        assert!(!is_stream_error(&error(&missing)));
     }
 
     #[test]
-    fn a_client_of_another_time_is_told_so_in_its_own_way() {
+    fn unsupported_version_error_uses_the_clients_format() {
         let identity = Identity {
             api_version: ApiVersion::MAX,
             engine_version: "28.5.2".to_owned(),

@@ -39,16 +39,16 @@ pub(crate) async fn upgrade(
     guard: impl Send + 'static,
 ) -> Outcome {
     let client_side = hyper::upgrade::on(&mut exchange.request);
-    let answer = ask(host, target, exchange).await.map_err(from_engine);
+    let response = send(host, target, exchange).await.map_err(from_engine);
     // The docker CLI shows only the status of a rejected upgrade.
-    let answer = answer.inspect_err(|error| {
+    let response = response.inspect_err(|error| {
         tracing::warn!(error = error.message, "cannot open a stream to the engine");
     })?;
-    Ok(take_over(host, answer, client_side, guard))
+    Ok(hijack_connection(host, response, client_side, guard))
 }
 
 /// Sends a request that may be upgraded, and returns the engine's response.
-pub(crate) async fn ask(
+pub(crate) async fn send(
     host: &Host,
     target: &str,
     exchange: Exchange,
@@ -63,18 +63,18 @@ pub(crate) async fn ask(
 
 /// Joins the client's and the engine's connections if the engine has switched protocols. Returns the response for the
 /// client.
-pub(crate) fn take_over(
+pub(crate) fn hijack_connection(
     host: &Arc<Host>,
-    mut answer: Response<Incoming>,
+    mut response: Response<Incoming>,
     client_side: OnUpgrade,
     guard: impl Send + 'static,
 ) -> Reply {
-    if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-        let mut reply = answer.map(|body| body.map_err(Into::into).boxed_unsync());
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        let mut reply = response.map(|body| body.map_err(Into::into).boxed_unsync());
         strip_hop_by_hop(reply.headers_mut());
         return reply;
     }
-    let engine_side = hyper::upgrade::on(&mut answer);
+    let engine_side = hyper::upgrade::on(&mut response);
     let host = Arc::clone(host);
     spawn_stream(
         tracing::debug_span!("splice", node = %host.info.name),
@@ -91,9 +91,9 @@ pub(crate) fn take_over(
     );
     let mut reply = Response::new(empty());
     *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    *reply.headers_mut() = std::mem::take(answer.headers_mut());
+    *reply.headers_mut() = std::mem::take(response.headers_mut());
     // The engine's reason phrase is `UPGRADED`.
-    if let Some(reason) = answer.extensions_mut().remove::<ReasonPhrase>() {
+    if let Some(reason) = response.extensions_mut().remove::<ReasonPhrase>() {
         reply.extensions_mut().insert(reason);
     }
     reply
@@ -127,7 +127,7 @@ where
         lost = host.lost() => Err(io::Error::other(lost.to_string())),
     };
     if let Err(error) = copied {
-        tracing::debug!(%error, "stream broke off");
+        tracing::debug!(%error, "stream failed");
     }
 }
 

@@ -20,9 +20,9 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 
 /// The limit of Go's `net/http`.
-const MOST_BYTES: usize = 256 << 10;
+const MAX_BYTES: usize = 256 << 10;
 /// Timeout for reading the rest.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Set when a body of the connection was cut off: its client may still be writing.
 #[derive(Debug, Clone, Default)]
@@ -42,18 +42,18 @@ impl CutOff {
 
 /// Receives a request's body if the handler drops it before its end.
 #[derive(Debug, Clone)]
-pub(crate) struct Leftover {
-    left: Arc<Mutex<Left>>,
+pub(crate) struct BodyDrain {
+    left: Arc<Mutex<DrainState>>,
     cut_off: CutOff,
 }
 
 #[derive(Debug, Default)]
-struct Left {
+struct DrainState {
     body: Option<Incoming>,
-    is_answered: bool,
+    has_responded: bool,
 }
 
-impl Leftover {
+impl BodyDrain {
     /// Creates the value for one new request.
     pub(crate) fn new(cut_off: CutOff) -> Self {
         Self {
@@ -63,37 +63,37 @@ impl Leftover {
     }
 
     /// Lends the body to the handler.
-    pub(crate) fn lend(&self, body: Incoming) -> Body {
+    pub(crate) fn track(&self, body: Incoming) -> Body {
         if body.is_end_stream() {
             return body.map_err(Into::into).boxed_unsync();
         }
-        let lent = Lent {
+        let tracked = TrackedBody {
             body: Some(body),
             left: self.clone(),
         };
-        lent.boxed_unsync()
+        tracked.boxed_unsync()
     }
 
     /// Reads the rest of the body in the background, if the handler has dropped it before its end.
-    pub(crate) fn read_on(&self) {
+    pub(crate) fn drain(&self) {
         let left = {
             let mut left = self.lock();
-            left.is_answered = true;
+            left.has_responded = true;
             left.body.take()
         };
         let Some(mut body) = left else { return };
         let cut_off = self.cut_off.clone();
         spawn_stream(tracing::debug_span!("drain_body"), async move {
-            let ended = tokio::time::timeout(PATIENCE, read(&mut body)).await;
+            let ended = tokio::time::timeout(TIMEOUT, read(&mut body)).await;
             if ended != Ok(true) {
                 cut_off.note();
             }
         });
     }
 
-    fn is_left(&self, body: Incoming) {
+    fn return_body(&self, body: Incoming) {
         let mut left = self.lock();
-        if left.is_answered {
+        if left.has_responded {
             // The body was still streaming to an engine that responded early. The rest is not drained.
             self.cut_off.note();
         } else {
@@ -101,14 +101,14 @@ impl Leftover {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Left> {
+    fn lock(&self) -> MutexGuard<'_, DrainState> {
         self.left.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Reads up to [`MOST_BYTES`]. Returns true if the body has ended.
+/// Reads up to [`MAX_BYTES`]. Returns true if the body has ended.
 async fn read(body: &mut Incoming) -> bool {
-    let mut left = MOST_BYTES;
+    let mut left = MAX_BYTES;
     while let Some(Ok(frame)) = body.frame().await {
         let length = frame.data_ref().map_or(0, Bytes::len);
         match left.checked_sub(length) {
@@ -119,13 +119,13 @@ async fn read(body: &mut Incoming) -> bool {
     true
 }
 
-/// A body that goes back to its [`Leftover`] if it is not read to its end.
-struct Lent {
+/// A body that goes back to its [`BodyDrain`] if it is not read to its end.
+struct TrackedBody {
     body: Option<Incoming>,
-    left: Leftover,
+    left: BodyDrain,
 }
 
-impl HttpBody for Lent {
+impl HttpBody for TrackedBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -150,10 +150,10 @@ impl HttpBody for Lent {
     }
 }
 
-impl Drop for Lent {
+impl Drop for TrackedBody {
     fn drop(&mut self) {
         if let Some(body) = self.body.take().filter(|body| !body.is_end_stream()) {
-            self.left.is_left(body);
+            self.left.return_body(body);
         }
     }
 }

@@ -19,7 +19,7 @@ use http::header::{HOST, ORIGIN};
 
 /// The `Host` values that Docker clients send over a unix socket or ssh, either of which may be forwarded to loopback.
 /// A browser sends them only for port 80, since it appends any other port.
-const STAND_INS: [&str; 2] = ["docker", "docker.example.com"];
+const PLACEHOLDER_HOSTS: [&str; 2] = ["docker", "docker.example.com"];
 
 /// How a client connected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,21 +61,21 @@ impl<'a> Sender<'a> {
     /// Rejects the request if a cross-origin page may have sent it.
     pub(crate) fn check(&self, transport: Transport) -> Result<(), ApiError> {
         let is_plain = matches!(transport, Transport::Loopback | Transport::Tcp);
-        if transport == Transport::Loopback && !is_ours(self.host) {
+        if transport == Transport::Loopback && !is_safe_host(self.host) {
             return Err(ApiError::forbidden(format!(
-                "`{}` is a name that a web page could have made to lead here: use an IP address or localhost, as in \
+                "`{}` is rejected as a host name to prevent DNS rebinding: use an IP address or localhost, as in \
                  tcp://127.0.0.1:2375",
                 String::from_utf8_lossy(self.host)
             )));
         }
-        let is_elsewhere = match (self.fetch_site, self.origin) {
+        let is_cross_origin = match (self.fetch_site, self.origin) {
             (b"", b"") => false,
-            (b"", origin) => is_plain && !is_page_of(origin, self.host),
+            (b"", origin) => is_plain && !is_same_origin(origin, self.host),
             (site, _) => !matches!(site, b"same-origin" | b"none"),
         };
-        if is_elsewhere {
+        if is_cross_origin {
             return Err(ApiError::forbidden(
-                "a web page from elsewhere has the browser ask this, and whoever may ask here is root on every node",
+                "cross-origin browser requests are rejected, because API access amounts to root on every node",
             ));
         }
         Ok(())
@@ -83,7 +83,7 @@ impl<'a> Sender<'a> {
 }
 
 /// Returns true for a host that no page can control: an address, or a name that always means this machine.
-fn is_ours(host: &[u8]) -> bool {
+fn is_safe_host(host: &[u8]) -> bool {
     let Ok(host) = std::str::from_utf8(host) else {
         return false;
     };
@@ -97,11 +97,11 @@ fn is_ours(host: &[u8]) -> bool {
         || name == "localhost"
         || name.ends_with(".localhost")
         || name.parse::<IpAddr>().is_ok()
-        || STAND_INS.contains(&host)
+        || PLACEHOLDER_HOSTS.contains(&host)
 }
 
 /// Returns true if `origin` is `http://HOST` or `https://HOST`.
-fn is_page_of(origin: &[u8], host: &[u8]) -> bool {
+fn is_same_origin(origin: &[u8], host: &[u8]) -> bool {
     let schemes: [&[u8]; 2] = [b"http://", b"https://"];
     let of = |scheme: &&[u8]| origin.strip_prefix(*scheme);
     let origin = schemes.iter().find_map(of);
@@ -119,17 +119,17 @@ mod tests {
             origin: origin.as_bytes(),
             fetch_site: fetch_site.as_bytes(),
         };
-        let said = sender
+        let actual = sender
             .check(transport)
             .map_or_else(|e| e.message, |()| String::new());
-        let as_expected = said.contains(refused) && said.is_empty() == refused.is_empty();
-        assert!(as_expected, "{host} {origin} {fetch_site}: {said}");
+        let as_expected = actual.contains(refused) && actual.is_empty() == refused.is_empty();
+        assert!(as_expected, "{host} {origin} {fetch_site}: {actual}");
     }
 
-    const PAGE: &str = "a web page from elsewhere";
+    const PAGE: &str = "cross-origin browser requests";
 
     #[test]
-    fn a_page_from_elsewhere_is_refused() {
+    fn cross_origin_requests_are_rejected() {
         for transport in [
             Transport::Unix,
             Transport::Loopback,
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_browser_says_by_its_origin_where_a_page_is_from() {
+    fn origin_header_is_checked_for_older_browsers() {
         let check = |host, origin, refused| check(Transport::Loopback, host, origin, "", refused);
         check("localhost:2375", "http://localhost:2375", "");
         check("127.0.0.1:2375", "http://evil.example", PAGE);
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_makes_its_name_lead_here_is_refused() {
+    fn dns_rebinding_is_rejected() {
         let name = "use an IP address or localhost";
         for host in [
             "evil.example:2375",
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn other_clients_notice_nothing() {
+    fn non_browser_clients_are_accepted() {
         for host in [
             "127.0.0.1:2375",
             "10.0.0.5:4000",

@@ -18,42 +18,42 @@ use crate::docker::{
     build, containers, events, exec, images, lookup_history, networks, swarm, system, unsupported,
     volumes,
 };
-use crate::failover::operations::{is_about_a_container, is_finished_without_its_client};
+use crate::failover::operations::{needs_container_lookup, runs_to_completion};
 use crate::failover::{attempt, leader, peer_api, precondition};
 use crate::forward::exchange::{Exchange, Peer};
 use crate::forward::reply::{self, Reply};
-use crate::server::body_drain::{CutOff, Leftover};
+use crate::server::body_drain::{BodyDrain, CutOff};
 use crate::server::cross_origin::Sender;
 use crate::server::node_scope;
 use crate::{Handling, Proxy, dashboard};
 
 impl Proxy {
     /// Handles one request and records whether its body was cut off. Errors become responses.
-    pub(crate) async fn answer(
+    pub(crate) async fn respond(
         self: &Arc<Self>,
         request: Request<Incoming>,
         peer: Peer,
         cut_off: CutOff,
     ) -> Reply {
-        let drain_body = Leftover::new(cut_off);
-        let request = request.map(|body| drain_body.lend(body));
-        let reply = self.answer_from(request, peer).await;
-        drain_body.read_on();
+        let drain_body = BodyDrain::new(cut_off);
+        let request = request.map(|body| drain_body.track(body));
+        let reply = self.respond_to_peer(request, peer).await;
+        drain_body.drain();
         reply
     }
 
-    async fn answer_from(
+    async fn respond_to_peer(
         self: &Arc<Self>,
         request: Request<flotilla_transport::Body>,
         peer: Peer,
     ) -> Reply {
         if peer.is_manager() {
-            return peer_api::answer_manager(self, request, peer).await;
+            return peer_api::respond_to_manager(self, request, peer).await;
         }
-        self.answer_client(request, peer).await
+        self.respond_to_client(request, peer).await
     }
 
-    pub(crate) async fn answer_client(
+    pub(crate) async fn respond_to_client(
         self: &Arc<Self>,
         mut request: Request<flotilla_transport::Body>,
         mut peer: Peer,
@@ -61,32 +61,33 @@ impl Proxy {
         let identity = self.identity();
         let checked = Sender::of(request.headers()).check(peer.transport);
         if let Err(error) = checked.and_then(|()| self.check_certificate(&peer)) {
-            tracing::debug!(error = error.message, "refused");
+            tracing::debug!(error = error.message, "request rejected");
             let mut reply = reply::error(&error);
             identity.put(reply.headers_mut());
             return reply;
         }
         let uri = request.uri();
         if uri.path().starts_with(flotilla_model::admin_api::DASHBOARD) {
-            return dashboard::answer(self, request, peer, Role::All).await;
+            return dashboard::respond(self, request, peer, Role::All).await;
         }
         if metrics::is_scrape(&request) {
-            return metrics::answer(self, uri.query()).unwrap_or_else(|error| reply::error(&error));
+            return metrics::respond(self, uri.query())
+                .unwrap_or_else(|error| reply::error(&error));
         }
-        if admin::is_ours(uri.path()) {
+        if admin::is_admin_path(uri.path()) {
             let is_change = !request.method().is_safe();
             let mut is_repeated = false;
             let elsewhere =
-                leader::answer_elsewhere(self, &mut request, &peer, &mut is_repeated).await;
+                leader::forward_admin_request(self, &mut request, &peer, &mut is_repeated).await;
             let mut reply = match elsewhere {
                 Some(outcome) => outcome.unwrap_or_else(|error| reply::error(&error)),
-                None if leader::asks_for_link(&request) => {
+                None if leader::is_link_request(&request) => {
                     let link = dashboard::team::link(self, request.into_body(), peer).await;
                     link.unwrap_or_else(|error| reply::error(&error))
                 }
                 None => {
                     leader::attempt(request.headers(), &mut peer);
-                    admin::answer(self, request, peer.caller, peer.transport).await
+                    admin::respond(self, request, peer.caller, peer.transport).await
                 }
             };
             if is_change && is_repeated {
@@ -117,9 +118,7 @@ impl Proxy {
             Lookup::Redirect(location) => return reply::redirect(&location),
             Lookup::Undecodable => return reply::undecodable(),
         };
-        if reply.status() != StatusCode::SWITCHING_PROTOCOLS
-            && !reply::is_in_place_of_a_stream(&reply)
-        {
+        if reply.status() != StatusCode::SWITCHING_PROTOCOLS && !reply::is_stream_error(&reply) {
             identity.put(reply.headers_mut());
         }
         reply
@@ -132,7 +131,7 @@ impl Proxy {
             return Ok(());
         }
         Err(ApiError::forbidden(format!(
-            "the certificate of {} was revoked: `flotilla client-cert` makes a new one",
+            "the certificate of {} was revoked: `flotilla client-cert` issues a new one",
             peer.caller
         )))
     }
@@ -164,27 +163,27 @@ impl Proxy {
                 Err(error) => return reply::error(&error),
             }
         }
-        lookup_history::note(self, &exchange);
+        lookup_history::record(self, &exchange);
         async {
-            let outcome = if is_finished_without_its_client(operation) {
+            let outcome = if runs_to_completion(operation) {
                 let proxy = Arc::clone(self);
                 let handling = async move { leader::change(&proxy, exchange).await };
-                let broken = || Err(ApiError::internal("the manager failed: its log says why"));
+                let broken = || Err(ApiError::internal("internal error: see the manager's log"));
                 to_its_end(handling).await.unwrap_or_else(broken)
-            } else if is_about_a_container(operation) {
+            } else if needs_container_lookup(operation) {
                 leader::look_up_container(self, exchange).await
             } else {
                 leader::look_up(self, exchange).await
             };
             match outcome {
                 Ok(reply) => {
-                    tracing::debug!(status = reply.status().as_u16(), "answered");
+                    tracing::debug!(status = reply.status().as_u16(), "request completed");
                     reply
                 }
                 Err(error) => {
                     let error = attempt::for_client(error, is_from_manager);
                     let status = error.status.as_u16();
-                    tracing::debug!(status, error = error.message, "refused");
+                    tracing::debug!(status, error = error.message, "request rejected");
                     reply::error(&error)
                 }
             }

@@ -17,7 +17,7 @@ use crate::Proxy;
 use crate::docker::build::grpc::{self, Relay};
 use crate::forward::exchange::Peer;
 use crate::server::body_drain::CutOff;
-use crate::server::read_ahead::Rewound;
+use crate::server::read_ahead::ReadAhead;
 
 /// The first line that an HTTP/2 client sends.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n";
@@ -30,7 +30,7 @@ pub(crate) const HEADERS_MAX_BYTES: u32 = 1 << 20;
 
 /// Serves one connection until the client disconnects or the manager stops.
 pub(crate) async fn serve(
-    connection: Rewound,
+    connection: ReadAhead,
     peer: Peer,
     proxy: Arc<Proxy>,
     mut stopping: Stopping,
@@ -47,7 +47,7 @@ pub(crate) async fn serve(
                 true => relay.call(request).await,
                 false => {
                     proxy
-                        .answer(as_http1(request), peer, CutOff::default())
+                        .respond(as_http1(request), peer, CutOff::default())
                         .await
                 }
             })

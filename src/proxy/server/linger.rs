@@ -4,7 +4,7 @@
 //! was cut off, the server therefore closes only its write side at first and gives the client time to read, as Go's
 //! servers do.
 //!
-//! **Invariant**: a connection lingers for at most [`MOMENT`] and reads at most [`MOST_BYTES`].
+//! **Invariant**: a connection lingers for at most [`LINGER_TIMEOUT`] and reads at most [`MAX_BYTES`].
 
 use std::io;
 use std::pin::Pin;
@@ -17,22 +17,22 @@ use tokio::time::Sleep;
 use crate::server::body_drain::CutOff;
 
 /// The limit of Go's `net/http`.
-const MOMENT: Duration = Duration::from_millis(500);
+const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum bytes read while lingering: enough to notice a client that closes soon.
-const MOST_BYTES: usize = 256 << 10;
+const MAX_BYTES: usize = 256 << 10;
 /// Bytes per read.
-const PIECE_BYTES: usize = 16 << 10;
+const CHUNK_BYTES: usize = 16 << 10;
 
 /// A connection that, if a body was cut off, waits on shutdown until the client closes or a timeout expires.
 pub(crate) struct Lingering<C> {
     connection: C,
     cut_off: CutOff,
-    end: Option<End>,
+    end: Option<Linger>,
 }
 
 /// The state of a half-closed connection.
-struct End {
-    by: Pin<Box<Sleep>>,
+struct Linger {
+    deadline: Pin<Box<Sleep>>,
     left: usize,
 }
 
@@ -46,29 +46,29 @@ impl<C> Lingering<C> {
     }
 }
 
-impl End {
+impl Linger {
     fn new() -> Self {
         Self {
-            by: Box::pin(tokio::time::sleep(MOMENT)),
-            left: MOST_BYTES,
+            deadline: Box::pin(tokio::time::sleep(LINGER_TIMEOUT)),
+            left: MAX_BYTES,
         }
     }
 
     /// Resolves when the client closes or the timeout expires.
     fn poll<C: AsyncRead + Unpin>(&mut self, connection: &mut C, cx: &mut Context<'_>) -> Poll<()> {
-        let mut piece = [0; PIECE_BYTES];
+        let mut chunk = [0; CHUNK_BYTES];
         while self.left > 0 {
-            let most = self.left.min(PIECE_BYTES);
-            let mut piece = ReadBuf::new(&mut piece[..most]);
-            match Pin::new(&mut *connection).poll_read(cx, &mut piece) {
-                Poll::Ready(Ok(())) if !piece.filled().is_empty() => {
-                    self.left -= piece.filled().len();
+            let limit = self.left.min(CHUNK_BYTES);
+            let mut chunk = ReadBuf::new(&mut chunk[..limit]);
+            match Pin::new(&mut *connection).poll_read(cx, &mut chunk) {
+                Poll::Ready(Ok(())) if !chunk.filled().is_empty() => {
+                    self.left -= chunk.filled().len();
                 }
                 Poll::Ready(_) => return Poll::Ready(()),
                 Poll::Pending => break,
             }
         }
-        self.by.as_mut().poll(cx)
+        self.deadline.as_mut().poll(cx)
     }
 }
 
@@ -103,7 +103,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Lingering<C> {
                 return Poll::Ready(Ok(()));
             }
         }
-        let end = this.end.get_or_insert_with(End::new);
+        let end = this.end.get_or_insert_with(Linger::new);
         end.poll(&mut this.connection, cx).map(Ok)
     }
 
@@ -129,26 +129,26 @@ mod tests {
 
     /// Shuts down a connection. Returns the elapsed time and the bytes that the client wrote. The client must always
     /// see EOF.
-    async fn end(is_cut_off: bool, says: usize, leaves: bool) -> (Duration, usize) {
-        let (ours, client) = tokio::io::duplex(PIECE_BYTES);
+    async fn end(is_cut_off: bool, to_write: usize, leaves: bool) -> (Duration, usize) {
+        let (connection, client) = tokio::io::duplex(CHUNK_BYTES);
         let cut_off = CutOff::default();
         if is_cut_off {
             cut_off.note();
         }
-        let mut ours = Lingering::new(ours, cut_off);
+        let mut connection = Lingering::new(connection, cut_off);
         let (mut reads, mut writes) = tokio::io::split::<DuplexStream>(client);
         let began = Instant::now();
         let server = async move {
-            ours.shutdown().await.expect("it ends");
+            connection.shutdown().await.expect("it ends");
             began.elapsed()
         };
-        let answer = async move {
+        let response = async move {
             assert_eq!(reads.read(&mut [0]).await.expect("no reset"), 0);
             reads
         };
-        let words = async {
+        let writer = async {
             let mut written = 0;
-            while written < says && writes.write_all(&[0; 1024]).await.is_ok() {
+            while written < to_write && writes.write_all(&[0; 1024]).await.is_ok() {
                 written += 1024;
             }
             if leaves {
@@ -156,20 +156,26 @@ mod tests {
             }
             written
         };
-        let (took, _reads, written) = tokio::join!(server, answer, words);
+        let (took, _reads, written) = tokio::join!(server, response, writer);
         (took, written)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_whose_body_was_cut_off_has_a_moment() {
+    async fn connection_lingers_after_a_cut_off_body() {
         let no_time = Duration::ZERO;
         assert_eq!(end(false, 0, false).await, (no_time, 0));
         assert_eq!(end(true, 100 << 10, true).await, (no_time, 100 << 10));
         let (took, _) = end(true, 100 << 10, false).await;
-        assert!(took >= MOMENT && took < MOMENT * 2, "{took:?}");
+        assert!(
+            took >= LINGER_TIMEOUT && took < LINGER_TIMEOUT * 2,
+            "{took:?}"
+        );
         // The server stops reading a client that writes forever, and gives it no more time.
         let (took, written) = end(true, usize::MAX, false).await;
-        assert!(took >= MOMENT && took < MOMENT * 2, "{took:?}");
-        assert_eq!(written, MOST_BYTES + PIECE_BYTES);
+        assert!(
+            took >= LINGER_TIMEOUT && took < LINGER_TIMEOUT * 2,
+            "{took:?}"
+        );
+        assert_eq!(written, MAX_BYTES + CHUNK_BYTES);
     }
 }

@@ -31,23 +31,23 @@ use crate::server::body_drain::CutOff;
 use crate::server::cross_origin::Transport;
 use crate::server::linger::Lingering;
 use crate::server::node_scope::Scope;
-use crate::server::read_ahead::Rewound;
-use crate::server::repoll::Eager;
-use crate::server::tls::{self, Met};
+use crate::server::read_ahead::ReadAhead;
+use crate::server::repoll::Repoll;
+use crate::server::tls::{self, TlsPeer};
 use crate::server::{http2, raw_hijack, raw_http};
 
 /// Maximum size of the request line and headers, as in Go's servers.
-const HEAD_MAX_BYTES: usize = (1 << 20) + 4096;
+const HEADER_MAX_BYTES: usize = (1 << 20) + 4096;
 /// Maximum number of request headers.
 const HEADERS_MAX: usize = 1024;
 /// Timeout for the headers, from their first byte.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The buffer of each direction of a connection within the process.
 const PIPE_BYTES: usize = 256 << 10;
 /// Delay after a failed accept, which mostly means too many open files.
-pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Delay after an accept while file descriptors are scarce. Otherwise connections arrive faster than they are rejected.
-pub(crate) const CROWDED_PAUSE: Duration = Duration::from_millis(1);
+pub(crate) const OVERLOAD_DELAY: Duration = Duration::from_millis(1);
 
 /// A socket that clients connect to.
 #[derive(Debug)]
@@ -166,7 +166,7 @@ pub(crate) async fn serve_scoped(
             accepted = accept(&listener, &proxy.open) => accepted,
         };
         match accepted {
-            Ok((mut client, is_too_many)) => {
+            Ok((mut client, is_over_limit)) => {
                 if let Client::Known(_, peer) = &mut client {
                     peer.scope = scope;
                 }
@@ -174,15 +174,15 @@ pub(crate) async fn serve_scoped(
                     (Arc::clone(&proxy), stopping.clone(), proxy.open.enter());
                 spawn_stream(tracing::debug_span!("client", peer = %client), async move {
                     let _guard = guard;
-                    client.serve(is_too_many, proxy, stopping).await;
+                    client.serve(is_over_limit, proxy, stopping).await;
                 });
-                if is_too_many {
-                    tokio::time::sleep(CROWDED_PAUSE).await;
+                if is_over_limit {
+                    tokio::time::sleep(OVERLOAD_DELAY).await;
                 }
             }
             Err(error) => {
-                tracing::warn!(%error, "a client's connection could not be accepted");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tracing::warn!(%error, "client connection could not be accepted");
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
@@ -241,40 +241,40 @@ impl fmt::Display for Client {
 
 impl Client {
     /// Serves the connection. Other managers are exempt from the connection limit.
-    async fn serve(self, is_too_many: bool, proxy: Arc<Proxy>, mut stopping: Stopping) {
+    async fn serve(self, is_over_limit: bool, proxy: Arc<Proxy>, mut stopping: Stopping) {
         let (connection, peer) = match self {
             Self::Known(connection, peer) => (connection, peer),
             Self::Tls(stream, address) => {
-                let met = tokio::select! {
+                let result = tokio::select! {
                     biased;
                     () = stopping.wait() => return,
-                    met = as_stranger(Box::pin(tls::meet(stream, &proxy))) => met,
+                    result = as_stranger(Box::pin(tls::handshake(stream, &proxy))) => result,
                 };
-                match met {
-                    Ok(Met::Client(connection, peer)) => (connection, peer),
-                    Ok(Met::Manager(managers, visit)) => match managers.receive(visit) {
+                match result {
+                    Ok(TlsPeer::Client(connection, peer)) => (connection, peer),
+                    Ok(TlsPeer::Manager(managers, visit)) => match managers.receive(visit) {
                         Some((connection, id)) => (connection, Peer::manager(id)),
                         None => return,
                     },
-                    Err(why) => return tracing::info!(%address, %why, "a client was turned away"),
+                    Err(why) => return tracing::info!(%address, %why, "client rejected"),
                 }
             }
         };
-        if is_too_many && !peer.is_manager() {
-            return refuse_as_too_many(connection, proxy).await;
+        if is_over_limit && !peer.is_manager() {
+            return reject_over_limit(connection, proxy).await;
         }
         serve_connection(connection, peer, proxy, stopping).await;
     }
 }
 
 /// Rejects a client because the connection limit is reached.
-pub(crate) async fn refuse_as_too_many(connection: Connection, proxy: Arc<Proxy>) {
+pub(crate) async fn reject_over_limit(connection: Connection, proxy: Arc<Proxy>) {
     let error = ApiError::unavailable(
         "this manager has too many connections: close some, or raise its limit of open files (LimitNOFILE, ulimit -n)",
     );
-    tracing::info!(why = error.message, "a client was turned away");
+    tracing::info!(why = error.message, "client rejected");
     let identity = proxy.identity();
-    let refusing = Box::pin(raw_hijack::refuse_client(connection, &error, &identity));
+    let refusing = Box::pin(raw_hijack::reject_client(connection, &error, &identity));
     // A client that is evicted before sending its request gets no response.
     let _ = as_stranger(refusing.map(Ok)).await;
 }
@@ -290,16 +290,16 @@ async fn accept(listener: &Listener, open: &Open) -> io::Result<(Client, bool)> 
                 .unwrap_or(u32::MAX);
             let identity = format!("local user {user}");
             let peer = Peer::new(Caller::local(), identity, Transport::Unix);
-            let is_too_many = is_one_too_many(&stream, open.count());
-            return Ok((Client::Known(Box::new(stream), peer), is_too_many));
+            let is_over_limit = is_one_too_many(&stream, open.count());
+            return Ok((Client::Known(Box::new(stream), peer), is_over_limit));
         }
         Listener::Tcp(listener) | Listener::Tls(listener) => listener.accept().await?,
     };
     stream.set_nodelay(true)?;
     keep_alive(&stream)?;
-    let is_too_many = is_one_too_many(&stream, open.count());
+    let is_over_limit = is_one_too_many(&stream, open.count());
     if matches!(listener, Listener::Tls(_)) {
-        return Ok((Client::Tls(stream, address), is_too_many));
+        return Ok((Client::Tls(stream, address), is_over_limit));
     }
     let ip = address.ip().to_canonical();
     let (caller, transport) = match ip.is_loopback() {
@@ -307,7 +307,7 @@ async fn accept(listener: &Listener, open: &Open) -> io::Result<(Client, bool)> 
         false => (Caller::client_at(ip), Transport::Tcp),
     };
     let peer = Peer::new(caller, ip.to_string(), transport);
-    Ok((Client::Known(Box::new(stream), peer), is_too_many))
+    Ok((Client::Known(Box::new(stream), peer), is_over_limit))
 }
 
 async fn serve_connection(
@@ -319,14 +319,16 @@ async fn serve_connection(
     let first = tokio::select! {
         biased;
         () = stopping.wait() => return,
-        first = read_first_head(&mut connection) => first,
+        first = read_ahead(&mut connection) => first,
     };
     let first = match first {
         Ok(first) if first.is_empty() => return,
         Ok(first) => first,
-        Err(error) => return tracing::debug!(%error, "a client left before its first request"),
+        Err(error) => {
+            return tracing::debug!(%error, "client disconnected before its first request");
+        }
     };
-    let mut connection = Rewound {
+    let mut connection = ReadAhead {
         first: first.freeze(),
         connection,
     };
@@ -334,9 +336,9 @@ async fn serve_connection(
         return Box::pin(http2::serve(connection, peer, proxy, stopping)).await;
     }
     if let Some(hijack) = raw_http::recognise(&connection.first, peer.transport) {
-        match raw_hijack::take_over(&proxy, &peer, hijack, &mut connection).await {
-            raw_hijack::Taken::Done => return,
-            raw_hijack::Taken::NotOurs => {}
+        match raw_hijack::hijack_connection(&proxy, &peer, hijack, &mut connection).await {
+            raw_hijack::HijackOutcome::Done => return,
+            raw_hijack::HijackOutcome::NotHijacked => {}
         }
     }
     let cut_off = CutOff::default();
@@ -345,12 +347,12 @@ async fn serve_connection(
     let service = hyper::service::service_fn(move |request| {
         let (proxy, peer) = (Arc::clone(&service_proxy), peer.clone());
         let cut_off = cut_off.clone();
-        async move { Ok::<_, std::convert::Infallible>(proxy.answer(request, peer, cut_off).await) }
+        async move { Ok::<_, std::convert::Infallible>(proxy.respond(request, peer, cut_off).await) }
     });
     let serving = hyper::server::conn::http1::Builder::new()
         .preserve_header_case(true)
         .title_case_headers(true)
-        .max_buf_size(HEAD_MAX_BYTES)
+        .max_buf_size(HEADER_MAX_BYTES)
         .max_headers(HEADERS_MAX)
         .timer(TokioTimer::new())
         .header_read_timeout(None)
@@ -359,7 +361,7 @@ async fn serve_connection(
     tokio::pin!(serving);
     let result = tokio::select! {
         biased;
-        result = Eager::new(serving.as_mut()) => result,
+        result = Repoll::new(serving.as_mut()) => result,
         () = stopping.wait() => {
             // The current request is finished, and no further one is accepted on this connection.
             serving.as_mut().graceful_shutdown();
@@ -367,41 +369,42 @@ async fn serve_connection(
         }
     };
     if let Err(error) = result {
-        tracing::debug!(%error, "a client's connection broke off");
+        tracing::debug!(%error, "client connection failed");
     }
 }
 
 /// Reads enough to detect a raw hijack or HTTP/2: all headers of a POST, otherwise the first bytes.
-async fn read_first_head(connection: &mut Connection) -> io::Result<BytesMut> {
-    let mut head = BytesMut::with_capacity(8 << 10);
-    if connection.read_buf(&mut head).await? == 0 {
-        return Ok(head);
+async fn read_ahead(connection: &mut Connection) -> io::Result<BytesMut> {
+    let mut buffer = BytesMut::with_capacity(8 << 10);
+    if connection.read_buf(&mut buffer).await? == 0 {
+        return Ok(buffer);
     }
     let rest = async {
-        while (may_become_hijack(&head) || may_become_preface(&head)) && head.len() < HEAD_MAX_BYTES
+        while (may_become_hijack(&buffer) || may_become_preface(&buffer))
+            && buffer.len() < HEADER_MAX_BYTES
         {
-            if connection.read_buf(&mut head).await? == 0 {
+            if connection.read_buf(&mut buffer).await? == 0 {
                 break;
             }
         }
         Ok(())
     };
-    match tokio::time::timeout(HEAD_TIMEOUT, rest).await {
-        Ok(result) => result.map(|()| head),
+    match tokio::time::timeout(HEADER_TIMEOUT, rest).await {
+        Ok(result) => result.map(|()| buffer),
         Err(_) => Err(io::Error::new(
             io::ErrorKind::TimedOut,
-            "the request's head did not end",
+            "timed out reading request headers",
         )),
     }
 }
 
-fn may_become_preface(head: &[u8]) -> bool {
-    head.len() < http2::PREFACE.len() && http2::PREFACE.starts_with(head)
+fn may_become_preface(buffer: &[u8]) -> bool {
+    buffer.len() < http2::PREFACE.len() && http2::PREFACE.starts_with(buffer)
 }
 
 /// Returns true for a POST whose headers are incomplete.
-fn may_become_hijack(head: &[u8]) -> bool {
+fn may_become_hijack(buffer: &[u8]) -> bool {
     let post = b"POST ";
-    let known = head.len().min(post.len());
-    head[..known] == post[..known] && memchr::memmem::find(head, b"\r\n\r\n").is_none()
+    let known = buffer.len().min(post.len());
+    buffer[..known] == post[..known] && memchr::memmem::find(buffer, b"\r\n\r\n").is_none()
 }

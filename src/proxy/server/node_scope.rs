@@ -59,9 +59,9 @@ pub(crate) async fn dispatch(
         }
         O::NetworkCreate => {
             let body = exchange.read_body().await?;
-            exchange = exchange.again(body.clone());
+            exchange = exchange.with_body(body.clone());
             network_create::Create::read(&body)
-                .is_ok_and(|asked| asked.driver == network_overlay::DRIVER)
+                .is_ok_and(|create| create.driver == network_overlay::DRIVER)
         }
         _ => is_swarm_path(exchange.request.uri().path()),
     };
@@ -104,7 +104,7 @@ async fn amended(proxy: &Proxy, host: &Arc<Host>, target: String, exchange: Exch
     let call = EngineCall::get(target).at(exchange.version);
     let engines = host.call(call).await.map_err(from_engine)?;
     if !engines.status.is_success() {
-        return Ok(reply::passed_on(engines));
+        return Ok(reply::pass_through(engines));
     }
     let body = match exchange.route.operation {
         Operation::Info => info::of_one(&engines.body, swarm::in_info(proxy).await.as_ref()),
@@ -153,7 +153,7 @@ fn of_swarm_scope(exchange: &Exchange) -> Result<Option<Exchange>, ApiError> {
     filters.add("scope", "swarm");
     query.set("filters", &filters.to_json());
     let uri = with_query(exchange.request.uri().path().to_owned(), &query.encode()).parse();
-    let mut narrowed = exchange.again(Bytes::new());
+    let mut narrowed = exchange.with_body(Bytes::new());
     *narrowed.request.uri_mut() =
         uri.map_err(|_| ApiError::bad_parameter("the query is too long"))?;
     Ok(Some(narrowed))

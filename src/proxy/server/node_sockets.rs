@@ -22,22 +22,25 @@ use tokio::net::UnixStream;
 use crate::Proxy;
 use crate::forward::reply::from_engine;
 use crate::forward::splice;
-use crate::server::listener::{ACCEPT_PAUSE, CROWDED_PAUSE, Listener, refuse_as_too_many};
+use crate::server::listener::{ACCEPT_RETRY_DELAY, Listener, OVERLOAD_DELAY, reject_over_limit};
 use crate::server::raw_hijack;
 
 /// Returns the path of a node's socket: `/run/flotilla-host1.sock` beside `/run/flotilla.sock`.
-pub(crate) fn beside(pool: &Path, node: &NodeName) -> PathBuf {
-    let file = pool.file_name().unwrap_or_default().to_string_lossy();
+pub(crate) fn node_socket_path(cluster_socket: &Path, node: &NodeName) -> PathBuf {
+    let file = cluster_socket
+        .file_name()
+        .unwrap_or_default()
+        .to_string_lossy();
     let (stem, ending) = match file.strip_suffix(".sock") {
         Some(stem) => (stem, ".sock"),
         None => (&*file, ""),
     };
-    pool.with_file_name(format!("{stem}-{node}{ending}"))
+    cluster_socket.with_file_name(format!("{stem}-{node}{ending}"))
 }
 
 /// Serves a socket for each member of a multi-node cluster until the manager stops.
 pub fn serve_nodes(
-    pool: PathBuf,
+    cluster_socket: PathBuf,
     proxy: Arc<Proxy>,
     mut stopping: Stopping,
 ) -> BoxFuture<'static, ()> {
@@ -50,7 +53,7 @@ pub fn serve_nodes(
             if hosts.len() > 1 {
                 for host in hosts.values().filter(|host| !host.has_left()) {
                     if served.insert(host.info.id) {
-                        sockets.push(serve_node(&pool, &proxy, Arc::clone(host)));
+                        sockets.push(serve_node(&cluster_socket, &proxy, Arc::clone(host)));
                     }
                 }
             }
@@ -65,13 +68,13 @@ pub fn serve_nodes(
 }
 
 /// Serves the clients of one node until the node has left, and returns the node's ID.
-async fn serve_node(pool: &Path, proxy: &Arc<Proxy>, host: Arc<Host>) -> NodeId {
-    let path = beside(pool, &host.info.name);
+async fn serve_node(cluster_socket: &Path, proxy: &Arc<Proxy>, host: Arc<Host>) -> NodeId {
+    let path = node_socket_path(cluster_socket, &host.info.name);
     let listener = match Listener::unix(&path).await {
         Ok(listener) => listener,
         Err(error) => {
             let path = path.display();
-            tracing::warn!(node = %host.info.name, %path, %error, "the node gets no socket of its own");
+            tracing::warn!(node = %host.info.name, %path, %error, "failed to bind the node's socket");
             host.until_left().await;
             return host.info.id;
         }
@@ -88,28 +91,31 @@ async fn serve_node(pool: &Path, proxy: &Arc<Proxy>, host: Arc<Host>) -> NodeId 
         match accepted {
             // These connections are not counted, so the allowance for the first few clients does not apply.
             Ok((client, _)) if is_one_too_many(&client, usize::MAX) => {
-                let refusing = refuse_as_too_many(Box::new(client), Arc::clone(proxy));
+                let refusing = reject_over_limit(Box::new(client), Arc::clone(proxy));
                 spawn_stream(tracing::debug_span!("client"), refusing);
-                tokio::time::sleep(CROWDED_PAUSE).await;
+                tokio::time::sleep(OVERLOAD_DELAY).await;
             }
             Ok((client, _)) => {
                 let span = tracing::debug_span!("client", node = %host.info.name);
-                spawn_stream(span, pass(Arc::clone(proxy), Arc::clone(&host), client));
+                spawn_stream(
+                    span,
+                    splice_client(Arc::clone(proxy), Arc::clone(&host), client),
+                );
             }
             Err(error) => {
-                tracing::warn!(%error, "a client's connection could not be accepted");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tracing::warn!(%error, "client connection could not be accepted");
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
 /// Splices a client's connection to the engine.
-async fn pass(proxy: Arc<Proxy>, host: Arc<Host>, client: UnixStream) {
+async fn splice_client(proxy: Arc<Proxy>, host: Arc<Host>, client: UnixStream) {
     match host.dial().await {
         Ok(engine) => splice::join(&host, client, engine).await,
         Err(error) => {
-            raw_hijack::refuse_client(client, &from_engine(error), &proxy.identity()).await;
+            raw_hijack::reject_client(client, &from_engine(error), &proxy.identity()).await;
         }
     }
 }
@@ -119,10 +125,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_nodes_socket_is_beside_the_pools() {
-        let check = |pool: &str, expected: &str| {
+    fn node_socket_is_next_to_the_cluster_socket() {
+        let check = |cluster_socket: &str, expected: &str| {
             let node = "host1".parse().expect("a name");
-            assert_eq!(beside(Path::new(pool), &node), Path::new(expected));
+            assert_eq!(
+                node_socket_path(Path::new(cluster_socket), &node),
+                Path::new(expected)
+            );
         };
         check("/run/flotilla.sock", "/run/flotilla-host1.sock");
         check("/run/flotilla/docker", "/run/flotilla/docker-host1");

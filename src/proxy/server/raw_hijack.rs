@@ -17,33 +17,33 @@ use crate::forward::exchange::Peer;
 use crate::forward::reply::from_engine;
 use crate::forward::{splice, with_query};
 use crate::server::node_scope::{Scope, own_host};
-use crate::server::raw_http::{Hijack, as_a_reply, is_detached};
-use crate::server::read_ahead::Rewound;
+use crate::server::raw_http::{Hijack, is_detached, raw_error_response};
+use crate::server::read_ahead::ReadAhead;
 
 /// How long to wait for the request of a client that will be rejected.
-const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The result of [`take_over`].
+/// The result of [`hijack_connection`].
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Taken {
+pub(crate) enum HijackOutcome {
     /// The connection is finished.
     Done,
     /// The request is an ordinary one after all. Nothing was read from the connection.
-    NotOurs,
+    NotHijacked,
 }
 
 /// Serves the request to its end on `connection`, which starts with the request's own bytes.
-pub(crate) async fn take_over(
+pub(crate) async fn hijack_connection(
     proxy: &Proxy,
     peer: &Peer,
     hijack: Hijack,
-    connection: &mut Rewound,
-) -> Taken {
+    connection: &mut ReadAhead,
+) -> HijackOutcome {
     let Ok(body) = read_body(&hijack, connection).await else {
-        return Taken::Done;
+        return HijackOutcome::Done;
     };
     if hijack.route.operation == Operation::ExecStart && is_detached(&body) {
-        return Taken::NotOurs;
+        return HijackOutcome::NotHijacked;
     }
     tracing::debug!(
         operation = hijack.route.operation.name(),
@@ -58,7 +58,7 @@ pub(crate) async fn take_over(
             .await
             .map(|host| (host, hijack.route.name.clone())),
         _ => {
-            leader::look_for_container(proxy, &hijack.route.name, peer).await;
+            leader::confirm_container(proxy, &hijack.route.name, peer).await;
             proxy
                 .container(&hijack.route.name)
                 .map(|(host, container)| (host, container.id.to_string()))
@@ -83,11 +83,11 @@ pub(crate) async fn take_over(
     if engine.write_all(&request).await.is_ok() {
         splice::join(&host, connection, &mut engine).await;
     }
-    Taken::Done
+    HijackOutcome::Done
 }
 
 /// Reads the whole body into the read-ahead buffer and returns it.
-async fn read_body(hijack: &Hijack, connection: &mut Rewound) -> std::io::Result<Bytes> {
+async fn read_body(hijack: &Hijack, connection: &mut ReadAhead) -> std::io::Result<Bytes> {
     let end = hijack.head_bytes + hijack.body_bytes;
     if connection.first.len() < end {
         let mut all = vec![0; end];
@@ -99,31 +99,31 @@ async fn read_body(hijack: &Hijack, connection: &mut Rewound) -> std::io::Result
 
 async fn refuse(
     proxy: &Proxy,
-    connection: &mut Rewound,
+    connection: &mut ReadAhead,
     hijack: &Hijack,
     error: &ApiError,
-) -> Taken {
+) -> HijackOutcome {
     let reply = match hijack.route.operation {
         // An engine hijacks the connection before it looks up the container.
         Operation::ContainerAttach => error.hijacked_reply(RAW_STREAM),
-        _ => as_a_reply(error, &proxy.identity()),
+        _ => raw_error_response(error, &proxy.identity()),
     };
     // The client may have disconnected.
     let _ = connection.write_all(&reply).await;
     let _ = connection.shutdown().await;
-    Taken::Done
+    HijackOutcome::Done
 }
 
 /// Responds to a client's first request with an error and closes the connection.
-pub(crate) async fn refuse_client(
+pub(crate) async fn reject_client(
     mut client: impl AsyncRead + AsyncWrite + Unpin,
     error: &ApiError,
     identity: &Identity,
 ) {
     // Clients ignore a response that comes before their request.
-    let mut question = [0; 4096];
-    let _ = tokio::time::timeout(QUESTION_TIMEOUT, client.read(&mut question)).await;
+    let mut request = [0; 4096];
+    let _ = tokio::time::timeout(REQUEST_TIMEOUT, client.read(&mut request)).await;
     // The client may have disconnected.
-    let _ = client.write_all(&as_a_reply(error, identity)).await;
+    let _ = client.write_all(&raw_error_response(error, identity)).await;
     let _ = client.shutdown().await;
 }

@@ -101,7 +101,7 @@ pub(crate) fn is_detached(body: &[u8]) -> bool {
 }
 
 /// Serialises an error as a raw HTTP response.
-pub(crate) fn as_a_reply(error: &ApiError, identity: &Identity) -> Vec<u8> {
+pub(crate) fn raw_error_response(error: &ApiError, identity: &Identity) -> Vec<u8> {
     let body = error.json_body();
     let mut reply = format!(
         "HTTP/1.1 {} {}\r\nContent-Type: {JSON_CONTENT_TYPE}\r\nContent-Length: {}\r\nConnection: close\r\n",
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn an_engine_gets_the_headers_as_they_were() {
+    fn headers_are_forwarded_unchanged() {
         let head =
             "POST /exec/ab/start HTTP/1.1\r\nHost: d\r\nX-a:  b\r\nConnection: keep-alive\r\n\r\n";
         let hijack = recognise(head.as_bytes(), Transport::Unix).expect("recognised");
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_without_a_reader_is_no_stream() {
+    fn detached_exec_start_is_not_a_stream() {
         let check = |body: &str, expected| assert_eq!(is_detached(body.as_bytes()), expected);
         check(r#"{"Detach":false,"Tty":true}"#, false);
         check("{}", false);

@@ -9,14 +9,14 @@ use flotilla_transport::Connection;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A connection with the bytes that were read from it put back.
-pub(crate) struct Rewound {
+pub(crate) struct ReadAhead {
     /// The bytes to read first.
     pub(crate) first: Bytes,
     /// The connection itself, read once `first` is empty.
     pub(crate) connection: Connection,
 }
 
-impl AsyncRead for Rewound {
+impl AsyncRead for ReadAhead {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -32,7 +32,7 @@ impl AsyncRead for Rewound {
     }
 }
 
-impl AsyncWrite for Rewound {
+impl AsyncWrite for ReadAhead {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -14,35 +14,35 @@ use std::task::{Context, Poll, Wake, Waker};
 use futures_util::task::AtomicWaker;
 
 /// Maximum number of consecutive polls before yielding.
-const AT_ONCE: usize = 32;
+const MAX_POLLS: usize = 32;
 
 /// A future that is polled again immediately if it wakes itself.
-pub(crate) struct Eager<F> {
+pub(crate) struct Repoll<F> {
     inner: F,
-    calls: Arc<Calls>,
+    state: Arc<WakeState>,
     waker: Waker,
 }
 
 /// A task's wakeup state.
 #[derive(Default)]
-struct Calls {
+struct WakeState {
     polling: AtomicBool,
     woken: AtomicBool,
     scheduler: AtomicWaker,
 }
 
-impl<F> Eager<F> {
+impl<F> Repoll<F> {
     pub(crate) fn new(inner: F) -> Self {
-        let calls = Arc::<Calls>::default();
+        let state = Arc::<WakeState>::default();
         Self {
             inner,
-            waker: Waker::from(Arc::clone(&calls)),
-            calls,
+            waker: Waker::from(Arc::clone(&state)),
+            state,
         }
     }
 }
 
-impl Wake for Calls {
+impl Wake for WakeState {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -56,18 +56,18 @@ impl Wake for Calls {
     }
 }
 
-impl<F: Future + Unpin> Future for Eager<F> {
+impl<F: Future + Unpin> Future for Repoll<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let this = &mut *self;
-        this.calls.scheduler.register(cx.waker());
-        for _ in 0..AT_ONCE {
-            this.calls.woken.store(false, Ordering::SeqCst);
-            this.calls.polling.store(true, Ordering::SeqCst);
+        this.state.scheduler.register(cx.waker());
+        for _ in 0..MAX_POLLS {
+            this.state.woken.store(false, Ordering::SeqCst);
+            this.state.polling.store(true, Ordering::SeqCst);
             let polled = Pin::new(&mut this.inner).poll(&mut Context::from_waker(&this.waker));
-            this.calls.polling.store(false, Ordering::SeqCst);
-            if polled.is_ready() || !this.calls.woken.load(Ordering::SeqCst) {
+            this.state.polling.store(false, Ordering::SeqCst);
+            if polled.is_ready() || !this.state.woken.load(Ordering::SeqCst) {
                 return polled;
             }
         }
@@ -83,7 +83,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::task::{Context, Poll, Wake, Waker};
 
-    use super::{AT_ONCE, Eager};
+    use super::{MAX_POLLS, Repoll};
 
     #[derive(Default)]
     struct Count(AtomicUsize);
@@ -100,7 +100,7 @@ mod tests {
         let count = Arc::<Count>::default();
         let waker = Waker::from(Arc::clone(&count));
         let mut polls = 0;
-        let mut eager = Eager::new(Box::pin(poll_fn(|cx| {
+        let mut future = Repoll::new(Box::pin(poll_fn(|cx| {
             polls += 1;
             if polls > wakes {
                 return Poll::Ready(());
@@ -108,19 +108,19 @@ mod tests {
             cx.waker().wake_by_ref();
             Poll::Pending
         })));
-        let polled = std::pin::Pin::new(&mut eager).poll(&mut Context::from_waker(&waker));
-        drop(eager);
+        let polled = std::pin::Pin::new(&mut future).poll(&mut Context::from_waker(&waker));
+        drop(future);
         (polls, count.0.load(Ordering::SeqCst), polled.is_ready())
     }
 
     #[test]
-    fn a_task_that_woke_itself_is_polled_again_at_once() {
+    fn self_woken_task_is_polled_again_immediately() {
         assert_eq!(poll_once(3), (4, 0, true));
     }
 
     #[test]
-    fn a_task_that_wakes_itself_without_end_lets_others_run() {
-        assert_eq!(poll_once(usize::MAX), (AT_ONCE, 1, false));
+    fn endlessly_self_waking_task_yields() {
+        assert_eq!(poll_once(usize::MAX), (MAX_POLLS, 1, false));
     }
 
     #[test]
@@ -128,13 +128,13 @@ mod tests {
         let count = Arc::<Count>::default();
         let waker = Waker::from(Arc::clone(&count));
         let mut inner: Option<Waker> = None;
-        let mut eager = Eager::new(Box::pin(poll_fn(|cx| {
+        let mut future = Repoll::new(Box::pin(poll_fn(|cx| {
             inner = Some(cx.waker().clone());
             Poll::<()>::Pending
         })));
-        let polled = std::pin::Pin::new(&mut eager).poll(&mut Context::from_waker(&waker));
+        let polled = std::pin::Pin::new(&mut future).poll(&mut Context::from_waker(&waker));
         assert!(polled.is_pending());
-        drop(eager);
+        drop(future);
         inner.expect("it was polled").wake();
         assert_eq!(count.0.load(Ordering::SeqCst), 1);
     }

@@ -37,7 +37,7 @@ use crate::server::raw_hijack;
 /// Timeout for a client's handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long before a certificate expires its client is warned.
-const WARNED_BEFORE: SignedDuration = SignedDuration::from_hours(30 * 24);
+const EXPIRY_WARNING_PERIOD: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// The name of HTTP/2 in ALPN.
 const HTTP2: &[u8] = b"h2";
 /// The first byte of a TLS connection.
@@ -103,7 +103,7 @@ pub fn end_revoked(proxy: Arc<Proxy>, mut stopping: Stopping) -> BoxFuture<'stat
 }
 
 /// A peer that has completed the TLS handshake.
-pub(crate) enum Met {
+pub(crate) enum TlsPeer {
     /// A client.
     Client(Connection, Peer),
     /// Another manager, or one that is joining.
@@ -111,21 +111,21 @@ pub(crate) enum Met {
 }
 
 /// Performs the handshake with a client or manager. An error explains the rejection.
-pub(crate) async fn meet(stream: TcpStream, proxy: &Proxy) -> io::Result<Met> {
+pub(crate) async fn handshake(stream: TcpStream, proxy: &Proxy) -> io::Result<TlsPeer> {
     let none = || io::Error::other("there are no certificates");
     let server = proxy.settings.tls.as_ref().ok_or_else(none)?;
-    let meeting = async {
+    let accepting = async {
         let mut first = [0];
         if stream.peek(&mut first).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         if first[0] != HANDSHAKE {
             let error = ApiError::bad_parameter(
-                "this port takes TLS with a client certificate: `flotilla client-cert NAME`, run where the manager is, makes one \
-                 and says how to use it",
+                "this port requires TLS with a client certificate: run `flotilla client-cert NAME` on the manager's \
+                 host to create one",
             );
-            raw_hijack::refuse_client(stream, &error, &proxy.identity()).await;
-            return Err(io::Error::other("it speaks no TLS"));
+            raw_hijack::reject_client(stream, &error, &proxy.identity()).await;
+            return Err(io::Error::other("the client did not use TLS"));
         }
         let (local, address) = (stream.local_addr()?.ip(), stream.peer_addr()?.ip());
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
@@ -133,7 +133,7 @@ pub(crate) async fn meet(stream: TcpStream, proxy: &Proxy) -> io::Result<Met> {
             && let Some(managers) = &proxy.settings.managers
         {
             let visit = managers.meet(start, purpose).await?;
-            return Ok(Met::Manager(Arc::clone(managers), visit));
+            return Ok(TlsPeer::Manager(Arc::clone(managers), visit));
         }
         let serial = Serial::from_random(clock::random_bytes());
         let config = server.config(&HostNames::of_this_machine(), local, serial, clock::now());
@@ -159,7 +159,7 @@ pub(crate) async fn meet(stream: TcpStream, proxy: &Proxy) -> io::Result<Met> {
         };
         let certificate = subject.serial.filter(|_| server.is_the_clusters());
         let entry = certificate.map(|serial| proxy.admitted.enter(serial, stream.get_ref().0));
-        let connection = Admission {
+        let connection = ClientStream {
             stream,
             _entry: entry.transpose()?,
         };
@@ -171,17 +171,17 @@ pub(crate) async fn meet(stream: TcpStream, proxy: &Proxy) -> io::Result<Met> {
             certificate,
             ..Peer::new(caller.clone(), caller.identity, Transport::Tls)
         };
-        Ok(Met::Client(Box::new(connection), peer))
+        Ok(TlsPeer::Client(Box::new(connection), peer))
     };
-    let late = |_| {
+    let timed_out = |_| {
         Err(io::Error::new(
             io::ErrorKind::TimedOut,
-            "its handshake did not end",
+            "TLS handshake timed out",
         ))
     };
-    tokio::time::timeout(HANDSHAKE_TIMEOUT, meeting)
+    tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting)
         .await
-        .unwrap_or_else(late)
+        .unwrap_or_else(timed_out)
 }
 
 /// Returns the warning for a client whose certificate expires soon.
@@ -192,22 +192,22 @@ pub(crate) fn expiry_warning(proxy: &Proxy, peer: &Peer) -> Option<String> {
 
 fn expires_soon(certificate: &ClientCertificate, now: Timestamp) -> Option<String> {
     let ClientCertificate { name, expires, .. } = certificate;
-    let is_soon = expires.duration_since(now) < WARNED_BEFORE;
+    let is_soon = expires.duration_since(now) < EXPIRY_WARNING_PERIOD;
     is_soon.then(|| {
         let day = expires.strftime("%Y-%m-%d");
         format!(
-            "WARNING: your certificate expires on {day}: `flotilla client-cert {name} --force` makes the next one"
+            "WARNING: your certificate expires on {day}: `flotilla client-cert {name} --force` renews it"
         )
     })
 }
 
 /// A client's TLS connection.
-struct Admission {
+struct ClientStream {
     stream: TlsStream<TcpStream>,
     _entry: Option<Entry>,
 }
 
-impl AsyncRead for Admission {
+impl AsyncRead for ClientStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -221,7 +221,7 @@ impl AsyncRead for Admission {
     }
 }
 
-impl AsyncWrite for Admission {
+impl AsyncWrite for ClientStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_is_warned_a_month_before_its_certificate_ends() {
+    fn client_is_warned_a_month_before_expiry() {
         let day = |number: i64| Timestamp::from_second(number * 86_400).expect("a time");
         let certificate = ClientCertificate {
             serial: Serial::from_bytes([1; 16]),

@@ -30,16 +30,16 @@ const BUILDER_LABEL: &str = api_compat::labels::BUILDER;
 /// The node of each client with open build connections.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Builders {
-    clients: Arc<DashMap<String, Kept>>,
+    clients: Arc<DashMap<String, Assignment>>,
     /// Each active or recent builder's images from before its builds began. Comparing with them reveals the built tags,
     /// which BuildKit reports only to its client.
-    pictures: Arc<DashMap<NodeId, Arc<Images>>>,
+    snapshots: Arc<DashMap<NodeId, Arc<Images>>>,
     /// Held while built tags are committed, so that waiters see the result.
-    learning: Arc<tokio::sync::Mutex<()>>,
+    commit_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct Assignment {
     node: NodeId,
     connections: usize,
 }
@@ -58,75 +58,83 @@ pub(crate) struct BuildConnection {
 impl Builders {
     /// Snapshots a node's images before a build. Skips an unsynced node, all of whose tags would later seem to have
     /// moved.
-    fn remember(&self, host: &Host) {
+    fn snapshot_images(&self, host: &Host) {
         if !host.is_synced() {
             return;
         }
-        self.pictures
+        self.snapshots
             .entry(host.info.id)
             .or_insert_with(|| host.images());
     }
 
     fn is_building(&self, node: NodeId) -> bool {
-        self.clients.iter().any(|kept| kept.node == node)
+        self.clients
+            .iter()
+            .any(|assignment| assignment.node == node)
     }
 
     /// Commits the tags that builds on this node have moved.
-    pub(crate) async fn learn_from(&self, host: &Host, manager: &Manager, caller: &Caller) {
-        let _learning = self.learning.lock().await;
+    pub(crate) async fn commit_tags_from(&self, host: &Host, manager: &Manager, caller: &Caller) {
+        let _guard = self.commit_lock.lock().await;
         let node = host.info.id;
-        if !self.pictures.contains_key(&node) {
+        if !self.snapshots.contains_key(&node) {
             return;
         }
         host.reread(ListKind::Images).await;
         let now = host.images();
         let before = if self.is_building(node) {
-            self.pictures.insert(node, Arc::clone(&now))
+            self.snapshots.insert(node, Arc::clone(&now))
         } else {
-            self.pictures.remove(&node).map(|(_, before)| before)
+            self.snapshots.remove(&node).map(|(_, before)| before)
         };
         let moved = before
             .map(|before| moved(&before, &now))
             .unwrap_or_default();
         for (tag, image) in moved {
             if let Err(error) = manager.move_tag(&tag, &image, caller).await {
-                tracing::warn!(tag, %error, "what a build made of a tag could not be committed");
+                tracing::warn!(tag, %error, "failed to commit a built tag");
             }
         }
     }
 }
 
 /// Commits the tags of all builds so far, so that the next request finds the new images.
-pub(crate) async fn learn(proxy: &Proxy) {
-    learn_but(proxy, None).await;
+pub(crate) async fn commit_tags(proxy: &Proxy) {
+    commit_tags_except(proxy, None).await;
 }
 
-/// Like [`learn`], but skips the node that is about to build, which already has its own images.
-pub(crate) async fn learn_elsewhere(proxy: &Proxy, host: &Host) {
+/// Like [`commit_tags`], but skips the node that is about to build, which already has its own images.
+pub(crate) async fn commit_other_nodes_tags(proxy: &Proxy, host: &Host) {
     host.first_lists().await;
-    proxy.builders.remember(host);
-    learn_but(proxy, Some(host.info.id)).await;
+    proxy.builders.snapshot_images(host);
+    commit_tags_except(proxy, Some(host.info.id)).await;
 }
 
-async fn learn_but(proxy: &Proxy, but: Option<NodeId>) {
-    let nodes = proxy.builders.pictures.iter().map(|picture| *picture.key());
+async fn commit_tags_except(proxy: &Proxy, except: Option<NodeId>) {
+    let nodes = proxy
+        .builders
+        .snapshots
+        .iter()
+        .map(|snapshot| *snapshot.key());
     // Sorted, to keep the simulation deterministic.
-    let nodes: BTreeSet<NodeId> = nodes.filter(|node| Some(*node) != but).collect();
+    let nodes: BTreeSet<NodeId> = nodes.filter(|node| Some(*node) != except).collect();
     // A node's snapshot is removed before its tags are committed, so a commit may be in progress for a node that is not
     // in this set.
-    let learning = &proxy.builders.learning;
-    if learning.try_lock().is_err() {
-        drop(learning.lock().await);
+    let commit_lock = &proxy.builders.commit_lock;
+    if commit_lock.try_lock().is_err() {
+        drop(commit_lock.lock().await);
     }
     for node in nodes {
         match proxy.fleet.host(&node).filter(|host| host.is_up()) {
             Some(host) => {
                 let caller = proxy.manager.as_caller();
                 let builders = &proxy.builders;
-                builders.learn_from(&host, &proxy.manager, &caller).await;
+                builders
+                    .commit_tags_from(&host, &proxy.manager, &caller)
+                    .await;
             }
             // The images that a lost node built exist nowhere else.
-            None => drop(proxy.builders.pictures.remove(&node)),
+            None => drop(proxy.builders.snapshots.remove(&node)),
         }
     }
 }
@@ -134,7 +142,7 @@ async fn learn_but(proxy: &Proxy, but: Option<NodeId>) {
 impl Drop for BuildConnection {
     fn drop(&mut self) {
         if self.close() {
-            self.learn_behind();
+            self.commit_tags_in_background();
         }
     }
 }
@@ -145,7 +153,7 @@ impl BuildConnection {
         self.close();
         let builders = self.builders.clone();
         builders
-            .learn_from(&self.host, &self.manager, &self.caller)
+            .commit_tags_from(&self.host, &self.manager, &self.caller)
             .await;
     }
 
@@ -157,16 +165,16 @@ impl BuildConnection {
         let removed = self
             .builders
             .clients
-            .remove_if_mut(&self.client, |_, kept| {
-                kept.connections -= 1;
-                kept.connections == 0
+            .remove_if_mut(&self.client, |_, assignment| {
+                assignment.connections -= 1;
+                assignment.connections == 0
             });
         removed.is_some()
     }
 
     /// Fails over to a node that is not in `lost`, and returns true on success. A client with another connection to a
     /// live node stays there.
-    pub(crate) fn go_on(&mut self, proxy: &Proxy, lost: &BTreeSet<NodeId>) -> bool {
+    pub(crate) fn fail_over(&mut self, proxy: &Proxy, lost: &BTreeSet<NodeId>) -> bool {
         let Some(mut entry) = self.builders.clients.get_mut(&self.client) else {
             return false;
         };
@@ -183,28 +191,28 @@ impl BuildConnection {
         };
         let Some(next) = next else { return false };
         entry.node = next.info.id;
-        self.builders.remember(&next);
+        self.builders.snapshot_images(&next);
         drop(entry);
-        self.learn_behind();
+        self.commit_tags_in_background();
         self.host = next;
         true
     }
 
     /// Commits the built tags in the background, after the client's last connection has ended.
-    fn learn_behind(&self) {
+    fn commit_tags_in_background(&self) {
         let (builders, host) = (self.builders.clone(), Arc::clone(&self.host));
         let (manager, caller) = (Arc::clone(&self.manager), self.caller.clone());
         spawn_stream(
-            tracing::debug_span!("learn", node = %host.info.name),
+            tracing::debug_span!("commit_tags", node = %host.info.name),
             async move {
-                builders.learn_from(&host, &manager, &caller).await;
+                builders.commit_tags_from(&host, &manager, &caller).await;
             },
         );
     }
 }
 
 /// Assigns the client a builder for the lifetime of the returned value. `only` forces a specific node.
-pub(crate) fn keep(
+pub(crate) fn assign(
     proxy: &Proxy,
     exchange: &Exchange,
     only: Option<&Arc<Host>>,
@@ -214,17 +222,18 @@ pub(crate) fn keep(
         Some(host) => &*format!("{} on {}", exchange.peer.identity, host.info.id),
         None => &*exchange.peer.identity,
     };
-    let kept = proxy.builders.clients.entry(client.to_owned());
-    let current = match &kept {
-        Entry::Occupied(kept) => proxy
+    let assignment = proxy.builders.clients.entry(client.to_owned());
+    let current = match &assignment {
+        Entry::Occupied(assignment) => proxy
             .fleet
-            .host(&kept.get().node)
+            .host(&assignment.get().node)
             .filter(|host| host.is_up()),
         Entry::Vacant(_) => None,
     };
     if let Some(host) = only.filter(|host| !may_build(host)) {
         return Err(ApiError::conflict(format!(
-            "what this build joins is on node {}, which builds nothing: its engine has the label {BUILDER_LABEL}=false",
+            "this build's network is on node {}, which is excluded from builds: its engine has the label \
+             {BUILDER_LABEL}=false",
             host.info.name
         )));
     }
@@ -232,20 +241,20 @@ pub(crate) fn keep(
         Some(host) => host,
         None => nodes::choose(&builders(proxy), client).ok_or_else(|| {
             if nodes::up(proxy).is_empty() {
-                return nodes::nobody(proxy);
+                return nodes::no_node_error(proxy);
             }
             ApiError::unavailable(format!(
                 "no node can build: each is down or has the engine label {BUILDER_LABEL}=false"
             ))
         })?,
     };
-    let mut entry = kept.or_insert(Kept {
+    let mut entry = assignment.or_insert(Assignment {
         node: host.info.id,
         connections: 0,
     });
     entry.node = host.info.id;
     entry.connections += 1;
-    proxy.builders.remember(&host);
+    proxy.builders.snapshot_images(&host);
     Ok(BuildConnection {
         builders: proxy.builders.clone(),
         client: client.to_owned(),

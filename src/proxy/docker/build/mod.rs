@@ -20,9 +20,9 @@ use http_body_util::BodyExt as _;
 use serde::{Deserialize, Serialize};
 
 use crate::Proxy;
-use crate::docker::build::builders::{builders, keep, learn_elsewhere, may_build};
+use crate::docker::build::builders::{assign, builders, commit_other_nodes_tags, may_build};
 use crate::docker::build::network::BuildNetwork;
-use crate::docker::prunes::{self, PRUNE_PATIENCE};
+use crate::docker::prunes::{self, PRUNE_TIMEOUT};
 use crate::forward::delayed_end::delay_end;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{Outcome, from_engine, ok_json};
@@ -53,23 +53,30 @@ async fn connect(proxy: &Proxy, exchange: Exchange) -> Outcome {
 async fn dial(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let target = with_query(exchange.route.operation.target(&[]), exchange.raw_query());
     let client_side = hyper::upgrade::on(&mut exchange.request);
-    let mut kept = keep(proxy, &exchange, None)?;
+    let mut connection = assign(proxy, &exchange, None)?;
     let mut lost = BTreeSet::new();
     loop {
-        let host = Arc::clone(&kept.host);
-        learn_elsewhere(proxy, &host).await;
+        let host = Arc::clone(&connection.host);
+        commit_other_nodes_tags(proxy, &host).await;
         proxy.manager.untag_moved(&host).await;
         // The client sends nothing before it is connected.
-        let question = exchange.again(Bytes::new());
-        let error = match splice::ask(&host, &target, question).await {
-            Ok(answer) => return Ok(splice::take_over(&host, answer, client_side, kept)),
+        let request = exchange.with_body(Bytes::new());
+        let error = match splice::send(&host, &target, request).await {
+            Ok(response) => {
+                return Ok(splice::hijack_connection(
+                    &host,
+                    response,
+                    client_side,
+                    connection,
+                ));
+            }
             Err(error) => error,
         };
         lost.insert(host.info.id);
-        if !error.is_transient() || !kept.go_on(proxy, &lost) {
+        if !error.is_transient() || !connection.fail_over(proxy, &lost) {
             return Err(from_engine(error));
         }
-        tracing::info!(node = %host.info.name, %error, "another node is to build");
+        tracing::info!(node = %host.info.name, %error, "builder unreachable; trying another node");
     }
 }
 
@@ -78,15 +85,15 @@ async fn dial(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
 async fn build(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let mut query = exchange.query()?;
     check_build_arguments(query.text("buildargs"))?;
-    let network = BuildNetwork::asked(proxy, &query)?;
-    let kept = keep(proxy, &exchange, network.node())?;
-    let host = Arc::clone(&kept.host);
-    learn_elsewhere(proxy, &host).await;
+    let network = BuildNetwork::from_query(proxy, &query)?;
+    let connection = assign(proxy, &exchange, network.node())?;
+    let host = Arc::clone(&connection.host);
+    commit_other_nodes_tags(proxy, &host).await;
     proxy.manager.untag_moved(&host).await;
-    let lent = network.bring(proxy, &host, &mut query).await?;
+    let lease = network.prepare(proxy, &host, &mut query).await?;
     let target = with_query(Operation::Build.target(&[]), &query.encode());
     let reply = forward_progress(&host, &target, exchange).await?;
-    Ok(reply.map(|body| delay_end(body, kept.end(), lent).boxed_unsync()))
+    Ok(reply.map(|body| delay_end(body, connection.end(), lease).boxed_unsync()))
 }
 
 async fn cancel(proxy: &Proxy, exchange: Exchange) -> Outcome {
@@ -97,7 +104,7 @@ async fn cancel(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let target = with_query(Operation::BuildCancel.target(&[]), exchange.raw_query());
     let call = EngineCall::post(target, None).at(exchange.version);
     // Only the engine that runs the build knows the ID. The others accept the request and do nothing.
-    fan_out::ask(builders(proxy), &call, PRUNE_PATIENCE)
+    fan_out::send(builders(proxy), &call, PRUNE_TIMEOUT)
         .await
         .merge()?;
     Ok(crate::forward::reply::status(StatusCode::OK))
@@ -115,12 +122,13 @@ async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let query = exchange.query()?;
     let wanted = Filters::parse(query.text("filters"))?;
     wanted.validate(filters::BUILD_PRUNE)?;
-    let (mut hosts, call) = prunes::asked(proxy, "/build/prune", &query, &wanted, exchange.version);
+    let (mut hosts, call) =
+        prunes::prepare(proxy, "/build/prune", &query, &wanted, exchange.version);
     hosts.retain(may_build);
-    let (answers, missing) = fan_out::ask(hosts, &call, PRUNE_PATIENCE).await.merge()?;
+    let (responses, missing) = fan_out::send(hosts, &call, PRUNE_TIMEOUT).await.merge()?;
     let mut total = Pruned::default();
-    for (host, answer) in answers {
-        let pruned: Pruned = fan_out::read(&host, &answer.body)?;
+    for (host, response) in responses {
+        let pruned: Pruned = fan_out::read(&host, &response.body)?;
         total.space_reclaimed += pruned.space_reclaimed;
         if let Some(caches) = pruned.caches_deleted {
             total.caches_deleted.get_or_insert_default().extend(caches);

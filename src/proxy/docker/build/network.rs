@@ -23,16 +23,16 @@ pub(crate) enum BuildNetwork {
     /// A network or container on this node only, with its name there.
     On(Arc<Host>, String),
     /// A cluster network that is not bound to a node yet.
-    Nowhere(NetworkId),
+    Unbound(NetworkId),
     /// A cluster network and its node.
     Bound(Arc<Host>, NetworkId),
 }
 
 impl BuildNetwork {
     /// Reads the network from a build's query. Fails if the network's node is gone.
-    pub(crate) fn asked(proxy: &Proxy, query: &Query) -> Result<Self, ApiError> {
+    pub(crate) fn from_query(proxy: &Proxy, query: &Query) -> Result<Self, ApiError> {
         let mode = query.text("networkmode");
-        if query.text("version") == "2" || is_everywhere(mode) {
+        if query.text("version") == "2" || is_builtin_mode(mode) {
             return Ok(Self::Anywhere);
         }
         if let Some(reference) = mode.strip_prefix("container:") {
@@ -41,7 +41,7 @@ impl BuildNetwork {
         }
         if let Some(network) = proxy.manager.view(|view| view.network(mode)) {
             let Some(node) = proxy.manager.view(|view| view.node_of_network(&network)) else {
-                return Ok(Self::Nowhere(network.id));
+                return Ok(Self::Unbound(network.id));
             };
             let gone = || {
                 ApiError::unavailable(format!(
@@ -61,13 +61,13 @@ impl BuildNetwork {
     pub(crate) fn node(&self) -> Option<&Arc<Host>> {
         match self {
             Self::On(host, _) | Self::Bound(host, _) => Some(host),
-            Self::Anywhere | Self::Nowhere(_) => None,
+            Self::Anywhere | Self::Unbound(_) => None,
         }
     }
 
     /// Creates the network on the building node if needed, and puts the engine's name for it in the query. The returned
     /// guard keeps it there.
-    pub(crate) async fn bring(
+    pub(crate) async fn prepare(
         self,
         proxy: &Proxy,
         host: &Arc<Host>,
@@ -79,17 +79,17 @@ impl BuildNetwork {
                 query.set("networkmode", &mode);
                 Ok(None)
             }
-            Self::Nowhere(network) | Self::Bound(_, network) => {
-                let lent = proxy.manager.lend_network(network, host).await;
-                let lent = lent.map_err(from_manager)?;
-                query.set("networkmode", &lent.engine_id().to_string());
-                Ok(Some(lent))
+            Self::Unbound(network) | Self::Bound(_, network) => {
+                let lease = proxy.manager.lend_network(network, host).await;
+                let lease = lease.map_err(from_manager)?;
+                query.set("networkmode", &lease.engine_id().to_string());
+                Ok(Some(lease))
             }
         }
     }
 }
 
 /// Returns true for a mode that each node provides by itself.
-fn is_everywhere(mode: &str) -> bool {
+fn is_builtin_mode(mode: &str) -> bool {
     matches!(mode, "" | "default" | "bridge" | "host" | "none")
 }

@@ -40,9 +40,9 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         body = Body::parse(&corrected)?;
     }
     if proxy.fleet.hosts().is_empty() {
-        return Err(nodes::nobody(proxy));
+        return Err(nodes::no_node_error(proxy));
     }
-    builders::learn(proxy).await;
+    builders::commit_tags(proxy).await;
     let mut wanted = body.read()?;
     if proxy.manager.view(|view| view.needs_exclusive(&wanted)) {
         // It depends on an exclusive container. Its engine would try to restart it before the cluster has restarted
@@ -50,7 +50,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         let restarts = body.restart_policy().filter(|it| *it != RestartPolicy::No);
         wanted.exclusive = wanted.exclusive.or(restarts);
     }
-    images::look_for(proxy, &wanted.image).await;
+    images::discover(proxy, &wanted.image).await;
     if !wanted.volumes.is_empty() {
         // A volume that seems new may exist on a node that has not synced yet.
         proxy.fleet.until_listed().await;
@@ -90,13 +90,13 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         is_repeated: exchange.attempt.is_repeated,
     };
     let created = proxy.manager.create(order).await.map_err(from_manager)?;
-    let mut reply = reply::passed_on(created.reply.clone());
+    let mut reply = reply::pass_through(created.reply.clone());
     let mut warnings: Vec<String> = created.warning.iter().cloned().collect();
-    let in_vain = proxy.manager.view(|view| view.uncounted_labels(&wanted));
-    warnings.extend(in_vain.iter().map(|label| {
+    let ineffective = proxy.manager.view(|view| view.uncounted_labels(&wanted));
+    warnings.extend(ineffective.iter().map(|label| {
         format!(
-            "the label {label} claims nothing, since no node says how much it has: `flotilla node update NODE --label-add \
-             {label}=COUNT` does"
+            "the label {label} reserves nothing, because no node declares that resource: declare it with `flotilla \
+             node update NODE --label-add {label}=COUNT`"
         )
     }));
     warnings.extend(reserved.into_iter().map(label_warnings::reserved));
@@ -126,16 +126,16 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
 
 /// Returns the strategy requested by a label.
 pub(crate) fn strategy(policies: &Policies) -> Result<Option<Strategy>, ApiError> {
-    let asked = policies.strategy.as_deref().map(str::parse);
-    asked.transpose().map_err(|error: NoStrategy| {
+    let requested = policies.strategy.as_deref().map(str::parse);
+    requested.transpose().map_err(|error: NoStrategy| {
         ApiError::bad_parameter(format!("label com.flotilla.strategy: {error}"))
     })
 }
 
-fn with_warnings(body: &[u8], ours: &[String]) -> Result<Vec<u8>, ApiError> {
-    let unreadable =
-        |error| ApiError::internal(format!("the engine's answer cannot be read: {error}"));
-    let mut edit = Edit::new(body).map_err(unreadable)?;
+fn with_warnings(body: &[u8], extra: &[String]) -> Result<Vec<u8>, ApiError> {
+    let parse_error =
+        |error| ApiError::internal(format!("the engine's response cannot be read: {error}"));
+    let mut edit = Edit::new(body).map_err(parse_error)?;
     let mut warnings: Vec<String> = edit
         .root()
         .get("Warnings")
@@ -145,7 +145,7 @@ fn with_warnings(body: &[u8], ours: &[String]) -> Result<Vec<u8>, ApiError> {
                 .collect()
         })
         .unwrap_or_default();
-    warnings.extend(ours.iter().map(|warning| quote(warning)));
+    warnings.extend(extra.iter().map(|warning| quote(warning)));
     edit.set(&["Warnings"], &format!("[{}]", warnings.join(",")));
     Ok(edit.finish())
 }

@@ -4,7 +4,7 @@ use api_compat::error::ApiError;
 
 /// Prefixes after which an engine echoes the reference (moby `daemon/delete.go`, `stop.go`, `restart.go`, `kill.go`,
 /// `attach.go`, `export.go`, `archive.go`). Elsewhere the engine writes the ID.
-const BEFORE_A_NAME: [&str; 10] = [
+const NAME_PREFIXES: [&str; 10] = [
     "No such container: ",
     "removal of container ",
     "cannot remove container \"",
@@ -18,23 +18,23 @@ const BEFORE_A_NAME: [&str; 10] = [
 ];
 
 /// Suffixes that identify an echoed reference if the prefix is just `container ` or `Container `.
-const AFTER_A_NAME: [&str; 3] = [
+const NAME_SUFFIXES: [&str; 3] = [
     " is paused, unpause the container before attach",
     " is paused, unpause the container before exec",
     " is restarting, wait until the container is running",
 ];
 
 /// Replaces `id` with `reference` in errors that echo the requested name.
-pub(crate) fn in_the_clients_words(error: ApiError, id: &str, reference: &str) -> ApiError {
+pub(crate) fn with_client_reference(error: ApiError, id: &str, reference: &str) -> ApiError {
     let Some((before, after)) = error.message.split_once(id) else {
         return error;
     };
-    let repeats = BEFORE_A_NAME.iter().any(|words| match *words {
-        "Container " | "container " => before == *words && AFTER_A_NAME.contains(&after),
+    let repeats = NAME_PREFIXES.iter().any(|prefix| match *prefix {
+        "Container " | "container " => before == *prefix && NAME_SUFFIXES.contains(&after),
         " in container " => {
             before.ends_with(" in container ") && before.starts_with("Could not find")
         }
-        words => before == words,
+        prefix => before == prefix,
     });
     if !repeats {
         return error;
@@ -50,12 +50,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_engine_repeats_what_the_client_wrote_and_no_more() {
-        let check = |said: &str, expected: &str| {
+    fn only_echoed_references_are_rewritten() {
+        let check = |message: &str, expected: &str| {
             let id = "a".repeat(64);
-            let error = ApiError::conflict(said.replace("ID", &id));
+            let error = ApiError::conflict(message.replace("ID", &id));
             let expected = expected.replace("ID", &id);
-            assert_eq!(in_the_clients_words(error, &id, "web").message, expected);
+            assert_eq!(with_client_reference(error, &id, "web").message, expected);
         };
         check("No such container: ID", "No such container: web");
         check(

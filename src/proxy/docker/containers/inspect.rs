@@ -28,17 +28,17 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
         let path = operation.target(&[&container.id.to_string()]);
         EngineCall::get(with_query(path, &query)).at(version)
     };
-    let mut answer = host.call(call(&container)).await;
-    let mut stale = answer.as_ref().is_ok_and(|it| is_stale(&container, it));
+    let mut response = host.call(call(&container)).await;
+    let mut stale = response.as_ref().is_ok_and(|it| is_stale(&container, it));
     // The original of a move may have been removed or renamed since it was listed.
     if stale && let Some(replacement) = proxy.replacement(&container).await? {
         (host, container) = replacement;
-        answer = host.call(call(&container)).await;
-        stale = answer.as_ref().is_ok_and(|it| is_stale(&container, it));
+        response = host.call(call(&container)).await;
+        stale = response.as_ref().is_ok_and(|it| is_stale(&container, it));
     }
     let mut missing = Missing::default();
-    let answer = match answer {
-        Ok(answer) => answer,
+    let response = match response {
+        Ok(response) => response,
         Err(error) if host.is_up() => return Err(from_engine(error)),
         Err(error) => {
             missing.note(&host, &error);
@@ -51,20 +51,20 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
         }
     };
     let is_by_name = container.name() == exchange.name().trim_start_matches('/');
-    if answer.status == StatusCode::NOT_FOUND || (is_by_name && stale) {
+    if response.status == StatusCode::NOT_FOUND || (is_by_name && stale) {
         return Err(ApiError::not_found(format!(
             "No such container: {}",
             exchange.name()
         )));
     }
-    if !answer.status.is_success() {
-        return Ok(reply::passed_on(answer));
+    if !response.status.is_success() {
+        return Ok(reply::pass_through(response));
     }
     let facts = host.facts();
     let tag = &host.info;
     let labels: Vec<_> = labels(proxy, &host).into_iter().collect();
     let origin = tag.origin();
-    let shown = ShownAs {
+    let options = ShownAs {
         node: Node {
             id: origin.id,
             ip: origin.ip,
@@ -76,25 +76,29 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
         },
         address: tag.address.as_deref(),
         prefix_name: tag.prefix_names,
-        network_id: &|id| tag.networks.our_id(id).map(|ours| ours.to_string()),
+        network_id: &|id| {
+            tag.networks
+                .our_id(id)
+                .map(|cluster_id| cluster_id.to_string())
+        },
     };
-    let unreadable = |error: Malformed| ApiError::internal(error.to_string());
-    let mut body = inspect::edit(&answer.body, &shown).map_err(unreadable)?;
+    let parse_error = |error: Malformed| ApiError::internal(error.to_string());
+    let mut body = inspect::edit(&response.body, &options).map_err(parse_error)?;
     if let Some(policy) = proxy.manager.restart_policy(&container) {
-        body = restart_policy::shown_in(&body, policy).map_err(unreadable)?;
+        body = restart_policy::shown_in(&body, policy).map_err(parse_error)?;
     }
     let cluster = proxy.manager.cluster();
     let aliases = cluster.connected_aliases(container.id);
     if !aliases.is_empty() {
-        body = with_aliases(&body, &aliases).map_err(unreadable)?;
+        body = with_aliases(&body, &aliases).map_err(parse_error)?;
     }
     if let Some(alias) = container.alias() {
-        let mut edit = Edit::new(&body).map_err(unreadable)?;
+        let mut edit = Edit::new(&body).map_err(parse_error)?;
         edit.set(&["Id"], &format!("\"{alias}\""));
         body = edit.finish();
     }
     let length = body.len();
-    let mut edited = reply::passed_on(answer);
+    let mut edited = reply::pass_through(response);
     *edited.body_mut() = flotilla_transport::full(body);
     edited
         .headers_mut()

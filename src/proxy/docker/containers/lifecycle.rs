@@ -23,9 +23,9 @@ use http::StatusCode;
 use http::header::CONTENT_LENGTH;
 use http_body::Body as _;
 
-use super::pass_to;
-use super::port_errors::blame_port;
-use super::signals::{is_deadly, is_stop};
+use super::forward_to;
+use super::port_errors::explain_port_error;
+use super::signals::{is_sigkill, is_stop};
 use super::unlink::unlink;
 use super::wait::End;
 use crate::Proxy;
@@ -35,13 +35,13 @@ use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, Reply, from_manager};
 
 /// The engine's error for starting a container that is being removed.
-const LEAVES: &str = "is marked for removal and cannot be started";
+const MARKED_FOR_REMOVAL: &str = "is marked for removal and cannot be started";
 /// The engine's error for a rename to the current name.
 const SAME_NAME: &str = "Renaming a container with the same name as its current name";
 /// How long to wait for a removal that an earlier leader began.
-const REMOVAL_PATIENCE: Duration = Duration::from_secs(30);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Polling interval for such a removal.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Changes a container.
 pub(super) async fn change(proxy: &Proxy, exchange: Exchange) -> Outcome {
@@ -86,7 +86,7 @@ pub(super) async fn change(proxy: &Proxy, exchange: Exchange) -> Outcome {
         let stays = proxy.manager.expect_volumes_stay(&container);
         stays.map_err(from_manager)?;
         let caller = &exchange.peer.caller;
-        let recorded = match operation == Operation::ContainerStop || is_deadly(&signal) {
+        let recorded = match operation == Operation::ContainerStop || is_sigkill(&signal) {
             true => proxy.manager.begin_stop(&container, caller).await,
             false => proxy.manager.stays_stopped(&container, caller).await,
         };
@@ -103,7 +103,7 @@ pub(super) async fn change(proxy: &Proxy, exchange: Exchange) -> Outcome {
         Operation::ContainerUnpause => {
             finish(proxy, exchange, host, container, Some("unpause")).await
         }
-        Operation::ContainerKill if is_deadly(&signal) => {
+        Operation::ContainerKill if is_sigkill(&signal) => {
             stop(proxy, exchange, host, container).await
         }
         _ => finish(proxy, exchange, host, container, None).await,
@@ -126,7 +126,9 @@ async fn stop(
         // An engine responds to a kill shortly before it sends the event.
         if is_kill {
             let inventory = &proxy.fleet.inventory;
-            End::Exit.shown(inventory, &host, &container).await;
+            End::Exit
+                .wait_until_observed(inventory, &host, &container)
+                .await;
         }
         let recorded = proxy.manager.record_stop(&changing).await;
         let recorded = recorded.map_err(|error| not_recorded(&container, "stopped", error));
@@ -166,8 +168,8 @@ async fn start(
 ) -> Outcome {
     let changing = proxy.manager.changing(&container).map_err(from_manager)?;
     let caller = exchange.peer.caller.clone();
-    let claimed = proxy.manager.claim_for_start(&container, &caller).await;
-    let outcome = match claimed {
+    let reserved = proxy.manager.claim_for_start(&container, &caller).await;
+    let outcome = match reserved {
         Ok(_starting) => {
             // The engine is about to bind the container's ports, so the managers must release them.
             let cluster = proxy.manager.cluster();
@@ -179,12 +181,12 @@ async fn start(
                 proxy.manager.release_ports(host.info.id, ports).await;
             }
             let is_repeated = exchange.attempt.is_repeated;
-            let exchange = unwatched(exchange);
+            let exchange = without_cancellation(exchange);
             let (on, starting) = (Arc::clone(&host), Arc::clone(&container));
             let started = finish(proxy, exchange, on, starting, Some(last)).await;
             match started {
                 // An earlier leader started it. It has exited and is being removed because of `--rm`.
-                Err(error) if is_repeated && error.message.contains(LEAVES) => {
+                Err(error) if is_repeated && error.message.contains(MARKED_FOR_REMOVAL) => {
                     Ok(reply::status(StatusCode::NO_CONTENT))
                 }
                 Err(error) => {
@@ -198,8 +200,9 @@ async fn start(
                         stays.map_err(from_manager)?;
                     }
                     let is_alone = proxy.fleet.only().is_some();
-                    let blame = |view: &View<'_>| blame_port(view, &container, is_alone, error);
-                    Err(proxy.manager.view(blame))
+                    let explain =
+                        |view: &View<'_>| explain_port_error(view, &container, is_alone, error);
+                    Err(proxy.manager.view(explain))
                 }
                 Ok(reply) => {
                     let recording = async {
@@ -216,7 +219,7 @@ async fn start(
         Err(error) => Err(from_manager(error)),
     };
     proxy.manager.changed_by_us(changing).await;
-    outcome.map_err(|error| blame_volume(proxy, &host, &container, error))
+    outcome.map_err(|error| explain_volume_error(proxy, &host, &container, error))
 }
 
 /// Returns true if a successful start must be retried when its term is over, because the next leader may have released
@@ -230,7 +233,12 @@ fn needs_confirmation(proxy: &Proxy, host: &Host, before: &Container, last: &str
 
 /// Explains why a Compose project stays on a lost node. Compose 5 inspects no volume, so the start is its first request
 /// that fails.
-fn blame_volume(proxy: &Proxy, host: &Host, container: &Container, error: ApiError) -> ApiError {
+fn explain_volume_error(
+    proxy: &Proxy,
+    host: &Host,
+    container: &Container,
+    error: ApiError,
+) -> ApiError {
     if error.status != StatusCode::SERVICE_UNAVAILABLE || container.label(labels::GROUP).is_none() {
         return error;
     }
@@ -255,10 +263,10 @@ fn blame_volume(proxy: &Proxy, host: &Host, container: &Container, error: ApiErr
 ///
 /// An engine cancels a start when the connection closes, and then removes a `--rm` container. It watches the connection
 /// only after reading the body, and never reads the body of a start. The body must be short, or it is rejected.
-fn unwatched(exchange: Exchange) -> Exchange {
+fn without_cancellation(exchange: Exchange) -> Exchange {
     let is_empty = exchange.request.body().is_end_stream();
     match exchange.peer.is_manager() && is_empty {
-        true => exchange.again(Bytes::from_static(b"{}")),
+        true => exchange.with_body(Bytes::from_static(b"{}")),
         false => exchange,
     }
 }
@@ -273,11 +281,11 @@ async fn finish(
 ) -> Outcome {
     let changing = proxy.manager.changing(&container).map_err(from_manager)?;
     let change = host.change(container.id).await;
-    let reply = pass_to(&host, exchange, &container).await;
+    let reply = forward_to(&host, exchange, &container).await;
     // An earlier leader may have started or stopped the container, unseen by this one.
-    let is_shown = container.state.is_up() == (last == Some("start"));
+    let is_reflected = container.state.is_up() == (last == Some("start"));
     match reply.as_ref().map(Reply::status) {
-        Ok(StatusCode::NOT_MODIFIED) if is_shown => drop(change),
+        Ok(StatusCode::NOT_MODIFIED) if is_reflected => drop(change),
         Ok(status) if status.is_success() => change.finish(last).await,
         // A failed start changes the container too.
         _ => change.finish(None).await,
@@ -314,7 +322,7 @@ async fn remove(
     let change = host.change(container.id).await;
     let reply = match exchange.attempt.is_repeated {
         true => finish_removal(&host, exchange, &container).await,
-        false => pass_to(&host, exchange, &container).await,
+        false => forward_to(&host, exchange, &container).await,
     };
     let gone = match &reply {
         Ok(reply) => reply.status().is_success(),
@@ -348,14 +356,14 @@ async fn remove(
 
 /// Removes a container that the engine may be removing already, for an earlier leader. Waits until that is done.
 async fn finish_removal(host: &Arc<Host>, exchange: Exchange, container: &Container) -> Outcome {
-    let deadline = clock::deadline(REMOVAL_PATIENCE);
+    let deadline = clock::deadline(REMOVAL_TIMEOUT);
     loop {
-        match pass_to(host, exchange.again(Bytes::new()), container).await {
+        match forward_to(host, exchange.with_body(Bytes::new()), container).await {
             Err(error)
                 if flotilla_control::is_at_it(error.status, &error.message)
                     && clock::instant() < deadline =>
             {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             reply => return reply,
         }
@@ -369,8 +377,8 @@ async fn remove_later(
     container: &Container,
     caller: &Caller,
 ) -> Outcome {
-    let put_off = proxy.manager.remove_later(host, container, caller).await;
-    put_off.map_err(from_manager)?;
+    let deferred = proxy.manager.remove_later(host, container, caller).await;
+    deferred.map_err(from_manager)?;
     proxy.fleet.hide_lost(&container.id);
     Ok(reply::status(StatusCode::NO_CONTENT))
 }
@@ -397,9 +405,9 @@ async fn rename(
     bound.map_err(from_manager)?;
     // The engine reports invalid names itself.
     let is_valid = check_name(&new_name).is_ok();
-    let sensible = is_valid && !is_own;
+    let needs_reservation = is_valid && !is_own;
     let changing = proxy.manager.changing(&container).map_err(from_manager)?;
-    if sensible {
+    if needs_reservation {
         proxy
             .manager
             .begin_rename(&container, &new_name, &caller)
@@ -435,7 +443,9 @@ async fn rename(
     let now = proxy.fleet.inventory.get(&container.id);
     let is_as_before = now.is_some_and(|now| now.names == container.names);
     match reply {
-        Ok(_) if sensible && is_as_before && !host.is_up() => Err(not_shown(&container, &new_name)),
+        Ok(_) if needs_reservation && is_as_before && !host.is_up() => {
+            Err(unobserved_rename_error(&container, &new_name))
+        }
         // A concurrent rename of this container has released the name.
         Ok(_) if is_taken => Err(ApiError::unavailable(format!(
             "another container took the name {new_name} during the rename, which will be reverted"
@@ -449,7 +459,7 @@ async fn rename(
 
 /// Returns the error for a rename that the inventory does not reflect. After a success, clients would expect the new
 /// name to resolve.
-fn not_shown(container: &Container, new_name: &str) -> ApiError {
+fn unobserved_rename_error(container: &Container, new_name: &str) -> ApiError {
     let (node, name) = (&container.host.name, container.name());
     ApiError::unavailable(format!(
         "node {node} was lost while it renamed {name}: the container is called {new_name} once the node is back, if that name is still free"
@@ -477,7 +487,7 @@ async fn update(
         None => (body, None),
     };
     let caller = exchange.peer.caller.clone();
-    let mut reply = claim_and_update(proxy, exchange, body, host, &container).await;
+    let mut reply = reserve_and_update(proxy, exchange, body, host, &container).await;
     if let (Ok(_), Some(policy)) = (&reply, policy) {
         let manager = &proxy.manager;
         let changed = manager
@@ -494,7 +504,7 @@ async fn update(
     reply
 }
 
-async fn claim_and_update(
+async fn reserve_and_update(
     proxy: &Proxy,
     mut exchange: Exchange,
     body: Bytes,
@@ -503,8 +513,8 @@ async fn claim_and_update(
 ) -> Outcome {
     let caller = exchange.peer.caller.clone();
     let before = proxy.manager.view(|view| view.claim_of(container));
-    if let Some(stated) = stated_after(&host, container, &body).await {
-        let claim = proxy.manager.cluster().policy().claim(stated);
+    if let Some(requested) = resources_after_update(&host, container, &body).await {
+        let claim = proxy.manager.cluster().policy().claim(requested);
         proxy
             .manager
             .claim_for_update(container, claim, &caller)
@@ -527,7 +537,11 @@ async fn claim_and_update(
 
 /// Returns the resources that a managed container will request after the update. `None` if its engine does not report
 /// the present ones: the update will fail there too.
-async fn stated_after(host: &Host, container: &Container, update: &[u8]) -> Option<Resources> {
+async fn resources_after_update(
+    host: &Host,
+    container: &Container,
+    update: &[u8],
+) -> Option<Resources> {
     container.request?;
     let update = Json::parse(update).ok()?;
     let inspect = EngineCall::get(format!("/containers/{}/json", container.id));

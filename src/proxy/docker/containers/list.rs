@@ -20,7 +20,7 @@ use http::StatusCode;
 use http::header::USER_AGENT;
 
 use super::list_item::{Size, hides_qualified_names, with_bare_name, with_image_label, with_size};
-use super::status::Moment;
+use super::status::ListContext;
 use crate::Proxy;
 use crate::docker::build::builders;
 use crate::docker::{images, projects};
@@ -29,7 +29,7 @@ use crate::forward::fan_out;
 use crate::forward::reply::{self, Outcome};
 
 /// Timeout for the engines to measure their containers.
-const SIZE_PATIENCE: Duration = Duration::from_secs(2);
+const SIZE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Lists containers.
 pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
@@ -39,11 +39,11 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let project = query.compose_project();
     projects::check_single_project(proxy, project)?;
     if query.ancestors().next().is_some() {
-        builders::learn(proxy).await;
+        builders::commit_tags(proxy).await;
     }
     let down = proxy.fleet.lost();
-    let moment = moment(proxy, &down).await;
-    let shown = select(proxy, &query, &moment, !down.is_empty())?;
+    let context = context(proxy, &down).await;
+    let selected = select(proxy, &query, &context, !down.is_empty())?;
     let mut missing = fan_out::Missing::default();
     for host in down.values() {
         if let Err(error) = host.ready() {
@@ -51,33 +51,33 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         }
     }
     let sizes = if query.size {
-        sizes(proxy, &shown, exchange.version).await
+        sizes(proxy, &selected, exchange.version).await
     } else {
         BTreeMap::new()
     };
     let agent = exchange.headers().get(USER_AGENT);
     let agent = agent.and_then(|agent| agent.to_str().ok());
     let needs_bare_names = agent.is_some_and(hides_qualified_names);
-    let mut body = Vec::with_capacity(shown.len() * 1024 + 2);
-    let mut named = Named::default();
+    let mut body = Vec::with_capacity(selected.len() * 1024 + 2);
+    let mut tags = TagCache::default();
     body.push(b'[');
-    for container in &shown {
+    for container in &selected {
         if body.len() > 1 {
             body.push(b',');
         }
         let start = body.len();
-        if named.means_another(proxy, container) {
-            let (state, status) = moment.shown(container);
+        if tags.has_tag_moved(proxy, container) {
+            let (state, status) = context.state_and_status(container);
             container.render_with_image_id(&mut body, exchange.version, state, &status);
         } else {
-            moment.render(container, &mut body, exchange.version);
+            context.render(container, &mut body, exchange.version);
         }
         if project.is_some()
             && let Some(image) = image_of_its_node(proxy, container)
         {
-            let told = with_image_label(&body[start..], &image);
+            let edited = with_image_label(&body[start..], &image);
             body.truncate(start);
-            body.extend_from_slice(&told);
+            body.extend_from_slice(&edited);
         }
         if needs_bare_names && let Some(item) = with_bare_name(&body[start..]) {
             body.truncate(start);
@@ -97,12 +97,12 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
 
 /// Caches tag resolutions for one response.
 #[derive(Default)]
-struct Named(BTreeMap<String, Option<Arc<Image>>>);
+struct TagCache(BTreeMap<String, Option<Arc<Image>>>);
 
-impl Named {
+impl TagCache {
     /// Returns true if the tag that a container was created from now belongs to another image, or to none. An engine
     /// then shows the image's ID, but it does not know where else in the cluster a tag has moved.
-    fn means_another(&mut self, proxy: &Proxy, container: &Container) -> bool {
+    fn has_tag_moved(&mut self, proxy: &Proxy, container: &Container) -> bool {
         let Some((name, id)) = container.image() else {
             return false;
         };
@@ -116,14 +116,14 @@ impl Named {
             };
             self.0.insert(name.clone(), proxy.manager.image(&tag));
         }
-        let meant = self.0.get(&*name).and_then(Option::as_ref);
-        if meant.is_some_and(|image| image.ids.iter().any(|meant| **meant == *id)) {
+        let resolved = self.0.get(&*name).and_then(Option::as_ref);
+        if resolved.is_some_and(|image| image.ids.iter().any(|resolved| **resolved == *id)) {
             return false;
         }
         let Some(host) = proxy.fleet.host(&container.host.id) else {
             return false;
         };
-        match meant {
+        match resolved {
             // The other kind of image store has the image under another ID, which may not be recorded yet.
             Some(image) => {
                 let kind = |host: &Host| host.facts().images_in_containerd;
@@ -136,7 +136,7 @@ impl Named {
 }
 
 /// Gathers the data shared by all items of one response.
-async fn moment(proxy: &Proxy, down: &BTreeMap<NodeId, Arc<Host>>) -> Moment {
+async fn context(proxy: &Proxy, down: &BTreeMap<NodeId, Arc<Host>>) -> ListContext {
     let now = clock::now();
     let last_seen = down.iter().map(|(id, host)| (*id, host.health().last_seen));
     let last_seen = last_seen.collect();
@@ -145,22 +145,22 @@ async fn moment(proxy: &Proxy, down: &BTreeMap<NodeId, Arc<Host>>) -> Moment {
         waiting.insert(*node, proxy.manager.waiting_for(*node).await);
     }
     let moving = proxy.manager.being_moved();
-    Moment::new(now, last_seen, waiting, moving)
+    ListContext::new(now, last_seen, waiting, moving)
 }
 
 /// Returns the matching containers, newest first. `some_are_lost` is true if any node is down.
 fn select(
     proxy: &Proxy,
     query: &ListQuery,
-    moment: &Moment,
+    context: &ListContext,
     some_are_lost: bool,
 ) -> Result<Vec<Arc<Container>>, ApiError> {
     let inventory = &proxy.fleet.inventory;
     let unfiltered = query.filters().is_empty();
     let running = !query.shows_stopped();
-    let lost = |container: &Container| moment.is_lost(container);
+    let lost = |container: &Container| context.is_lost(container);
     let limit = query.limit.unwrap_or(usize::MAX);
-    let moving = moment.moving().cloned();
+    let moving = context.moving().cloned();
     let moving = moving.filter(|container| !running || !lost(container));
     if unfiltered && query.limit.is_none() {
         let mut all = inventory.list(running);
@@ -177,7 +177,7 @@ fn select(
     let resolved = resolve(proxy, query)?;
     let mut scratch = Vec::new();
     let mut wanted =
-        |container: &Container| moment.matches(container, query, &resolved, &mut scratch);
+        |container: &Container| context.matches(container, query, &resolved, &mut scratch);
     // The most selective filter narrows the search. The result is then checked against all filters.
     let moving: Vec<_> = moving.filter(|container| wanted(container)).collect();
     let candidates = if let Some(ids) = by_id(proxy, query) {
@@ -254,24 +254,24 @@ fn image_of_its_node(proxy: &Proxy, container: &Container) -> Option<String> {
     let own = proxy
         .manager
         .view(|view| view.own_image(&name, &host.observed()))?;
-    let meant = proxy.manager.image(&name)?;
-    (own == *id && meant.id != own).then(|| meant.id.clone())
+    let resolved = proxy.manager.image(&name)?;
+    (own == *id && resolved.id != own).then(|| resolved.id.clone())
 }
 
 async fn sizes(
     proxy: &Proxy,
-    shown: &[Arc<Container>],
+    selected: &[Arc<Container>],
     version: ApiVersion,
 ) -> BTreeMap<ContainerId, Size> {
-    let nodes: BTreeSet<NodeId> = shown.iter().map(|container| container.host.id).collect();
+    let nodes: BTreeSet<NodeId> = selected.iter().map(|container| container.host.id).collect();
     let hosts = nodes
         .iter()
         .filter_map(|node| proxy.fleet.host(node))
         .collect();
     let call = EngineCall::get("/containers/json?all=1&size=1").at(version);
-    let parts = fan_out::ask(hosts, &call, SIZE_PATIENCE).await;
+    let parts = fan_out::send(hosts, &call, SIZE_TIMEOUT).await;
     let mut sizes = BTreeMap::new();
-    for reply in parts.0.into_iter().filter_map(|part| part.answer.ok()) {
+    for reply in parts.0.into_iter().filter_map(|part| part.response.ok()) {
         for size in serde_json::from_slice::<Vec<Size>>(&reply.body).unwrap_or_default() {
             if let Ok(id) = size.id.parse() {
                 sizes.insert(id, size);

@@ -70,10 +70,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn compose_is_told_of_another_image() {
+    fn compose_image_label_is_replaced() {
         let check = |item: &str, expected: &str| {
-            let told = with_image_label(item.as_bytes(), "sha256:b");
-            assert_eq!(String::from_utf8_lossy(&told), expected);
+            let actual = with_image_label(item.as_bytes(), "sha256:b");
+            assert_eq!(String::from_utf8_lossy(&actual), expected);
         };
         check(
             r#"{"Labels":{"com.docker.compose.image":"sha256:a","x":"y"}}"#,
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_stand_where_an_engine_has_them() {
+    fn sizes_are_inserted_before_the_labels() {
         let size: Size =
             serde_json::from_str(r#"{"Id":"a","SizeRw":1,"SizeRootFs":2}"#).expect("sizes");
         let check = |item: &str, expected: &str| {

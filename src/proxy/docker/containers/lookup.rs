@@ -37,17 +37,19 @@ impl Proxy {
         let found = match self.fleet.inventory.find(reference) {
             Found::One(container) if is_misnamed(&container) => Found::None,
             // One of the duplicates is being replaced by the other, or is about to be renamed back.
-            Found::SameName(twins) => {
-                let stays = |twin: &Arc<Container>| {
-                    let stone = twin.request.and_then(|request| cluster.tombstone(request));
-                    stone.is_none()
-                        && cluster.replacement_of(twin.id).is_none()
-                        && !is_misnamed(twin)
+            Found::SameName(duplicates) => {
+                let stays = |duplicate: &Arc<Container>| {
+                    let tombstone = duplicate
+                        .request
+                        .and_then(|request| cluster.tombstone(request));
+                    tombstone.is_none()
+                        && cluster.replacement_of(duplicate.id).is_none()
+                        && !is_misnamed(duplicate)
                 };
-                let mut staying = twins.iter().filter(|twin| stays(twin));
+                let mut staying = duplicates.iter().filter(|duplicate| stays(duplicate));
                 match (staying.next().cloned(), staying.next()) {
                     (Some(one), None) => Found::One(one),
-                    _ => Found::SameName(twins),
+                    _ => Found::SameName(duplicates),
                 }
             }
             found => found,
@@ -63,19 +65,19 @@ impl Proxy {
         };
         let found = found.filter(|it| !is_former_id(it) && !is_former_name(it));
         let by_alias = || self.fleet.inventory.read().find_by_alias(reference);
-        let made_anew = || self.manager.made_anew(reference);
-        let has_new_id = || self.fleet.inventory.get(&made_anew()?.container?);
+        let rescheduled = || self.manager.made_anew(reference);
+        let has_new_id = || self.fleet.inventory.get(&rescheduled()?.container?);
         let Some(container) = found.or_else(has_new_id).or_else(by_alias) else {
             if let Some((host, _)) = self.manager.last_known(reference) {
                 host.ready().map_err(reply::from_engine)?;
                 return Err(not_listed_yet(host.info.name.as_str()));
             }
-            let not_met = |view: &View<'_>| view.node_not_met(reference).map(not_listed_yet);
-            if let Some(not_met) = self.manager.view(not_met) {
-                return Err(not_met);
+            let not_connected = |view: &View<'_>| view.node_not_met(reference).map(not_listed_yet);
+            if let Some(not_connected) = self.manager.view(not_connected) {
+                return Err(not_connected);
             }
-            if let Some(placement) = made_anew() {
-                return Err(self.is_being_made_anew(&placement));
+            if let Some(placement) = rescheduled() {
+                return Err(self.rescheduling_error(&placement));
             }
             // A single manager acknowledges a create before it commits the container's ID, and forgets the ID if it
             // crashes in between. The name still resolves to the reservation. An unknown ID gets 503 while a node is up
@@ -139,7 +141,7 @@ impl Proxy {
         if let Some(placement) = unchecked() {
             self.manager.until_made_anew(&placement.name).await;
         }
-        unchecked().map_or(Ok(()), |it| Err(self.is_being_made_anew(&it)))
+        unchecked().map_or(Ok(()), |it| Err(self.rescheduling_error(&it)))
     }
 
     /// Finds the container that `reference` names, or waits for its replacement.
@@ -168,15 +170,15 @@ impl Proxy {
             Some(id) => self.container(&id.to_string()).map(Some),
             // The move was cancelled meanwhile.
             None if manager.cluster().placement_of(container.id).is_some() => Ok(None),
-            None => Err(self.is_being_made_anew(&new)),
+            None => Err(self.rescheduling_error(&new)),
         }
     }
 
-    fn is_being_made_anew(&self, placement: &Placement) -> ApiError {
+    fn rescheduling_error(&self, placement: &Placement) -> ApiError {
         match self.manager.check_former_gone(placement.request) {
             Err(error) => reply::from_manager(error),
             Ok(()) => ApiError::unavailable(format!(
-                "container {} is being made anew on another node: try again in a moment",
+                "container {} is being rescheduled to another node: try again in a moment",
                 placement.name
             )),
         }

@@ -30,7 +30,7 @@ use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome};
 use crate::forward::{forward, read_error, splice, with_query};
 
-pub(crate) use crate::docker::containers::engine_errors::in_the_clients_words;
+pub(crate) use crate::docker::containers::engine_errors::with_client_reference;
 pub(crate) use create::strategy;
 
 /// Handles requests for containers.
@@ -65,20 +65,20 @@ pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
             let (host, container) = proxy.container(exchange.name())?;
             let stays = proxy.manager.expect_volumes_stay(&container);
             stays.map_err(reply::from_manager)?;
-            pass_to(&host, exchange, &container).await
+            forward_to(&host, exchange, &container).await
         }
-        _ => pass(proxy, exchange).await,
+        _ => forward_to_owner(proxy, exchange).await,
     }
 }
 
 /// Forwards the request to the container's engine.
-async fn pass(proxy: &Proxy, exchange: Exchange) -> Outcome {
+async fn forward_to_owner(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let (host, container) = proxy.container(exchange.name())?;
-    pass_to(&host, exchange, &container).await
+    forward_to(&host, exchange, &container).await
 }
 
 /// Forwards the request to `host`. Errors use the client's container reference.
-async fn pass_to(host: &Arc<Host>, exchange: Exchange, container: &Container) -> Outcome {
+async fn forward_to(host: &Arc<Host>, exchange: Exchange, container: &Container) -> Outcome {
     let reference = exchange.name().to_owned();
     let bodyless = exchange.request.method() == Method::HEAD;
     let id = container.id.to_string();
@@ -92,14 +92,14 @@ async fn pass_to(host: &Arc<Host>, exchange: Exchange, container: &Container) ->
     }
     let mut error = read_error(reply).await?;
     error.message = host.info.networks.in_our_words(&error.message).into_owned();
-    Err(in_the_clients_words(error, &id, &reference))
+    Err(with_client_reference(error, &id, &reference))
 }
 
 /// Attaches to a container. Errors are sent as a stream, because an engine would have hijacked the connection by then.
 async fn attach(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let (host, container) = match proxy.container(exchange.name()) {
         Ok(found) => found,
-        Err(error) => return Ok(reply::in_place_of_a_stream(&error)),
+        Err(error) => return Ok(reply::stream_error(&error)),
     };
     let (id, reference) = (container.id.to_string(), exchange.name().to_owned());
     let path = exchange.route.operation.target(&[&id]);
@@ -110,8 +110,8 @@ async fn attach(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
     let mut error = read_error(reply).await?;
     error.message = error.message.trim_end().to_owned();
-    let error = in_the_clients_words(error, &id, &reference);
-    Ok(reply::in_place_of_a_stream(&error))
+    let error = with_client_reference(error, &id, &reference);
+    Ok(reply::stream_error(&error))
 }
 
 /// `POST /commit`: the query names the container, and the new image is on its node.
@@ -129,7 +129,7 @@ async fn commit(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let reply = forward(&host, &target, exchange).await?;
     if reply.status() == StatusCode::CREATED {
         host.reread(ListKind::Images).await;
-        images::learn_name(proxy, &host, &name, &caller).await?;
+        images::commit_tag(proxy, &host, &name, &caller).await?;
     }
     Ok(reply)
 }

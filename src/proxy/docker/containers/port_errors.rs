@@ -10,7 +10,7 @@ use flotilla_planner::view::View;
 /// Appends the cause to a bind error: the engine names neither the node nor the port's owner. A port allocated by the
 /// cluster may be held by a process outside Docker. Allocations are permanent, so only a new container gets another
 /// port.
-pub(super) fn blame_port(
+pub(super) fn explain_port_error(
     view: &View<'_>,
     container: &Container,
     is_alone: bool,
@@ -20,13 +20,13 @@ pub(super) fn blame_port(
     if lacks_address(&error.message) && !is_alone {
         error.message = format!("{} (on node {node})", error.message);
     }
-    if !says_taken(&error.message) {
+    if !is_port_conflict(&error.message) {
         return error;
     }
-    let in_the_way = view.ports_in_the_way(container);
-    if !in_the_way.is_empty() {
-        let in_the_way = in_the_way.join(", ");
-        error.message = format!("{} (on node {node} port {in_the_way})", error.message);
+    let conflicts = view.ports_in_the_way(container);
+    if !conflicts.is_empty() {
+        let conflicts = conflicts.join(", ");
+        error.message = format!("{} (on node {node} port {conflicts})", error.message);
     } else if let Some(port) = named_port(&error.message, &view.chosen_ports(container)) {
         error.message = format!(
             "{} (the cluster chose host port {port} for this container, and something else on node {node} has it: remove the \
@@ -43,10 +43,10 @@ fn lacks_address(message: &str) -> bool {
 }
 
 /// Returns true if the engine could not listen on a port, or its network had already allocated it.
-fn says_taken(message: &str) -> bool {
+fn is_port_conflict(message: &str) -> bool {
     ["address already in use", "port is already allocated"]
         .iter()
-        .any(|words| message.contains(words))
+        .any(|fragment| message.contains(fragment))
 }
 
 /// Finds which of these ports an engine's message names.
@@ -73,7 +73,7 @@ mod tests {
             number: *number,
         };
         let ports: Vec<_> = chosen.iter().map(port).collect();
-        let found = says_taken(message)
+        let found = is_port_conflict(message)
             .then(|| named_port(message, &ports))
             .flatten()
             .map(|port| port.number);
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_port_that_the_engine_names_is_blamed() {
+    fn conflicting_port_is_taken_from_the_engines_error() {
         let allocated = "driver failed: Bind for 0.0.0.0:15000 failed: port is already allocated";
         check(allocated, &[16_096, 15_000], Some(15_000));
         check(allocated, &[16_096], None);
@@ -95,10 +95,10 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_a_host_lacks_is_told_from_a_port_that_it_has_given_away() {
+    fn missing_address_is_distinguished_from_a_port_conflict() {
         let lacking = "failed to bind host port for 10.64.0.12:18306:172.17.0.2:80/tcp: cannot assign requested address";
-        assert!(lacks_address(lacking) && !says_taken(lacking));
+        assert!(lacks_address(lacking) && !is_port_conflict(lacking));
         let taken = "failed to bind host port 10.64.0.12:18306/tcp: address already in use";
-        assert!(!lacks_address(taken) && says_taken(taken));
+        assert!(!lacks_address(taken) && is_port_conflict(taken));
     }
 }

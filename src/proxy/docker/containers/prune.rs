@@ -19,9 +19,9 @@ use http::{HeaderMap, StatusCode};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::prune_rules::{Stopped, needs_care};
+use super::prune_rules::{Stopped, needs_manual_prune};
 use crate::Proxy;
-use crate::docker::prunes::{self, PRUNE_PATIENCE};
+use crate::docker::prunes::{self, PRUNE_TIMEOUT};
 use crate::forward::exchange::Exchange;
 use crate::forward::fan_out::{self, Part};
 use crate::forward::reply::{Outcome, ok_json};
@@ -40,7 +40,7 @@ fn expect_no_volume_moves(proxy: &Proxy) -> Result<(), ApiError> {
     let mut moves = cluster.volume_moves().filter(|one| one.is_open());
     match moves.next().and_then(|one| one.volumes.first()) {
         Some(volume) => Err(ApiError::conflict(format!(
-            "volume {volume} is moving, and its containers have stopped for that: prune once it has moved"
+            "volume {volume} is moving, and its containers are stopped temporarily: prune after the move"
         ))),
         None => Ok(()),
     }
@@ -53,7 +53,7 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     wanted.validate(filters::CONTAINER_PRUNE)?;
     expect_no_volume_moves(proxy)?;
     let path = "/containers/prune";
-    let (hosts, call) = prunes::asked(proxy, path, &query, &wanted, exchange.version);
+    let (hosts, call) = prunes::prepare(proxy, path, &query, &wanted, exchange.version);
     let cluster = proxy.manager.cluster();
     let switches = switches_on(proxy, &hosts);
     // A switch that is being replaced may exist on its engine, not yet started, before the inventory has it.
@@ -62,23 +62,23 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
         let is_stopped = |it: &Arc<Container>| it.host.id == node && !it.state.is_up();
         replacing.contains(&node) || switches.iter().any(is_stopped)
     };
-    let (careful, plain): (Vec<_>, Vec<_>) = hosts
-        .into_iter()
-        .partition(|host| needs_care(&cluster, host.info.id) || has_stopped_switch(host.info.id));
-    let until = match wanted.get("until").next().filter(|_| !careful.is_empty()) {
+    let (manual, plain): (Vec<_>, Vec<_>) = hosts.into_iter().partition(|host| {
+        needs_manual_prune(&cluster, host.info.id) || has_stopped_switch(host.info.id)
+    });
+    let until = match wanted.get("until").next().filter(|_| !manual.is_empty()) {
         Some(until) => timestamp::parse(until, clock::now())?,
         None => None,
     };
-    let one_by_one = careful
+    let one_by_one = manual
         .into_iter()
         .map(|host| prune_one_by_one(proxy, host, &wanted, until));
-    let by_engines = fan_out::ask(plain, &call, PRUNE_PATIENCE);
-    let (mut parts, by_us) = tokio::join!(by_engines, join_all(one_by_one));
-    parts.0.extend(by_us);
-    let (answers, missing) = parts.merge()?;
+    let by_engines = fan_out::send(plain, &call, PRUNE_TIMEOUT);
+    let (mut parts, by_manager) = tokio::join!(by_engines, join_all(one_by_one));
+    parts.0.extend(by_manager);
+    let (responses, missing) = parts.merge()?;
     let mut total = Pruned::default();
-    for (host, answer) in answers {
-        let pruned: Pruned = fan_out::read(&host, &answer.body)?;
+    for (host, response) in responses {
+        let pruned: Pruned = fan_out::read(&host, &response.body)?;
         for id in pruned.containers_deleted.unwrap_or_default() {
             proxy.manager.observed_removal(&id).await;
             // A switch that has just stopped may have been pruned. It will be recreated.
@@ -121,13 +121,15 @@ async fn prune_one_by_one(
     until: Option<Timestamp>,
 ) -> Part {
     let removing = remove_stopped(proxy, &host, wanted, until);
-    let removed = host.within(PRUNE_PATIENCE, removing).await;
-    let answer = removed.map(|pruned| EngineReply {
+    let removed = host.within(PRUNE_TIMEOUT, removing).await;
+    let response = removed.map(|pruned| EngineReply {
         status: StatusCode::OK,
         headers: HeaderMap::new(),
-        body: serde_json::to_vec(&pruned).expect("plain data").into(),
+        body: serde_json::to_vec(&pruned)
+            .expect("serialisation cannot fail")
+            .into(),
     });
-    Part { host, answer }
+    Part { host, response }
 }
 
 async fn remove_stopped(
@@ -142,7 +144,7 @@ async fn remove_stopped(
     let mut pruned = Pruned::default();
     for container in listed {
         // Reread the state for each container: the cluster may have scheduled a restart in the meantime.
-        if !container.is_wanted(wanted, until) || container.is_awaited(&proxy.manager.cluster()) {
+        if !container.is_wanted(wanted, until) || container.will_restart(&proxy.manager.cluster()) {
             continue;
         }
         let target = Operation::ContainerRemove.target(&[&container.id]);

@@ -53,7 +53,7 @@ impl Stopped {
     }
 
     /// Returns true if the cluster will restart the container, as it does with all switches.
-    pub(super) fn is_awaited(&self, cluster: &Cluster) -> bool {
+    pub(super) fn will_restart(&self, cluster: &Cluster) -> bool {
         let request = self.label(labels::ID).and_then(|id| id.parse().ok());
         let placement = request.and_then(|request: RequestId| cluster.placement(request));
         let mut names = self.names.iter().flatten();
@@ -72,7 +72,7 @@ impl Stopped {
 }
 
 /// Returns true if the node may have containers that the cluster will restart.
-pub(super) fn needs_care(cluster: &Cluster, node: NodeId) -> bool {
+pub(super) fn needs_manual_prune(cluster: &Cluster, node: NodeId) -> bool {
     let mut placements = cluster.placements_on(node);
     placements.any(|placement| placement.must_be_gone())
 }
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_filters_mean_what_they_mean_to_an_engine() {
+    fn filters_match_as_on_an_engine() {
         let json = r#"{"Id":"a","Created":100,"SizeRw":7,"Labels":{"keep":"1","of":"web"}}"#;
         let stopped: Stopped = serde_json::from_str(json).expect("a container");
         assert_eq!(stopped.size_bytes(), 7);

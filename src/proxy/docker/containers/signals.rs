@@ -6,22 +6,22 @@ use api_compat::route::Operation;
 pub(super) fn is_stop(operation: Operation, signal: &str) -> bool {
     match operation {
         Operation::ContainerStop => true,
-        Operation::ContainerKill => !is_message(signal),
+        Operation::ContainerKill => !is_notification(signal),
         _ => false,
     }
 }
 
 /// Returns true for signals that notify a process rather than terminate it.
-fn is_message(signal: &str) -> bool {
-    const MESSAGES: [&str; 11] = [
+fn is_notification(signal: &str) -> bool {
+    const NOTIFICATIONS: [&str; 11] = [
         "HUP", "1", "USR1", "10", "USR2", "12", "WINCH", "28", "CONT", "STOP", "TSTP",
     ];
     let name = signal.to_ascii_uppercase();
-    MESSAGES.contains(&name.strip_prefix("SIG").unwrap_or(&name))
+    NOTIFICATIONS.contains(&name.strip_prefix("SIG").unwrap_or(&name))
 }
 
 /// Returns true for `SIGKILL`, which is also the default.
-pub(super) fn is_deadly(signal: &str) -> bool {
+pub(super) fn is_sigkill(signal: &str) -> bool {
     let name = signal.to_ascii_uppercase();
     matches!(name.as_str(), "" | "KILL" | "SIGKILL" | "9")
 }
@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_that_is_to_end_does_not_start_again() {
+    fn only_terminating_signals_count_as_a_stop() {
         use Operation as O;
         let check = |operation, signal, expected| {
             assert_eq!(
@@ -50,9 +50,9 @@ mod tests {
     }
 
     #[test]
-    fn only_kill_is_certain() {
-        let deadly = ["", "KILL", "sigkill", "9"];
-        assert!(deadly.into_iter().all(is_deadly));
-        assert!(!is_deadly("TERM"));
+    fn sigkill_is_recognised() {
+        let kills = ["", "KILL", "sigkill", "9"];
+        assert!(kills.into_iter().all(is_sigkill));
+        assert!(!is_sigkill("TERM"));
     }
 }

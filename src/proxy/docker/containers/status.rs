@@ -14,7 +14,7 @@ use flotilla_model::{ContainerId, NodeId};
 use jiff::Timestamp;
 
 /// The data that all items of one response share.
-pub(super) struct Moment {
+pub(super) struct ListContext {
     /// Nanoseconds since the Unix epoch.
     now: i64,
     /// The nodes that are down, with the status of their containers.
@@ -25,7 +25,7 @@ pub(super) struct Moment {
     moving: BTreeMap<ContainerId, BeingMoved>,
 }
 
-impl Moment {
+impl ListContext {
     /// `down` maps each down node to the time it was last seen.
     pub(super) fn new(
         now: Timestamp,
@@ -62,7 +62,7 @@ impl Moment {
     }
 
     /// Returns the state and status to show. Running containers of a lost node are shown as dead.
-    pub(super) fn shown(&self, container: &Container) -> (&'static str, String) {
+    pub(super) fn state_and_status(&self, container: &Container) -> (&'static str, String) {
         if let Some(moving) = self.moving.get(&container.id) {
             return match self.down.get(&moving.to) {
                 Some(status) => ("dead", status.clone()),
@@ -85,7 +85,7 @@ impl Moment {
     }
 
     pub(super) fn render(&self, container: &Container, out: &mut Vec<u8>, version: ApiVersion) {
-        let (state, status) = self.shown(container);
+        let (state, status) = self.state_and_status(container);
         container.render(out, version, state, &status);
     }
 
@@ -131,14 +131,14 @@ mod tests {
     }
 
     #[test]
-    fn a_container_of_a_lost_node_says_what_it_waits_for() {
+    fn status_on_a_lost_node_includes_the_wait_reason() {
         let second = |number| Timestamp::from_second(number).expect("a time");
         let why = BTreeMap::from([("web".to_owned(), "it has data there".to_owned())]);
         let moved = |name, to| BeingMoved {
             container: container(name, 1, "running"),
             to: node(to),
         };
-        let moment = Moment::new(
+        let context = ListContext::new(
             second(100),
             BTreeMap::from([(node(1), second(60))]),
             BTreeMap::from([(node(1), Arc::new(why))]),
@@ -146,9 +146,9 @@ mod tests {
         );
         let check = |name, on, state, is_lost, expected: &str| {
             let container = container(name, on, state);
-            let (state, status) = moment.shown(&container);
+            let (state, status) = context.state_and_status(&container);
             assert_eq!(format!("{state}: {status}"), expected);
-            assert_eq!(moment.is_lost(&container), is_lost, "{name}");
+            assert_eq!(context.is_lost(&container), is_lost, "{name}");
         };
         let down = "Host Down (last seen 40s)";
         let waits = format!("dead: {down}, waits for its host: it has data there");

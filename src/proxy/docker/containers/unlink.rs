@@ -8,7 +8,7 @@ use api_compat::route::Operation;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::ContainerId;
 
-use super::pass_to;
+use super::forward_to;
 use crate::Proxy;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{Outcome, from_engine};
@@ -21,7 +21,7 @@ pub(super) async fn unlink(proxy: &Proxy, exchange: Exchange) -> Outcome {
     if let Ok((host, container)) = proxy.container(link)
         && !container.is_linked_as(link)
     {
-        return pass_to(&host, exchange, &container).await;
+        return forward_to(&host, exchange, &container).await;
     }
     let no_such = || ApiError::not_found(format!("No such container: {link}"));
     let (parent, alias) = link.rsplit_once('/').ok_or_else(no_such)?;
@@ -44,7 +44,7 @@ async fn linked(host: &Arc<Host>, link: &str) -> Result<ContainerId, ApiError> {
     let id = view.and_then(|view| view.get("Id")?.str()?.parse().ok());
     id.ok_or_else(|| {
         ApiError::internal(format!(
-            "node {} names no container that {link} links to",
+            "node {} returned no target container for link {link}",
             host.info.name
         ))
     })

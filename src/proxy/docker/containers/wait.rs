@@ -19,7 +19,7 @@ use crate::forward::reply::{Outcome, Reply};
 use crate::forward::{forward_with_final_chunk, with_query};
 
 /// Maximum number of refreshes until the exit is visible. Each first waits for the event.
-const LOOKS: usize = 8;
+const MAX_REFRESHES: usize = 8;
 
 /// The exit code of a container whose node is lost.
 pub(super) const LOST: i32 = 125;
@@ -44,15 +44,15 @@ pub(super) async fn wait(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let manager = Arc::clone(&proxy.manager);
     let inventory = Arc::clone(&proxy.fleet.inventory);
     let (parts, body) = reply.into_parts();
-    let told = stream::once(async move {
+    let frames = stream::once(async move {
         let code = body.collect().await?.to_bytes();
-        end.shown(&inventory, &host, &container).await;
+        end.wait_until_observed(&inventory, &host, &container).await;
         manager.wait_until_reconciled(container.id).await;
         Ok(Frame::data(code))
     });
     Ok(Reply::from_parts(
         parts,
-        StreamBody::new(told).boxed_unsync(),
+        StreamBody::new(frames).boxed_unsync(),
     ))
 }
 
@@ -73,7 +73,7 @@ impl End {
 
     /// Waits until the inventory reflects the condition. An engine responds to a wait shortly before it sends the
     /// event, and its list may lag further.
-    pub(super) async fn shown(
+    pub(super) async fn wait_until_observed(
         self,
         inventory: &SharedInventory,
         host: &Host,
@@ -85,13 +85,13 @@ impl End {
             Self::Exit => "die",
             Self::Removal => "destroy",
         };
-        for _ in 0..LOOKS {
+        for _ in 0..MAX_REFRESHES {
             let Some(known) = inventory.get(&container.id) else {
                 return;
             };
-            let is_again = first != Some(started(&known));
+            let has_restarted = first != Some(started(&known));
             let runs = matches!(known.state, RunState::Running | RunState::Paused);
-            if self == Self::Exit && (is_again || !runs) {
+            if self == Self::Exit && (has_restarted || !runs) {
                 return;
             }
             let settled = async { host.change(container.id).await.finish(Some(last)).await };

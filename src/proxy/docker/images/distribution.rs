@@ -20,55 +20,57 @@ use crate::forward::reply::{self, Outcome};
 use crate::forward::{any_node, nodes};
 
 /// Timeout for an engine to describe an image.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Queries the registry through the nodes, falling back to the cluster's images.
 pub(crate) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let name = exchange.name().to_owned();
-    let asked = any_node::of_a_registry(proxy, exchange).await;
-    let unreached = match &asked {
+    let result = any_node::query_registry(proxy, exchange).await;
+    let unreached = match &result {
         Ok(reply) => reply.status().is_server_error(),
         Err(error) => error.status.is_server_error(),
     };
     // A single-node cluster behaves like its engine.
     if !unreached || proxy.fleet.only().is_some() {
-        return asked;
+        return result;
     }
-    let known = tokio::time::timeout(PATIENCE, in_catalogue(proxy, &name)).await;
+    let known = tokio::time::timeout(TIMEOUT, describe_locally(proxy, &name)).await;
     let Ok(Some(known)) = known else {
-        return asked;
+        return result;
     };
     tracing::debug!(
         name,
         digest = known.digest,
-        "no registry answers: told from the catalogue"
+        "registry unreachable; using a local manifest"
     );
     Ok(reply::json(StatusCode::OK, known.body))
 }
 
 /// Describes the image's manifest, as a node that has the image reports it.
-async fn in_catalogue(proxy: &Proxy, name: &str) -> Option<Described> {
+async fn describe_locally(proxy: &Proxy, name: &str) -> Option<Described> {
     let name = ImageRef::parse(name).ok()?.or_latest();
     let reference = name.familiar();
     let image = proxy.manager.image(&reference)?;
-    let told = told_by_registry(proxy, &image, &name);
+    let known_digests = registry_digests(proxy, &image, &name);
     for host in nodes::order_by_health(nodes::up(proxy)) {
         let images = host.images();
-        let meant = image.id_on(&host.images());
+        let local_id = image.id_on(&host.images());
         // The other kind of image store has the image under another ID, which may not be recorded yet.
         let other = || images.named(&reference).map(|image| image.id.clone());
-        let Some(id) = meant.clone().or_else(other) else {
+        let Some(id) = local_id.clone().or_else(other) else {
             continue;
         };
         if !host.facts().images_in_containerd {
             continue;
         }
-        let is_it = |digest: &String| match &name.digest {
+        let is_match = |digest: &String| match &name.digest {
             Some(wanted) => wanted == digest,
-            None => told.contains(digest) || (told.is_empty() && meant.is_some()),
+            None => {
+                known_digests.contains(digest) || (known_digests.is_empty() && local_id.is_some())
+            }
         };
         let described = described_on(&host, &id).await;
-        if let Some(described) = described.filter(|described| is_it(&described.digest)) {
+        if let Some(described) = described.filter(|described| is_match(&described.digest)) {
             return Some(described);
         }
     }
@@ -77,9 +79,9 @@ async fn in_catalogue(proxy: &Proxy, name: &str) -> Option<Described> {
 
 /// Returns the image's registry digests. Ignores nodes with containerd's image store, which assigns a digest even to
 /// unpushed images and may assign a different one to an image loaded from an archive.
-fn told_by_registry(proxy: &Proxy, image: &Image, name: &ImageRef) -> Vec<String> {
+fn registry_digests(proxy: &Proxy, image: &Image, name: &ImageRef) -> Vec<String> {
     let repository = format!("{}@", name.familiar_name());
-    let mut told = Vec::new();
+    let mut known_digests = Vec::new();
     for host in proxy.fleet.hosts_of(&image.holders) {
         if host.facts().images_in_containerd {
             continue;
@@ -88,16 +90,16 @@ fn told_by_registry(proxy: &Proxy, image: &Image, name: &ImageRef) -> Vec<String
         let here = image.id_on(&host.images());
         let here = here.and_then(|id| images.with_id(&id));
         let digests = here.into_iter().flat_map(|image| &image.digests);
-        told.extend(
+        known_digests.extend(
             digests.filter_map(|digest| digest.strip_prefix(&repository).map(str::to_owned)),
         );
     }
-    told
+    known_digests
 }
 
 async fn described_on(host: &Host, id: &str) -> Option<Described> {
     let path = Operation::ImageInspect.target(&[id]);
-    let asked = host.ask(EngineCall::get(format!("{path}?manifests=1")));
-    let answer = asked.await.ok()?;
-    of_image(View::parse(&answer.body).ok()?)
+    let result = host.ask(EngineCall::get(format!("{path}?manifests=1")));
+    let response = result.await.ok()?;
+    of_image(View::parse(&response.body).ok()?)
 }

@@ -49,7 +49,7 @@ pub(crate) fn warnings(proxy: &Proxy) -> Vec<String> {
         };
         if !drifted.is_empty() && hosts.iter().any(|host| is_held(&host)) {
             warnings.push(format!(
-                "WARNING: {} is another image on {}; it is put right when a container needs it there",
+                "WARNING: {} is another image on {}; it is corrected when a container needs it there",
                 tag.name,
                 names(drifted)
             ));

@@ -11,7 +11,7 @@ use flotilla_planner::view::View;
 pub(super) type Down = (NodeId, ApiError);
 
 /// Returns the error for an image that no live node has, naming a down node that had it, if any.
-pub(super) fn nowhere(view: &View<'_>, down: &[Down], reference: &str) -> ApiError {
+pub(super) fn unavailable_image_error(view: &View<'_>, down: &[Down], reference: &str) -> ApiError {
     match down_holder(view, down, reference) {
         Some(down) => ApiError {
             message: format!("image {reference} is on no other node: {}", down.message),
@@ -23,7 +23,7 @@ pub(super) fn nowhere(view: &View<'_>, down: &[Down], reference: &str) -> ApiErr
 
 /// Extends a pull error if a down node has the image. Clients pull when a create finds no image. The image may not be
 /// in any registry, so the registry's error alone would mislead.
-pub(super) fn pulled_in_vain(
+pub(super) fn explain_pull_error(
     view: &View<'_>,
     down: &[Down],
     reference: &str,
@@ -71,7 +71,7 @@ mod tests {
     fn an_image_of_a_node_that_is_down_is_not_missing() {
         let world = World::with_images(&["aa=it:1", "bb=own:1"]);
         let down = [(node(2), ApiError::unavailable("host2 is down"))];
-        let found = |reference| world.view(|view| nowhere(view, &down, reference));
+        let found = |reference| world.view(|view| unavailable_image_error(view, &down, reference));
         let lost = found("own:1");
         assert_eq!(lost.status, StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(
@@ -81,7 +81,7 @@ mod tests {
         assert_eq!(found("it").message, "No such image: it:latest");
         let pulled = |reference| {
             let failure = ApiError::not_found("no such repository");
-            world.view(|view| pulled_in_vain(view, &down, reference, failure))
+            world.view(|view| explain_pull_error(view, &down, reference, failure))
         };
         let both = "no such repository; the cluster's own image of this name is on no other node: host2 is down";
         assert_eq!(pulled("own:1").message, both);

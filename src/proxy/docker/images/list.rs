@@ -21,7 +21,7 @@ use crate::forward::reply::{self, Outcome};
 use crate::forward::{engines_query, with_query};
 
 /// Timeout for fetching data that the inventory lacks.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Lists images. A single-node cluster forwards to its engine. Otherwise the inventory is used, unless the client
 /// requests data that it lacks.
@@ -36,11 +36,11 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         |host: &Host| wanted.wants_node(host.info.name.as_str(), &host.info.id.to_string());
     if let Some(host) = proxy.fleet.only()
         && is_wanted(&host)
-        && let Ok(answer) = host
+        && let Ok(response) = host
             .call(EngineCall::get(target).at(exchange.version))
             .await
     {
-        return Ok(reply::passed_on(answer));
+        return Ok(reply::pass_through(response));
     }
     let resolved = wanted.resolved(
         built(proxy, wanted.before()).await?,
@@ -60,11 +60,11 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
     let listed = if wanted.asks_for_more() {
         let call = EngineCall::get(unfiltered(&query)).at(exchange.version);
-        ask(&hosts, &call).await
+        fetch_lists(&hosts, &call).await
     } else {
         hosts
             .iter()
-            .map(|host| Listed::Before(host.images()))
+            .map(|host| Listed::Cached(host.images()))
             .collect()
     };
     let sources: Vec<_> = hosts
@@ -80,7 +80,7 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         .manager
         .view(|view| (Arc::clone(view.cluster), view.image_ids()));
     let mut rows = image_list::merge(&sources, &known(&cluster, &ids));
-    look_closer(&hosts, &mut rows, &resolved).await;
+    fetch_exact_times(&hosts, &mut rows, &resolved).await;
     let manager = &proxy.manager;
     let rows = manager.view(|view| chosen(view, &ids, rows, &wanted, &resolved));
     let mut reply = reply::json(StatusCode::OK, render(&rows, exchange.version)?);
@@ -96,8 +96,8 @@ async fn built<'a>(
     let mut all = Vec::new();
     for reference in references {
         let found = resolution::resolve(proxy, reference);
-        let image = found.ok_or_else(|| resolution::nowhere(proxy, reference))?;
-        let nanos = match resolution::ask(proxy, &image, &image.id) {
+        let image = found.ok_or_else(|| resolution::unavailable_image_error(proxy, reference))?;
+        let nanos = match resolution::choose_holder(proxy, &image, &image.id) {
             Some((host, id)) => nanos_of(&host, &id).await,
             None => 0,
         };
@@ -107,34 +107,34 @@ async fn built<'a>(
 }
 
 /// Fetches the exact build time of images built in the same second as a filter's image. Lists have only seconds.
-async fn look_closer(hosts: &[Arc<Host>], rows: &mut [Row<'_>], resolved: &Resolved) {
+async fn fetch_exact_times(hosts: &[Arc<Host>], rows: &mut [Row<'_>], resolved: &Resolved) {
     let near = rows
         .iter_mut()
         .filter(|row| resolved.depends_on_nanos(row.created));
-    let asked = near.map(|row| async move {
+    let pending = near.map(|row| async move {
         let mut up = hosts.iter().filter(|host| host.is_up());
         if let Some(host) = up.find(|host| host.images().with_id(&row.id).is_some()) {
             row.nanos = nanos_of(host, &row.id).await;
         }
     });
-    join_all(asked).await;
+    join_all(pending).await;
 }
 
 /// Returns the subsecond part of an image's build time, or 0 if the request fails.
 async fn nanos_of(host: &Host, id: &str) -> i32 {
-    let asked = host.ask(EngineCall::get(Operation::ImageInspect.target(&[id])));
-    match tokio::time::timeout(PATIENCE, asked).await {
+    let pending = host.ask(EngineCall::get(Operation::ImageInspect.target(&[id])));
+    match tokio::time::timeout(TIMEOUT, pending).await {
         Ok(Ok(inspected)) => built_nanos(&inspected.body),
         Ok(Err(_)) | Err(_) => 0,
     }
 }
 
 /// Fetches the engines' image lists. A node that times out keeps its cached list.
-async fn ask(hosts: &[Arc<Host>], call: &EngineCall) -> Vec<Listed> {
-    let parts = fan_out::ask(hosts.to_vec(), call, PATIENCE).await;
-    let now = |Part { host, answer }: Part| match answer {
-        Ok(reply) if reply.status.is_success() => Listed::Now(reply),
-        _ => Listed::Before(host.images()),
+async fn fetch_lists(hosts: &[Arc<Host>], call: &EngineCall) -> Vec<Listed> {
+    let parts = fan_out::send(hosts.to_vec(), call, TIMEOUT).await;
+    let now = |Part { host, response }: Part| match response {
+        Ok(reply) if reply.status.is_success() => Listed::Fresh(reply),
+        _ => Listed::Cached(host.images()),
     };
     parts.0.into_iter().map(now).collect()
 }

@@ -22,10 +22,10 @@ mod unlisted;
 
 pub(crate) use crate::docker::images::registry::in_registry;
 pub(crate) use crate::docker::images::removal_plan::Record;
-pub(crate) use crate::docker::images::resolution::{joined, learn_name, resolve};
+pub(crate) use crate::docker::images::resolution::{commit_tag, joined, resolve};
 pub(crate) use drift::warnings;
 pub(crate) use remove::would_remove;
-pub(crate) use unlisted::look_for;
+pub(crate) use unlisted::discover;
 
 use std::collections::BTreeSet;
 
@@ -40,7 +40,7 @@ use http::header::CONTENT_LENGTH;
 use crate::Proxy;
 use crate::docker::build::builders;
 use crate::docker::images::errors::no_such_image;
-use crate::docker::images::resolution::{ask, unknown};
+use crate::docker::images::resolution::{choose_holder, unknown};
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, from_engine};
 use crate::forward::{any_node, forward, with_query};
@@ -48,24 +48,24 @@ use crate::forward::{any_node, forward, with_query};
 /// Handles requests for images.
 pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     use Operation as O;
-    let is_of_a_registry = matches!(
+    let is_registry_request = matches!(
         exchange.route.operation,
         O::ImageSearch | O::DistributionInspect
     );
-    if !is_of_a_registry && proxy.fleet.only().is_none() {
+    if !is_registry_request && proxy.fleet.only().is_none() {
         proxy.fleet.until_listed().await;
     }
     if !matches!(
         exchange.route.operation,
         O::ImageSearch | O::ImageCreate | O::ImageLoad | O::DistributionInspect
     ) {
-        builders::learn(proxy).await;
+        builders::commit_tags(proxy).await;
     }
     if matches!(
         exchange.route.operation,
         O::ImageInspect | O::ImageHistory | O::ImageTag | O::ImageRemove
     ) {
-        look_for(proxy, exchange.name()).await;
+        discover(proxy, exchange.name()).await;
     }
     match exchange.route.operation {
         O::ImageList => list::list(proxy, exchange).await,
@@ -77,7 +77,7 @@ pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
         O::ImageTag => tag::tag(proxy, exchange).await,
         O::ImageRemove => remove::remove(proxy, exchange).await,
         O::ImagePrune => prune::prune(proxy, exchange).await,
-        O::ImageSearch => any_node::of_a_registry(proxy, exchange).await,
+        O::ImageSearch => any_node::query_registry(proxy, exchange).await,
         O::DistributionInspect => distribution::inspect(proxy, exchange).await,
         _ => from_holder(proxy, exchange).await,
     }
@@ -88,7 +88,7 @@ pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
 async fn from_holder(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let reference = exchange.name().to_owned();
     let Some((host, name)) =
-        resolve(proxy, &reference).and_then(|found| ask(proxy, &found, &reference))
+        resolve(proxy, &reference).and_then(|found| choose_holder(proxy, &found, &reference))
     else {
         return unknown(proxy, exchange).await;
     };
@@ -103,12 +103,12 @@ async fn from_holder(proxy: &Proxy, exchange: Exchange) -> Outcome {
 async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let reference = exchange.name().to_owned();
     let mut lost = BTreeSet::new();
-    let (found, host, answer) = loop {
+    let (found, host, response) = loop {
         let found = resolve(proxy, &reference).filter(|_| proxy.fleet.only().is_none());
         let Some(found) = found else {
             return from_holder(proxy, exchange).await;
         };
-        let Some((host, name)) = ask(proxy, &found, &reference) else {
+        let Some((host, name)) = choose_holder(proxy, &found, &reference) else {
             return Err(no_such_image(&reference));
         };
         let target = with_query(
@@ -117,16 +117,16 @@ async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
         );
         let call = EngineCall::get(target).at(exchange.version);
         match host.call(call).await {
-            Ok(answer) => break (found, host, answer),
+            Ok(response) => break (found, host, response),
             // The node was lost meanwhile. Another one may have the image too.
             Err(_) if !host.is_up() && lost.insert(host.info.id) => {}
             Err(error) => return Err(from_engine(error)),
         }
     };
-    if !answer.status.is_success() {
-        return Ok(reply::passed_on(answer));
+    if !response.status.is_success() {
+        return Ok(reply::pass_through(response));
     }
-    let mut edit = Edit::new(&answer.body).map_err(|error| {
+    let mut edit = Edit::new(&response.body).map_err(|error| {
         ApiError::internal(format!(
             "[node {}] image {reference}: {error}",
             host.info.name
@@ -144,7 +144,7 @@ async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
         edit.set(&["Id"], &quote(&found.id));
     }
     let body = edit.finish();
-    let mut reply = reply::passed_on(answer);
+    let mut reply = reply::pass_through(response);
     reply
         .headers_mut()
         .insert(CONTENT_LENGTH, HeaderValue::from(body.len()));

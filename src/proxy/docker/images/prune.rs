@@ -13,12 +13,12 @@ use flotilla_model::Caller;
 use flotilla_model::inventory::Images;
 use futures_util::future::join_all;
 
-use super::prune_rules::{Pruned, candidates, is_careless, is_in_use};
+use super::prune_rules::{Pruned, candidates, is_in_use, would_prune_used_image};
 use super::removal_plan::Record;
 use super::remove::forget;
 use crate::Proxy;
-use crate::docker::prunes::{self, PRUNE_PATIENCE};
-use crate::forward::delayed_end::reread_all;
+use crate::docker::prunes::{self, PRUNE_TIMEOUT};
+use crate::forward::delayed_end::refresh_all;
 use crate::forward::exchange::Exchange;
 use crate::forward::fan_out::{self, Part};
 use crate::forward::reply::{Outcome, ok_json};
@@ -29,30 +29,36 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let caller = exchange.peer.caller.clone();
     let wanted = Filters::parse(query.text("filters"))?;
     wanted.validate(filters::IMAGE_PRUNE)?;
-    let (hosts, call) = prunes::asked(proxy, "/images/prune", &query, &wanted, exchange.version);
+    let (hosts, call) = prunes::prepare(proxy, "/images/prune", &query, &wanted, exchange.version);
     join_all(hosts.iter().map(|host| proxy.manager.untag_moved(host))).await;
-    let needs_care = |host: &Arc<Host>| {
+    let needs_manual_prune = |host: &Arc<Host>| {
         let node = host.observed();
-        host.is_up() && proxy.manager.view(|view| is_careless(view, &node))
+        host.is_up()
+            && proxy
+                .manager
+                .view(|view| would_prune_used_image(view, &node))
     };
-    let (careful, plain): (Vec<_>, Vec<_>) = hosts.iter().cloned().partition(needs_care);
-    let by_engines = fan_out::ask(plain, &call, PRUNE_PATIENCE);
-    let one_by_one = careful
+    let (manual, plain): (Vec<_>, Vec<_>) = hosts.iter().cloned().partition(needs_manual_prune);
+    let by_engines = fan_out::send(plain, &call, PRUNE_TIMEOUT);
+    let one_by_one = manual
         .iter()
         .map(|host| prune_one_by_one(proxy, host, &wanted));
-    let (mut parts, by_us) = tokio::join!(by_engines, join_all(one_by_one));
-    reread_all(&hosts).await;
+    let (mut parts, by_manager) = tokio::join!(by_engines, join_all(one_by_one));
+    refresh_all(&hosts).await;
     let mut total = Pruned::default();
-    for (host, outcome) in careful.into_iter().zip(by_us) {
-        let answer = outcome.map(|pruned| {
+    for (host, outcome) in manual.into_iter().zip(by_manager) {
+        let response = outcome.map(|pruned| {
             total.add(pruned);
             done()
         });
-        parts.0.push(Part { host, answer });
+        parts.0.push(Part { host, response });
     }
-    let (answers, missing) = parts.merge()?;
-    for (host, answer) in answers.iter().filter(|(_, answer)| !answer.body.is_empty()) {
-        total.add(fan_out::read(host, &answer.body)?);
+    let (responses, missing) = parts.merge()?;
+    for (host, response) in responses
+        .iter()
+        .filter(|(_, response)| !response.body.is_empty())
+    {
+        total.add(fan_out::read(host, &response.body)?);
     }
     finish(proxy, total, &caller).await.map(|mut reply| {
         missing.report(&proxy.fleet.ring, "image prune", &mut reply);
@@ -97,13 +103,13 @@ async fn prune_one_by_one(
         };
         for name in names {
             let call = EngineCall::delete(Operation::ImageRemove.target(&[name]));
-            let answer = patiently(host, host.call(call)).await?;
-            if answer.status.is_success() {
-                let removed: Vec<Record> = fan_out::read(host, &answer.body).unwrap_or_default();
+            let response = with_timeout(host, host.call(call)).await?;
+            if response.status.is_success() {
+                let removed: Vec<Record> = fan_out::read(host, &response.body).unwrap_or_default();
                 records.extend(removed);
             } else {
-                let message = answer.message();
-                tracing::info!(node = %host.info.name, name, message, "an image is not pruned");
+                let message = response.message();
+                tracing::info!(node = %host.info.name, name, message, "failed to prune an image");
             }
         }
     }
@@ -116,15 +122,15 @@ async fn prune_one_by_one(
 
 /// Fetches an image list from an engine.
 async fn images(host: &Arc<Host>, target: String) -> Result<Images, Error> {
-    let answer = patiently(host, host.ask(EngineCall::get(target))).await?;
-    Images::read(&answer.body).map_err(|error| invalid_response(host, &error))
+    let response = with_timeout(host, host.ask(EngineCall::get(target))).await?;
+    Images::read(&response.body).map_err(|error| invalid_response(host, &error))
 }
 
 /// Returns the disk space of a node's images, in bytes.
 async fn layers_size(host: &Arc<Host>) -> Result<u64, Error> {
     let call = EngineCall::get("/system/df?type=image");
-    let answer = patiently(host, host.call(call)).await?;
-    let view = View::parse(&answer.body).map_err(|error| invalid_response(host, &error))?;
+    let response = with_timeout(host, host.call(call)).await?;
+    let view = View::parse(&response.body).map_err(|error| invalid_response(host, &error))?;
     Ok(u64::try_from(view.int_of("LayersSize")).unwrap_or_default())
 }
 
@@ -135,9 +141,9 @@ fn invalid_response(host: &Host, error: &dyn std::fmt::Display) -> Error {
     }
 }
 
-async fn patiently(
+async fn with_timeout(
     host: &Host,
-    answer: impl Future<Output = Result<EngineReply, Error>>,
+    response: impl Future<Output = Result<EngineReply, Error>>,
 ) -> Result<EngineReply, Error> {
-    host.within(PRUNE_PATIENCE, answer).await
+    host.within(PRUNE_TIMEOUT, response).await
 }

@@ -48,7 +48,7 @@ impl Pruned {
 
 /// Returns true if the engine's own prune would remove an image in use. The container may be on another node. With
 /// containerd's image store it may also be one that only mounts the image.
-pub(super) fn is_careless(view: &View<'_>, node: &Node) -> bool {
+pub(super) fn would_prune_used_image(view: &View<'_>, node: &Node) -> bool {
     let mounting = || view.inventory.mounting_images(&node.info.id);
     let ids = view.image_ids();
     let mut images = node.images.all().iter();
@@ -97,27 +97,30 @@ mod tests {
     }
 
     #[test]
-    fn an_engine_does_not_know_the_containers_of_others() {
+    fn image_used_on_another_node_needs_a_manual_prune() {
         let mut world = World::with_images(&["aa=it:1 bb=it:2", "aa=it:1", "cc=it:3"]);
         world.runs(2, 7, "aa", "exited");
-        let careless = |world: &World| -> Vec<_> {
+        let unsafe_nodes = |world: &World| -> Vec<_> {
             let nodes = 1..=3u8;
-            let is_careless = |number: &u8| {
+            let would_prune_used_image = |number: &u8| {
                 world.view(|view| {
-                    is_careless(view, view.inventory.node(node(*number)).expect("there"))
+                    would_prune_used_image(
+                        view,
+                        view.inventory.node(node(*number)).expect("exists"),
+                    )
                 })
             };
-            nodes.filter(is_careless).collect()
+            nodes.filter(would_prune_used_image).collect()
         };
-        assert_eq!(careless(&world), [1]);
+        assert_eq!(unsafe_nodes(&world), [1]);
         let in_use = |image: &str| world.view(|view| is_in_use(view, image));
         assert!(in_use("sha256:aa") && !in_use("sha256:bb"));
         world.runs(1, 8, "aa", "exited");
-        assert!(careless(&world).is_empty());
+        assert!(unsafe_nodes(&world).is_empty());
     }
 
     #[test]
-    fn what_is_left_somewhere_is_not_pruned() {
+    fn images_remaining_on_a_node_are_not_reported() {
         let world = World::with_images(&["aa=it:1"]);
         let mut total = Pruned::default();
         for ids in [["sha256:aa", "sha256:bb"], ["sha256:bb", "sha256:cc"]] {
@@ -135,11 +138,11 @@ mod tests {
     }
 
     #[test]
-    fn only_dangling_images_are_candidates_unless_all_are_asked_for() {
-        let check = |asked: &str, expected: &str| {
-            let target = candidates(&Filters::parse(asked).expect("filters"));
-            let query = Query::parse(target.split_once('?').expect("a query").1).expect("reads");
-            assert_eq!(query.text("filters"), expected, "{asked}");
+    fn only_dangling_images_are_candidates_by_default() {
+        let check = |filters: &str, expected: &str| {
+            let target = candidates(&Filters::parse(filters).expect("filters"));
+            let query = Query::parse(target.split_once('?').expect("a query").1).expect("parses");
+            assert_eq!(query.text("filters"), expected, "{filters}");
         };
         let dangling = r#"{"dangling":{"true":true}}"#;
         check("", dangling);

@@ -18,7 +18,7 @@ use http_body_util::{BodyExt as _, StreamBody};
 use super::errors::no_such_image;
 use super::{repository, resolution};
 use crate::Proxy;
-use crate::forward::delayed_end::reread_at_end;
+use crate::forward::delayed_end::refresh_at_end;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::Outcome;
 use crate::forward::{any_node, forward_progress, read_error, with_query};
@@ -58,26 +58,26 @@ pub(super) async fn push(proxy: &Proxy, exchange: Exchange) -> Outcome {
     if let Some(host) = whole {
         let target = with_query(Operation::ImagePush.target(&[&name]), exchange.raw_query());
         let reply = forward_progress(host, &target, exchange).await?;
-        return Ok(reply.map(|body| reread_at_end(body, Arc::clone(host), guard).boxed_unsync()));
+        return Ok(reply.map(|body| refresh_at_end(body, Arc::clone(host), guard).boxed_unsync()));
     }
-    let mut turns = VecDeque::new();
+    let mut queue = VecDeque::new();
     for (tag, image) in &images {
-        let meant_on = |host: &&Arc<Host>| image.is_meant_on(&host.images(), tag);
+        let has_image = |host: &&Arc<Host>| image.is_meant_on(&host.images(), tag);
         let holders = proxy.fleet.hosts_of(&image.holders);
-        let host = holders.iter().find(meant_on);
+        let host = holders.iter().find(has_image);
         let (Some(host), Some((_, tag))) = (host, tag.rsplit_once(':')) else {
             continue;
         };
         let mut query = query.clone();
         query.set("tag", tag);
-        turns.push_back(Turn {
+        queue.push_back(TagPush {
             host: Arc::clone(host),
             target: with_query(Operation::ImagePush.target(&[&name]), &query.encode()),
-            question: exchange.again(Bytes::new()),
+            request: exchange.with_body(Bytes::new()),
         });
     }
     drop(exchange);
-    let Some(first) = turns.pop_front() else {
+    let Some(first) = queue.pop_front() else {
         return Err(no_such_image(&name));
     };
     let reply = first.begin().await?;
@@ -86,35 +86,35 @@ pub(super) async fn push(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
     Ok(reply.map(|body| {
         let pushes = Pushes {
-            turns,
+            queue,
             body,
-            kept: BytesMut::new(),
+            buffer: BytesMut::new(),
             is_begun: false,
         };
-        let told = stream::unfold((pushes, guard), |(mut pushes, guard)| async move {
+        let progress = stream::unfold((pushes, guard), |(mut pushes, guard)| async move {
             let line = pushes.next().await?;
             Some((line.map(Frame::data), (pushes, guard)))
         });
-        StreamBody::new(told).boxed_unsync()
+        StreamBody::new(progress).boxed_unsync()
     }))
 }
 
 /// The push of one tag from one node.
-struct Turn {
+struct TagPush {
     host: Arc<Host>,
     target: String,
-    question: Exchange,
+    request: Exchange,
 }
 
-impl Turn {
+impl TagPush {
     async fn begin(self) -> Outcome {
-        let reply = forward_progress(&self.host, &self.target, self.question).await?;
+        let reply = forward_progress(&self.host, &self.target, self.request).await?;
         // After a push, the image also has the registry's digest.
-        Ok(reply.map(|body| reread_at_end(body, self.host, ()).boxed_unsync()))
+        Ok(reply.map(|body| refresh_at_end(body, self.host, ()).boxed_unsync()))
     }
 
     /// Returns the engine's progress stream. Errors become a progress line, since the response has already started.
-    async fn told(self) -> Body {
+    async fn progress(self) -> Body {
         let error = match self.begin().await {
             Ok(reply) if reply.status().is_success() => return reply.into_body(),
             Ok(refusal) => read_error(refusal).await.unwrap_or_else(|error| error),
@@ -126,10 +126,10 @@ impl Turn {
 
 /// Several pushes as one stream. Like an engine's push, it names the repository once and ends at the first failure.
 struct Pushes {
-    turns: VecDeque<Turn>,
+    queue: VecDeque<TagPush>,
     body: Body,
     /// The beginning of an incomplete line.
-    kept: BytesMut,
+    buffer: BytesMut,
     is_begun: bool,
 }
 
@@ -138,11 +138,11 @@ impl Pushes {
         loop {
             while let Some(line) = self.line() {
                 let view = View::parse(line.trim_ascii()).ok();
-                let says = |key: &str| view.map(|view| view.text_of(key)).unwrap_or_default();
-                if !says("error").is_empty() {
-                    self.turns.clear();
+                let field = |key: &str| view.map(|view| view.text_of(key)).unwrap_or_default();
+                if !field("error").is_empty() {
+                    self.queue.clear();
                 }
-                let is_heading = says("status").starts_with(HEADING);
+                let is_heading = field("status").starts_with(HEADING);
                 if !is_heading || !std::mem::replace(&mut self.is_begun, true) {
                     return Some(Ok(line));
                 }
@@ -150,24 +150,25 @@ impl Pushes {
             match self.body.frame().await {
                 Some(Ok(frame)) => {
                     if let Ok(part) = frame.into_data() {
-                        self.kept.extend_from_slice(&part);
+                        self.buffer.extend_from_slice(&part);
                     }
                 }
                 Some(Err(error)) => {
-                    self.turns.clear();
+                    self.queue.clear();
                     self.body = empty();
                     return Some(Err(error));
                 }
-                None => self.body = self.turns.pop_front()?.told().await,
+                None => self.body = self.queue.pop_front()?.progress().await,
             }
         }
     }
 
     /// Takes the next line: a complete one, or one that is too long.
     fn line(&mut self) -> Option<Bytes> {
-        let end = memchr::memchr(b'\n', &self.kept).map(|at| at + 1);
-        let end = end.or_else(|| (self.kept.len() > LINE_MAX_BYTES).then_some(self.kept.len()))?;
-        Some(self.kept.split_to(end).freeze())
+        let end = memchr::memchr(b'\n', &self.buffer).map(|at| at + 1);
+        let end =
+            end.or_else(|| (self.buffer.len() > LINE_MAX_BYTES).then_some(self.buffer.len()))?;
+        Some(self.buffer.split_to(end).freeze())
     }
 }
 
@@ -178,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_push_says_once_where_to() {
+    fn merged_push_has_one_heading() {
         let line = |status: &str| format!("{{\"status\":\"{status}\"}}\r\n");
         let heading = line("The push refers to repository [reg/it]");
         let all = format!(
@@ -194,17 +195,17 @@ mod tests {
                 .collect();
             let frames = parts.into_iter().map(|part| Ok(Frame::data(part)));
             let mut pushes = Pushes {
-                turns: VecDeque::new(),
+                queue: VecDeque::new(),
                 body: StreamBody::new(stream::iter(frames)).boxed_unsync(),
-                kept: BytesMut::new(),
+                buffer: BytesMut::new(),
                 is_begun: false,
             };
-            let mut told = String::new();
+            let mut progress = String::new();
             while let Some(line) = pushes.next().now_or_never().expect("all is here") {
-                told.push_str(std::str::from_utf8(&line.expect("no error")).expect("text"));
+                progress.push_str(std::str::from_utf8(&line.expect("no error")).expect("text"));
             }
             assert_eq!(
-                told,
+                progress,
                 format!("{heading}{}{}", line("Pushed"), line("2: digest: x"))
             );
         }

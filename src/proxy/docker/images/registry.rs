@@ -17,14 +17,14 @@ use http::{HeaderValue, Method, Request};
 use http_body_util::{BodyExt as _, Limited};
 
 use super::resolution;
-use super::tag::TAG_PATIENCE;
+use super::tag::TAG_TIMEOUT;
 use crate::Proxy;
 use crate::forward::{nodes, with_query};
 
 /// Timeout for the registry lookup, which bounds the added delay.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of the registry's response.
-const ANSWER_MAX_BYTES: usize = 1 << 20;
+const RESPONSE_MAX_BYTES: usize = 1 << 20;
 /// Header with the client's registry credentials.
 pub(super) const REGISTRY_AUTH: HeaderName = HeaderName::from_static("x-registry-auth");
 
@@ -69,13 +69,16 @@ pub(crate) async fn in_registry(
     if let Some(auth) = auth {
         request.headers_mut().insert(REGISTRY_AUTH, auth);
     }
-    let answer = async {
+    let response = async {
         let reply = host.send(version, &target, request).await.ok()?;
         let body = reply.status().is_success().then(|| reply.into_body())?;
-        let body = Limited::new(body, ANSWER_MAX_BYTES).collect().await.ok()?;
+        let body = Limited::new(body, RESPONSE_MAX_BYTES)
+            .collect()
+            .await
+            .ok()?;
         InRegistry::read(name, &body.to_bytes())
     };
-    tokio::time::timeout(PATIENCE, answer).await.ok()?
+    tokio::time::timeout(TIMEOUT, response).await.ok()?
 }
 
 impl InRegistry {
@@ -141,7 +144,7 @@ impl Follow {
         let name = resolution::joined(&self.repository, &self.digest);
         let target = with_query(Operation::ImageTag.target(&[&name]), &query.encode());
         let tagged = host.ask(EngineCall::post(target, None));
-        host.within(TAG_PATIENCE, tagged)
+        host.within(TAG_TIMEOUT, tagged)
             .await
             .map(drop)
             .map_err(|error| error.to_string())
@@ -157,14 +160,14 @@ mod tests {
     }
 
     #[test]
-    fn the_others_pull_the_digest_and_what_else_was_asked_stays() {
+    fn pull_by_digest_keeps_the_other_parameters() {
         let body = r#"{"Descriptor":{"mediaType":"m","digest":"sha256:aa","size":1},
             "Platforms":[{"architecture":"amd64","os":"linux"},{"architecture":"arm64","os":"linux","variant":"v8"},{}]}"#;
-        let found = InRegistry::read(name("host:5000/some/it:1"), body.as_bytes()).expect("reads");
+        let found = InRegistry::read(name("host:5000/some/it:1"), body.as_bytes()).expect("parses");
         let platforms: Vec<_> = found.platforms.iter().map(ToString::to_string).collect();
         assert_eq!(platforms, ["linux/amd64", "linux/arm64"]);
         let query =
-            Query::parse("fromImage=host%3A5000%2Fsome%2Fit&tag=1&platform=linux").expect("reads");
+            Query::parse("fromImage=host%3A5000%2Fsome%2Fit&tag=1&platform=linux").expect("parses");
         let follow = found.follow(&query).expect("a tag");
         let by_digest =
             "/images/create?fromImage=host%3A5000%2Fsome%2Fit&tag=sha256%3Aaa&platform=linux";
@@ -180,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_names_no_digest_is_none() {
+    fn response_without_a_digest_is_ignored() {
         for body in ["", "{}", r#"{"message":"no"}"#, "[]"] {
             assert_eq!(
                 InRegistry::read(name("it:1"), body.as_bytes()),

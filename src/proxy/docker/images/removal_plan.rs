@@ -25,13 +25,13 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Returns true if the removed name or image is still on a node that is up, other than those in `but`.
-    pub(super) fn is_left(&self, view: &View<'_>, but: &[NodeId]) -> bool {
+    /// Returns true if the removed name or image is still on a node that is up, other than those in `except`.
+    pub(super) fn is_left(&self, view: &View<'_>, except: &[NodeId]) -> bool {
         let mut names = self.untagged.iter().chain(&self.deleted);
         names.any(|name| {
             let mut nodes = view.inventory.nodes();
             nodes.any(|node| {
-                let counts = node.is_up() && !but.contains(&node.info.id);
+                let counts = node.is_up() && !except.contains(&node.info.id);
                 counts && node.images.named(name).is_some()
             })
         })
@@ -75,7 +75,7 @@ impl Removal {
         if targets.is_empty() {
             return None;
         }
-        targets.extend(unread(view, &targets));
+        targets.extend(unsynced_targets(view, &targets));
         Some(Self {
             reference: reference.to_owned(),
             targets,
@@ -93,24 +93,24 @@ impl Removal {
     fn check_no_image_lost(&self, view: &View<'_>) -> Result<(), ApiError> {
         let tag = self.targets.iter().find_map(|target| target.name.as_ref());
         let pointed = tag.and_then(|tag| view.cluster.tag(Realm::DEFAULT, tag));
-        let meant: Vec<&str> = pointed.into_iter().flat_map(|tag| tag.ids()).collect();
+        let recorded_ids: Vec<&str> = pointed.into_iter().flat_map(|tag| tag.ids()).collect();
         let known = || self.targets.iter().filter(|target| !target.id.is_empty());
         let copies: Vec<_> = known().map(Copy::of).collect();
-        if !another_is_lost(&copies, &meant) {
+        if !another_is_lost(&copies, &recorded_ids) {
             return Ok(());
         }
         let reference = &self.reference;
         let nodes: Vec<_> = known()
             .map(|target| target.node.info.name.as_str())
             .collect();
-        let ways: Vec<_> = nodes
+        let alternatives: Vec<_> = nodes
             .iter()
             .map(|node| format!("{node}/{reference}"))
             .collect();
         Err(ApiError::conflict(format!(
             "image {reference} is not the same on {}: use {} or an ID",
             nodes.join(" and "),
-            ways.join(", ")
+            alternatives.join(", ")
         )))
     }
 }
@@ -133,17 +133,17 @@ fn known_on(nodes: &[&Arc<Node>], reference: &str) -> Vec<Target> {
 
 /// Returns the nodes that were down before this manager started: they may have the tag too. Whether a container uses
 /// the image there is not known. If one does, its engine keeps the tag.
-fn unread(view: &View<'_>, targets: &[Target]) -> Vec<Target> {
+fn unsynced_targets(view: &View<'_>, targets: &[Target]) -> Vec<Target> {
     let Some(tag) = targets.iter().find_map(|target| target.name.as_ref()) else {
         return Vec::new();
     };
-    let is_due = |node: &Node| {
-        let mut due = view.cluster.deferred_images_on(node.info.id);
-        due.any(|(image, _)| image == tag)
+    let is_deferred = |node: &Node| {
+        let mut pending = view.cluster.deferred_images_on(node.info.id);
+        pending.any(|(image, _)| image == tag)
     };
     let nodes = view.inventory.nodes_by_name().into_iter();
     nodes
-        .filter(|node| !node.is_up() && node.images.all().is_empty() && !is_due(node))
+        .filter(|node| !node.is_up() && node.images.all().is_empty() && !is_deferred(node))
         .map(|node| Target {
             node: Arc::clone(node),
             id: String::new(),
@@ -226,21 +226,21 @@ impl<'a> Copy<'a> {
 
     /// Returns true if both copies are the same image. It has several IDs if nodes keep images in different kinds of
     /// stores.
-    fn is(&self, other: &Copy<'_>, meant: &[&str]) -> bool {
-        let is_meant = |id: &str| meant.contains(&id);
+    fn is(&self, other: &Copy<'_>, recorded_ids: &[&str]) -> bool {
+        let is_recorded = |id: &str| recorded_ids.contains(&id);
         let mut digests = self.digests.iter();
         self.id == other.id
-            || (is_meant(self.id) && is_meant(other.id))
+            || (is_recorded(self.id) && is_recorded(other.id))
             || digests.any(|digest| other.digests.contains(digest))
     }
 }
 
-/// Returns true if the copies differ and an unintended one would be lost. `meant` has the IDs that the cluster has
+/// Returns true if the copies differ and an unintended one would be lost. `recorded_ids` has the IDs that the cluster has
 /// recorded for the name, if any.
-fn another_is_lost(copies: &[Copy<'_>], meant: &[&str]) -> bool {
+fn another_is_lost(copies: &[Copy<'_>], recorded_ids: &[&str]) -> bool {
     copies.iter().any(|copy| {
-        let differs = |other: &Copy<'_>| !copy.is(other, meant);
-        copy.can_be_lost && !meant.contains(&copy.id) && copies.iter().any(differs)
+        let differs = |other: &Copy<'_>| !copy.is(other, recorded_ids);
+        copy.can_be_lost && !recorded_ids.contains(&copy.id) && copies.iter().any(differs)
     })
 }
 
@@ -314,7 +314,7 @@ mod tests {
     }
 
     /// Returns the records of a removal, and the nodes: `host1=record`.
-    fn shown(removal: &Removal) -> String {
+    fn describe(removal: &Removal) -> String {
         let each = removal.targets.iter().map(|target| {
             let Record { untagged, deleted } = target.record();
             let what = untagged.or(deleted).unwrap_or_default();
@@ -324,12 +324,12 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_removed_where_it_is_known_and_where_it_may_be() {
+    fn removal_targets_holders_and_unsynced_nodes() {
         let mut world = World::with_images(&["aa=it:1,it:2", "aa=it:1", "bb=other:1"]);
         let check = |world: &World, name: &str, reference: &str, expected: &str| {
             let removal = found(world, name).expect("known");
             assert_eq!(
-                (&*removal.reference, &*shown(&removal)),
+                (&*removal.reference, &*describe(&removal)),
                 (reference, expected)
             );
         };
@@ -389,13 +389,13 @@ mod tests {
         world.lists_images(2, "aa=it:1,it:2");
         check(&world, "it:1", PLAIN, "");
         world.lists_images(1, "bb=it:1");
-        let ways =
+        let alternatives =
             "image it:1 is not the same on host1 and host2: use host1/it:1, host2/it:1 or an ID";
-        check(&world, "it:1", FORCE, ways);
+        check(&world, "it:1", FORCE, alternatives);
     }
 
     #[test]
-    fn an_engine_that_may_refuse_is_asked_first() {
+    fn nodes_using_the_image_go_first() {
         let mut world = World::with_images(&["aa=it:1", "aa=it:1", "aa=it:1"]);
         world.runs(2, 7, "aa", "exited");
         let removal = found(&world, "it:1").expect("known");
@@ -410,27 +410,30 @@ mod tests {
     }
 
     #[test]
-    fn what_lost_nodes_remove_later_is_told_once() {
+    fn deferred_removals_are_reported_once() {
         let mut world = World::with_images(&["aa=it:1", "aa=it:1"]);
         let removal = found(&world, "it:1").expect("known");
         let by_name = BTreeMap::from([("it:1".to_owned(), vec![node(1), node(2)])]);
         assert_eq!(deferred(&removal.targets), by_name);
         let untagged = || vec![removal.targets[0].record()];
-        let told = |world: &World, removed, lost| world.view(|view| gone(view, removed, lost));
-        assert_eq!(told(&world, Vec::new(), &removal.targets), untagged());
+        let reported = |world: &World, removed, lost| world.view(|view| gone(view, removed, lost));
+        assert_eq!(reported(&world, Vec::new(), &removal.targets), untagged());
         world.lists_images(1, "");
         assert_eq!(
-            told(&world, vec![untagged()], &removal.targets[1..]),
+            reported(&world, vec![untagged()], &removal.targets[1..]),
             untagged()
         );
-        assert_eq!(told(&world, vec![untagged(), untagged()], &[]), []);
+        assert_eq!(reported(&world, vec![untagged(), untagged()], &[]), []);
         world.lists_images(2, "");
-        assert_eq!(told(&world, vec![untagged(), untagged()], &[]), untagged());
+        assert_eq!(
+            reported(&world, vec![untagged(), untagged()], &[]),
+            untagged()
+        );
     }
 
     /// Each word is one node's copy: the image's ID, `@` and its digest if it has one, `!` if it would be lost.
     #[track_caller]
-    fn check_loss(copies: &str, meant: &[&str], is_refused: bool) {
+    fn check_loss(copies: &str, recorded_ids: &[&str], is_refused: bool) {
         let read = |word: &str| {
             let (image, lost) = (word.trim_end_matches('!'), word.ends_with('!'));
             let (id, digest) = image.split_once('@').unwrap_or((image, ""));
@@ -446,11 +449,15 @@ mod tests {
                 can_be_lost: *can_be_lost,
             })
             .collect();
-        assert_eq!(another_is_lost(&copies, meant), is_refused, "{read:?}");
+        assert_eq!(
+            another_is_lost(&copies, recorded_ids),
+            is_refused,
+            "{read:?}"
+        );
     }
 
     #[test]
-    fn no_image_is_lost_by_a_name_that_may_mean_another() {
+    fn ambiguous_name_does_not_delete_an_image() {
         check_loss("a!", &[], false);
         check_loss("a! a!", &[], false);
         check_loss("a! b!", &[], true);
@@ -466,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_gone_is_told() {
+    fn only_cluster_wide_removals_are_reported() {
         // `-name` was untagged, `!id` deleted.
         let check = |removed: &str, left: &str, wanted: &str| {
             let record = |word: &str| Record {
@@ -475,8 +482,8 @@ mod tests {
             };
             let records = |text: &str| text.split_whitespace().map(record).collect::<Vec<_>>();
             let left = records(left);
-            let told = gone_of(records(removed), |record| left.contains(record));
-            assert_eq!(told, records(wanted), "{removed} but {left:?}");
+            let reported = gone_of(records(removed), |record| left.contains(record));
+            assert_eq!(reported, records(wanted), "{removed} but {left:?}");
         };
         check("-it:1 !image !layer", "", "-it:1 !image !layer");
         check("-it:1 !image !layer", "!image", "-it:1");

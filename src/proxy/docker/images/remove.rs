@@ -20,7 +20,7 @@ use crate::forward::reply::{Outcome, from_manager, ok_json};
 use crate::forward::with_query;
 
 /// Timeout for one engine's removal. Large images take a while.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Removes an image, or one of its names.
 pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
@@ -45,19 +45,19 @@ pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
     let targets = removal.targets.into_iter();
     let (up, mut lost): (Vec<_>, Vec<_>) = targets.partition(|target| target.node.is_up());
-    let answered = ask(proxy, &up, &call).await;
-    let silent = silent(&answered);
-    let (removed, mut missing) = if silent.len() == answered.0.len() {
+    let results = remove_on_all(proxy, &up, &call).await;
+    let unreachable = unreachable(&results);
+    let (removed, mut missing) = if unreachable.len() == results.0.len() {
         (Vec::new(), Missing::default())
     } else {
-        let (answers, missing) = answered.merge()?;
-        let read = answers
+        let (responses, missing) = results.merge()?;
+        let read = responses
             .iter()
-            .map(|(host, answer)| fan_out::read(host, &answer.body));
+            .map(|(host, response)| fan_out::read(host, &response.body));
         (read.collect::<Result<_, _>>()?, missing)
     };
     let up = up.into_iter();
-    lost.extend(up.filter(|target| silent.contains(&target.node.info.id)));
+    lost.extend(up.filter(|target| unreachable.contains(&target.node.info.id)));
     let records = manager.view(|view| gone(view, removed, &lost));
     if !lost.is_empty() {
         missing = defer(proxy, &lost, options, &caller).await?;
@@ -76,17 +76,17 @@ pub(crate) fn would_remove(proxy: &Proxy, name: &str) -> Option<Vec<Record>> {
 }
 
 /// Returns the nodes that did not respond, where the outcome is unknown.
-fn silent(parts: &Parts) -> Vec<NodeId> {
+fn unreachable(parts: &Parts) -> Vec<NodeId> {
     let is_silent = |part: &&Part| {
-        let error = part.answer.as_ref().err();
+        let error = part.response.as_ref().err();
         error.is_some_and(|error| matches!(error, Error::Unreachable { .. } | Error::Down { .. }))
     };
-    let silent = parts.0.iter().filter(is_silent);
-    silent.map(|part| part.host.info.id).collect()
+    let unreachable = parts.0.iter().filter(is_silent);
+    unreachable.map(|part| part.host.info.id).collect()
 }
 
 /// Sends the removal to the engines. Stops if a node that uses the image rejects it.
-async fn ask(proxy: &Proxy, targets: &[Target], call: &EngineCall) -> Parts {
+async fn remove_on_all(proxy: &Proxy, targets: &[Target], call: &EngineCall) -> Parts {
     let (using, rest) = proxy.manager.view(|view| in_order(view, targets));
     let host_of = |target: &&Target| proxy.fleet.host(&target.node.info.id);
     let mut parts = Vec::new();
@@ -95,7 +95,7 @@ async fn ask(proxy: &Proxy, targets: &[Target], call: &EngineCall) -> Parts {
             continue;
         };
         let part = remove_on(host, &target.id, call).await;
-        let is_refused = part.answer.is_ok() && !part.is_good();
+        let is_refused = part.response.is_ok() && !part.is_success();
         parts.push(part);
         if is_refused {
             return Parts(parts);
@@ -111,9 +111,9 @@ async fn ask(proxy: &Proxy, targets: &[Target], call: &EngineCall) -> Parts {
 /// Removes the image from one engine and waits until the inventory reflects it.
 async fn remove_on(host: Arc<Host>, image: &str, call: &EngineCall) -> Part {
     let change = host.change_images().await;
-    let answer = host.within(PATIENCE, host.call(call.clone())).await;
-    let part = Part { host, answer };
-    if let Some(reply) = part.answer.as_ref().ok().filter(|_| part.is_good()) {
+    let response = host.within(TIMEOUT, host.call(call.clone())).await;
+    let part = Part { host, response };
+    if let Some(reply) = part.response.as_ref().ok().filter(|_| part.is_success()) {
         let records: Vec<Record> = serde_json::from_slice(&reply.body).unwrap_or_default();
         let is_deleted = records.iter().any(|record| record.deleted.is_some());
         let last = if is_deleted { "delete" } else { "untag" };

@@ -28,8 +28,8 @@ pub(super) fn named(proxy: &Proxy, reference: &str) -> Option<Repository> {
     if name.tag.is_some() || name.digest.is_some() {
         return None;
     }
-    let pictures: Vec<_> = nodes::up(proxy).iter().map(|host| host.images()).collect();
-    let images = pictures.iter().flat_map(|images| images.all());
+    let snapshots: Vec<_> = nodes::up(proxy).iter().map(|host| host.images()).collect();
+    let images = snapshots.iter().flat_map(|images| images.all());
     let repository = Repository::of(&name.familiar_name(), images);
     (repository != Repository::default()).then_some(repository)
 }
@@ -80,7 +80,7 @@ mod tests {
                         serde_json::json!({"Id": id, "RepoTags": tags, "RepoDigests": digests})
                     })
                     .collect();
-                Images::read(&serde_json::to_vec(&images).expect("JSON")).expect("reads")
+                Images::read(&serde_json::to_vec(&images).expect("JSON")).expect("parses")
             };
             let nodes: Vec<_> = nodes.iter().map(list).collect();
             let found = Repository::of(repository, nodes.iter().flat_map(Images::all));

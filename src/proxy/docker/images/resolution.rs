@@ -26,7 +26,11 @@ pub(crate) fn resolve(proxy: &Proxy, reference: &str) -> Option<Arc<Image>> {
 }
 
 /// Chooses a node that has the image, and the name to use there.
-pub(super) fn ask(proxy: &Proxy, image: &Image, reference: &str) -> Option<(Arc<Host>, String)> {
+pub(super) fn choose_holder(
+    proxy: &Proxy,
+    image: &Image,
+    reference: &str,
+) -> Option<(Arc<Host>, String)> {
     let (node, name) = proxy
         .manager
         .view(|view| view.ask_about(image, reference))?;
@@ -34,20 +38,20 @@ pub(super) fn ask(proxy: &Proxy, image: &Image, reference: &str) -> Option<(Arc<
 }
 
 /// Returns the error when no node that is up has the image.
-pub(super) fn nowhere(proxy: &Proxy, reference: &str) -> ApiError {
+pub(super) fn unavailable_image_error(proxy: &Proxy, reference: &str) -> ApiError {
     let down = down(proxy);
     let manager = &proxy.manager;
-    manager.view(|view| errors::nowhere(view, &down, reference))
+    manager.view(|view| errors::unavailable_image_error(view, &down, reference))
 }
 
 /// Returns the error of a failed pull, extended if a down node has the image.
-pub(super) fn pulled_in_vain(proxy: &Proxy, reference: &str, failure: ApiError) -> ApiError {
+pub(super) fn explain_pull_error(proxy: &Proxy, reference: &str, failure: ApiError) -> ApiError {
     if resolve(proxy, reference).is_some() {
         return failure;
     }
     let down = down(proxy);
     let manager = &proxy.manager;
-    manager.view(|view| errors::pulled_in_vain(view, &down, reference, failure))
+    manager.view(|view| errors::explain_pull_error(view, &down, reference, failure))
 }
 
 fn down(proxy: &Proxy) -> Vec<Down> {
@@ -57,7 +61,7 @@ fn down(proxy: &Proxy) -> Vec<Down> {
 }
 
 pub(super) async fn unknown(proxy: &Proxy, exchange: Exchange) -> Outcome {
-    let error = nowhere(proxy, exchange.name());
+    let error = unavailable_image_error(proxy, exchange.name());
     if error.status == StatusCode::SERVICE_UNAVAILABLE {
         return Err(error);
     }
@@ -74,7 +78,7 @@ pub(crate) fn joined(repository: &str, tag: &str) -> String {
 }
 
 /// Commits a tag that a node has just assigned, which makes it cluster-wide.
-pub(crate) async fn learn_name(
+pub(crate) async fn commit_tag(
     proxy: &Proxy,
     host: &Host,
     name: &str,

@@ -20,20 +20,20 @@ use crate::forward::with_query;
 
 /// One node's images, cached or freshly fetched.
 pub(super) enum Listed {
-    Before(Arc<Images>),
-    Now(EngineReply),
+    Cached(Arc<Images>),
+    Fresh(EngineReply),
 }
 
 impl Listed {
     /// Returns the items of the list.
     pub(super) fn items(&self) -> Vec<Json<'_>> {
         match self {
-            Self::Before(images) => {
+            Self::Cached(images) => {
                 let all = images.all().iter();
                 all.filter_map(|image| Json::parse(image.raw.get().as_bytes()).ok())
                     .collect()
             }
-            Self::Now(reply) => {
+            Self::Fresh(reply) => {
                 let list = Json::parse(&reply.body);
                 list.map_or(Vec::new(), |list| list.elements().collect())
             }
@@ -113,13 +113,13 @@ mod tests {
     fn listed(world: &World, query: &str) -> String {
         let query = Query::parse(query).expect("a query");
         let version = ApiVersion::MAX;
-        let wanted = ImageQuery::parse(&query, version, Timestamp::UNIX_EPOCH).expect("reads");
+        let wanted = ImageQuery::parse(&query, version, Timestamp::UNIX_EPOCH).expect("parses");
         let resolved = wanted.resolved(Vec::new(), Vec::new());
         let body = world.view(|view| {
             let nodes = view.inventory.nodes_by_name();
             let before = nodes
                 .iter()
-                .map(|node| Listed::Before(Arc::clone(&node.images)));
+                .map(|node| Listed::Cached(Arc::clone(&node.images)));
             let before: Vec<_> = before.collect();
             let sources = nodes.iter().zip(&before).map(|(node, listed)| Source {
                 node: node.info.name.as_str(),
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn engines_do_not_filter() {
-        let query = Query::parse("all=1&filters=%7B%7D&filter=it&shared-size=1").expect("reads");
+        let query = Query::parse("all=1&filters=%7B%7D&filter=it&shared-size=1").expect("parses");
         assert_eq!(unfiltered(&query), "/images/json?all=1&shared-size=1");
     }
 }

@@ -17,7 +17,7 @@ use flotilla_planner::view::Image;
 use futures_util::{StreamExt as _, stream};
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 
-use super::{look_for, repository, resolution};
+use super::{discover, repository, resolution};
 use crate::Proxy;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{Outcome, Reply, from_manager};
@@ -26,19 +26,19 @@ use crate::forward::{any_node, forward, nodes, with_query};
 /// Saves images from a node that has the cluster's own image of each name.
 pub(super) async fn save(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let mut query = exchange.query()?;
-    let asked: Vec<String> = match exchange.route.operation {
+    let requested: Vec<String> = match exchange.route.operation {
         Operation::ImageSave => vec![exchange.name().to_owned()],
         _ => query.all("names").map(str::to_owned).collect(),
     };
-    let as_asked = with_query(
+    let original_target = with_query(
         exchange.route.operation.target(&[exchange.name()]),
         exchange.raw_query(),
     );
     query.remove("names");
-    for name in &asked {
-        look_for(proxy, name).await;
+    for name in &requested {
+        discover(proxy, name).await;
     }
-    let names = each_image(proxy, &asked);
+    let names = each_image(proxy, &requested);
     let caller = exchange.peer.caller.clone();
     let mut lost = Lost::default();
     loop {
@@ -46,7 +46,7 @@ pub(super) async fn save(proxy: &Proxy, exchange: Exchange) -> Outcome {
         for name in &names {
             match resolution::resolve(proxy, name) {
                 Some(image) => found.push((name, lost.without(&image))),
-                None => return nobody_has(proxy, exchange, name, lost).await,
+                None => return missing_image(proxy, exchange, name, lost).await,
             }
         }
         let Some((_, first)) = found.first() else {
@@ -57,36 +57,36 @@ pub(super) async fn save(proxy: &Proxy, exchange: Exchange) -> Outcome {
             all.all(|(name, image)| image.is_meant_on(&host.images(), name))
         };
         let (host, target) = match proxy.fleet.hosts_of(&first.holders).iter().find(has_all) {
-            Some(host) if names == asked => (Arc::clone(host), as_asked.clone()),
+            Some(host) if names == requested => (Arc::clone(host), original_target.clone()),
             Some(host) => (Arc::clone(host), by_names(query.clone(), &names)),
-            None => match most_of(proxy, &found) {
+            None => match best_holder(proxy, &found) {
                 Some(host) => {
                     let gathered = gather(proxy, &host, &found, &caller).await;
-                    match lost.unless(&host, gathered) {
+                    match lost.record_result(&host, gathered) {
                         Some(names) => (host, by_names(query.clone(), &names)),
                         None => continue,
                     }
                 }
-                None => return Err(lost.error.unwrap_or_else(|| nodes::nobody(proxy))),
+                None => return Err(lost.error.unwrap_or_else(|| nodes::no_node_error(proxy))),
             },
         };
-        let question = exchange.again(Bytes::new());
-        if let Some(reply) = lost.unless(&host, begin(&host, &target, question).await) {
+        let request = exchange.with_body(Bytes::new());
+        if let Some(reply) = lost.record_result(&host, begin(&host, &target, request).await) {
             return Ok(reply);
         }
     }
 }
 
 /// Replaces each repository by the names of all its images, since each node may have only a part.
-fn each_image(proxy: &Proxy, asked: &[String]) -> Vec<String> {
+fn each_image(proxy: &Proxy, requested: &[String]) -> Vec<String> {
     if proxy.fleet.only().is_some() {
-        return asked.to_vec();
+        return requested.to_vec();
     }
     let each = |name: &String| match repository::named(proxy, name) {
         Some(all) => all.tags.into_iter().chain(all.digests).collect(),
         None => vec![name.clone()],
     };
-    asked.iter().flat_map(each).collect()
+    requested.iter().flat_map(each).collect()
 }
 
 fn by_names(mut query: Query, names: &[String]) -> String {
@@ -95,8 +95,8 @@ fn by_names(mut query: Query, names: &[String]) -> String {
 }
 
 /// Returns the error for a name that no node has. Any engine can write it.
-async fn nobody_has(proxy: &Proxy, exchange: Exchange, name: &str, lost: Lost) -> Outcome {
-    let error = resolution::nowhere(proxy, name);
+async fn missing_image(proxy: &Proxy, exchange: Exchange, name: &str, lost: Lost) -> Outcome {
+    let error = resolution::unavailable_image_error(proxy, name);
     match lost.error {
         Some(lost) => Err(lost),
         None if error.status.is_server_error() => Err(error),
@@ -120,11 +120,11 @@ impl Lost {
     }
 
     /// Returns the node's result, or excludes the node and returns `None` if it failed.
-    fn unless<T>(&mut self, host: &Host, outcome: Result<T, ApiError>) -> Option<T> {
+    fn record_result<T>(&mut self, host: &Host, outcome: Result<T, ApiError>) -> Option<T> {
         match outcome {
             Ok(given) => Some(given),
             Err(error) => {
-                tracing::info!(node = %host.info.name, error = error.message, "another node is to save");
+                tracing::info!(node = %host.info.name, error = error.message, "image save failed; trying another node");
                 self.nodes.insert(host.info.id);
                 self.error.get_or_insert(error);
                 None
@@ -135,19 +135,19 @@ impl Lost {
 
 /// Waits for the response's first frame, until which another node can take over. Error responses are returned as they
 /// are.
-async fn begin(host: &Arc<Host>, target: &str, question: Exchange) -> Outcome {
-    let reply = forward(host, target, question).await?;
+async fn begin(host: &Arc<Host>, target: &str, request: Exchange) -> Outcome {
+    let reply = forward(host, target, request).await?;
     if !reply.status().is_success() {
         return Ok(reply);
     }
     let nothing = |why: &str| {
         let node = &host.info.name;
-        ApiError::unavailable(format!("node {node} sent nothing of the archive: {why}"))
+        ApiError::unavailable(format!("node {node} sent no archive data: {why}"))
     };
     let (parts, mut body) = reply.into_parts();
     let first = match body.frame().await {
         Some(first) => first.map_err(|error| nothing(&error.to_string()))?,
-        None => return Err(nothing("its answer was empty")),
+        None => return Err(nothing("its response was empty")),
     };
     let whole = stream::iter([Ok(first)]).chain(BodyStream::new(body));
     let body = StreamBody::new(whole).boxed_unsync();
@@ -155,7 +155,7 @@ async fn begin(host: &Arc<Host>, target: &str, question: Exchange) -> Outcome {
 }
 
 /// Returns the node that has most of the images.
-fn most_of(proxy: &Proxy, found: &[(&String, Image)]) -> Option<Arc<Host>> {
+fn best_holder(proxy: &Proxy, found: &[(&String, Image)]) -> Option<Arc<Host>> {
     let count = |host: &Arc<Host>| {
         let has = |(name, image): &&(&String, Image)| image.is_meant_on(&host.images(), name);
         found.iter().filter(has).count()
@@ -179,8 +179,8 @@ async fn gather(
             // The ID suffices if no tag would have to be moved for the name.
             Some(id) if image.tag.is_none() => Some(id),
             _ => {
-                let brought = proxy.manager.ensure_image(name, host, caller).await;
-                brought.map_err(from_manager)?
+                let transferred = proxy.manager.ensure_image(name, host, caller).await;
+                transferred.map_err(from_manager)?
             }
         };
         names.push(known_as.unwrap_or_else(|| (*name).clone()));

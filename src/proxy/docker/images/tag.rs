@@ -11,7 +11,7 @@ use flotilla_engine::EngineCall;
 use flotilla_planner::view::Image;
 use http::StatusCode;
 
-use super::resolution::{ask, joined, resolve, unknown};
+use super::resolution::{choose_holder, joined, resolve, unknown};
 use crate::Proxy;
 use crate::forward::exchange::Exchange;
 use crate::forward::fan_out::{self, Part, Parts};
@@ -19,7 +19,7 @@ use crate::forward::reply::{self, Outcome, from_manager};
 use crate::forward::{forward, with_query};
 
 /// Timeout for an engine to move a tag.
-pub(super) const TAG_PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const TAG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Moves a tag in the cluster, and on every node that has the image. The other nodes get it when they need it.
 pub(super) async fn tag(proxy: &Proxy, exchange: Exchange) -> Outcome {
@@ -60,7 +60,7 @@ async fn tag_on_holders(
     let holders = proxy.fleet.hosts_of(&found.holders);
     if let [host] = holders.as_slice() {
         let (_, name) =
-            ask(proxy, found, reference).unwrap_or((Arc::clone(host), found.id.clone()));
+            choose_holder(proxy, found, reference).unwrap_or((Arc::clone(host), found.id.clone()));
         let target = target(&name);
         let change = host.change_images().await;
         let reply = forward(host, &target, exchange).await?;
@@ -73,19 +73,19 @@ async fn tag_on_holders(
     }
     let version = exchange.version;
     drop(exchange);
-    let asked = holders.iter().filter_map(|host| {
+    let pending = holders.iter().filter_map(|host| {
         let id = found.id_on(&host.images())?;
         let call = EngineCall::post(target(&id), None).at(version);
         Some(async move {
             let change = host.change_images().await;
-            let parts = fan_out::ask(vec![Arc::clone(host)], &call, TAG_PATIENCE).await;
-            if parts.0.iter().all(Part::is_good) {
+            let parts = fan_out::send(vec![Arc::clone(host)], &call, TAG_TIMEOUT).await;
+            if parts.0.iter().all(Part::is_success) {
                 change.finish(vec![id], "tag").await;
             }
             parts.0
         })
     });
-    let parts = futures_util::future::join_all(asked).await;
+    let parts = futures_util::future::join_all(pending).await;
     let outcome = Parts(parts.into_iter().flatten().collect()).merge();
     let (_, missing) = outcome?;
     let mut reply = reply::status(StatusCode::CREATED);

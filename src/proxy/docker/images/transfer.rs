@@ -33,26 +33,26 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use super::registry::{self, Follow};
 use super::resolution;
 use crate::Proxy;
-use crate::forward::delayed_end::result_after;
+use crate::forward::delayed_end::delay_last_frame;
 use crate::forward::exchange::Exchange;
 use crate::forward::fan_out::{Part, Parts};
 use crate::forward::reply::{self, Outcome, strip_hop_by_hop};
 use crate::forward::{forward_progress, nodes, with_query};
 
 /// Above this many nodes, pulls are throttled, because they share a registry and its network link.
-const ALL_AT_ONCE: usize = 16;
+const THROTTLE_THRESHOLD: usize = 16;
 /// Number of concurrent pulls when throttled.
-const AT_ONCE: usize = 8;
+const THROTTLED_PULLS: usize = 8;
 /// Capacity of the queue of reports.
-const REPORTS_WAITING: usize = 64;
+const REPORT_QUEUE_SIZE: usize = 64;
 /// Archive chunks queued per node. Hyper reads chunks of up to a few hundred kilobytes.
-const PARTS_WAITING: usize = 32;
+const CHUNK_QUEUE_SIZE: usize = 32;
 /// Time after which a node that accepts no archive data is dropped from the load.
-const STALL: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum length of a progress line.
 const LINE_MAX_BYTES: usize = 1 << 20;
 /// Maximum size of an error body.
-const REFUSAL_MAX_BYTES: usize = 1 << 20;
+const ERROR_MAX_BYTES: usize = 1 << 20;
 
 /// Pulls an image, or imports one if no image is named.
 pub(super) async fn create(proxy: &Proxy, exchange: Exchange) -> Outcome {
@@ -60,13 +60,14 @@ pub(super) async fn create(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let target = with_query(Operation::ImageCreate.target(&[]), exchange.raw_query());
     if query.text("fromImage").is_empty() {
         let name = resolution::joined(query.text("repo"), query.text("tag"));
-        let host = nodes::choose(&nodes::up(proxy), &name).ok_or_else(|| nodes::nobody(proxy))?;
+        let host =
+            nodes::choose(&nodes::up(proxy), &name).ok_or_else(|| nodes::no_node_error(proxy))?;
         // During an upload an engine sends nothing until the image exists, and some clients wait only for the headers.
-        let told = match query.text("fromSrc") {
-            "-" => Told::Done,
-            _ => Told::Progress,
+        let starts = match query.text("fromSrc") {
+            "-" => ResponseStart::Done,
+            _ => ResponseStart::Progress,
         };
-        return on_one(proxy, host, &target, &name, told, exchange).await;
+        return on_one(proxy, host, &target, &name, starts, exchange).await;
     }
     let name = resolution::joined(query.text("fromImage"), query.text("tag"));
     if proxy.fleet.hosts().len() <= 1 {
@@ -75,12 +76,12 @@ pub(super) async fn create(proxy: &Proxy, exchange: Exchange) -> Outcome {
             only(proxy)?,
             &target,
             &name,
-            Told::Progress,
+            ResponseStart::Progress,
             exchange,
         )
         .await;
     }
-    let order = Order {
+    let order = NodeRequest {
         target,
         version: exchange.version,
         headers: headers(exchange.headers()),
@@ -88,9 +89,9 @@ pub(super) async fn create(proxy: &Proxy, exchange: Exchange) -> Outcome {
     };
     let auth = exchange.headers().get(&registry::REGISTRY_AUTH).cloned();
     let found = registry::in_registry(proxy, &query, exchange.version, auth).await;
-    let asked = Platform::asked(query.text("platform"));
-    let platforms = match (&asked, &found) {
-        (Some(asked), _) => std::slice::from_ref(asked),
+    let requested = Platform::asked(query.text("platform"));
+    let platforms = match (&requested, &found) {
+        (Some(requested), _) => std::slice::from_ref(requested),
         (None, Some(found)) => &found.platforms,
         (None, None) => &[],
     };
@@ -98,22 +99,22 @@ pub(super) async fn create(proxy: &Proxy, exchange: Exchange) -> Outcome {
     // The first node pulls the tag as the client named it. The others pull the digest that the tag has now, so all get
     // the same image.
     let follow = found.and_then(|found| found.follow(&query));
-    let at_once = at_once(hosts.len());
-    let turns = Arc::new(Semaphore::new(at_once));
+    let concurrency = concurrency(hosts.len());
+    let permits = Arc::new(Semaphore::new(concurrency));
     let works = hosts.iter().enumerate().map(|(index, host)| {
         let order = match &follow {
-            Some(follow) if index > 0 => Order {
+            Some(follow) if index > 0 => NodeRequest {
                 target: follow.target(host, &order.target),
                 follow: Some(follow.clone()),
                 ..order.clone()
             },
             _ => order.clone(),
         };
-        Work::pull(order, &turns)
+        Work::pull(order, &permits)
     });
     let works = works.collect();
     let names = hosts.iter().map(|host| host.info.name.to_string());
-    let merger = Merger::pull(names, at_once);
+    let merger = Merger::pull(names, concurrency);
     let skipped = skipped(proxy, |name, why| {
         format!(
             "{{\"status\":{},\"id\":{}}}",
@@ -121,28 +122,40 @@ pub(super) async fn create(proxy: &Proxy, exchange: Exchange) -> Outcome {
             quote(name)
         )
     });
-    let learning = Learning::new(proxy, &hosts, &exchange, name.clone());
+    let tag_commit = TagCommit::new(proxy, &hosts, &exchange, name.clone());
     drop(exchange);
-    let pulled = on_all(proxy, hosts, works, merger, skipped, learning).await;
-    pulled.map_err(|failure| resolution::pulled_in_vain(proxy, &name, failure))
+    let pulled = on_all(proxy, hosts, works, merger, skipped, tag_commit).await;
+    pulled.map_err(|failure| resolution::explain_pull_error(proxy, &name, failure))
 }
 
 /// Returns the number of concurrent pulls.
-fn at_once(nodes: usize) -> usize {
-    if nodes > ALL_AT_ONCE { AT_ONCE } else { nodes }
+fn concurrency(nodes: usize) -> usize {
+    if nodes > THROTTLE_THRESHOLD {
+        THROTTLED_PULLS
+    } else {
+        nodes
+    }
 }
 
 /// Streams an archive to all nodes at once, at the speed of the slowest.
 pub(super) async fn load(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let target = with_query(Operation::ImageLoad.target(&[]), exchange.raw_query());
     if proxy.fleet.hosts().len() <= 1 {
-        return on_one(proxy, only(proxy)?, &target, "", Told::Progress, exchange).await;
+        return on_one(
+            proxy,
+            only(proxy)?,
+            &target,
+            "",
+            ResponseStart::Progress,
+            exchange,
+        )
+        .await;
     }
     // The archive's content is not known yet. A random name spreads archives over the nodes.
     let name = RequestId::from_bytes(clock::random_bytes()).to_string();
     let hosts = receivers(proxy, &name, &[]);
     let merger = Merger::load(hosts.iter().map(|host| host.info.name.to_string()));
-    let order = Order {
+    let order = NodeRequest {
         target,
         version: exchange.version,
         headers: headers(exchange.headers()),
@@ -155,28 +168,28 @@ pub(super) async fn load(proxy: &Proxy, exchange: Exchange) -> Outcome {
         )
     });
     let mut works = Vec::with_capacity(hosts.len());
-    let mut takers = Vec::with_capacity(hosts.len());
+    let mut sinks = Vec::with_capacity(hosts.len());
     for _ in &hosts {
-        let (parts, receiver) = mpsc::channel(PARTS_WAITING);
-        let (leave, left) = oneshot::channel();
+        let (parts, receiver) = mpsc::channel(CHUNK_QUEUE_SIZE);
+        let (abort, aborted) = oneshot::channel();
         works.push(Work {
             order: order.clone(),
             body: streamed(receiver),
-            leave: Some(left),
-            turn: Turn::None,
+            abort: Some(aborted),
+            permit: Permit::None,
         });
-        takers.push(Taker { parts, leave });
+        sinks.push(ArchiveSink { parts, abort });
     }
-    let learning = Learning::new(proxy, &hosts, &exchange, String::new());
+    let tag_commit = TagCommit::new(proxy, &hosts, &exchange, String::new());
     let archive = exchange.request.into_body();
-    spawn_stream(tracing::debug_span!("load"), share(archive, takers));
-    on_all(proxy, hosts, works, merger, skipped, learning).await
+    spawn_stream(tracing::debug_span!("load"), broadcast(archive, sinks));
+    on_all(proxy, hosts, works, merger, skipped, tag_commit).await
 }
 
 /// Returns the node of a single-node cluster.
 fn only(proxy: &Proxy) -> Result<Arc<Host>, ApiError> {
     let up = nodes::up(proxy).into_iter().next();
-    up.ok_or_else(|| nodes::nobody(proxy))
+    up.ok_or_else(|| nodes::no_node_error(proxy))
 }
 
 /// Returns the nodes that get an image, sorted by name.
@@ -205,7 +218,7 @@ fn receivers(proxy: &Proxy, name: &str, platforms: &[Platform]) -> Vec<Arc<Host>
 
 /// When an engine starts its response.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Told {
+enum ResponseStart {
     /// While it works.
     Progress,
     /// Once it is done.
@@ -218,29 +231,29 @@ async fn on_one(
     host: Arc<Host>,
     target: &str,
     name: &str,
-    told: Told,
+    starts: ResponseStart,
     exchange: Exchange,
 ) -> Outcome {
     let guard = proxy.open.enter();
     let hosts = [Arc::clone(&host)];
-    let learning = Learning::new(proxy, &hosts, &exchange, name.to_owned());
+    let tag_commit = TagCommit::new(proxy, &hosts, &exchange, name.to_owned());
     let reply = forward_progress(&host, target, exchange).await?;
     if !reply.status().is_success() {
         return Ok(reply);
     }
-    let shown = async move {
+    let commit = async move {
         host.reread(ListKind::Images).await;
-        learning.learn().await;
+        tag_commit.commit_tags().await;
     };
-    if told == Told::Done {
-        shown.await;
+    if starts == ResponseStart::Done {
+        commit.await;
         return Ok(reply);
     }
-    Ok(reply.map(|body| result_after(body, shown, guard).boxed_unsync()))
+    Ok(reply.map(|body| delay_last_frame(body, commit, guard).boxed_unsync()))
 }
 
 /// Commits the tags moved by a pull, import or load, which makes them cluster-wide.
-struct Learning {
+struct TagCommit {
     manager: Arc<Manager>,
     caller: Caller,
     /// The requested name, or empty.
@@ -249,7 +262,7 @@ struct Learning {
     before: Vec<(Arc<Host>, Option<Arc<Images>>)>,
 }
 
-impl Learning {
+impl TagCommit {
     fn new(proxy: &Proxy, hosts: &[Arc<Host>], exchange: &Exchange, name: String) -> Self {
         let known = |host: &Host| host.is_synced().then(|| host.images());
         let before = hosts.iter().map(|host| (Arc::clone(host), known(host)));
@@ -261,7 +274,7 @@ impl Learning {
         }
     }
 
-    async fn learn(self) {
+    async fn commit_tags(self) {
         let hosts = self.before.iter().rev();
         let moves: Vec<_> = hosts
             .filter_map(|(host, before)| Some(moved(before.as_ref()?, &host.images())))
@@ -288,7 +301,7 @@ impl Learning {
                     .await;
             }
             if let Err(error) = pointed {
-                tracing::warn!(tag, %error, "what a tag means now could not be committed");
+                tracing::warn!(tag, %error, "failed to commit a moved tag");
             }
         }
     }
@@ -322,15 +335,15 @@ fn skipped(proxy: &Proxy, line: impl Fn(&str, &str) -> String) -> Vec<String> {
 }
 
 /// Feeds an archive to one node's task.
-struct Taker {
+struct ArchiveSink {
     parts: mpsc::Sender<Result<Bytes, BoxError>>,
     /// Tells the node's task why it gets no more data.
-    leave: oneshot::Sender<String>,
+    abort: oneshot::Sender<String>,
 }
 
 /// Reads the archive once and broadcasts each chunk to the remaining nodes.
-async fn share(mut archive: Body, mut takers: Vec<Taker>) {
-    while !takers.is_empty() {
+async fn broadcast(mut archive: Body, mut sinks: Vec<ArchiveSink>) {
+    while !sinks.is_empty() {
         let part = match archive.frame().await {
             None => return,
             Some(Ok(frame)) => match frame.into_data() {
@@ -339,43 +352,41 @@ async fn share(mut archive: Body, mut takers: Vec<Taker>) {
                 Err(_) => continue,
             },
             Some(Err(error)) => {
-                let why = format!("the archive broke off: {error}");
-                takers
-                    .into_iter()
-                    .for_each(|taker| taker.leave_behind(&why));
+                let why = format!("the archive upload was interrupted: {error}");
+                sinks.into_iter().for_each(|sink| sink.abort(&why));
                 return;
             }
         };
-        let given = takers.into_iter().map(|taker| taker.give(part.clone()));
-        takers = join_all(given).await.into_iter().flatten().collect();
+        let given = sinks.into_iter().map(|sink| sink.send(part.clone()));
+        sinks = join_all(given).await.into_iter().flatten().collect();
     }
 }
 
-impl Taker {
+impl ArchiveSink {
     /// Sends one chunk. Returns `None` if the node has dropped out.
-    async fn give(mut self, part: Bytes) -> Option<Self> {
+    async fn send(mut self, part: Bytes) -> Option<Self> {
         let why = tokio::select! {
             biased;
-            sent = tokio::time::timeout(STALL, self.parts.send(Ok(part))) => match sent {
+            sent = tokio::time::timeout(STALL_TIMEOUT, self.parts.send(Ok(part))) => match sent {
                 Ok(Ok(())) => return Some(self),
                 Ok(Err(_)) => return None,
-                Err(_) => format!("it took nothing of the archive for {}s", STALL.as_secs()),
+                Err(_) => format!("it accepted no archive data for {}s", STALL_TIMEOUT.as_secs()),
             },
             // The node's task has ended and has reported why.
-            () = self.leave.closed() => String::new(),
+            () = self.abort.closed() => String::new(),
         };
-        self.leave_behind(&why);
+        self.abort(&why);
         None
     }
 
     /// Tells the node's task why it gets no more data. The channel stays open until the task stops reading, or the
     /// archive would seem to end here.
-    fn leave_behind(self, why: &str) {
-        let Self { parts, leave } = self;
+    fn abort(self, why: &str) {
+        let Self { parts, abort } = self;
         // If the task has ended, it has reported the reason itself.
-        let _ = leave.send(why.to_owned());
-        spawn_stream(tracing::debug_span!("left behind"), async move {
-            let _ = tokio::time::timeout(STALL, parts.closed()).await;
+        let _ = abort.send(why.to_owned());
+        spawn_stream(tracing::debug_span!("aborted_load"), async move {
+            let _ = tokio::time::timeout(STALL_TIMEOUT, parts.closed()).await;
         });
     }
 }
@@ -390,7 +401,7 @@ fn streamed(parts: mpsc::Receiver<Result<Bytes, BoxError>>) -> Body {
 
 /// The request for one node.
 #[derive(Clone)]
-struct Order {
+struct NodeRequest {
     target: String,
     version: ApiVersion,
     headers: HeaderMap,
@@ -411,14 +422,14 @@ enum Report {
 
 /// The work of one node.
 struct Work {
-    order: Order,
+    order: NodeRequest,
     body: Body,
-    leave: Option<oneshot::Receiver<String>>,
-    turn: Turn,
+    abort: Option<oneshot::Receiver<String>>,
+    permit: Permit,
 }
 
 /// A node's permit to start.
-enum Turn {
+enum Permit {
     /// No permit is needed.
     None,
     /// The permit is held.
@@ -429,25 +440,25 @@ enum Turn {
 
 impl Work {
     /// Creates a pull. The first pulls get their permits immediately.
-    fn pull(order: Order, turns: &Arc<Semaphore>) -> Self {
-        let now = Arc::clone(turns).try_acquire_owned();
+    fn pull(order: NodeRequest, permits: &Arc<Semaphore>) -> Self {
+        let now = Arc::clone(permits).try_acquire_owned();
         Self {
             order,
             body: empty(),
-            leave: None,
-            turn: now.map_or_else(|_| Turn::Later(Arc::clone(turns)), Turn::Now),
+            abort: None,
+            permit: now.map_or_else(|_| Permit::Later(Arc::clone(permits)), Permit::Now),
         }
     }
 }
 
-impl Turn {
+impl Permit {
     /// Waits for the permit, which is released on drop.
-    async fn come(self) -> Option<OwnedSemaphorePermit> {
+    async fn acquire(self) -> Option<OwnedSemaphorePermit> {
         match self {
             Self::None => None,
-            Self::Now(turn) => Some(turn),
+            Self::Now(permit) => Some(permit),
             // The semaphore is never closed.
-            Self::Later(turns) => turns.acquire_owned().await.ok(),
+            Self::Later(permits) => permits.acquire_owned().await.ok(),
         }
     }
 }
@@ -459,61 +470,61 @@ async fn on_all(
     works: Vec<Work>,
     mut merger: Merger,
     skipped: Vec<String>,
-    learning: Learning,
+    tag_commit: TagCommit,
 ) -> Outcome {
     if hosts.is_empty() {
-        return Err(nodes::nobody(proxy));
+        return Err(nodes::no_node_error(proxy));
     }
-    let (reports, mut reported) = mpsc::channel(REPORTS_WAITING);
+    let (reports, mut reported) = mpsc::channel(REPORT_QUEUE_SIZE);
     for (node, (host, work)) in hosts.iter().zip(works).enumerate() {
         let worker = Worker {
             node,
             host: Arc::clone(host),
             reports: reports.clone(),
         };
-        let span = tracing::debug_span!("bring", node = %host.info.name);
+        let span = tracing::debug_span!("image_transfer", node = %host.info.name);
         spawn_stream(span, worker.run(work));
     }
     drop(reports);
     let mut refused = Vec::new();
     let begun = loop {
         match reported.recv().await {
-            Some(Report::Refused(node, answer)) => refused.push((node, answer)),
+            Some(Report::Refused(node, response)) => refused.push((node, response)),
             Some(report) => break report,
             None => {
-                let part = |(node, answer): (usize, _)| Part {
+                let part = |(node, response): (usize, _)| Part {
                     host: Arc::clone(&hosts[node]),
-                    answer,
+                    response,
                 };
-                let answered = Parts(refused.into_iter().map(part).collect()).merge();
-                return Err(answered
+                let merged = Parts(refused.into_iter().map(part).collect()).merge();
+                return Err(merged
                     .err()
-                    .unwrap_or_else(|| ApiError::internal("no node answered")));
+                    .unwrap_or_else(|| ApiError::internal("no node responded")));
             }
         }
     };
     let mut first = skipped;
     first.extend(merger.begin());
-    first.extend(tell(&mut merger, begun));
-    for (node, answer) in refused {
-        first.extend(merger.ended(node, Err(words(answer))));
+    first.extend(report_lines(&mut merger, begun));
+    for (node, response) in refused {
+        first.extend(merger.ended(node, Err(error_message(response))));
     }
     let guard = proxy.open.enter();
-    let all = Some((reported, merger, first, learning, guard));
-    let told = stream::unfold(all, |state| async move {
-        let (mut reported, mut merger, first, learning, guard) = state?;
+    let all = Some((reported, merger, first, tag_commit, guard));
+    let frames = stream::unfold(all, |state| async move {
+        let (mut reported, mut merger, first, tag_commit, guard) = state?;
         if !first.is_empty() {
-            let rest = (reported, merger, Vec::new(), learning, guard);
+            let rest = (reported, merger, Vec::new(), tag_commit, guard);
             return Some((data(&first), Some(rest)));
         }
         while let Some(report) = reported.recv().await {
-            let lines = tell(&mut merger, report);
+            let lines = report_lines(&mut merger, report);
             if !lines.is_empty() {
-                let rest = (reported, merger, Vec::new(), learning, guard);
+                let rest = (reported, merger, Vec::new(), tag_commit, guard);
                 return Some((data(&lines), Some(rest)));
             }
         }
-        learning.learn().await;
+        tag_commit.commit_tags().await;
         let (last, error) = merger.finish();
         let mut bytes = joined(&last);
         if let Some(error) = error {
@@ -525,17 +536,17 @@ async fn on_all(
     reply
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static(JSON_CONTENT_TYPE));
-    *reply.body_mut() = StreamBody::new(told).boxed_unsync();
+    *reply.body_mut() = StreamBody::new(frames).boxed_unsync();
     Ok(reply)
 }
 
 /// Converts a report into lines for the client.
-fn tell(merger: &mut Merger, report: Report) -> Vec<String> {
+fn report_lines(merger: &mut Merger, report: Report) -> Vec<String> {
     match report {
         Report::Began(node) => merger.began(node).into_iter().collect(),
         Report::Line(node, line) => merger.line(node, &line),
         Report::Ended(node, outcome) => merger.ended(node, outcome),
-        Report::Refused(node, answer) => merger.ended(node, Err(words(answer))),
+        Report::Refused(node, response) => merger.ended(node, Err(error_message(response))),
     }
 }
 
@@ -552,8 +563,8 @@ fn joined(lines: &[String]) -> BytesMut {
     bytes
 }
 
-fn words(answer: Result<EngineReply, Error>) -> String {
-    answer.map_or_else(|error| error.to_string(), |reply| reply.message())
+fn error_message(response: Result<EngineReply, Error>) -> String {
+    response.map_or_else(|error| error.to_string(), |reply| reply.message())
 }
 
 /// The task that works for one node.
@@ -569,12 +580,12 @@ impl Worker {
         let Work {
             order,
             body,
-            leave,
-            turn,
+            abort,
+            permit,
         } = work;
-        let left_behind = async {
-            match leave {
-                Some(leave) => match leave.await {
+        let aborted = async {
+            match abort {
+                Some(abort) => match abort.await {
                     Ok(why) => why,
                     // The archive has been read to its end.
                     Err(_) => std::future::pending().await,
@@ -585,9 +596,9 @@ impl Worker {
         let report = tokio::select! {
             biased;
             () = self.reports.closed() => return,
-            why = left_behind => Report::Ended(self.node, Err(why)),
+            why = aborted => Report::Ended(self.node, Err(why)),
             report = async {
-                let _turn = turn.come().await;
+                let _permit = permit.acquire().await;
                 self.work(order, body).await
             } => report,
         };
@@ -595,7 +606,7 @@ impl Worker {
         let _ = self.reports.send(report).await;
     }
 
-    async fn work(&self, order: Order, body: Body) -> Report {
+    async fn work(&self, order: NodeRequest, body: Body) -> Report {
         let mut request = Request::new(body);
         *request.method_mut() = Method::POST;
         *request.headers_mut() = order.headers.clone();
@@ -605,7 +616,7 @@ impl Worker {
         };
         let (parts, body) = response.into_parts();
         if !parts.status.is_success() {
-            let body = Limited::new(body, REFUSAL_MAX_BYTES).collect().await;
+            let body = Limited::new(body, ERROR_MAX_BYTES).collect().await;
             let body = body.map(|whole| whole.to_bytes()).unwrap_or_default();
             return Report::Refused(
                 self.node,
@@ -619,7 +630,7 @@ impl Worker {
         let _ = self.reports.send(Report::Began(self.node)).await;
         let mut outcome = tokio::select! {
             biased;
-            outcome = self.pass_lines(body, order.follow.is_some()) => outcome,
+            outcome = self.forward_lines(body, order.follow.is_some()) => outcome,
             lost = self.host.lost() => Err(lost.to_string()),
         };
         let follow = order.follow.as_ref().filter(|_| outcome.is_ok());
@@ -633,7 +644,7 @@ impl Worker {
         match follow.filter(|follow| by_digest.is_none() && !follow.is_done(&self.host)) {
             // The registry's tag has moved meanwhile.
             Some(follow) => {
-                let order = Order {
+                let order = NodeRequest {
                     target: follow.by_digest.clone(),
                     ..order.clone()
                 };
@@ -645,34 +656,35 @@ impl Worker {
 
     /// Forwards progress lines. For all but the first node, which names the image, only layer progress and errors are
     /// forwarded.
-    async fn pass_lines(
+    async fn forward_lines(
         &self,
         mut body: hyper::body::Incoming,
         follows: bool,
     ) -> Result<(), String> {
-        let mut kept = BytesMut::new();
+        let mut buffer = BytesMut::new();
         while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|error| format!("the engine's answer broke off: {error}"))?;
+            let frame =
+                frame.map_err(|error| format!("the engine's response was interrupted: {error}"))?;
             let Ok(part) = frame.into_data() else {
                 continue;
             };
-            kept.extend_from_slice(&part);
-            while let Some(end) = kept.iter().position(|byte| *byte == b'\n') {
-                let line = kept.split_to(end + 1).freeze();
+            buffer.extend_from_slice(&part);
+            while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
+                let line = buffer.split_to(end + 1).freeze();
                 if follows && !progress::is_of_a_layer_or_an_error(&line) {
                     continue;
                 }
                 // The send fails if the client has disconnected. The whole task then ends.
                 let _ = self.reports.send(Report::Line(self.node, line)).await;
             }
-            if kept.len() > LINE_MAX_BYTES {
-                return Err("the engine's answer has a line that does not end".to_owned());
+            if buffer.len() > LINE_MAX_BYTES {
+                return Err("the engine's response has an overlong line".to_owned());
             }
         }
-        if !kept.is_empty() {
+        if !buffer.is_empty() {
             let _ = self
                 .reports
-                .send(Report::Line(self.node, kept.freeze()))
+                .send(Report::Line(self.node, buffer.freeze()))
                 .await;
         }
         Ok(())

@@ -14,10 +14,10 @@ use crate::forward::fan_out::{self, Part};
 use crate::forward::nodes;
 
 /// Timeout for the engines to look for an image.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Looks up an unknown reference on the engines if it may be an ID, and records the nodes that have the image.
-pub(crate) async fn look_for(proxy: &Proxy, reference: &str) {
+pub(crate) async fn discover(proxy: &Proxy, reference: &str) {
     let resolved = proxy.manager.image(reference);
     if resolved.is_none_or(|image| proxy.manager.is_substitute(reference, &image)) {
         proxy.fleet.until_listed().await;
@@ -29,10 +29,12 @@ pub(crate) async fn look_for(proxy: &Proxy, reference: &str) {
         return;
     }
     let call = EngineCall::get(Operation::ImageInspect.target(&[reference]));
-    let parts = fan_out::ask(nodes::up(proxy), &call, PATIENCE).await;
-    for Part { host, answer } in parts.0 {
-        let answer = answer.ok().filter(|answer| answer.status.is_success());
-        if let Some((id, created)) = answer.and_then(|answer| identity(&answer.body)) {
+    let parts = fan_out::send(nodes::up(proxy), &call, TIMEOUT).await;
+    for Part { host, response } in parts.0 {
+        let response = response
+            .ok()
+            .filter(|response| response.status.is_success());
+        if let Some((id, created)) = response.and_then(|response| identity(&response.body)) {
             host.note_unlisted(id, created);
         }
     }
@@ -42,5 +44,5 @@ pub(crate) async fn look_for(proxy: &Proxy, reference: &str) {
 async fn list_again(proxy: &Proxy) {
     let up = nodes::up(proxy);
     let lists = join_all(up.iter().map(|host| host.reread(ListKind::Images)));
-    let _ = tokio::time::timeout(PATIENCE, lists).await;
+    let _ = tokio::time::timeout(TIMEOUT, lists).await;
 }

@@ -13,7 +13,7 @@ use flotilla_model::inventory::Container;
 use flotilla_model::{Caller, Placement};
 use http::StatusCode;
 
-use super::lookup::{Meant, find};
+use super::lookup::{ResolvedNetwork, find};
 use super::membership::{self, LastPlace, not_connected};
 use crate::Proxy;
 use crate::failover::attempt::status_of;
@@ -25,7 +25,7 @@ use crate::forward::{nodes, with_query};
 const MAX_NAME: usize = 255;
 
 /// A request for a container to join or leave a network.
-struct Asked {
+struct EndpointRequest {
     operation: Operation,
     version: ApiVersion,
     query: String,
@@ -39,7 +39,7 @@ struct Asked {
     aliases: Vec<String>,
 }
 
-impl Asked {
+impl EndpointRequest {
     async fn read(mut exchange: Exchange) -> Result<Self, ApiError> {
         let body = exchange.read_json().await?;
         let operation = exchange.route.operation;
@@ -64,13 +64,13 @@ impl Asked {
         })
     }
 
-    fn joins(&self) -> bool {
+    fn is_connect(&self) -> bool {
         self.operation == Operation::NetworkConnect
     }
 
     /// Returns true for a forced disconnect, which applies even if the engine is unreachable.
-    fn cuts_off(&self) -> bool {
-        self.forced && !self.joins()
+    fn is_forced_disconnect(&self) -> bool {
+        self.forced && !self.is_connect()
     }
 
     /// Returns the call for an engine that knows the network by this ID.
@@ -95,16 +95,20 @@ pub(crate) fn membership_of(proxy: &Proxy, exchange: &Exchange, body: &[u8]) -> 
     Some(membership::is_in(&container, &network.ok()?))
 }
 
-pub(super) async fn join_or_leave(proxy: &Proxy, exchange: Exchange) -> Outcome {
-    let asked = Asked::read(exchange).await?;
-    let unseen = proxy.manager.last_known(&asked.container);
-    if let Some((host, placement)) = unseen.filter(|(host, _)| asked.cuts_off() && !host.is_up()) {
-        return leave_later(proxy, &asked, &host, Some(placement)).await;
+pub(super) async fn connect_or_disconnect(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let request = EndpointRequest::read(exchange).await?;
+    let unseen = proxy.manager.last_known(&request.container);
+    if let Some((host, placement)) =
+        unseen.filter(|(host, _)| request.is_forced_disconnect() && !host.is_up())
+    {
+        return defer_disconnect(proxy, &request, &host, Some(placement)).await;
     }
-    let (host, container) = match proxy.container_to_change(&asked.container).await {
+    let (host, container) = match proxy.container_to_change(&request.container).await {
         Ok(found) => found,
         Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => return Err(error),
-        Err(_) if asked.cuts_off() => return cut_off_what_is_left(proxy, &asked).await,
+        Err(_) if request.is_forced_disconnect() => {
+            return disconnect_stale_endpoint(proxy, &request).await;
+        }
         Err(error) => return Err(error),
     };
     let bound = proxy.manager.ensure_bound(&container).await;
@@ -113,59 +117,65 @@ pub(super) async fn join_or_leave(proxy: &Proxy, exchange: Exchange) -> Outcome 
         let manager = &proxy.manager;
         manager.view(|view| view.placement_of(&container).cloned())
     };
-    if !asked.joins() && !host.is_up() {
-        if asked.forced {
-            return leave_later(proxy, &asked, &host, placement()).await;
+    if !request.is_connect() && !host.is_up() {
+        if request.forced {
+            return defer_disconnect(proxy, &request, &host, placement()).await;
         }
         let is_of_cluster = placement().is_some();
-        return Err(membership::cannot_leave_now(down(&host), is_of_cluster));
+        return Err(membership::disconnect_error(down(&host), is_of_cluster));
     }
     let changing = proxy.manager.changing(&container).map_err(from_manager)?;
-    let mut outcome = change(proxy, &asked, &host, &container).await;
+    let mut outcome = change(proxy, &request, &host, &container).await;
     if status_of(&outcome).is_success() {
         let confirmed = proxy.manager.confirm_term(&changing).await;
         outcome = confirmed.map_err(from_manager).and(outcome);
     }
     proxy.manager.changed_by_us(changing).await;
     proxy.manager.until_recipe_follows(&container).await;
-    if asked.cuts_off() && outcome.is_err() && !host.is_up() {
+    if request.is_forced_disconnect() && outcome.is_err() && !host.is_up() {
         // The node was lost during the request. The outcome is unknown until it returns.
-        return leave_later(proxy, &asked, &host, placement()).await;
+        return defer_disconnect(proxy, &request, &host, placement()).await;
     }
     outcome
 }
 
 /// Connects or disconnects the container on its engine.
-async fn change(proxy: &Proxy, asked: &Asked, host: &Arc<Host>, container: &Container) -> Outcome {
+async fn change(
+    proxy: &Proxy,
+    request: &EndpointRequest,
+    host: &Arc<Host>,
+    container: &Container,
+) -> Outcome {
     let manager = &proxy.manager;
-    let ours = match manager.view(|view| find(view, &asked.network)) {
-        Ok(Meant::Cluster(network)) => Some(network),
+    let managed = match manager.view(|view| find(view, &request.network)) {
+        Ok(ResolvedNetwork::Cluster(network)) => Some(network),
         // The engine would accept this for a container that does not run, and then fail each start.
         Err(error)
             if error.status == StatusCode::NOT_FOUND
-                && asked.joins()
+                && request.is_connect()
                 && manager.view(|view| view.is_started_by_cluster(container)) =>
         {
             return Err(error);
         }
-        Ok(Meant::Engines(_)) | Err(_) => None,
+        Ok(ResolvedNetwork::Engines(_)) | Err(_) => None,
     };
-    let joining = match &ours {
-        Some(network) if asked.joins() => {
-            let why = asked.address.and_then(|address| {
+    let joining = match &managed {
+        Some(network) if request.is_connect() => {
+            let why = request.address.and_then(|address| {
                 manager.view(|view| view.why_not_at(network, address, container))
             });
             if let Some(why) = why {
                 return Err(ApiError::conflict(why));
             }
-            let aliases = asked.aliases.clone();
-            let joining = manager.join_network(network.id, host, container, aliases, &asked.caller);
-            let cannot = |error| membership::cannot_join(error, &container.name(), &network.name);
+            let aliases = request.aliases.clone();
+            let joining =
+                manager.join_network(network.id, host, container, aliases, &request.caller);
+            let cannot = |error| membership::connect_error(error, &container.name(), &network.name);
             Some(joining.await.map_err(cannot)?)
         }
         Some(_) | None => None,
     };
-    let network = match (&ours, &joining) {
+    let network = match (&managed, &joining) {
         (_, Some(joining)) => joining.engine_id.to_string(),
         (Some(network), None) => {
             // A container cannot be in a network that its node does not have.
@@ -174,57 +184,58 @@ async fn change(proxy: &Proxy, asked: &Asked, host: &Arc<Host>, container: &Cont
             here.engine_id.to_string()
         }
         (None, None) => {
-            manager.view(|view| membership::id_for_its_engine(view, &asked.network, container))?
+            manager.view(|view| membership::engine_network_id(view, &request.network, container))?
         }
     };
-    if ours.is_none() {
+    if managed.is_none() {
         // Placements record only the cluster's networks.
-        let leaves = (!asked.joins()).then(|| asked.network.chars().take(MAX_NAME).collect());
-        let outdated = manager.outdate_recipe(container, leaves, &asked.caller);
+        let leaves =
+            (!request.is_connect()).then(|| request.network.chars().take(MAX_NAME).collect());
+        let outdated = manager.outdate_recipe(container, leaves, &request.caller);
         outdated.await.map_err(from_manager)?;
     }
-    let answer = ask(asked, host, container, &network).await?;
-    if answer.status.is_success() {
+    let response = send(request, host, container, &network).await?;
+    if response.status.is_success() {
         manager.until_names_follow(container).await;
     }
-    let Some(ours) = &ours else {
-        return Ok(reply::passed_on(answer));
+    let Some(managed) = &managed else {
+        return Ok(reply::pass_through(response));
     };
-    if asked.joins()
-        && answer.status.is_success()
-        && manager.failed_redirects(ours.id).contains(&container.id)
+    if request.is_connect()
+        && response.status.is_success()
+        && manager.failed_redirects(managed.id).contains(&container.id)
     {
-        let warning = membership::warning(container, ours);
+        let warning = membership::warning(container, managed);
         return reply::ok_json(&serde_json::json!({"Warnings": [warning]}));
     }
     // The network's last container has just left, and so the network was removed from its node.
-    let is_gone = !asked.joins() && answer.status == StatusCode::NOT_FOUND;
-    told_by_name(answer, &network, &ours.name).map_err(|error| match is_gone {
-        true => not_connected(&container.id, &ours.name),
+    let is_gone = !request.is_connect() && response.status == StatusCode::NOT_FOUND;
+    with_network_name(response, &network, &managed.name).map_err(|error| match is_gone {
+        true => not_connected(&container.id, &managed.name),
         false => error,
     })
 }
 
 /// Sends the request to the engine and waits until the inventory reflects it. `network` is the engine's ID.
-async fn ask(
-    asked: &Asked,
+async fn send(
+    request: &EndpointRequest,
     host: &Host,
     container: &Container,
     network: &str,
 ) -> Result<EngineReply, ApiError> {
-    let body = with_ids(&asked.body, &container.id.to_string(), network)?;
-    let call = asked.call(network, Bytes::from(body));
+    let body = with_ids(&request.body, &container.id.to_string(), network)?;
+    let call = request.call(network, Bytes::from(body));
     let change = host.change(container.id).await;
-    let answer = match host.call(call).await {
-        Ok(answer) => answer,
+    let response = match host.call(call).await {
+        Ok(response) => response,
         Err(error) => {
             // The container's state shows whether the change was made, or the node is lost.
             change.finish(None).await;
             return Err(from_engine(error));
         }
     };
-    if answer.status.is_success() {
-        let last = if asked.joins() {
+    if response.status.is_success() {
+        let last = if request.is_connect() {
             "connect"
         } else {
             "disconnect"
@@ -232,52 +243,53 @@ async fn ask(
         // For a container that does not run, the engine only notes the change and sends no event.
         let runs = container.state.is_up();
         change.finish(runs.then_some(last)).await;
-    } else if asked.is_repeated {
+    } else if request.is_repeated {
         // An earlier leader may have made the change, unseen by this one.
         change.finish(None).await;
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// With `force`, an engine also disconnects the endpoint of a container that is gone.
-async fn cut_off_what_is_left(proxy: &Proxy, asked: &Asked) -> Outcome {
-    let no_endpoint = || ApiError::not_found(format!("endpoint {} not found", asked.container));
+async fn disconnect_stale_endpoint(proxy: &Proxy, request: &EndpointRequest) -> Outcome {
+    let no_endpoint = || ApiError::not_found(format!("endpoint {} not found", request.container));
     let manager = &proxy.manager;
-    let place = manager.view(|view| membership::last_place(view, &asked.network))?;
-    let LastPlace { node, id, ours } = place.ok_or_else(no_endpoint)?;
-    let call = asked.call(&id, asked.body.clone());
-    let answer = nodes::host(proxy, &node)?.call(call).await;
-    let answer = answer.map_err(from_engine)?;
-    let Some(network) = ours else {
-        return Ok(reply::passed_on(answer));
+    let place = manager.view(|view| membership::last_place(view, &request.network))?;
+    let LastPlace { node, id, managed } = place.ok_or_else(no_endpoint)?;
+    let call = request.call(&id, request.body.clone());
+    let response = nodes::host(proxy, &node)?.call(call).await;
+    let response = response.map_err(from_engine)?;
+    let Some(network) = managed else {
+        return Ok(reply::pass_through(response));
     };
-    told_by_name(answer, &id, &network.name).map_err(|error| {
+    with_network_name(response, &id, &network.name).map_err(|error| {
         let is_gone = error.status == StatusCode::NOT_FOUND;
         if is_gone { no_endpoint() } else { error }
     })
 }
 
 /// Commits a disconnect from a cluster network, to be applied when the container's node returns.
-async fn leave_later(
+async fn defer_disconnect(
     proxy: &Proxy,
-    asked: &Asked,
+    request: &EndpointRequest,
     host: &Host,
     placement: Option<Arc<Placement>>,
 ) -> Outcome {
     let (manager, down) = (&proxy.manager, down(host));
-    let left = manager.view(|view| membership::left_later(view, &asked.network, placement, down));
+    let left = manager
+        .view(|view| membership::deferred_disconnect(view, &request.network, placement, down));
     let (placement, network) = left?;
-    let later = manager.leave_network_later(network, &placement, &asked.caller);
+    let later = manager.leave_network_later(network, &placement, &request.caller);
     later.await.map_err(from_manager)?;
     Ok(reply::status(StatusCode::OK))
 }
 
 /// Passes an engine's response through. In errors, replaces the engine's network ID, which clients never see, with the
 /// name.
-fn told_by_name(answer: EngineReply, engine_id: &str, name: &str) -> Outcome {
-    match membership::told_by_name(answer.status, &answer.message(), engine_id, name) {
+fn with_network_name(response: EngineReply, engine_id: &str, name: &str) -> Outcome {
+    match membership::with_network_name(response.status, &response.message(), engine_id, name) {
         Some(error) => Err(error),
-        None => Ok(reply::passed_on(answer)),
+        None => Ok(reply::pass_through(response)),
     }
 }
 
@@ -285,6 +297,6 @@ fn told_by_name(answer: EngineReply, engine_id: &str, name: &str) -> Outcome {
 fn down(host: &Host) -> ApiError {
     let down = host.ready().err().map(from_engine);
     down.unwrap_or_else(|| {
-        ApiError::unavailable(format!("node {} was lost for a moment", host.info.name))
+        ApiError::unavailable(format!("node {} was briefly unreachable", host.info.name))
     })
 }

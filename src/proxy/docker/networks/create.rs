@@ -7,7 +7,7 @@ use api_compat::route::Operation;
 use flotilla_engine::ListKind;
 use http::StatusCode;
 
-use super::{driver, new_network, passes_through};
+use super::{driver, new_network, pass_through_host};
 use crate::Proxy;
 use crate::docker::projects;
 use crate::forward::exchange::Exchange;
@@ -19,13 +19,13 @@ const SWARM_SCOPE_WARNING: &str =
 
 /// Records a network. Its first container binds it to a node, unless it is created as `node/name`.
 pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
-    let alone = passes_through(proxy);
+    let alone = pass_through_host(proxy);
     let body = match &alone {
         Some(_) => exchange.read_body().await?,
         None => exchange.read_json().await?,
     };
     // Needed even with one engine: a network with internal labels would be mistaken for a cluster network.
-    for (label, _) in Create::read(&body).iter().flat_map(|asked| &asked.labels) {
+    for (label, _) in Create::read(&body).iter().flat_map(|create| &create.labels) {
         labels::check_of_network(label)?;
     }
     let manager = &proxy.manager;
@@ -38,9 +38,9 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     // An engine would refuse any overlay network because it is not in a swarm, and hide the real error.
     let crosses_hosts = names_overlay_driver(&body)
         || Create::read(&body)
-            .is_ok_and(|asked| manager.view(|view| driver::crosses_hosts(view, &asked, &body)));
+            .is_ok_and(|create| manager.view(|view| driver::crosses_hosts(view, &create, &body)));
     if let Some(host) = alone.filter(|_| !crosses_hosts) {
-        let exchange = exchange.again(body);
+        let exchange = exchange.with_body(body);
         let target = with_query(Operation::NetworkCreate.target(&[]), exchange.raw_query());
         let reply = forward(&host, &target, exchange).await?;
         if reply.status().is_success() {
@@ -49,16 +49,16 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         return Ok(reply);
     }
     if proxy.fleet.hosts().is_empty() {
-        return Err(nodes::nobody(proxy));
+        return Err(nodes::no_node_error(proxy));
     }
-    let asked = Create::read(&body)?;
+    let create = Create::read(&body)?;
     let managers = manager.manager_addresses();
-    let place = manager.view(|view| new_network::place(view, &managers, &asked, crosses_hosts))?;
-    projects::check_single_project(proxy, asked.label(labels::GROUP))?;
-    let new = manager.view(|view| new_network::record(view, &asked, place, &body))?;
+    let place = manager.view(|view| new_network::place(view, &managers, &create, crosses_hosts))?;
+    projects::check_single_project(proxy, create.label(labels::GROUP))?;
+    let new = manager.view(|view| new_network::record(view, &create, place, &body))?;
     let request = exchange.attempt.request;
-    let made = manager.create_network(new, request, &exchange.peer.caller);
-    let id = made.await.map_err(from_manager)?;
-    let made = format!("{{\"Id\":\"{id}\",\"Warning\":\"{warning}\"}}\n");
-    Ok(reply::json(StatusCode::CREATED, made))
+    let created = manager.create_network(new, request, &exchange.peer.caller);
+    let id = created.await.map_err(from_manager)?;
+    let created = format!("{{\"Id\":\"{id}\",\"Warning\":\"{warning}\"}}\n");
+    Ok(reply::json(StatusCode::CREATED, created))
 }

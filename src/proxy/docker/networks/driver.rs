@@ -16,26 +16,26 @@ use flotilla_planner::view::{View, WantedOverlay};
 use super::overlay::wanted;
 
 /// Prefix length of the smallest subnet that becomes an overlay network by default.
-const SMALLEST: u8 = 20;
+const MAX_DEFAULT_PREFIX: u8 = 20;
 
-pub(super) fn crosses_hosts(view: &View<'_>, asked: &Create<'_>, body: &[u8]) -> bool {
-    if !asked.driver.is_empty() {
-        return asked.driver == DRIVER;
+pub(super) fn crosses_hosts(view: &View<'_>, create: &Create<'_>, body: &[u8]) -> bool {
+    if !create.driver.is_empty() {
+        return create.driver == DRIVER;
     }
     let is_default = view.policy().default_network_driver == NetworkDriver::Overlay;
     // Smaller subnets leave each node too few addresses compared with a plain bridge.
-    let has_room = |wanted: WantedOverlay| {
+    let is_large_enough = |wanted: WantedOverlay| {
         let subnet = wanted.subnet;
-        subnet.is_none_or(|subnet| subnet.bits() <= SMALLEST)
+        subnet.is_none_or(|subnet| subnet.bits() <= MAX_DEFAULT_PREFIX)
     };
     is_default
-        && !names_node(view, asked)
+        && !names_node(view, create)
         && !has_bridge_options(body)
-        && wanted(body).is_ok_and(has_room)
+        && wanted(body).is_ok_and(is_large_enough)
 }
 
-fn names_node(view: &View<'_>, asked: &Create<'_>) -> bool {
-    let node = asked.name.split_once('/').map(|(node, _)| node);
+fn names_node(view: &View<'_>, create: &Create<'_>) -> bool {
+    let node = create.name.split_once('/').map(|(node, _)| node);
     node.is_some_and(|node| view.inventory.node_called(node).is_some())
 }
 
@@ -48,17 +48,17 @@ mod tests {
     use flotilla_planner::view::testing::World;
     use flotilla_state::{Command, NEWER_SETTINGS};
 
-    fn crosses(world: &World, body: &Value) -> bool {
+    fn uses_overlay(world: &World, body: &Value) -> bool {
         let body = body.to_string();
-        let asked = Create::read(body.as_bytes()).expect("a create");
-        world.view(|view| crosses_hosts(view, &asked, body.as_bytes()))
+        let create = Create::read(body.as_bytes()).expect("a create");
+        world.view(|view| crosses_hosts(view, &create, body.as_bytes()))
     }
 
     #[test]
-    fn a_network_without_a_driver_crosses_hosts_if_the_cluster_says_so() {
+    fn network_without_a_driver_uses_the_cluster_default() {
         let mut world = World::new(2);
         let plain = json!({"Name": "app_default", "Labels": {"a": "b"}});
-        assert!(!crosses(&world, &plain));
+        assert!(!uses_overlay(&world, &plain));
         world.apply(Command::RaiseFeatureLevel {
             level: NEWER_SETTINGS,
         });
@@ -74,7 +74,7 @@ mod tests {
             subnet(json!({"Subnet": "172.28.0.0/16"})),
             option("com.docker.network.driver.mtu"),
         ] {
-            assert!(crosses(&world, &body), "{body}");
+            assert!(uses_overlay(&world, &body), "{body}");
         }
         for body in [
             json!({"Name": "a", "Driver": "bridge"}),
@@ -85,7 +85,7 @@ mod tests {
             subnet(json!({"Subnet": "172.28.0.0/24"})),
             option("com.docker.network.bridge.name"),
         ] {
-            assert!(!crosses(&world, &body), "{body}");
+            assert!(!uses_overlay(&world, &body), "{body}");
         }
     }
 }

@@ -9,26 +9,30 @@ use api_compat::network_list::{is_builtin, merge_builtin};
 use flotilla_engine::EngineCall;
 use http::StatusCode;
 
-use super::lookup::{Meant, Place, find_to_show, its_place, not_found};
+use super::lookup::{Place, ResolvedNetwork, find_for_inspect, locate, not_found};
 use super::overlay;
-use super::rows::{not_there, unreadable};
+use super::rows::{parse_error, render_record};
 use crate::Proxy;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, from_engine};
 use crate::forward::{fan_out, forward, nodes, with_query};
 
 /// Timeout for fetching the endpoints of a node's builtin network.
-const INSPECT_PATIENCE: Duration = Duration::from_secs(2);
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let reference = exchange.name().to_owned();
-    let meant = proxy.manager.view(|view| find_to_show(view, &reference));
-    let places = match meant? {
-        Meant::Cluster(network) if network.crosses_hosts() => {
+    let resolved = proxy
+        .manager
+        .view(|view| find_for_inspect(view, &reference));
+    let places = match resolved? {
+        ResolvedNetwork::Cluster(network) if network.crosses_hosts() => {
             return overlay::inspect(proxy, exchange, &network).await;
         }
-        Meant::Cluster(network) => return inspect_ours(proxy, exchange, &network).await,
-        Meant::Engines(places) => places,
+        ResolvedNetwork::Cluster(network) => {
+            return inspect_managed(proxy, exchange, &network).await;
+        }
+        ResolvedNetwork::Engines(places) => places,
     };
     let Some(place) = places.first() else {
         return Err(not_found(&reference));
@@ -48,7 +52,7 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
 }
 
 /// Inspects a cluster network: its engine's response with the cluster's ID, or its record if it is not on a node yet.
-async fn inspect_ours(
+async fn inspect_managed(
     proxy: &Proxy,
     exchange: Exchange,
     network: &flotilla_model::Network,
@@ -57,19 +61,19 @@ async fn inspect_ours(
     if !matches!(&*scope, "" | "local") {
         return Err(not_found(exchange.name()));
     }
-    let unreadable = |error| unreadable(network, &error);
-    if let Some((node, id)) = proxy.manager.view(|view| its_place(view, network)) {
+    let parse_error = |error| parse_error(network, &error);
+    if let Some((node, id)) = proxy.manager.view(|view| locate(view, network)) {
         let path = exchange.route.operation.target(&[&id.to_string()]);
         let call = EngineCall::get(with_query(path, exchange.raw_query())).at(exchange.version);
-        let answer = nodes::host(proxy, &node)?.call(call).await;
-        let answer = answer.map_err(from_engine)?;
-        if answer.status.is_success() {
-            let view = View::parse(&answer.body).map_err(unreadable)?;
-            let json = with_our_id(view, network.id).map_err(unreadable)?;
+        let response = nodes::host(proxy, &node)?.call(call).await;
+        let response = response.map_err(from_engine)?;
+        if response.status.is_success() {
+            let view = View::parse(&response.body).map_err(parse_error)?;
+            let json = with_our_id(view, network.id).map_err(parse_error)?;
             return Ok(reply::json(StatusCode::OK, json));
         }
-        if answer.status != StatusCode::NOT_FOUND {
-            return Ok(reply::passed_on(answer));
+        if response.status != StatusCode::NOT_FOUND {
+            return Ok(reply::pass_through(response));
         }
     }
     let bound = network.node().and_then(|node| proxy.fleet.host(&node));
@@ -77,7 +81,7 @@ async fn inspect_ours(
         // The network may be there, but has not been observed since the manager started.
         host.ready().map_err(from_engine)?;
     }
-    let json = not_there(network).map_err(unreadable)?;
+    let json = render_record(network).map_err(parse_error)?;
     Ok(reply::json(StatusCode::OK, json))
 }
 
@@ -90,13 +94,16 @@ async fn inspect_builtin(proxy: &Proxy, exchange: Exchange, places: &[Place]) ->
     );
     let call = EngineCall::get(target).at(exchange.version);
     let ids: Vec<_> = places.iter().map(|place| place.node.id).collect();
-    let asked = fan_out::ask(proxy.fleet.hosts_of(&ids), &call, INSPECT_PATIENCE).await;
-    let (answers, missing) = asked.merge()?;
-    if answers.is_empty() {
+    let results = fan_out::send(proxy.fleet.hosts_of(&ids), &call, INSPECT_TIMEOUT).await;
+    let (responses, missing) = results.merge()?;
+    if responses.is_empty() {
         return Err(not_found(exchange.name()));
     }
-    let said: Vec<&[u8]> = answers.iter().map(|(_, answer)| &*answer.body).collect();
-    let merged = merge_builtin(&said)
+    let bodies: Vec<&[u8]> = responses
+        .iter()
+        .map(|(_, response)| &*response.body)
+        .collect();
+    let merged = merge_builtin(&bodies)
         .map_err(|error| ApiError::internal(format!("network {name}: {error}")))?;
     let mut reply = reply::json(StatusCode::OK, merged);
     missing.mark(&mut reply);

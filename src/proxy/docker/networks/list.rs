@@ -7,7 +7,7 @@ use api_compat::version::ApiVersion;
 use flotilla_engine::EngineCall;
 use http::StatusCode;
 
-use super::{passes_through, rows};
+use super::{pass_through_host, rows};
 use crate::Proxy;
 use crate::docker::list_refresh;
 use crate::forward::exchange::Exchange;
@@ -21,24 +21,24 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let wanted = NetworkQuery::parse(&query)?;
     let query = engines_query(&query, wanted.filters());
     let call = EngineCall::get(with_query("/networks".to_owned(), &query)).at(exchange.version);
-    if let Some(host) = passes_through(proxy)
+    if let Some(host) = pass_through_host(proxy)
         && wanted.wants_node(host.info.name.as_str(), &host.info.id.to_string())
-        && let Ok(answer) = host.call(call.clone()).await
+        && let Ok(response) = host.call(call.clone()).await
     {
-        return Ok(reply::passed_on(answer));
+        return Ok(reply::pass_through(response));
     }
-    let silent = nodes::silent(proxy);
+    let unreachable = nodes::unreachable(proxy);
     let mut lists = vec![proxy.manager.view(rows::gather)];
     // Below API version 1.28, lists name the containers in each network.
     if wanted.asks_for_use() || exchange.version < ApiVersion::new(1, 28) {
         let read = |body: &[u8]| serde_json::from_slice(body).map(Arc::new);
-        let fresh = list_refresh::ask(proxy, lists[0].clone(), call, read).await;
+        let fresh = list_refresh::fetch(proxy, lists[0].clone(), call, read).await;
         lists.insert(0, fresh);
     }
     let body = proxy
         .manager
         .view(|view| rows::list(view, &wanted, &lists))?;
     let mut reply = reply::json(StatusCode::OK, body);
-    nodes::mark_silent(&silent, &mut reply);
+    nodes::mark_unreachable(&unreachable, &mut reply);
     Ok(reply)
 }

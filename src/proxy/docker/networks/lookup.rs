@@ -10,7 +10,7 @@ use flotilla_model::NetworkId;
 use flotilla_model::inventory::NodeInfo;
 use flotilla_planner::view::{View, called};
 
-use super::rows::{gather, networks, ours};
+use super::rows::{gather, managed, networks};
 
 /// One network on one node.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub(super) struct Place {
 
 /// The network that a reference names.
 #[derive(Debug)]
-pub(super) enum Meant {
+pub(super) enum ResolvedNetwork {
     /// A cluster network.
     Cluster(Arc<flotilla_model::Network>),
     /// An unmanaged network. It has several locations only if it is builtin or has the same ID on several nodes. Ready
@@ -31,13 +31,13 @@ pub(super) enum Meant {
 }
 
 /// Resolves an ID, a name, `node/name` or an ID prefix.
-pub(super) fn find(view: &View<'_>, reference: &str) -> Result<Meant, ApiError> {
+pub(super) fn find(view: &View<'_>, reference: &str) -> Result<ResolvedNetwork, ApiError> {
     if let Some(network) = called(view.cluster, reference) {
-        return Ok(Meant::Cluster(Arc::clone(network)));
+        return Ok(ResolvedNetwork::Cluster(Arc::clone(network)));
     }
     let gathered = gather(view);
-    let ours = ours(view, std::slice::from_ref(&gathered))?;
-    let all = networks(view.settings.cluster, &gathered, &ours);
+    let managed = managed(view, std::slice::from_ref(&gathered))?;
+    let all = networks(view.settings.cluster, &gathered, &managed);
     let is_node = |text: &str, node: usize| {
         let node = gathered.nodes.get(node);
         node.is_some_and(|node| node.info.is(text))
@@ -46,23 +46,27 @@ pub(super) fn find(view: &View<'_>, reference: &str) -> Result<Meant, ApiError> 
         Found::None => Err(not_found(reference)),
         Found::One(found) => {
             if let Some(id) = found.iter().find(|n| n.of_cluster).map(|n| &n.id) {
-                let network = ours.iter().find(|own| own.network.id.to_string() == **id);
+                let network = managed
+                    .iter()
+                    .find(|own| own.network.id.to_string() == **id);
                 let network = network.ok_or_else(|| not_found(reference))?;
-                return Ok(Meant::Cluster(Arc::clone(&network.network)));
+                return Ok(ResolvedNetwork::Cluster(Arc::clone(&network.network)));
             }
             let places = found.into_iter().map(|network| Place {
                 node: Arc::clone(&gathered.nodes[network.node].info),
                 id: network.id.to_string(),
                 name: network.name.to_string(),
             });
-            Ok(Meant::Engines(places.collect()))
+            Ok(ResolvedNetwork::Engines(places.collect()))
         }
         Found::SameName(found) => {
             let names = gathered.names();
-            let ways = found.iter().map(|network| names[network.node]);
-            let ways: Vec<_> = ways.map(|node| format!("{node}/{reference}")).collect();
-            let way_out = format!(": use {} or an ID", ways.join(", "));
-            Err(ambiguous(reference, found.len(), "name", &way_out))
+            let alternatives = found.iter().map(|network| names[network.node]);
+            let alternatives: Vec<_> = alternatives
+                .map(|node| format!("{node}/{reference}"))
+                .collect();
+            let hint = format!(": use {} or an ID", alternatives.join(", "));
+            Err(ambiguous(reference, found.len(), "name", &hint))
         }
         Found::SamePrefix(count) => Err(ambiguous(reference, count, "ID prefix", "")),
     }
@@ -77,9 +81,9 @@ pub(crate) fn find_for_service(view: &View<'_>, reference: &str) -> Result<Strin
         )))
     };
     match find(view, reference)? {
-        Meant::Cluster(network) if network.crosses_hosts() => Ok(network.id.to_string()),
-        Meant::Cluster(network) => of_one_host(&network.name),
-        Meant::Engines(places) => match places.first().map(|place| &*place.name) {
+        ResolvedNetwork::Cluster(network) if network.crosses_hosts() => Ok(network.id.to_string()),
+        ResolvedNetwork::Cluster(network) => of_one_host(&network.name),
+        ResolvedNetwork::Engines(places) => match places.first().map(|place| &*place.name) {
             Some(name @ ("bridge" | "host" | "none")) => Ok(name.to_owned()),
             name => of_one_host(name.unwrap_or(reference)),
         },
@@ -87,10 +91,13 @@ pub(crate) fn find_for_service(view: &View<'_>, reference: &str) -> Result<Strin
 }
 
 /// Resolves a network for an inspect. An ambiguous name resolves to the network on its Compose project's node.
-pub(super) fn find_to_show(view: &View<'_>, reference: &str) -> Result<Meant, ApiError> {
+pub(super) fn find_for_inspect(
+    view: &View<'_>,
+    reference: &str,
+) -> Result<ResolvedNetwork, ApiError> {
     find(view, reference).or_else(|error| {
         let its_own = with_its_project(view, reference).ok_or(error)?;
-        Ok(Meant::Engines(vec![its_own]))
+        Ok(ResolvedNetwork::Engines(vec![its_own]))
     })
 }
 
@@ -116,7 +123,7 @@ fn with_its_project(view: &View<'_>, name: &str) -> Option<Place> {
 }
 
 /// Returns the node that has a cluster network, and the engine's ID for it.
-pub(super) fn its_place(
+pub(super) fn locate(
     view: &View<'_>,
     network: &flotilla_model::Network,
 ) -> Option<(Arc<NodeInfo>, NetworkId)> {
@@ -132,9 +139,9 @@ pub(super) fn not_found(reference: &str) -> ApiError {
     ApiError::not_found(format!("network {reference} not found"))
 }
 
-fn ambiguous(reference: &str, count: usize, by: &str, way_out: &str) -> ApiError {
+fn ambiguous(reference: &str, count: usize, by: &str, hint: &str) -> ApiError {
     ApiError::bad_parameter(format!(
-        "{count} matches found based on {by}: network {reference} is ambiguous{way_out}"
+        "{count} matches found based on {by}: network {reference} is ambiguous{hint}"
     ))
 }
 
@@ -176,10 +183,10 @@ mod tests {
         world
     }
 
-    fn said(found: Result<Meant, ApiError>) -> String {
+    fn describe(found: Result<ResolvedNetwork, ApiError>) -> String {
         match found {
-            Ok(Meant::Cluster(network)) => format!("cluster {}", network.name),
-            Ok(Meant::Engines(places)) => {
+            Ok(ResolvedNetwork::Cluster(network)) => format!("cluster {}", network.name),
+            Ok(ResolvedNetwork::Engines(places)) => {
                 let places = places.iter();
                 let places = places.map(|place| format!("{}/{}", place.node.name, place.id));
                 places.collect::<Vec<_>>().join(" ")
@@ -189,11 +196,11 @@ mod tests {
     }
 
     #[test]
-    fn a_reference_names_a_network_of_the_cluster_or_of_engines() {
+    fn reference_resolves_to_a_managed_or_unmanaged_network() {
         let world = world();
         let check = |reference: &str, expected: &str| {
             let found = world.view(|view| find(view, reference));
-            assert_eq!(said(found), expected, "{reference}");
+            assert_eq!(describe(found), expected, "{reference}");
         };
         check("front", "cluster front");
         check("host2/front", "cluster front");
@@ -210,9 +217,9 @@ mod tests {
     }
 
     #[test]
-    fn services_are_in_networks_that_cross_hosts() {
+    fn services_require_overlay_or_builtin_networks() {
         let world = world();
-        let said = |reference: &str| {
+        let describe = |reference: &str| {
             let found = world.view(|view| find_for_service(view, reference));
             found.unwrap_or_else(|error| error.message)
         };
@@ -222,30 +229,30 @@ mod tests {
                  those created with the overlay driver."
             )
         };
-        assert_eq!(said("bridge"), "bridge");
-        assert_eq!(said("b1"), "bridge");
-        assert_eq!(said("front"), refused("front"));
-        assert_eq!(said("f3"), refused("other"));
-        assert_eq!(said("nothing"), "network nothing not found");
+        assert_eq!(describe("bridge"), "bridge");
+        assert_eq!(describe("b1"), "bridge");
+        assert_eq!(describe("front"), refused("front"));
+        assert_eq!(describe("f3"), refused("other"));
+        assert_eq!(describe("nothing"), "network nothing not found");
     }
 
     #[test]
-    fn a_network_to_show_may_be_known_by_its_project() {
+    fn inspect_disambiguates_by_compose_project() {
         let world = world();
         let check = |reference: &str, expected: &str| {
-            let found = world.view(|view| find_to_show(view, reference));
-            assert!(said(found).starts_with(expected), "{reference}");
+            let found = world.view(|view| find_for_inspect(view, reference));
+            assert!(describe(found).starts_with(expected), "{reference}");
         };
         check("own", "host2/f2");
         check("other", "2 matches found");
     }
 
     #[test]
-    fn the_engine_of_its_node_knows_a_network_by_another_id() {
+    fn managed_network_has_a_different_engine_id() {
         let world = world();
         let place = world.view(|view| {
-            let network = view.cluster.network(network(1)).expect("there");
-            its_place(view, network)
+            let network = view.cluster.network(network(1)).expect("exists");
+            locate(view, network)
         });
         let (host, id) = place.expect("a place");
         assert_eq!((host.id, id), (node(2), network(0x81)));

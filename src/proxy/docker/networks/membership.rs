@@ -14,13 +14,13 @@ use flotilla_planner::view::View;
 use flotilla_state::Refusal;
 use http::StatusCode;
 
-use super::lookup::{Meant, find, its_place};
+use super::lookup::{ResolvedNetwork, find, locate};
 use super::rows::{gather, networks};
 use crate::forward::reply::from_manager;
 
 /// Returns an unmanaged network's ID on the container's engine. An unknown reference is returned unchanged, so that the
 /// engine reports the error.
-pub(super) fn id_for_its_engine(
+pub(super) fn engine_network_id(
     view: &View<'_>,
     reference: &str,
     container: &Container,
@@ -48,7 +48,8 @@ pub(super) fn id_for_its_engine(
     let name = container.name();
     Err(ApiError::conflict(format!(
         "container {name} is on node {}, and network {reference} is only on {}: a network of one host cannot reach \
-         another; connect it to a network of its own node, or make it again there: docker run --name {name} --network {}/{} ...",
+         another; connect it to a network of its own node, or recreate it there: docker run --name {name} --network \
+         {}/{} ...",
         container.host.name,
         elsewhere.join(" and "),
         elsewhere[0],
@@ -57,10 +58,10 @@ pub(super) fn id_for_its_engine(
 }
 
 /// Returns true if the container is listed with the network.
-pub(super) fn is_in(container: &Container, network: &Meant) -> bool {
+pub(super) fn is_in(container: &Container, network: &ResolvedNetwork) -> bool {
     let places = match network {
-        Meant::Cluster(network) => return container.networks.contains(&network.id),
-        Meant::Engines(places) => places,
+        ResolvedNetwork::Cluster(network) => return container.networks.contains(&network.id),
+        ResolvedNetwork::Engines(places) => places,
     };
     let mut item = Vec::new();
     container.render(&mut item, ApiVersion::MAX, "", "");
@@ -74,8 +75,8 @@ pub(super) fn is_in(container: &Container, network: &Meant) -> bool {
 pub(super) fn warning(container: &Container, network: &Network) -> String {
     let (name, network) = (container.name(), &network.name);
     format!(
-        "container {name} reaches all addresses of network {network}, but finds no names of other hosts: recreate it with \
-         --network {network}"
+        "container {name} reaches all addresses of network {network}, but cannot resolve names on other hosts: \
+         recreate it with --network {network}"
     )
 }
 
@@ -85,40 +86,40 @@ pub(super) struct LastPlace {
     /// The engine's ID for the network.
     pub(super) id: String,
     /// The network's record, unless it is unmanaged.
-    pub(super) ours: Option<Arc<Network>>,
+    pub(super) managed: Option<Arc<Network>>,
 }
 
 /// Finds the engine that may have a removed container's endpoint. Returns `None` if the network is not on any node.
 pub(super) fn last_place(view: &View<'_>, reference: &str) -> Result<Option<LastPlace>, ApiError> {
     Ok(match find(view, reference)? {
-        Meant::Cluster(network) => its_place(view, &network).map(|(node, id)| LastPlace {
+        ResolvedNetwork::Cluster(network) => locate(view, &network).map(|(node, id)| LastPlace {
             node,
             id: id.to_string(),
-            ours: Some(network),
+            managed: Some(network),
         }),
-        Meant::Engines(places) => places.into_iter().next().map(|place| LastPlace {
+        ResolvedNetwork::Engines(places) => places.into_iter().next().map(|place| LastPlace {
             node: place.node,
             id: place.id,
-            ours: None,
+            managed: None,
         }),
     })
 }
 
 /// Returns the placement and network for a deferred disconnect. Both must be managed by the cluster. `down` is the
 /// node's error.
-pub(super) fn left_later(
+pub(super) fn deferred_disconnect(
     view: &View<'_>,
     reference: &str,
     placement: Option<Arc<Placement>>,
     down: ApiError,
 ) -> Result<(Arc<Placement>, NetworkId), ApiError> {
     let Some(placement) = placement else {
-        let way_out = "only what the cluster made can be cut off later";
-        return Err(with_way_out(down, way_out));
+        let hint = "only managed containers can be disconnected later";
+        return Err(with_hint(down, hint));
     };
-    let Meant::Cluster(network) = find(view, reference)? else {
-        let way_out = "only from networks of the cluster can it be cut off later";
-        return Err(with_way_out(down, way_out));
+    let ResolvedNetwork::Cluster(network) = find(view, reference)? else {
+        let hint = "only cluster networks support a deferred disconnect";
+        return Err(with_hint(down, hint));
     };
     if !placement.networks.contains(&network.id) {
         let container = placement.container.map(|id| id.to_string());
@@ -129,21 +130,21 @@ pub(super) fn left_later(
 }
 
 /// Adds a hint to the error for a disconnect on a down node.
-pub(super) fn cannot_leave_now(down: ApiError, is_of_cluster: bool) -> ApiError {
-    let way_out = match is_of_cluster {
-        true => "with force (-f) it is cut off when the node is back",
+pub(super) fn disconnect_error(down: ApiError, is_of_cluster: bool) -> ApiError {
+    let hint = match is_of_cluster {
+        true => "with force (-f) it is disconnected when the node is back",
         false => "try again when the node is back",
     };
-    with_way_out(down, way_out)
+    with_hint(down, hint)
 }
 
-fn with_way_out(error: ApiError, way_out: &str) -> ApiError {
-    let message = format!("{}: {way_out}", error.message);
+fn with_hint(error: ApiError, hint: &str) -> ApiError {
+    let message = format!("{}: {hint}", error.message);
     ApiError { message, ..error }
 }
 
 /// Replaces the engine's network ID in an error with the name. Returns `None` if the ID does not occur.
-pub(super) fn told_by_name(
+pub(super) fn with_network_name(
     status: StatusCode,
     message: &str,
     engine_id: &str,
@@ -165,7 +166,7 @@ pub(super) fn not_connected(container: &dyn Display, network: &str) -> ApiError 
 
 /// Returns the error of a container that cannot join a network. If the network is on another node, the error ends with
 /// the command to type.
-pub(super) fn cannot_join(
+pub(super) fn connect_error(
     error: flotilla_control::Error,
     container: &str,
     network: &str,
@@ -179,7 +180,7 @@ pub(super) fn cannot_join(
         return error;
     }
     let message = format!(
-        "{}; make {container} again there: docker run --name {container} --network {network} ...",
+        "{}; recreate {container} there: docker run --name {container} --network {network} ...",
         error.message
     );
     ApiError { message, ..error }
@@ -194,7 +195,7 @@ mod tests {
     use flotilla_state::Command;
 
     #[test]
-    fn an_engine_is_asked_about_its_own_network() {
+    fn network_resolves_to_its_id_on_the_containers_node() {
         let mut world = World::new(2);
         let bridge = |id: &str| json!({"Id": id, "Name": "bridge"});
         let own = |id: &str, name: &str| json!({"Id": id, "Name": name});
@@ -208,9 +209,9 @@ mod tests {
         );
         let web = world.lists_container(1, &json!({"Id": "c".repeat(64), "Names": ["/web"]}));
         let check = |reference: &str, expected: &str| {
-            let id = world.view(|view| id_for_its_engine(view, reference, &web));
-            let said = id.unwrap_or_else(|error| error.message);
-            assert!(said.starts_with(expected), "{reference}: {said}");
+            let id = world.view(|view| engine_network_id(view, reference, &web));
+            let actual = id.unwrap_or_else(|error| error.message);
+            assert!(actual.starts_with(expected), "{reference}: {actual}");
         };
         check("both", "f1");
         check("here", "f2");
@@ -224,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_leaves_later_only_what_it_is_in() {
+    fn deferred_disconnect_requires_a_managed_endpoint() {
         let mut world = World::new(1);
         for (number, name) in [(1, "front"), (2, "back")] {
             world.apply(Command::AddNetwork {
@@ -240,14 +241,15 @@ mod tests {
         let web = world.reserves(1, "web", &[1], &[]);
         let check = |reference: &str, placement: Option<&Arc<Placement>>, expected: &str| {
             let down = ApiError::unavailable("node host1 is down");
-            let left = world.view(|view| left_later(view, reference, placement.cloned(), down));
-            let said = match left {
+            let left =
+                world.view(|view| deferred_disconnect(view, reference, placement.cloned(), down));
+            let actual = match left {
                 Ok((placement, left)) => {
                     format!("{} leaves {}", placement.name, left == network(1))
                 }
                 Err(error) => error.message,
             };
-            assert_eq!(said, expected, "{reference}");
+            assert_eq!(actual, expected, "{reference}");
         };
         check("front", Some(&web), "web leaves true");
         check(
@@ -257,21 +259,21 @@ mod tests {
         );
         check("none", Some(&web), "network none not found");
         let only = "node host1 is down: only";
-        let networks = "from networks of the cluster can it be cut off later";
+        let networks = "cluster networks support a deferred disconnect";
         check("own", Some(&web), &format!("{only} {networks}"));
         check(
             "front",
             None,
-            &format!("{only} what the cluster made can be cut off later"),
+            &format!("{only} managed containers can be disconnected later"),
         );
     }
 
     #[test]
-    fn the_engines_own_id_of_a_network_is_told_to_nobody() {
+    fn errors_hide_the_engines_network_id() {
         let check = |status: StatusCode, message: &str, expected: &str| {
-            let told = told_by_name(status, message, "0a1b", "front");
-            let told = told.map_or("passed on".to_owned(), |error| error.message);
-            assert_eq!(told, expected);
+            let actual = with_network_name(status, message, "0a1b", "front");
+            let actual = actual.map_or("passed on".to_owned(), |error| error.message);
+            assert_eq!(actual, expected);
         };
         let missing = StatusCode::NOT_FOUND;
         check(missing, "network 0a1b not found", "network front not found");
@@ -285,16 +287,16 @@ mod tests {
     }
 
     #[test]
-    fn a_container_on_another_node_is_to_be_made_again() {
+    fn connect_error_on_another_node_suggests_recreating() {
         let elsewhere = flotilla_control::Error::Refused(Refusal::NetworkElsewhere {
             network: "front".to_owned(),
             bound: "host1".to_owned(),
             node: "host2".parse().expect("a name"),
         });
-        let error = cannot_join(elsewhere, "web", "front");
-        let way_out = "; make web again there: docker run --name web --network front ...";
-        assert!(error.message.ends_with(way_out), "{error}");
+        let error = connect_error(elsewhere, "web", "front");
+        let hint = "; recreate web there: docker run --name web --network front ...";
+        assert!(error.message.ends_with(hint), "{error}");
         let busy = flotilla_control::Error::Conflict("busy".to_owned());
-        assert_eq!(cannot_join(busy, "web", "front").message, "busy");
+        assert_eq!(connect_error(busy, "web", "front").message, "busy");
     }
 }

@@ -44,7 +44,7 @@ pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
         Operation::NetworkList => list::list(proxy, exchange).await,
         Operation::NetworkCreate => create::create(proxy, exchange).await,
         Operation::NetworkConnect | Operation::NetworkDisconnect => {
-            crate::docker::networks::connect::join_or_leave(proxy, exchange).await
+            crate::docker::networks::connect::connect_or_disconnect(proxy, exchange).await
         }
         Operation::NetworkRemove => remove::remove(proxy, exchange).await,
         Operation::NetworkPrune => prune::prune(proxy, exchange).await,
@@ -67,15 +67,17 @@ pub(crate) fn id_of(proxy: &Proxy, reference: &str) -> Option<String> {
         .view(|view| crate::docker::networks::lookup::find(view, reference))
         .ok()?
     {
-        crate::docker::networks::lookup::Meant::Cluster(network) => Some(network.id.to_string()),
-        crate::docker::networks::lookup::Meant::Engines(places) => {
+        crate::docker::networks::lookup::ResolvedNetwork::Cluster(network) => {
+            Some(network.id.to_string())
+        }
+        crate::docker::networks::lookup::ResolvedNetwork::Engines(places) => {
             places.into_iter().next().map(|place| place.id)
         }
     }
 }
 
 /// Returns the engine to forward to if the cluster has one node and no cluster networks.
-fn passes_through(proxy: &Proxy) -> Option<Arc<Host>> {
+fn pass_through_host(proxy: &Proxy) -> Option<Arc<Host>> {
     let only = proxy.fleet.only()?;
     let has_own = proxy.manager.cluster().networks().next().is_some();
     (!has_own).then_some(only)

@@ -28,25 +28,25 @@ pub(super) struct Place<'a> {
 pub(super) fn place<'a>(
     view: &View<'_>,
     managers: &[Ipv4Addr],
-    asked: &'a Create<'_>,
+    create: &'a Create<'_>,
     crosses_hosts: bool,
 ) -> Result<Place<'a>, ApiError> {
-    let pinned = asked
+    let pinned = create
         .name
         .split_once('/')
         .and_then(|(node, name)| Some((view.inventory.node_called(node)?, name)));
     let (node, name) = match pinned {
         Some((node, name)) => (Some(node), name),
-        None => (None, &*asked.name),
+        None => (None, &*create.name),
     };
     check_name(name)?;
-    check_supported(asked)?;
-    check_subnet(view, managers, asked)?;
+    check_supported(create)?;
+    check_subnet(view, managers, create)?;
     if !crosses_hosts {
-        check_driver(view, asked, node)?;
+        check_driver(view, create, node)?;
     } else if node.is_some() {
         return Err(ApiError::bad_parameter(format!(
-            "network {name} crosses hosts, so it cannot be made on one node: leave the node's name out"
+            "network {name} is an overlay network, so it cannot be created on one node: omit the node name"
         )));
     }
     let node = node.map(|node| node.info.id);
@@ -60,7 +60,7 @@ pub(super) fn place<'a>(
 /// Returns the record to commit. Rejects a name that an unmanaged network of an engine has.
 pub(super) fn record(
     view: &View<'_>,
-    asked: &Create<'_>,
+    create: &Create<'_>,
     place: Place<'_>,
     body: &[u8],
 ) -> Result<NewNetwork, ApiError> {
@@ -81,17 +81,18 @@ pub(super) fn record(
     Ok(NewNetwork {
         name: name.to_owned(),
         spec,
-        group: asked.label(labels::GROUP).map(str::to_owned),
+        group: create.label(labels::GROUP).map(str::to_owned),
         node,
         overlay: overlay.transpose()?,
     })
 }
 
-fn check_supported(asked: &Create<'_>) -> Result<(), ApiError> {
-    if asked.is_config {
+fn check_supported(create: &Create<'_>) -> Result<(), ApiError> {
+    if create.is_config {
         return Err(ApiError::not_implemented(
-            "configuration networks are not supported on a cluster endpoint: an engine that makes a network from one refuses \
-             labels, by which the cluster knows its networks; give each network its options and subnets in its own create",
+            "configuration networks are not supported on a cluster endpoint: networks created from one cannot have \
+             labels, which the cluster needs to identify them; give each network its options and subnets in its own \
+             create",
         ));
     }
     Ok(())
@@ -100,10 +101,10 @@ fn check_supported(asked: &Create<'_>) -> Result<(), ApiError> {
 /// Rejects a driver that the node lacks, or that all nodes lack.
 fn check_driver(
     view: &View<'_>,
-    asked: &Create<'_>,
+    create: &Create<'_>,
     node: Option<&Arc<Node>>,
 ) -> Result<(), ApiError> {
-    let driver = &asked.driver;
+    let driver = &create.driver;
     let knows = |node: &Arc<Node>| knows_driver(&node.facts.info, driver);
     let is_known = match node {
         Some(node) => knows(node),
@@ -117,10 +118,10 @@ fn check_driver(
 fn check_subnet(
     view: &View<'_>,
     managers: &[Ipv4Addr],
-    asked: &Create<'_>,
+    create: &Create<'_>,
 ) -> Result<(), ApiError> {
     for address in managers {
-        if let Some(subnet) = asked.subnet_around((*address).into()) {
+        if let Some(subnet) = create.subnet_around((*address).into()) {
             return Err(ApiError::bad_parameter(format!(
                 "subnet {subnet} holds {address}, the address of a manager, which the network would cut off: choose another subnet"
             )));
@@ -131,7 +132,7 @@ fn check_subnet(
         let known = [info.address.as_deref(), info.endpoint.published_address()];
         let numeric = known.into_iter().flatten();
         for address in numeric.filter_map(|address| address.parse().ok()) {
-            if let Some(subnet) = asked.subnet_around(address) {
+            if let Some(subnet) = create.subnet_around(address) {
                 return Err(ApiError::bad_parameter(format!(
                     "subnet {subnet} holds {address}, the address of node {}, which the network would cut off: choose another \
                      subnet",
@@ -173,13 +174,13 @@ mod tests {
         let world = world();
         let check = |body: serde_json::Value, expected: &str| {
             let body = body.to_string();
-            let said = world.view(|view| {
-                let asked = Create::read(body.as_bytes())?;
-                let crosses_hosts = driver::crosses_hosts(view, &asked, body.as_bytes());
-                let place = place(view, &[], &asked, crosses_hosts)?;
-                record(view, &asked, place, body.as_bytes())
+            let actual = world.view(|view| {
+                let create = Create::read(body.as_bytes())?;
+                let crosses_hosts = driver::crosses_hosts(view, &create, body.as_bytes());
+                let place = place(view, &[], &create, crosses_hosts)?;
+                record(view, &create, place, body.as_bytes())
             });
-            let said = match said {
+            let actual = match actual {
                 Ok(new) => {
                     let node = new.node.map_or("any".to_owned(), |node| {
                         world.view(|view| view.node_name(node))
@@ -188,7 +189,7 @@ mod tests {
                 }
                 Err(error) => format!("{} {}", error.status.as_u16(), error.message),
             };
-            assert!(said.starts_with(expected), "{said}");
+            assert!(actual.starts_with(expected), "{actual}");
         };
         let subnet = |subnet: &str| json!({"Name": "a", "IPAM": {"Config": [{"Subnet": subnet}]}});
         check(json!({"Name": "front"}), "front on any");
@@ -214,7 +215,7 @@ mod tests {
         check(json!({"Name": "a", "Driver": "overlay"}), "a on any");
         check(
             json!({"Name": "host1/a", "Driver": "overlay"}),
-            "400 network a crosses hosts",
+            "400 network a is an overlay network",
         );
         check(
             json!({"Name": "a", "Driver": "overlay", "Options": {"encrypted": "true"}}),

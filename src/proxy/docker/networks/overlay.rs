@@ -14,7 +14,7 @@ use flotilla_planner::view::{DEFAULT_MTU, WantedOverlay};
 use http::StatusCode;
 
 use super::lookup::not_found;
-use super::rows::unreadable;
+use super::rows::parse_error;
 use super::services::with_services;
 use crate::Proxy;
 use crate::forward::exchange::Exchange;
@@ -22,7 +22,7 @@ use crate::forward::fan_out;
 use crate::forward::reply::{self, Outcome};
 
 /// Timeout for fetching a node's endpoints.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Parses and validates the address options of a create request.
 pub(super) fn wanted(body: &[u8]) -> Result<WantedOverlay, ApiError> {
@@ -44,8 +44,8 @@ pub(super) fn wanted(body: &[u8]) -> Result<WantedOverlay, ApiError> {
             None => Ok(wanted),
         };
     };
-    let unfit = |error: Indivisible| ApiError::bad_parameter(error.to_string());
-    Division::new(subnet, range).map_err(unfit)?;
+    let too_small = |error: Indivisible| ApiError::bad_parameter(error.to_string());
+    Division::new(subnet, range).map_err(too_small)?;
     Ok(wanted)
 }
 
@@ -56,7 +56,7 @@ pub(super) fn listed(network: &Network, members: &[String]) -> Result<Vec<u8>, A
     let (spec, name) = (network.spec.as_bytes(), &network.name);
     shown_crossing(spec, name, network.id, network.created, subnet, members)
         .map(String::into_bytes)
-        .map_err(|error| unreadable(network, &error))
+        .map_err(|error| parse_error(network, &error))
 }
 
 /// Renders a network with its containers on all nodes.
@@ -73,36 +73,36 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange, network: &Network
     let mut members = Vec::new();
     let mut missing = fan_out::Missing::default();
     if !nodes.is_empty() {
-        let asked = fan_out::ask(proxy.fleet.hosts_of(&nodes), &call, PATIENCE).await;
+        let results = fan_out::send(proxy.fleet.hosts_of(&nodes), &call, TIMEOUT).await;
         // A node may not have created its bridge yet.
-        if let Ok((answers, silent)) = asked.merge() {
-            missing = silent;
-            for (_, answer) in &answers {
+        if let Ok((responses, unreachable)) = results.merge() {
+            missing = unreachable;
+            for (_, response) in &responses {
                 members.extend(proxy.manager.view(|view| {
                     let is_switch = |id: &str| {
                         let id = id.parse().ok();
                         id.is_some_and(|id| view.inventory.switches.contains(&id))
                     };
-                    containers(&answer.body, is_switch)
+                    containers(&response.body, is_switch)
                 }));
             }
         }
     }
-    let mut shown = listed(network, &members)?;
+    let mut body = listed(network, &members)?;
     if exchange.query()?.bool("verbose") {
         let verbose = proxy
             .manager
-            .view(|view| with_services(view, network, &shown));
-        shown = verbose.map_err(|error| unreadable(network, &error))?;
+            .view(|view| with_services(view, network, &body));
+        body = verbose.map_err(|error| parse_error(network, &error))?;
     }
-    let mut reply = reply::json(StatusCode::OK, shown);
+    let mut reply = reply::json(StatusCode::OK, body);
     missing.mark(&mut reply);
     Ok(reply)
 }
 
 /// Returns the members of `Containers` in an engine's response, without switches.
-fn containers(answer: &[u8], is_switch: impl Fn(&str) -> bool) -> Vec<String> {
-    let all = Json::parse(answer)
+fn containers(response: &[u8], is_switch: impl Fn(&str) -> bool) -> Vec<String> {
+    let all = Json::parse(response)
         .ok()
         .and_then(|part| part.get("Containers"));
     let all = all.iter().flat_map(Json::members);
@@ -120,14 +120,14 @@ mod tests {
     fn a_range_needs_a_subnet_that_is_large_enough() {
         let check = |config: &str, expected: &str| {
             let body = format!(r#"{{"IPAM":{{"Config":[{config}]}}}}"#);
-            let said = match wanted(body.as_bytes()) {
+            let actual = match wanted(body.as_bytes()) {
                 Ok(wanted) => wanted
                     .subnet
                     .map(|subnet| subnet.to_string())
                     .unwrap_or_default(),
                 Err(error) => error.message,
             };
-            assert!(said.starts_with(expected), "{config}: {said}");
+            assert!(actual.starts_with(expected), "{config}: {actual}");
         };
         check("", "");
         check(r#"{"Subnet":"10.1.0.0/16"}"#, "10.1.0.0/16");
@@ -141,8 +141,8 @@ mod tests {
 
     #[test]
     fn switches_are_not_among_the_containers() {
-        let answer = br#"{"Containers":{"c1":{"Name":"web"},"s1":{"Name":"flotilla-switch"}}}"#;
-        let found = containers(answer, |id| id == "s1");
+        let response = br#"{"Containers":{"c1":{"Name":"web"},"s1":{"Name":"flotilla-switch"}}}"#;
+        let found = containers(response, |id| id == "s1");
         assert_eq!(found, [r#""c1":{"Name":"web"}"#]);
     }
 }

@@ -6,9 +6,9 @@ use flotilla_engine::ListKind;
 use flotilla_model::Caller;
 use serde::{Deserialize, Serialize};
 
-use super::{passes_through, prune_rules};
+use super::{pass_through_host, prune_rules};
 use crate::Proxy;
-use crate::docker::prunes::{self, PRUNE_PATIENCE};
+use crate::docker::prunes::{self, PRUNE_TIMEOUT};
 use crate::forward::exchange::Exchange;
 use crate::forward::fan_out;
 use crate::forward::reply::{Outcome, ok_json};
@@ -23,28 +23,33 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let mut query = exchange.query()?;
     let wanted = Filters::parse(query.text("filters"))?;
     wanted.validate(filters::NETWORK_PRUNE)?;
-    let ours = prune_ours(proxy, &exchange.peer.caller, &wanted).await?;
-    let alone = passes_through(proxy).is_some();
-    let theirs = match alone {
+    let managed = prune_managed(proxy, &exchange.peer.caller, &wanted).await?;
+    let alone = pass_through_host(proxy).is_some();
+    let engine_filters = match alone {
         true => wanted.clone(),
         false => prune_rules::for_engines(&wanted),
     };
     if !alone {
-        query.set("filters", &theirs.to_json());
+        query.set("filters", &engine_filters.to_json());
     }
-    let (mut hosts, call) =
-        prunes::asked(proxy, "/networks/prune", &query, &theirs, exchange.version);
+    let (mut hosts, call) = prunes::prepare(
+        proxy,
+        "/networks/prune",
+        &query,
+        &engine_filters,
+        exchange.version,
+    );
     hosts.retain(|host| alone || prune_rules::may_prune(&host.info, &wanted));
-    let (answers, missing) = if !alone && hosts.is_empty() {
+    let (responses, missing) = if !alone && hosts.is_empty() {
         Default::default()
     } else {
-        fan_out::ask(hosts, &call, PRUNE_PATIENCE).await.merge()?
+        fan_out::send(hosts, &call, PRUNE_TIMEOUT).await.merge()?
     };
     let mut total = Pruned {
-        networks_deleted: (!ours.is_empty()).then_some(ours),
+        networks_deleted: (!managed.is_empty()).then_some(managed),
     };
-    for (host, answer) in answers {
-        let pruned: Pruned = fan_out::read(&host, &answer.body)?;
+    for (host, response) in responses {
+        let pruned: Pruned = fan_out::read(&host, &response.body)?;
         if let Some(names) = pruned.networks_deleted {
             total.networks_deleted.get_or_insert_default().extend(names);
             host.reread(ListKind::Networks).await;
@@ -56,7 +61,7 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
 }
 
 /// Removes the cluster's unused networks that pass the filters, and returns their names.
-async fn prune_ours(
+async fn prune_managed(
     proxy: &Proxy,
     caller: &Caller,
     wanted: &Filters,

@@ -45,9 +45,9 @@ fn is_on_wanted(view: &View<'_>, network: &Network, wanted: &Filters) -> bool {
 
 /// Returns the filters for the engines' own networks.
 pub(super) fn for_engines(wanted: &Filters) -> Filters {
-    let mut theirs = wanted.clone();
-    theirs.add("label!", labels::NETWORK);
-    theirs
+    let mut engine_filters = wanted.clone();
+    engine_filters.add("label!", labels::NETWORK);
+    engine_filters
 }
 
 /// Returns true if the node can prune with [`for_engines`]. An engine keeps networks that have all labels of `label!`,
@@ -65,7 +65,7 @@ mod tests {
     use flotilla_state::Command;
 
     #[test]
-    fn a_prune_takes_what_nothing_uses_and_the_filters_select() {
+    fn prune_selects_unused_networks_matching_the_filters() {
         let mut world = World::new(2);
         for (number, name, at) in [
             (1, "front", Some(node(1))),
@@ -105,11 +105,11 @@ mod tests {
     }
 
     #[test]
-    fn an_engine_with_networks_of_the_cluster_prunes_by_one_label_at_most() {
+    fn negated_label_filter_skips_nodes_with_managed_networks() {
         let mut world = World::new(1);
         let may = |world: &World, filters: &str| {
             let wanted = Filters::parse(filters).expect("filters");
-            let host1 = world.inventory.node(node(1)).expect("there");
+            let host1 = world.inventory.node(node(1)).expect("exists");
             may_prune(&host1.info, &wanted)
         };
         assert!(may(&world, r#"{"label!":["a"]}"#));
@@ -120,7 +120,10 @@ mod tests {
         world.lists_networks(1, &json!([own]));
         assert!(!may(&world, r#"{"label!":["a"]}"#));
         assert!(may(&world, r#"{"label":["a"]}"#));
-        let theirs = for_engines(&Filters::default()).to_json();
-        assert_eq!(theirs, r#"{"label!":{"com.flotilla.network":true}}"#);
+        let engine_filters = for_engines(&Filters::default()).to_json();
+        assert_eq!(
+            engine_filters,
+            r#"{"label!":{"com.flotilla.network":true}}"#
+        );
     }
 }

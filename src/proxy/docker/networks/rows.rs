@@ -13,11 +13,11 @@ use flotilla_model::{ClusterId, NetworkId};
 use flotilla_planner::view::View;
 
 use super::overlay;
-use crate::docker::node_lists::Gathered;
+use crate::docker::node_lists::NodeLists;
 
 /// Returns the networks that the nodes last listed.
-pub(super) fn gather(view: &View<'_>) -> Gathered {
-    Gathered::kept(view, |node| &node.networks.items)
+pub(super) fn gather(view: &View<'_>) -> NodeLists {
+    NodeLists::cached(view, |node| &node.networks.items)
 }
 
 /// Renders a list. All `lists` have the same nodes in the same order. The first determines the networks; the others
@@ -25,21 +25,21 @@ pub(super) fn gather(view: &View<'_>) -> Gathered {
 pub(super) fn list(
     view: &View<'_>,
     wanted: &NetworkQuery,
-    lists: &[Gathered],
+    lists: &[NodeLists],
 ) -> Result<Vec<u8>, ApiError> {
     let Some(first) = lists.first() else {
         return Ok(b"[]".to_vec());
     };
-    let ours = ours(view, lists)?;
-    let mut all = networks(view.settings.cluster, first, &ours);
+    let managed = managed(view, lists)?;
+    let mut all = networks(view.settings.cluster, first, &managed);
     retain_wanted(view, wanted, first, &mut all);
     let mut body = vec![b'['];
-    for (network, shown_as) in network_list::rows(&all, &first.names()) {
-        if wanted.matches(&network, &shown_as) {
+    for (network, display_name) in network_list::rows(&all, &first.names()) {
+        if wanted.matches(&network, &display_name) {
             if body.len() > 1 {
                 body.push(b',');
             }
-            network_list::render(&mut body, &network, &shown_as)
+            network_list::render(&mut body, &network, &display_name)
                 .map_err(|error| ApiError::internal(error.to_string()))?;
         }
     }
@@ -51,29 +51,29 @@ pub(super) fn list(
 fn retain_wanted(
     view: &View<'_>,
     wanted: &NetworkQuery,
-    lists: &Gathered,
+    lists: &NodeLists,
     all: &mut Vec<Network<'_>>,
 ) {
     let project = project_in(wanted.filters());
-    let its_nodes = project.and_then(|project| view.project_nodes(project));
+    let project_nodes = project.and_then(|project| view.project_nodes(project));
     let is_joined = |id: &str| id.parse().is_ok_and(|id| view.is_joined(id));
     all.retain(|network| {
         let node = lists.nodes.get(network.node).map(|node| &node.info);
         let is_here = node.map_or(wanted.wants_any_node(), |node| {
             wanted.wants_node(node.name.as_str(), &node.id.to_string())
         });
-        let is_its = match (&its_nodes, node) {
+        let is_in_project = match (&project_nodes, node) {
             (Some(nodes), Some(node)) => network.of_cluster || nodes.contains(&node.id),
             (None, _) | (_, None) => true,
         };
         let dangling = wanted.dangling().filter(|_| network.of_cluster);
         let has_use = || dangling.is_none_or(|dangling| dangling != is_joined(&network.id));
-        is_here && is_its && has_use()
+        is_here && is_in_project && has_use()
     });
 }
 
 /// A cluster network, as clients see it.
-pub(super) struct Ours {
+pub(super) struct ManagedNetwork {
     pub(super) network: Arc<flotilla_model::Network>,
     json: Vec<u8>,
     /// The index of its node in the lists, or `usize::MAX` if it is on none.
@@ -81,25 +81,33 @@ pub(super) struct Ours {
 }
 
 /// Returns the cluster networks, using the engine's JSON from the first list that has it.
-pub(super) fn ours(view: &View<'_>, lists: &[Gathered]) -> Result<Vec<Ours>, ApiError> {
-    let told: Vec<_> = lists.iter().map(|list| there(view, list)).collect();
+pub(super) fn managed(
+    view: &View<'_>,
+    lists: &[NodeLists],
+) -> Result<Vec<ManagedNetwork>, ApiError> {
+    let reported: Vec<_> = lists
+        .iter()
+        .map(|list| listed_by_engines(view, list))
+        .collect();
     let all = view.cluster.networks();
     all.map(|network| {
         if network.crosses_hosts() {
-            return Ok(Ours {
+            return Ok(ManagedNetwork {
                 network: Arc::clone(network),
                 json: overlay::listed(network, &[])?,
                 node: usize::MAX,
             });
         }
-        let mut found = told.iter().filter_map(|told| told.get(&network.id));
+        let mut found = reported
+            .iter()
+            .filter_map(|reported| reported.get(&network.id));
         let (node, json) = match found.next() {
             Some((node, json)) => (*node, with_our_id(*json, network.id)),
-            None => (usize::MAX, not_there(network).map(String::into_bytes)),
+            None => (usize::MAX, render_record(network).map(String::into_bytes)),
         };
-        Ok(Ours {
+        Ok(ManagedNetwork {
             network: Arc::clone(network),
-            json: json.map_err(|error| unreadable(network, &error))?,
+            json: json.map_err(|error| parse_error(network, &error))?,
             node,
         })
     })
@@ -107,7 +115,10 @@ pub(super) fn ours(view: &View<'_>, lists: &[Gathered]) -> Result<Vec<Ours>, Api
 }
 
 /// Returns the cluster's networks as engines list them, each from the engine of its node.
-fn there<'a>(view: &View<'_>, list: &'a Gathered) -> BTreeMap<NetworkId, (usize, Json<'a>)> {
+fn listed_by_engines<'a>(
+    view: &View<'_>,
+    list: &'a NodeLists,
+) -> BTreeMap<NetworkId, (usize, Json<'a>)> {
     let all = list.views().filter_map(|(node, json)| {
         let own = OwnNetwork::read(json, view.settings.cluster)?;
         let network = view.cluster.network(own.id)?;
@@ -118,30 +129,30 @@ fn there<'a>(view: &View<'_>, list: &'a Gathered) -> BTreeMap<NetworkId, (usize,
 }
 
 /// Returns the description of a network that no engine has.
-pub(super) fn not_there(network: &flotilla_model::Network) -> Result<String, Malformed> {
+pub(super) fn render_record(network: &flotilla_model::Network) -> Result<String, Malformed> {
     let (spec, name) = (network.spec.as_bytes(), &network.name);
     shown(spec, name, network.id, network.created)
 }
 
-pub(super) fn unreadable(network: &flotilla_model::Network, error: &Malformed) -> ApiError {
+pub(super) fn parse_error(network: &flotilla_model::Network, error: &Malformed) -> ApiError {
     ApiError::internal(format!("network {}: {error}", network.name))
 }
 
 /// Returns all networks: unmanaged ones from the engines, then the cluster's own.
 pub(super) fn networks<'a>(
     cluster: ClusterId,
-    gathered: &'a Gathered,
-    ours: &'a [Ours],
+    gathered: &'a NodeLists,
+    managed: &'a [ManagedNetwork],
 ) -> Vec<Network<'a>> {
     let unmanaged = gathered
         .views()
         .filter(|(_, json)| OwnNetwork::read(*json, cluster).is_none())
         .map(|(node, json)| Network::of(json, node));
-    let ours = ours.iter().filter_map(|network| {
+    let managed = managed.iter().filter_map(|network| {
         let json = Json::parse(&network.json).ok()?;
         Some(Network::of_cluster(json, network.node))
     });
-    unmanaged.chain(ours).collect()
+    unmanaged.chain(managed).collect()
 }
 
 #[cfg(test)]
@@ -207,11 +218,11 @@ mod tests {
     }
 
     #[test]
-    fn a_network_of_the_cluster_is_shown_with_our_id_wherever_it_is() {
+    fn managed_networks_are_listed_with_their_cluster_id() {
         let world = world();
         let shown = world.view(|view| {
-            let ours = ours(view, &[gather(view)]).expect("networks");
-            let ours = ours.iter().map(|one| {
+            let managed = managed(view, &[gather(view)]).expect("networks");
+            let managed = managed.iter().map(|one| {
                 let json = String::from_utf8_lossy(&one.json).into_owned();
                 let has_our_id = json.contains(&format!(r#""Id":"{}""#, one.network.id));
                 (
@@ -221,12 +232,12 @@ mod tests {
                     json.contains("com.flotilla"),
                 )
             });
-            ours.collect::<Vec<_>>()
+            managed.collect::<Vec<_>>()
         });
         let expected = [("front", 0, true, false), ("back", usize::MAX, true, false)];
         assert_eq!(
             shown,
-            expected.map(|(name, node, ours, hidden)| (name.to_owned(), node, ours, hidden))
+            expected.map(|(name, node, managed, hidden)| (name.to_owned(), node, managed, hidden))
         );
     }
 }

@@ -14,7 +14,7 @@ use flotilla_planner::view::{View, address_in};
 use serde::Serialize;
 
 #[derive(Debug, Serialize)]
-struct Shown {
+struct ServiceInfo {
     #[serde(rename = "VIP")]
     address: String,
     #[serde(rename = "Ports")]
@@ -22,11 +22,11 @@ struct Shown {
     #[serde(rename = "LocalLBIndex")]
     index: usize,
     #[serde(rename = "Tasks")]
-    tasks: Vec<ShownTask>,
+    tasks: Vec<TaskInfo>,
 }
 
 #[derive(Debug, Serialize)]
-struct ShownTask {
+struct TaskInfo {
     #[serde(rename = "Name")]
     name: String,
     #[serde(rename = "EndpointID")]
@@ -41,9 +41,9 @@ struct ShownTask {
 pub(super) fn with_services(
     view: &View<'_>,
     network: &Network,
-    shown: &[u8],
+    rendered: &[u8],
 ) -> Result<Vec<u8>, Malformed> {
-    let containers = Json::parse(shown)?.get("Containers");
+    let containers = Json::parse(rendered)?.get("Containers");
     let endpoint = |container: &Container| {
         let member = containers?.get(&container.id.to_string())?;
         Some(member.text_of("EndpointID").into_owned())
@@ -52,17 +52,17 @@ pub(super) fn with_services(
     let services: BTreeMap<_, _> = services
         .enumerate()
         .map(|(index, (address, service))| {
-            let shown = Shown {
+            let rendered = ServiceInfo {
                 address: address.to_string(),
                 ports: [],
                 index,
                 tasks: tasks(view, network.id, service, &endpoint),
             };
-            (service.name.as_str(), shown)
+            (service.name.as_str(), rendered)
         })
         .collect();
-    let mut edit = Edit::new(shown)?;
-    let services = serde_json::to_string(&services).expect("plain data");
+    let mut edit = Edit::new(rendered)?;
+    let services = serde_json::to_string(&services).expect("serialisation cannot fail");
     edit.set(&["Services"], &services);
     Ok(edit.finish())
 }
@@ -72,18 +72,18 @@ fn tasks(
     network: NetworkId,
     service: &Service,
     endpoint: &impl Fn(&Container) -> Option<String>,
-) -> Vec<ShownTask> {
+) -> Vec<TaskInfo> {
     let tasks = view.cluster.tasks_of(service.id);
-    let shown = |task: &Task| {
+    let rendered = |task: &Task| {
         let container = view.container_of_task(task)?;
         let host = container.host.address.as_deref();
         view.takes_connections(container).then_some(())?;
-        Some(ShownTask {
+        Some(TaskInfo {
             name: container.name(),
             endpoint: endpoint(container).unwrap_or_default(),
             address: address_in(network, container)?.to_string(),
             info: BTreeMap::from([("Host IP", host.unwrap_or("0.0.0.0").to_owned())]),
         })
     };
-    tasks.filter_map(|task| shown(task)).collect()
+    tasks.filter_map(|task| rendered(task)).collect()
 }

@@ -28,7 +28,7 @@ use jiff::{SignedDuration, Timestamp};
 use crate::forward::with_query;
 
 /// Delay before reopening an interrupted log.
-const RESUME: Duration = Duration::from_secs(1);
+const RESUME_DELAY: Duration = Duration::from_secs(1);
 /// A longer line is cut into several. Engines cut theirs at 16 KiB.
 const LINE_BYTES: usize = 1 << 20;
 
@@ -51,7 +51,7 @@ pub(crate) struct ContainerLog {
     /// The time of the last line.
     last: Option<Timestamp>,
     /// Whether the current interruption has been reported.
-    is_loss_told: bool,
+    is_loss_reported: bool,
 }
 
 enum State {
@@ -82,7 +82,7 @@ impl ContainerLog {
             partial: Vec::new(),
             ready: VecDeque::new(),
             last: None,
-            is_loss_told: false,
+            is_loss_reported: false,
         }
     }
 
@@ -124,7 +124,7 @@ impl ContainerLog {
         let reply = host.send(ApiVersion::MAX, &target, Request::new(empty()));
         match reply.await {
             Ok(reply) if reply.status().is_success() => {
-                self.is_loss_told = false;
+                self.is_loss_reported = false;
                 self.state = State::Open(host, Box::new(reply.into_body()));
             }
             Ok(reply) => {
@@ -135,10 +135,10 @@ impl ContainerLog {
                 self.notice(&host, &format!("no log: {}", why.unwrap_or_default()));
                 self.state = State::Ended;
             }
-            Err(_) if self.follows && !self.is_loss_told => self.tell_loss(&host),
+            Err(_) if self.follows && !self.is_loss_reported => self.report_loss(&host),
             Err(error) if self.follows => {
-                tracing::debug!(%error, "a log is asked for again");
-                tokio::time::sleep(RESUME).await;
+                tracing::debug!(%error, "failed to open a log; retrying");
+                tokio::time::sleep(RESUME_DELAY).await;
             }
             Err(error) => {
                 self.notice(&host, &format!("no log: {error}"));
@@ -165,7 +165,7 @@ impl ContainerLog {
             None => !host.is_up(),
         };
         if is_broken {
-            self.tell_loss(&host);
+            self.report_loss(&host);
         }
         self.state = if self.follows {
             State::Interrupted
@@ -177,7 +177,7 @@ impl ContainerLog {
     async fn resume_if_running(&mut self) {
         self.state = State::Ended;
         // An engine closes the log before it reports the exit.
-        tokio::time::sleep(RESUME).await;
+        tokio::time::sleep(RESUME_DELAY).await;
         let container = self.fleet.inventory.get(&self.container);
         if container.is_some_and(|container| container.state.is_up()) {
             self.resume_after_last();
@@ -198,10 +198,10 @@ impl ContainerLog {
         }
     }
 
-    fn tell_loss(&mut self, host: &Host) {
-        let goes_on = if self.follows { ", resuming" } else { "" };
-        self.notice(host, &format!("log stream lost{goes_on}"));
-        self.is_loss_told = true;
+    fn report_loss(&mut self, host: &Host) {
+        let suffix = if self.follows { ", resuming" } else { "" };
+        self.notice(host, &format!("log stream lost{suffix}"));
+        self.is_loss_reported = true;
     }
 
     /// Inserts a notice into the log.

@@ -16,7 +16,7 @@ use crate::Proxy;
 /// Publishes swarm events until the manager stops.
 pub fn follow_services(proxy: Arc<Proxy>, mut stopping: Stopping) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let mut news = proxy.manager.watch();
+        let mut changes = proxy.manager.watch();
         let mut before = proxy.manager.cluster();
         let ring = &proxy.fleet.ring;
         let names = |cluster: &Cluster| overlays(cluster).map(|it| it.name.clone()).collect();
@@ -25,7 +25,7 @@ pub fn follow_services(proxy: Arc<Proxy>, mut stopping: Stopping) -> BoxFuture<'
             tokio::select! {
                 biased;
                 () = stopping.wait() => return,
-                changed = news.changed() => if changed.is_err() { return },
+                changed = changes.changed() => if changed.is_err() { return },
             }
             let now = proxy.manager.cluster();
             let of_networks = network_events(&before, &now);

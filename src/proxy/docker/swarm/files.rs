@@ -47,7 +47,7 @@ pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
         O::SecretRemove | O::ConfigRemove => remove(proxy, exchange, kind).await,
         _ => {
             let known = named(&proxy.manager.cluster(), kind, exchange.name())?;
-            Ok(reply::json(StatusCode::OK, shown(proxy, &known).await?))
+            Ok(reply::json(StatusCode::OK, render(proxy, &known).await?))
         }
     }
 }
@@ -68,7 +68,7 @@ async fn list(proxy: &Proxy, exchange: Exchange, kind: Kind) -> Outcome {
             labels: &known.labels,
         });
         if is_wanted {
-            match shown(proxy, known).await {
+            match render(proxy, known).await {
                 Ok(item) => items.push(item),
                 // It was removed meanwhile.
                 Err(_) if proxy.manager.cluster().file(known.id).is_none() => {}
@@ -106,10 +106,10 @@ async fn update(proxy: &Proxy, mut exchange: Exchange, kind: Kind) -> Outcome {
         .label_file(known.id, version, labels.clone(), caller);
     let updated = updated.await;
     let cluster = proxy.manager.cluster();
-    let is_as_asked = cluster
+    let matches_request = cluster
         .file(known.id)
         .is_some_and(|now| now.labels == labels);
-    let updated = exchange.attempt.updated(updated, is_as_asked);
+    let updated = exchange.attempt.updated(updated, matches_request);
     updated.map_err(from_manager)?;
     Ok(reply::status(StatusCode::OK))
 }
@@ -147,7 +147,7 @@ fn spec_of(known: &ServiceFile, data: Vec<u8>) -> FileSpec {
 }
 
 /// Returns a secret without its data, or a config with it.
-async fn shown(proxy: &Proxy, known: &ServiceFile) -> Result<String, ApiError> {
+async fn render(proxy: &Proxy, known: &ServiceFile) -> Result<String, ApiError> {
     let data = match known.kind {
         Kind::Secret => Vec::new(),
         Kind::Config => {

@@ -27,15 +27,16 @@ pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
         Operation::SwarmUnlockKey => Ok(reply::json(StatusCode::OK, r#"{"UnlockKey":""}"#)),
         Operation::SwarmUnlock => Err(ApiError::conflict("swarm is not locked")),
         Operation::SwarmJoin => Ok(refused(
-            "This node is already part of a swarm: `flotilla node add` takes in an engine, and `flotilla serve --join` a manager",
+            "This node is already part of a swarm: `flotilla node add` adds an engine, and `flotilla serve --join` a \
+             manager",
         )),
         _ => {
             let tokens = JoinTokens {
                 worker: NO_TOKEN,
                 manager: NO_TOKEN,
             };
-            let shown = shown(proxy, Some(tokens)).ok_or_else(no_swarm)?;
-            Ok(reply::json(StatusCode::OK, shown))
+            let body = render(proxy, Some(tokens)).ok_or_else(no_swarm)?;
+            Ok(reply::json(StatusCode::OK, body))
         }
     }
 }
@@ -47,7 +48,7 @@ fn refused(why: &str) -> Reply {
 }
 
 fn no_swarm() -> ApiError {
-    ApiError::unavailable("the swarm was left in this moment")
+    ApiError::unavailable("the cluster has just left the swarm")
 }
 
 async fn init(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
@@ -58,12 +59,14 @@ async fn init(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         ));
     }
     let body = exchange.read_json().await?;
-    let asked = requests::init(&String::from_utf8_lossy(&body))?;
+    let request = requests::init(&String::from_utf8_lossy(&body))?;
     // Set the pool first, so that a swarm never starts with the wrong one.
-    if let Some(pool) = &asked.address_pool {
+    if let Some(pool) = &request.address_pool {
         set_overlay_pool(proxy, pool, &exchange.peer.caller).await?;
     }
-    let begun = proxy.manager.init_swarm(asked.spec, &exchange.peer.caller);
+    let begun = proxy
+        .manager
+        .init_swarm(request.spec, &exchange.peer.caller);
     begun.await.map_err(from_manager)?;
     let all = nodes::entries(proxy);
     let own = nodes::own(proxy, &all).map(nodes::Entry::id);
@@ -82,8 +85,8 @@ async fn set_overlay_pool(proxy: &Proxy, pool: &str, caller: &Caller) -> Result<
 async fn leave(proxy: &Proxy, exchange: Exchange) -> Outcome {
     if proxy.settings.keeps_services {
         return Ok(refused(
-            "this cluster takes services for good: its managers were started with `--services=on`. Remove the services one by one, or start \
-             the managers without it first",
+            "services are permanently enabled on this cluster: its managers were started with `--services=on`. Remove \
+             the services one by one, or start the managers without it first",
         ));
     }
     let force = exchange.query()?.bool("force");
@@ -118,14 +121,14 @@ async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         .update_swarm(version, spec.clone(), &exchange.peer.caller)
         .await;
     let cluster = proxy.manager.cluster();
-    let is_as_asked = cluster.swarm().is_some_and(|now| now.spec == spec);
-    let updated = exchange.attempt.updated(updated, is_as_asked);
+    let matches_request = cluster.swarm().is_some_and(|now| now.spec == spec);
+    let updated = exchange.attempt.updated(updated, matches_request);
     updated.map_err(from_manager)?;
     Ok(reply::status(StatusCode::OK))
 }
 
 /// Returns the swarm as clients see it.
-fn shown(proxy: &Proxy, tokens: Option<JoinTokens<'_>>) -> Option<String> {
+fn render(proxy: &Proxy, tokens: Option<JoinTokens<'_>>) -> Option<String> {
     let cluster = proxy.manager.cluster();
     let swarm = cluster.swarm()?;
     let pool = cluster.policy().overlay_pool;
@@ -148,7 +151,7 @@ fn shown(proxy: &Proxy, tokens: Option<JoinTokens<'_>>) -> Option<String> {
 
 /// Returns the `Swarm` field of `docker info`, or `None` without a swarm.
 pub(crate) async fn in_info(proxy: &Proxy) -> Option<info::Swarm> {
-    let cluster = RawValue::from_string(shown(proxy, None)?).ok()?;
+    let cluster = RawValue::from_string(render(proxy, None)?).ok()?;
     let all = nodes::entries(proxy);
     let own = nodes::own(proxy, &all)?;
     let managers = all.iter().filter(|entry| entry.is_manager());

@@ -87,10 +87,10 @@ pub(super) fn handle(proxy: &Proxy, exchange: &Exchange) -> Outcome {
             });
             let task = found?;
             let waiting = Waiting::of(proxy, [&task].into_iter());
-            let shown = |view: &View<'_>| {
+            let rendered = |view: &View<'_>| {
                 render::task(view, &task, waiting.why(&task), &mut TaskSpecs::new())
             };
-            proxy.manager.view(shown)
+            proxy.manager.view(rendered)
         }
         _ => proxy.manager.view(|view| {
             let service = find_service(view, exchange.name())?;
@@ -147,14 +147,14 @@ fn tasks(proxy: &Proxy, filters: &Filters) -> Result<String, ApiError> {
     let found = proxy.manager.view(|view| matching(view, &filters))?;
     // Outside `view`, because the scheduler takes its own.
     let waiting = Waiting::of(proxy, found.iter());
-    let shown = proxy.manager.view(|view| {
+    let rendered = proxy.manager.view(|view| {
         let found = found.iter();
-        let there = found.filter_map(|task| view.cluster.task(task.service, task.id));
+        let existing = found.filter_map(|task| view.cluster.task(task.service, task.id));
         let mut specs = TaskSpecs::new();
-        let shown = there.map(|task| render::task(view, task, waiting.why(task), &mut specs));
-        shown.collect::<Vec<_>>()
+        let rendered = existing.map(|task| render::task(view, task, waiting.why(task), &mut specs));
+        rendered.collect::<Vec<_>>()
     });
-    Ok(format!("[{}]", shown.join(",")))
+    Ok(format!("[{}]", rendered.join(",")))
 }
 
 fn matching(view: &View<'_>, filters: &Filters) -> Result<Vec<Arc<Task>>, ApiError> {

@@ -16,13 +16,13 @@ use super::render;
 
 /// The cached lists, with and without task counts.
 #[derive(Debug, Default)]
-pub(crate) struct Listed {
-    plain: Mutex<Known>,
-    with_status: Mutex<Known>,
+pub(crate) struct ListCache {
+    plain: Mutex<CachedList>,
+    with_status: Mutex<CachedList>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct CachedList {
     seen: Arc<Cluster>,
     items: BTreeMap<ServiceId, Item>,
 }
@@ -37,7 +37,7 @@ struct Item {
     text: String,
 }
 
-impl Listed {
+impl ListCache {
     /// Renders the services that match the filters.
     pub(super) fn services(
         &self,
@@ -45,18 +45,18 @@ impl Listed {
         wanted: &filter::Services,
         with_status: bool,
     ) -> String {
-        let known = match with_status {
+        let cached = match with_status {
             true => &self.with_status,
             false => &self.plain,
         };
-        let mut known = known.lock();
-        manager.view(|view| known.follow(view, with_status));
-        known.matching(wanted)
+        let mut cached = cached.lock();
+        manager.view(|view| cached.update(view, with_status));
+        cached.matching(wanted)
     }
 }
 
-impl Known {
-    fn follow(&mut self, view: &View<'_>, with_status: bool) {
+impl CachedList {
+    fn update(&mut self, view: &View<'_>, with_status: bool) {
         for id in view.cluster.services_changed_since(&self.seen) {
             match view.cluster.service(id) {
                 Some(service) => {

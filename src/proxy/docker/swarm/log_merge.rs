@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn lines_come_in_the_order_of_their_times() {
+    async fn lines_are_ordered_by_timestamp() {
         let mut merged = Merged::new(false);
         merged.add(1, log(&[1, 4, 5]));
         merged.add(2, log(&[2, 3, 6]));
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_log_that_is_followed_delays_others_for_a_moment() {
+    async fn idle_followed_log_delays_others_only_briefly() {
         let mut merged = Merged::new(true);
         merged.add(1, log(&[1, 4]).chain(stream::pending()).boxed());
         merged.add(2, log(&[2]).chain(stream::pending()).boxed());

@@ -38,11 +38,11 @@ use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome};
 
 /// Polling interval for newly started containers.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The tasks whose logs a client wants.
 #[derive(Debug, Clone, Copy)]
-struct Wanted {
+struct Selection {
     service: ServiceId,
     /// The only task, if one is named.
     task: Option<TaskId>,
@@ -50,7 +50,7 @@ struct Wanted {
 
 /// One client's stream.
 struct Logs {
-    wanted: Wanted,
+    selection: Selection,
     query: Query,
     follows: bool,
     has_terminal: bool,
@@ -59,7 +59,7 @@ struct Logs {
     known: BTreeSet<ContainerId>,
     merged: Merged<Writer>,
     /// The time of the next poll.
-    look_at: Instant,
+    next_poll: Instant,
     stopping: Stopping,
 }
 
@@ -71,7 +71,7 @@ pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
             "Bad parameters: you must choose at least one stream",
         ));
     }
-    let (wanted, has_terminal) = proxy.manager.view(|view| find(view, &exchange))?;
+    let (selection, has_terminal) = proxy.manager.view(|view| find(view, &exchange))?;
     let form = Form {
         timestamps: query.bool("timestamps"),
         details: query.bool("details"),
@@ -79,7 +79,7 @@ pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     };
     let follows = query.bool("follow");
     let mut logs = Logs {
-        wanted,
+        selection,
         query: for_engines(&query),
         follows,
         has_terminal,
@@ -87,7 +87,7 @@ pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
         fleet: Arc::clone(&proxy.fleet),
         known: BTreeSet::new(),
         merged: Merged::new(follows),
-        look_at: Instant::now(),
+        next_poll: Instant::now(),
         stopping: proxy.fleet.stopping(),
     };
     logs.join_new();
@@ -110,24 +110,24 @@ pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
 }
 
 /// Finds the tasks, and whether they have a terminal.
-fn find(view: &View<'_>, exchange: &Exchange) -> Result<(Wanted, bool), ApiError> {
+fn find(view: &View<'_>, exchange: &Exchange) -> Result<(Selection, bool), ApiError> {
     let name = exchange.name();
-    let (wanted, spec) = match exchange.route.operation {
+    let (selection, spec) = match exchange.route.operation {
         Operation::TaskLogs => {
             let task = find_task(view, name)?;
-            let wanted = Wanted {
+            let selection = Selection {
                 service: task.service,
                 task: Some(task.id),
             };
-            (wanted, view.cluster.spec_of(task).unwrap_or_default())
+            (selection, view.cluster.spec_of(task).unwrap_or_default())
         }
         _ => {
             let service = find_service(view, name)?;
-            let wanted = Wanted {
+            let selection = Selection {
                 service: service.id,
                 task: None,
             };
-            (wanted, &*service.spec.text)
+            (selection, &*service.spec.text)
         }
     };
     let spec = json_view::View::parse(spec.as_bytes()).ok();
@@ -136,20 +136,20 @@ fn find(view: &View<'_>, exchange: &Exchange) -> Result<(Wanted, bool), ApiError
         template.get_folded("ContainerSpec")
     });
     let terminal = container.and_then(|container| container.get_folded("TTY")?.bool());
-    Ok((wanted, terminal == Some(true)))
+    Ok((selection, terminal == Some(true)))
 }
 
 /// Returns the query for each engine. Time and details are always needed.
 fn for_engines(query: &Query) -> Query {
-    let mut asked = Query::default();
+    let mut forwarded = Query::default();
     for key in ["stdout", "stderr", "follow", "since", "tail"] {
         if query.contains(key) {
-            asked.set(key, query.text(key));
+            forwarded.set(key, query.text(key));
         }
     }
-    asked.set("timestamps", "1");
-    asked.set("details", "1");
-    asked
+    forwarded.set("timestamps", "1");
+    forwarded.set("details", "1");
+    forwarded
 }
 
 impl Logs {
@@ -166,7 +166,7 @@ impl Logs {
             tokio::select! {
                 biased;
                 () = self.stopping.wait() => return None,
-                () = tokio::time::sleep_until(self.look_at) => self.join_new(),
+                () = tokio::time::sleep_until(self.next_poll) => self.join_new(),
                 line = self.merged.next(), if has_logs => if line.is_some() {
                     return line;
                 },
@@ -177,10 +177,10 @@ impl Logs {
     /// Returns true if nothing can follow: the service is gone, or the only task has ended.
     fn is_over(&self) -> bool {
         let cluster = self.manager.cluster();
-        match self.wanted.task {
-            None => cluster.service(self.wanted.service).is_none(),
+        match self.selection.task {
+            None => cluster.service(self.selection.service).is_none(),
             Some(task) => {
-                let task = cluster.task(self.wanted.service, task);
+                let task = cluster.task(self.selection.service, task);
                 task.is_none_or(|task| task.has_ended())
             }
         }
@@ -188,7 +188,7 @@ impl Logs {
 
     /// Adds the logs of containers that have started since.
     fn join_new(&mut self) {
-        self.look_at = Instant::now() + LOOK_AGAIN;
+        self.next_poll = Instant::now() + POLL_INTERVAL;
         for (container, writer) in self.manager.view(|view| self.started(view)) {
             if !self.known.insert(container) {
                 continue;
@@ -206,8 +206,8 @@ impl Logs {
 
     /// Returns the containers that have a log.
     fn started(&self, view: &View<'_>) -> Vec<(ContainerId, Writer)> {
-        let is_wanted = |task: &&Arc<Task>| self.wanted.task.is_none_or(|only| only == task.id);
-        let tasks = view.cluster.tasks_of(self.wanted.service);
+        let is_wanted = |task: &&Arc<Task>| self.selection.task.is_none_or(|only| only == task.id);
+        let tasks = view.cluster.tasks_of(self.selection.service);
         let started = tasks.filter(is_wanted).filter_map(|task| {
             let container = view.container_of_task(task)?;
             let writer = Writer {

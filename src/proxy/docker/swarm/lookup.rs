@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_goes_before_a_name_and_that_before_the_beginning_of_an_id() {
+    fn lookup_prefers_id_then_name_then_id_prefix() {
         let all = [
             Object("abc", "web"),
             Object("abd", "abc"),
@@ -66,8 +66,8 @@ mod tests {
         ];
         let check = |reference: &str, expected: &str| {
             let found = find("service", reference, all.iter().cloned());
-            let said = found.map_or_else(|error| error.message, |one| one.0.to_owned());
-            assert_eq!(said, expected, "{reference}");
+            let actual = found.map_or_else(|error| error.message, |one| one.0.to_owned());
+            assert_eq!(actual, expected, "{reference}");
         };
         check("abc", "abc");
         check("web", "abc");

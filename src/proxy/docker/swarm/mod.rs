@@ -33,7 +33,7 @@ use crate::forward::exchange::Exchange;
 use crate::forward::reply::Outcome;
 
 pub(crate) use crate::docker::swarm::lifecycle::in_info;
-pub(crate) use crate::docker::swarm::list_cache::Listed;
+pub(crate) use crate::docker::swarm::list_cache::ListCache;
 pub(crate) use crate::docker::swarm::network_removal::until_tasks_have_left;
 pub(crate) use crate::docker::swarm::services::Rollback;
 pub(crate) use container_log::ContainerLog;

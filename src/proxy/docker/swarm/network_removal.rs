@@ -15,7 +15,7 @@ use crate::Proxy;
 use crate::forward::reply::from_manager;
 
 /// Timeout for tasks to stop.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until tasks that are not needed any more have left a network. Fails if a service needs it.
 pub(crate) async fn until_tasks_have_left(
@@ -24,16 +24,16 @@ pub(crate) async fn until_tasks_have_left(
 ) -> Result<(), ApiError> {
     let unused = proxy.manager.check_no_service_uses(network.id);
     unused.map_err(from_manager)?;
-    let mut news = proxy.manager.watch();
+    let mut changes = proxy.manager.watch();
     let left = async {
         while proxy.manager.view(|view| is_being_left(view, network)) {
-            if news.changed().await.is_err() {
+            if changes.changed().await.is_err() {
                 return;
             }
         }
     };
     // After a timeout, the removal's error lists the remaining containers.
-    let _ = tokio::time::timeout(PATIENCE, left).await;
+    let _ = tokio::time::timeout(TIMEOUT, left).await;
     Ok(())
 }
 

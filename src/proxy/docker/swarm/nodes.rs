@@ -34,7 +34,7 @@ use crate::forward::reply::{self, Outcome, from_manager};
 const UNKNOWN_ADDRESS: &str = "0.0.0.0";
 
 /// The version that nodes without an engine show.
-const OURSELVES: &str = concat!("Flotilla ", env!("CARGO_PKG_VERSION"));
+const PRODUCT_VERSION: &str = concat!("Flotilla ", env!("CARGO_PKG_VERSION"));
 
 /// An engine, a manager, or both on one host.
 #[derive(Debug, Clone)]
@@ -67,7 +67,7 @@ pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     match exchange.route.operation {
         Operation::NodeUpdate => update(proxy, exchange, entry).await,
         Operation::NodeRemove => remove(proxy, exchange, entry).await,
-        _ => Ok(reply::json(StatusCode::OK, entry.shown())),
+        _ => Ok(reply::json(StatusCode::OK, entry.json())),
     }
 }
 
@@ -76,9 +76,9 @@ pub(super) fn entries(proxy: &Proxy) -> Vec<Entry> {
     let cluster = proxy.manager.cluster();
     let mut managers: BTreeMap<Option<NodeId>, Vec<Known>> = BTreeMap::new();
     for manager in all_managers(proxy) {
-        let beside = cluster.node_of_manager(manager.id);
+        let colocated = cluster.node_of_manager(manager.id);
         managers
-            .entry(beside.map(|node| node.id))
+            .entry(colocated.map(|node| node.id))
             .or_default()
             .push(manager);
     }
@@ -147,15 +147,12 @@ fn list(all: &[Entry], exchange: &Exchange) -> Outcome {
     let filters = Filters::parse(exchange.query()?.text("filters"))?;
     filters.validate(filters::NODES)?;
     let wanted = filter::Nodes::parse(&filters)?;
-    let shown: Vec<_> = all
+    let json: Vec<_> = all
         .iter()
         .filter(|entry| entry.is_wanted(&wanted))
-        .map(Entry::shown)
+        .map(Entry::json)
         .collect();
-    Ok(reply::json(
-        StatusCode::OK,
-        format!("[{}]", shown.join(",")),
-    ))
+    Ok(reply::json(StatusCode::OK, format!("[{}]", json.join(","))))
 }
 
 async fn update(proxy: &Proxy, mut exchange: Exchange, entry: Entry) -> Outcome {
@@ -164,8 +161,8 @@ async fn update(proxy: &Proxy, mut exchange: Exchange, entry: Entry) -> Outcome 
     let wanted = NodeUpdate::parse_for(&String::from_utf8_lossy(&body), &entry.name)?;
     if wanted.role != entry.role() {
         return Err(ApiError::not_implemented(
-            "engines and managers do not take each other's place: `flotilla serve --join` makes a machine a manager, and \
-             `flotilla node add` adds an engine",
+            "a node's role cannot be changed: `flotilla serve --join` makes a machine a manager, and `flotilla node \
+             add` adds an engine",
         ));
     }
     let Some((node, _)) = &entry.engine else {
@@ -180,9 +177,9 @@ async fn update(proxy: &Proxy, mut exchange: Exchange, entry: Entry) -> Outcome 
         Availability::Drain => flotilla_model::Availability::Drain,
     };
     if version != entry.version() {
-        let is_as_asked = node.availability == availability && node.labels == wanted.labels;
+        let matches_request = node.availability == availability && node.labels == wanted.labels;
         // An earlier leader has applied the update.
-        if exchange.attempt.is_repeated && is_as_asked {
+        if exchange.attempt.is_repeated && matches_request {
             return Ok(reply::status(StatusCode::OK));
         }
         return Err(ApiError::internal("update out of sequence"));
@@ -283,10 +280,10 @@ impl Entry {
         })
     }
 
-    fn shown(&self) -> String {
+    fn json(&self) -> String {
         match &self.engine {
-            Some((node, host)) => self.shown_with_engine(node, host),
-            None => self.shown_alone(),
+            Some((node, host)) => self.engine_json(node, host),
+            None => self.manager_json(),
         }
     }
 
@@ -299,7 +296,7 @@ impl Entry {
         })
     }
 
-    fn shown_with_engine(&self, node: &flotilla_model::Node, host: &Host) -> String {
+    fn engine_json(&self, node: &flotilla_model::Node, host: &Host) -> String {
         let (facts, health) = (host.facts(), host.health());
         let info = json_view::View::parse(&facts.info).ok();
         let architecture = info.map(|info| info.text_of("Architecture").into_owned());
@@ -347,7 +344,7 @@ impl Entry {
         })
     }
 
-    fn shown_alone(&self) -> String {
+    fn manager_json(&self) -> String {
         let none = BTreeMap::new();
         let is_reachable = self.manager.as_ref().is_some_and(|it| it.reachable);
         show::json(&show::Node {
@@ -370,7 +367,7 @@ impl Entry {
                 cpu_nanos: 0,
                 memory_bytes: 0,
                 generic: Vec::new(),
-                engine_version: OURSELVES,
+                engine_version: PRODUCT_VERSION,
                 engine_labels: &none,
                 plugins: Vec::new(),
             },

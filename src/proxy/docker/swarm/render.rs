@@ -78,11 +78,11 @@ fn virtual_ips(view: &View<'_>, service: &Service) -> Vec<show::VirtualIp> {
 
 /// Returns the service's ports with the numbers that the cluster chose.
 fn ports(service: &Service, spec: Option<&ServiceSpec>) -> Vec<PortConfig> {
-    let asked = spec.into_iter().flat_map(|spec| &spec.ports);
+    let requested = spec.into_iter().flat_map(|spec| &spec.ports);
     let chosen = service.spec.ports.iter();
-    let ports = asked.zip(chosen).map(|(asked, chosen)| PortConfig {
+    let ports = requested.zip(chosen).map(|(requested, chosen)| PortConfig {
         published: chosen.published,
-        ..asked.clone()
+        ..requested.clone()
     });
     ports.collect()
 }
@@ -133,15 +133,15 @@ fn is_job(spec: &str) -> bool {
 /// Normalized task specs by service and spec version, so that a list normalizes each only once.
 pub(super) type TaskSpecs = BTreeMap<(ServiceId, u64), String>;
 
-/// Renders a task. `why_it_waits` explains why it is not scheduled yet.
+/// Renders a task. `pending_reason` explains why it is not scheduled yet.
 pub(super) fn task(
     view: &View<'_>,
     task: &Task,
-    why_it_waits: Option<&str>,
+    pending_reason: Option<&str>,
     specs: &mut TaskSpecs,
 ) -> String {
     let shown = view.shown_task(task);
-    let error = shown.error.or_else(|| why_it_waits.map(str::to_owned));
+    let error = shown.error.or_else(|| pending_reason.map(str::to_owned));
     let error = error.or_else(|| view.why_pending(task));
     let container = view.container_of_task(task);
     let container = container.map(AsRef::as_ref);
@@ -201,26 +201,26 @@ pub(super) fn task(
 
 /// Returns a task's host-mode ports, as its engine lists them.
 fn host_ports(spec: &str, container: &Container) -> Vec<PortConfig> {
-    let asked = ServiceSpec::parse(spec).map_or_else(|_| Vec::new(), |spec| spec.ports);
-    let asked = asked.into_iter();
-    let mut asked = asked
+    let requested = ServiceSpec::parse(spec).map_or_else(|_| Vec::new(), |spec| spec.ports);
+    let requested = requested.into_iter();
+    let mut requested = requested
         .filter(|port| port.mode == PublishMode::Host)
         .peekable();
-    if asked.peek().is_none() {
+    if requested.peek().is_none() {
         return Vec::new();
     }
     let mut item = Vec::new();
     container.render(&mut item, ApiVersion::MAX, "", "");
     let open = Head::parse(&item).map_or_else(|_| Vec::new(), |head| head.ports);
-    let ports = asked.filter_map(|asked| {
+    let ports = requested.filter_map(|requested| {
         let mut open = open.iter().filter(|port| port.public != 0);
         let open = open.find(|port| {
-            let is_its = port.private == asked.target && port.protocol == *asked.protocol;
-            is_its && (asked.published == 0 || asked.published == port.public)
+            let is_match = port.private == requested.target && port.protocol == *requested.protocol;
+            is_match && (requested.published == 0 || requested.published == port.public)
         })?;
         Some(PortConfig {
             published: open.public,
-            ..asked
+            ..requested
         })
     });
     ports.collect()

@@ -62,7 +62,7 @@ pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
             ));
         }
     };
-    let asked = match &order {
+    let requested = match &order {
         ServiceOrder::Spec { text, .. } => Some(text.clone()),
         ServiceOrder::Rollback => None,
     };
@@ -72,10 +72,10 @@ pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         .update_service(id, version, order, request, caller);
     let updated = updated.await;
     let service = proxy.manager.cluster().service(id).cloned();
-    let is_as_asked = service
-        .zip(asked)
-        .is_some_and(|(service, asked)| service.spec.is_result_of(&asked));
-    let updated = exchange.attempt.updated(updated, is_as_asked);
+    let matches_request = service
+        .zip(requested)
+        .is_some_and(|(service, requested)| service.spec.is_result_of(&requested));
+    let updated = exchange.attempt.updated(updated, matches_request);
     updated.map_err(from_manager)?;
     let warnings = warnings(proxy, id, of_spec).await;
     reply::ok_json(&serde_json::json!({"Warnings": warnings}))
@@ -92,7 +92,7 @@ pub(crate) struct Rollback {
 
 impl Rollback {
     /// Reads an update. `None` unless it rolls back the version that this manager has.
-    pub(crate) fn asked(proxy: &Proxy, exchange: &Exchange) -> Option<Self> {
+    pub(crate) fn from_request(proxy: &Proxy, exchange: &Exchange) -> Option<Self> {
         if exchange.query().ok()?.text("rollback") != "previous" {
             return None;
         }
@@ -190,7 +190,7 @@ async fn spec_in(proxy: &Proxy, exchange: &mut Exchange) -> Result<String, ApiEr
     let is_sctp = |port: &&PortConfig| port.protocol == "sctp" && port.mode == PublishMode::Ingress;
     if let Some(port) = spec.ports.iter().find(is_sctp) {
         return Err(ApiError::not_implemented(format!(
-            "the managers do not pass SCTP on: publish port {} on the tasks' own nodes with mode=host",
+            "the ingress does not support SCTP: publish port {} on the tasks' own nodes with mode=host",
             port.target
         )));
     }

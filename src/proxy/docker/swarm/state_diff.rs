@@ -210,7 +210,7 @@ mod tests {
     use flotilla_state::Command;
 
     #[test]
-    fn only_a_swarm_tells_what_has_changed() {
+    fn events_are_emitted_only_in_a_swarm() {
         let mut world = World::new(1);
         world.apply(Command::RaiseFeatureLevel {
             level: flotilla_state::FEATURE_LEVEL,
@@ -218,11 +218,11 @@ mod tests {
         let mut check = |command, expected: &str| {
             let before = world.cluster.clone();
             world.apply(command);
-            let told = events(&before, &world.cluster).into_iter().map(|event| {
+            let actual = events(&before, &world.cluster).into_iter().map(|event| {
                 let values: Vec<_> = event.attributes.into_values().collect();
                 format!("{} {} {}", event.kind, event.action, values.join(" "))
             });
-            assert_eq!(told.collect::<String>(), expected);
+            assert_eq!(actual.collect::<String>(), expected);
         };
         let node = node(1);
         let set = |availability| Command::UpdateNode {

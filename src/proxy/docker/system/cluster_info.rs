@@ -13,7 +13,7 @@ use flotilla_planner::view::View;
 use flotilla_state::Cluster;
 use jiff::Timestamp;
 
-use super::versions::OURSELVES;
+use super::versions::PRODUCT_VERSION;
 
 /// Creates the cluster-wide rows.
 pub(super) fn begin(cluster: &Cluster, nodes: usize, joining: usize, now: Timestamp) -> Pool {
@@ -21,7 +21,7 @@ pub(super) fn begin(cluster: &Cluster, nodes: usize, joining: usize, now: Timest
     let row = |key: &str, value: String| (key.to_owned(), value);
     Pool {
         id: cluster.id().map(|id| id.to_string()).unwrap_or_default(),
-        operating_system: format!("{OURSELVES} ({nodes} node{plural})"),
+        operating_system: format!("{PRODUCT_VERSION} ({nodes} node{plural})"),
         system_time: rfc3339_nano(now),
         rows: vec![
             row("Strategy", cluster.policy().strategy.to_string()),
@@ -50,10 +50,10 @@ pub(super) fn add_managers(pool: &mut Pool, managers: &[Known]) {
         format!("{} ({leader})", managers.len()),
     );
     pool.rows.push(row);
-    let silent = managers.iter().filter(|manager| !manager.reachable);
-    pool.warnings.extend(silent.map(|manager| {
+    let unreachable = managers.iter().filter(|manager| !manager.reachable);
+    pool.warnings.extend(unreachable.map(|manager| {
         format!(
-            "WARNING: manager {} does not answer: `flotilla manager ls` shows all",
+            "WARNING: manager {} is unreachable: `flotilla manager ls` shows all",
             address(manager)
         )
     }));
@@ -70,8 +70,8 @@ pub(super) fn add_node(
     let (id, facts) = (seen.info.id, &seen.facts);
     let node: Option<&flotilla_model::Node> = view.cluster.node(id).map(AsRef::as_ref);
     let counts = view.inventory.counts(&id);
-    let promised = view.cluster.totals(id).claimed;
-    let reserved = counts.unmanaged_claims.saturating_add(promised);
+    let committed = view.cluster.totals(id).claimed;
+    let reserved = counts.unmanaged_claims.saturating_add(committed);
     let (containers, paused) = (counts.containers, counts.paused);
     let running = counts.running.saturating_sub(paused);
     let stock = view.stock(id);
@@ -143,7 +143,7 @@ fn status(
     let takes_work = usage_known && node.is_some_and(flotilla_model::Node::is_ready);
     let availability = node.map(|node| node.availability);
     let ready = match availability {
-        _ if !takes_work => "Ready (its containers are being counted)",
+        _ if !takes_work => "Ready (its containers are being synced)",
         Some(Availability::Pause) => "Ready (paused: it takes no new containers)",
         Some(Availability::Drain) => "Ready (drained: it takes no new containers)",
         Some(Availability::Active) | None => "Ready",
@@ -186,13 +186,13 @@ mod tests {
     fn info(world: &World) -> Pool {
         let mut pool = Pool::default();
         let now = Timestamp::from_second(7).expect("a time");
-        let seen = world.inventory.node(node(1)).expect("there");
+        let seen = world.inventory.node(node(1)).expect("exists");
         world.view(|view| add_node(&mut pool, view, seen, &seen.health, now));
         pool
     }
 
     #[test]
-    fn a_node_says_why_it_takes_no_containers() {
+    fn status_explains_why_a_node_is_unschedulable() {
         let check = |change: &dyn Fn(&mut World), expected: &str| {
             let mut world = World::new(1);
             change(&mut world);
@@ -222,7 +222,7 @@ mod tests {
         );
         check(
             &|world| world.sees(1, |seen| seen.usage_known = false),
-            "Ready (its containers are being counted)",
+            "Ready (its containers are being synced)",
         );
         check(&|world| world.loses(1), "Down (; last seen 7s ago)");
     }
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_of_another_cluster_bring_a_warning() {
+    fn containers_of_another_cluster_cause_a_warning() {
         let warnings = |cluster: &str| {
             let mut world = World::new(1);
             let labels = serde_json::json!({ labels::CLUSTER: cluster });

@@ -34,17 +34,17 @@ use crate::server::tls;
 /// How long the advertised version is cached, unless the number of nodes changes.
 const ADVERTISED_FOR: Duration = Duration::from_secs(1);
 /// Timeout for the engine of a single-node cluster. After that its last known response is used.
-const ONE_ENGINE_PATIENCE: Duration = Duration::from_secs(2);
+const ONE_ENGINE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for disk usage: engines walk all their volumes for it.
-const DISK_USAGE_PATIENCE: Duration = Duration::from_secs(30);
+const DISK_USAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The cached identity and the highest API version advertised so far. That version never drops while the manager runs,
 /// or long-lived clients would break when an older node joins.
 #[derive(Debug, Default)]
-pub(crate) struct Advertised(Mutex<Kept>);
+pub(crate) struct Advertised(Mutex<Cached>);
 
 #[derive(Debug, Default)]
-struct Kept {
+struct Cached {
     newest: Option<ApiVersion>,
     identity: Option<(Instant, usize, Identity)>,
 }
@@ -53,12 +53,12 @@ struct Kept {
 pub(crate) fn identity(proxy: &Proxy) -> Identity {
     let hosts = proxy.fleet.hosts();
     let now = clock::instant();
-    let mut kept = proxy
+    let mut cached = proxy
         .versions
         .0
         .lock()
         .unwrap_or_else(PoisonError::into_inner);
-    if let Some((at, count, identity)) = &kept.identity
+    if let Some((at, count, identity)) = &cached.identity
         && *count == hosts.len()
         && now.duration_since(*at) < ADVERTISED_FOR
     {
@@ -68,12 +68,12 @@ pub(crate) fn identity(proxy: &Proxy) -> Identity {
     let engines: Vec<_> = engines
         .map(|host| (host.is_up(), host.client.window().max))
         .collect();
-    let found = versions::advertised(&engines, kept.newest);
-    kept.newest = found.or(kept.newest);
+    let found = versions::advertised(&engines, cached.newest);
+    cached.newest = found.or(cached.newest);
     let version = proxy.settings.advertise.or(found);
     let facts: Vec<_> = hosts.values().map(|host| host.facts()).collect();
     let identity = versions::identity(&facts, version.unwrap_or(ApiVersion::MAX));
-    kept.identity = Some((now, hosts.len(), identity.clone()));
+    cached.identity = Some((now, hosts.len(), identity.clone()));
     identity
 }
 
@@ -112,21 +112,21 @@ fn ping(proxy: &Proxy, operation: Operation) -> Reply {
 /// `GET /version`: with one node, its engine's own response plus a component for Flotilla.
 async fn version(proxy: &Proxy, client: ApiVersion) -> Outcome {
     let identity = identity(proxy);
-    let ours = our_component(proxy);
+    let component = flotilla_component(proxy);
     if let Some(host) = proxy.fleet.only()
-        && let Some(body) = ask_only(&host, "/version", client).await
-        && let Ok(body) = versions::of_one(&body, &identity, &ours)
+        && let Some(body) = query_engine(&host, "/version", client).await
+        && let Ok(body) = versions::of_one(&body, &identity, &component)
     {
         return Ok(reply::json(StatusCode::OK, body));
     }
     let hosts = proxy.fleet.hosts();
     let facts = hosts.values().map(|host| host.facts());
     let platform = versions::majority(facts.map(|facts| (facts.os.clone(), facts.arch.clone())));
-    let body = versions::of_all(&identity, &platform, &ours);
+    let body = versions::of_all(&identity, &platform, &component);
     Ok(reply::json(StatusCode::OK, body))
 }
 
-fn our_component(proxy: &Proxy) -> String {
+fn flotilla_component(proxy: &Proxy) -> String {
     let hosts = proxy.fleet.hosts();
     let manager = &proxy.manager;
     let is_ready =
@@ -136,13 +136,13 @@ fn our_component(proxy: &Proxy) -> String {
 }
 
 /// Queries the only engine. Returns `None` on failure or timeout.
-async fn ask_only(host: &Arc<Host>, path: &str, client: ApiVersion) -> Option<bytes::Bytes> {
-    let asked = host.ask(EngineCall::get(path).at(client));
-    tokio::time::timeout(ONE_ENGINE_PATIENCE, asked)
+async fn query_engine(host: &Arc<Host>, path: &str, client: ApiVersion) -> Option<bytes::Bytes> {
+    let pending = host.ask(EngineCall::get(path).at(client));
+    tokio::time::timeout(ONE_ENGINE_TIMEOUT, pending)
         .await
         .ok()?
         .ok()
-        .map(|answer| answer.body)
+        .map(|response| response.body)
 }
 
 /// `GET /info`: with one node, its engine's own response. With several, their last known responses, so that no node
@@ -153,7 +153,7 @@ async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer, is_cli: boo
     let swarm = swarm::in_info(proxy).await;
     let certificates = flotilla_ingress::certificate_failures(&proxy.manager.cluster());
     if let Some(host) = proxy.fleet.only()
-        && let Some(body) = ask_only(&host, "/info", client).await
+        && let Some(body) = query_engine(&host, "/info", client).await
     {
         let body = info::with_warnings(&body, &certificates).map_err(invalid_response)?;
         return Ok(reply::json(
@@ -206,10 +206,10 @@ fn by_reason(waiting: &BTreeMap<String, String>) -> String {
     for (name, why) in waiting {
         reasons.entry(why).or_default().push(name);
     }
-    let told = reasons
+    let groups = reasons
         .iter()
         .map(|(why, names)| format!("{} ({why})", names.join(", ")));
-    told.collect::<Vec<_>>().join("; ")
+    groups.collect::<Vec<_>>().join("; ")
 }
 
 fn pool(proxy: &Proxy, hosts: &[Arc<Host>]) -> Pool {
@@ -254,24 +254,24 @@ async fn disk_usage(proxy: &Proxy, exchange: Exchange) -> Outcome {
             "unknown object type: {unknown}"
         )));
     }
-    let asks = |kind| kinds.is_empty() || kinds.contains(&kind);
+    let includes = |kind| kinds.is_empty() || kinds.contains(&kind);
     let target = with_query("/system/df".to_owned(), exchange.raw_query());
     let call = EngineCall::get(target).at(exchange.version);
-    let (answers, missing) = fan_out::ask(proxy.fleet.by_name(), &call, DISK_USAGE_PATIENCE)
+    let (responses, missing) = fan_out::send(proxy.fleet.by_name(), &call, DISK_USAGE_TIMEOUT)
         .await
         .merge()?;
     let invalid_response = |host: &Host, error: &dyn std::fmt::Display| {
         ApiError::internal(format!(
-            "[node {}] its answer cannot be read: {error}",
+            "[node {}] its response cannot be read: {error}",
             host.info.name
         ))
     };
-    let mut usages = Vec::with_capacity(answers.len());
-    for (host, answer) in &answers {
-        let body = Json::parse(&answer.body).map_err(|error| invalid_response(host, &error))?;
-        let containers = match body.get("Containers").filter(|_| asks("container")) {
+    let mut usages = Vec::with_capacity(responses.len());
+    for (host, response) in &responses {
+        let body = Json::parse(&response.body).map_err(|error| invalid_response(host, &error))?;
+        let containers = match body.get("Containers").filter(|_| includes("container")) {
             Some(list) => Some(
-                shown_containers(list, host, exchange.version)
+                render_containers(list, host, exchange.version)
                     .map_err(|error| invalid_response(host, &error))?,
             ),
             None => None,
@@ -282,20 +282,24 @@ async fn disk_usage(proxy: &Proxy, exchange: Exchange) -> Outcome {
             containers,
         });
     }
-    let unmade = match asks("volume") {
-        true => volumes::unmade(&proxy.manager.cluster())?,
+    let unbound_volumes = match includes("volume") {
+        true => volumes::unbound_volumes(&proxy.manager.cluster())?,
         false => Vec::new(),
     };
     let internal = |error: Malformed| ApiError::internal(error.to_string());
-    let unmade: Result<Vec<_>, _> = unmade.iter().map(|volume| Json::parse(volume)).collect();
-    let merged = disk_usage::merge(&usages, &unmade.map_err(internal)?).map_err(internal)?;
+    let unbound_volumes: Result<Vec<_>, _> = unbound_volumes
+        .iter()
+        .map(|volume| Json::parse(volume))
+        .collect();
+    let merged =
+        disk_usage::merge(&usages, &unbound_volumes.map_err(internal)?).map_err(internal)?;
     let mut reply = reply::json(StatusCode::OK, merged);
     missing.mark(&mut reply);
     Ok(reply)
 }
 
 /// Returns one node's containers, rendered as in lists.
-fn shown_containers(
+fn render_containers(
     list: Json<'_>,
     host: &Host,
     version: ApiVersion,
@@ -310,14 +314,14 @@ fn shown_containers(
                 Ok(container) => container,
                 Err(error) => return Some(Err(error.to_string())),
             };
-            let mut shown = Vec::new();
+            let mut rendered = Vec::new();
             container.render(
-                &mut shown,
+                &mut rendered,
                 version,
                 &item.text_of("State"),
                 &item.text_of("Status"),
             );
-            Some(Ok(String::from_utf8_lossy(&shown).into_owned()))
+            Some(Ok(String::from_utf8_lossy(&rendered).into_owned()))
         })
         .collect()
 }

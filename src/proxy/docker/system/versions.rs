@@ -13,7 +13,7 @@ use api_compat::version::ApiVersion;
 use flotilla_model::inventory::Facts;
 
 /// Flotilla's name and version, shown beside the engine's.
-pub(super) const OURSELVES: &str = concat!("Flotilla ", env!("CARGO_PKG_VERSION"));
+pub(super) const PRODUCT_VERSION: &str = concat!("Flotilla ", env!("CARGO_PKG_VERSION"));
 /// The engine version that an empty cluster reports.
 const REFERENCE_ENGINE: &str = "28.5.2";
 /// Lowest API version to advertise if any node supports it: newer clients refuse to speak to older engines.
@@ -26,8 +26,8 @@ pub(super) fn advertised(
     before: Option<ApiVersion>,
 ) -> Option<ApiVersion> {
     let some_are_up = engines.iter().any(|(is_up, _)| *is_up);
-    let counted = engines.iter().filter(|(is_up, _)| *is_up || !some_are_up);
-    let versions: Vec<_> = counted.map(|(_, newest)| *newest).collect();
+    let eligible = engines.iter().filter(|(is_up, _)| *is_up || !some_are_up);
+    let versions: Vec<_> = eligible.map(|(_, newest)| *newest).collect();
     let common = versions.iter().copied().min()?.min(ApiVersion::MAX);
     let some_reach = versions
         .iter()
@@ -83,23 +83,33 @@ pub(super) fn component(nodes: usize, ready: usize, joining: usize) -> String {
     format!("{{\"Name\":\"Flotilla\",\"Version\":{version},\"Details\":{details}}}")
 }
 
-/// Returns the response of the only engine to `GET /version`, with `ours` among its components.
-pub(super) fn of_one(body: &[u8], identity: &Identity, ours: &str) -> Result<Vec<u8>, Malformed> {
+/// Returns the response of the only engine to `GET /version`, with `flotilla` among its components.
+pub(super) fn of_one(
+    body: &[u8],
+    identity: &Identity,
+    flotilla: &str,
+) -> Result<Vec<u8>, Malformed> {
     let mut edit = Edit::new(body)?;
     let root = edit.root();
     edit.set(&["Platform"], &platform());
     edit.set(&["ApiVersion"], &quote(&identity.api_version.to_string()));
     edit.set(&["MinAPIVersion"], &quote(&ApiVersion::MIN.to_string()));
-    let theirs = root.get("Components").into_iter();
-    let theirs = theirs.flat_map(|list| list.elements());
-    let all = theirs.map(|component| component.as_json()).chain([ours]);
+    let existing = root.get("Components").into_iter();
+    let existing = existing.flat_map(|list| list.elements());
+    let all = existing
+        .map(|component| component.as_json())
+        .chain([flotilla]);
     let all: Vec<_> = all.collect();
     edit.set(&["Components"], &format!("[{}]", all.join(",")));
     Ok(edit.finish())
 }
 
 /// Returns the response to `GET /version` for several engines. `os_and_arch` is their platform.
-pub(super) fn of_all(identity: &Identity, os_and_arch: &(String, String), ours: &str) -> String {
+pub(super) fn of_all(
+    identity: &Identity,
+    os_and_arch: &(String, String),
+    flotilla: &str,
+) -> String {
     let (os, arch) = os_and_arch;
     let details = serde_json::json!({
         "ApiVersion": identity.api_version.to_string(),
@@ -115,7 +125,7 @@ pub(super) fn of_all(identity: &Identity, os_and_arch: &(String, String), ours: 
     let engine = quote(&identity.engine_version);
     let engine = format!("{{\"Name\":\"Engine\",\"Version\":{engine},\"Details\":{details}}}");
     format!(
-        "{{\"Platform\":{},\"Components\":[{engine},{ours}],\"Version\":{},\"ApiVersion\":{},\"MinAPIVersion\":{},\
+        "{{\"Platform\":{},\"Components\":[{engine},{flotilla}],\"Version\":{},\"ApiVersion\":{},\"MinAPIVersion\":{},\
          \"GitCommit\":\"\",\"GoVersion\":\"\",\"Os\":{},\"Arch\":{},\"KernelVersion\":\"\"{},\"BuildTime\":\"\"}}",
         platform(),
         quote(&identity.engine_version),
@@ -131,7 +141,7 @@ pub(super) fn of_all(identity: &Identity, os_and_arch: &(String, String), ours: 
 }
 
 fn platform() -> String {
-    format!("{{\"Name\":{}}}", quote(OURSELVES))
+    format!("{{\"Name\":{}}}", quote(PRODUCT_VERSION))
 }
 
 #[cfg(test)]
@@ -148,16 +158,16 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_told_what_all_nodes_speak() {
+    fn advertised_version_follows_the_live_nodes() {
         let check = |engines: &str, before: &str, expected: &str| {
             let engines = engines.split_whitespace().map(|engine| {
                 let newest = engine.trim_end_matches('!');
                 (newest == engine, ApiVersion::parse(newest).expect(engine))
             });
             let engines: Vec<_> = engines.collect();
-            let told = advertised(&engines, ApiVersion::parse(before));
-            let told = told.map(|version| version.to_string());
-            assert_eq!(told.unwrap_or_default(), expected, "{engines:?}");
+            let actual = advertised(&engines, ApiVersion::parse(before));
+            let actual = actual.map(|version| version.to_string());
+            assert_eq!(actual.unwrap_or_default(), expected, "{engines:?}");
         };
         check("", "", "");
         check("1.51 1.48", "", "1.48");
@@ -172,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_of_one_engine_keeps_what_it_has() {
+    fn version_response_preserves_the_engines_fields() {
         let identity = identity(&[], ApiVersion::MAX);
         let body = of_one(
             br#"{"Components":[{"Name":"runc"}],"New":1}"#,

@@ -25,7 +25,7 @@ use crate::forward::{forward, nodes, with_query};
 /// Creates a volume, or a record of one.
 pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     if proxy.fleet.hosts().is_empty() {
-        return Err(nodes::nobody(proxy));
+        return Err(nodes::no_node_error(proxy));
     }
     let cluster = proxy.manager.cluster();
     let only = proxy.fleet.only();
@@ -36,7 +36,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     };
     let body = volume_labels::normalise_create(&body)?.map_or(body, Into::into);
     if let Some(host) = only {
-        return make_on_the_only_one(proxy, &host, exchange, body).await;
+        return create_on_single_node(proxy, &host, exchange, body).await;
     }
     let wanted = VolumeCreate::parse(&body)?;
     check_supported(&wanted)?;
@@ -47,7 +47,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let caller = &exchange.peer.caller;
     let resolved = manager.resolve_missing_volume(&wanted.name, caller).await;
     check_created(&wanted.name, resolved)?;
-    let decide = || manager.view(|view| new_volume(view, wanted.clone(), made_up_name()));
+    let decide = || manager.view(|view| new_volume(view, wanted.clone(), generated_name()));
     let mut new = decide()?;
     // The node's list may still show a volume that has just been removed. Its record would be forgotten again.
     if let NewVolume::Record(_, Some(node)) = new
@@ -57,11 +57,11 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         new = decide()?;
     }
     let name = match new {
-        NewVolume::MakeOn(node, spec) => make_there(proxy, spec, node, caller).await?,
-        NewVolume::Record(spec, has_it) => {
+        NewVolume::CreateOn(node, spec) => create_on_node(proxy, spec, node, caller).await?,
+        NewVolume::Record(spec, holder) => {
             let name = spec.name.clone();
-            let added = manager.add_volume(spec, has_it, caller).await;
-            added.map_err(|error| in_a_create(&name, error))?;
+            let added = manager.add_volume(spec, holder, caller).await;
+            added.map_err(|error| create_error(&name, error))?;
             name
         }
     };
@@ -72,7 +72,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     Ok(reply)
 }
 
-async fn make_on_the_only_one(
+async fn create_on_single_node(
     proxy: &Proxy,
     host: &Arc<Host>,
     exchange: Exchange,
@@ -80,8 +80,8 @@ async fn make_on_the_only_one(
 ) -> Outcome {
     let name = VolumeCreate::parse(&body).map(|wanted| wanted.name);
     let target = with_query(Operation::VolumeCreate.target(&[]), exchange.raw_query());
-    let _turn = proxy.manager.volume_creation_turn(host.info.id).await;
-    let reply = forward(host, &target, exchange.again(body)).await?;
+    let _permit = proxy.manager.volume_creation_turn(host.info.id).await;
+    let reply = forward(host, &target, exchange.with_body(body)).await?;
     if reply.status().is_success() {
         host.reread(ListKind::Volumes).await;
         if let Some(name) = name.ok().filter(|name| !name.is_empty()) {
@@ -99,30 +99,30 @@ async fn record(proxy: &Proxy, host: &Host, name: &str, caller: &Caller) -> Resu
         return host.ready().map_err(from_engine);
     };
     let added = proxy.manager.add_volume(spec, Some(host.info.id), caller);
-    added.await.map_err(|error| in_a_create(name, error))
+    added.await.map_err(|error| create_error(name, error))
 }
 
 /// Creates a name as engines do: 64 hexadecimal digits.
-fn made_up_name() -> String {
+fn generated_name() -> String {
     let bytes: [u8; 32] = clock::random_bytes();
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Creates the volume of `node/name` at once, on that node. Returns its name.
-async fn make_there(
+async fn create_on_node(
     proxy: &Proxy,
     spec: VolumeSpec,
     node: NodeId,
     caller: &Caller,
 ) -> Result<String, ApiError> {
     let name = spec.name.clone();
-    let made = match proxy.fleet.host(&node) {
+    let created = match proxy.fleet.host(&node) {
         Some(host) => proxy.manager.add_volume_on(spec, &host, caller).await,
         None => Err(flotilla_control::Error::Refused(Refusal::NoSuchNode {
             node,
         })),
     };
-    check_created(&name, made)?;
+    check_created(&name, created)?;
     Ok(name)
 }
 
@@ -131,7 +131,7 @@ fn check_created(
     name: &str,
     outcome: Result<Option<EngineReply>, flotilla_control::Error>,
 ) -> Result<(), ApiError> {
-    match outcome.map_err(|error| in_a_create(name, error))? {
+    match outcome.map_err(|error| create_error(name, error))? {
         None => Ok(()),
         Some(refused) => Err(ApiError {
             status: refused.status,
@@ -141,7 +141,7 @@ fn check_created(
 }
 
 /// Adds the prefix that an engine puts before its rejection of a create.
-fn in_a_create(name: &str, error: flotilla_control::Error) -> ApiError {
+fn create_error(name: &str, error: flotilla_control::Error) -> ApiError {
     let error = from_manager(error);
     if error.status == StatusCode::CONFLICT {
         return ApiError::conflict(format!("create {name}: {}", error.message));

@@ -16,16 +16,16 @@ use flotilla_state::Cluster;
 
 use super::records::rendered;
 use super::rows::{Place, Row, Source, rows};
-use crate::docker::node_lists::Gathered;
+use crate::docker::node_lists::NodeLists;
 
 /// A list request and the data to serve it.
 pub(super) struct Listing<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) wanted: &'a VolumeQuery,
     /// The lists that the nodes last sent.
-    pub(super) kept: &'a Gathered,
+    pub(super) cached: &'a NodeLists,
     /// The engines' filtered lists, if the query depends on which volumes are in use.
-    pub(super) asked: Option<&'a Gathered>,
+    pub(super) fresh: Option<&'a NodeLists>,
     /// The nodes whose volumes belong to the Compose project in the filters, or `None` for all nodes.
     pub(super) project_nodes: Option<BTreeSet<NodeId>>,
 }
@@ -34,19 +34,19 @@ pub(super) struct Listing<'a> {
 type ByPlace<'a> = Vec<((usize, String), Listed<'a>)>;
 
 impl Listing<'_> {
-    /// Renders the list. `silent` has the errors of unreachable nodes, whose volumes are shown as last seen.
-    pub(super) fn body(&self, silent: &[String]) -> Result<Vec<u8>, ApiError> {
+    /// Renders the list. `unreachable` has the errors of unreachable nodes, whose volumes are shown as last seen.
+    pub(super) fn body(&self, unreachable: &[String]) -> Result<Vec<u8>, ApiError> {
         let mut body = br#"{"Volumes":["#.to_vec();
         body.extend_from_slice(&self.items()?.join(&b','));
         body.extend_from_slice(b"],\"Warnings\":");
-        body.extend_from_slice(warnings(silent).as_bytes());
+        body.extend_from_slice(warnings(unreachable).as_bytes());
         body.push(b'}');
         Ok(body)
     }
 
     fn items(&self) -> Result<Vec<Vec<u8>>, ApiError> {
-        let present = by_place(self.kept);
-        let asked = self.asked.map(by_place);
+        let present = by_place(self.cached);
+        let fresh = self.fresh.map(by_place);
         // Compose 5 recreates a container whose mount is not named as the project's list names the volume, so a project
         // on one node gets no `node/` before its names.
         let is_one_node = self
@@ -54,28 +54,36 @@ impl Listing<'_> {
             .as_ref()
             .is_some_and(|nodes| nodes.len() == 1);
         let mut items = Vec::new();
-        for Row { source, shown_as } in self.rows(&present) {
+        for Row {
+            source,
+            display_name,
+        } in self.rows(&present)
+        {
             let Source::Listed(at) = source else {
-                items.extend(self.recorded(&shown_as)?);
+                items.extend(self.recorded(&display_name)?);
                 continue;
             };
             let (place, volume) = &present[at];
-            let has_it = |asked: &ByPlace<'_>| {
-                let found = asked.binary_search_by(|(other, _)| other.cmp(place));
+            let has_it = |fresh: &ByPlace<'_>| {
+                let found = fresh.binary_search_by(|(other, _)| other.cmp(place));
                 found.is_ok()
             };
-            let is_kept = asked.as_ref().is_none_or(has_it);
-            if self.shows(volume, is_kept) {
-                let name: &str = if is_one_node { &volume.name } else { &shown_as };
-                items.extend(shown(self.wanted, volume, name)?);
+            let engine_matches = fresh.as_ref().is_none_or(has_it);
+            if self.shows(volume, engine_matches) {
+                let name: &str = if is_one_node {
+                    &volume.name
+                } else {
+                    &display_name
+                };
+                items.extend(render_if_matching(self.wanted, volume, name)?);
             }
         }
         Ok(items)
     }
 
-    /// Returns true if the volume passes the node, project and usage filters. `is_kept` is the engine's result.
-    fn shows(&self, volume: &Listed<'_>, is_kept: bool) -> bool {
-        let node = &self.kept.nodes[volume.node].info;
+    /// Returns true if the volume passes the node, project and usage filters. `engine_matches` is the engine's result.
+    fn shows(&self, volume: &Listed<'_>, engine_matches: bool) -> bool {
+        let node = &self.cached.nodes[volume.node].info;
         let record = self.cluster.volume(Realm::DEFAULT, &volume.name);
         // A client that looks for a project's volumes wants those that replaced the superseded ones.
         let is_superseded = self.cluster.is_superseded_volume(node.id, &volume.name);
@@ -84,7 +92,7 @@ impl Listing<'_> {
         }
         let is_shared = record.is_some_and(|record| record.spec.kind() == VolumeKind::Shared);
         let is_used = record.map(|record| self.is_in_use(record));
-        use_is_wanted(self.wanted.dangling(), is_kept, is_used, is_shared)
+        matches_dangling(self.wanted.dangling(), engine_matches, is_used, is_shared)
             && self.wants(node)
             && self.is_of_project(node, record)
     }
@@ -104,18 +112,18 @@ impl Listing<'_> {
             return Ok(None);
         };
         let home = record.residence.bound();
-        let home = home.and_then(|home| self.kept.nodes.iter().find(|node| node.info.id == home));
+        let home = home.and_then(|home| self.cached.nodes.iter().find(|node| node.info.id == home));
         let is_here = match home {
             Some(node) => self.wants(&node.info),
             None => !self.wanted.filters().contains("node"),
         };
         let is_used = Some(self.is_in_use(record));
-        if !is_here || !use_is_wanted(self.wanted.dangling(), false, is_used, true) {
+        if !is_here || !matches_dangling(self.wanted.dangling(), false, is_used, true) {
             return Ok(None);
         }
         let json = rendered(record)?;
-        let json = Json::parse(&json).map_err(unreadable)?;
-        shown(self.wanted, &Listed::of(json, usize::MAX), name)
+        let json = Json::parse(&json).map_err(parse_error)?;
+        render_if_matching(self.wanted, &Listed::of(json, usize::MAX), name)
     }
 
     fn wants(&self, node: &NodeInfo) -> bool {
@@ -129,14 +137,14 @@ impl Listing<'_> {
 
     /// Returns the rows of the whole list. Strays and volumes with a deferred removal are left out.
     fn rows(&self, present: &ByPlace<'_>) -> Vec<Row> {
-        let nodes = || self.kept.nodes.iter().enumerate();
-        let due: BTreeSet<(usize, &str)> = nodes()
+        let nodes = || self.cached.nodes.iter().enumerate();
+        let hidden: BTreeSet<(usize, &str)> = nodes()
             .flat_map(|(at, node)| {
                 let id = node.info.id;
                 let watched = self.cluster.watched_volumes_on(id).map(|(name, _)| name);
                 let strays = watched.filter(move |name| self.cluster.is_stray_volume(id, name));
-                let due = self.cluster.deferred_volumes_on(id).chain(strays);
-                due.map(move |name| (at, name))
+                let hidden = self.cluster.deferred_volumes_on(id).chain(strays);
+                hidden.map(move |name| (at, name))
             })
             .collect();
         let superseded: BTreeSet<(usize, &str)> = nodes()
@@ -149,13 +157,13 @@ impl Listing<'_> {
         let listed: Vec<_> = listed
             .map(|((node, name), _)| (*node, name.as_str()))
             .collect();
-        let (names, places) = (self.kept.names(), self.places());
-        rows(&listed, &due, &superseded, &names, &places)
+        let (names, places) = (self.cached.names(), self.places());
+        rows(&listed, &hidden, &superseded, &names, &places)
     }
 
     /// Returns the places of the volumes that have a record, by name.
     fn places(&self) -> BTreeMap<&str, Place> {
-        let index = |id| self.kept.nodes.iter().position(|node| node.info.id == id);
+        let index = |id| self.cached.nodes.iter().position(|node| node.info.id == id);
         let places = self.cluster.volumes().map(|volume| {
             let place = match &volume.residence {
                 Residence::Unbound => Place::Unbound,
@@ -170,7 +178,7 @@ impl Listing<'_> {
 }
 
 /// Returns all volumes that the nodes list, sorted by node index and name.
-fn by_place(gathered: &Gathered) -> ByPlace<'_> {
+fn by_place(gathered: &NodeLists) -> ByPlace<'_> {
     let mut all: Vec<_> = gathered
         .views()
         .map(|(node, json)| Listed::of(json, node))
@@ -181,38 +189,40 @@ fn by_place(gathered: &Gathered) -> ByPlace<'_> {
 }
 
 /// Renders the volume under this name, if it passes the filters.
-fn shown(
+fn render_if_matching(
     wanted: &VolumeQuery,
     volume: &Listed<'_>,
-    shown_as: &str,
+    display_name: &str,
 ) -> Result<Option<Vec<u8>>, ApiError> {
-    if !wanted.matches(volume, shown_as) {
+    if !wanted.matches(volume, display_name) {
         return Ok(None);
     }
     let mut item = Vec::new();
-    volume.render(&mut item, shown_as).map_err(unreadable)?;
+    volume
+        .render(&mut item, display_name)
+        .map_err(parse_error)?;
     Ok(Some(item))
 }
 
-fn unreadable(error: Malformed) -> ApiError {
+fn parse_error(error: Malformed) -> ApiError {
     ApiError::internal(error.to_string())
 }
 
-fn warnings(silent: &[String]) -> String {
-    if silent.is_empty() {
+fn warnings(unreachable: &[String]) -> String {
+    if unreachable.is_empty() {
         return "null".to_owned();
     }
-    let warnings = silent.iter();
+    let warnings = unreachable.iter();
     let warnings = warnings.map(|why| quote(&format!("{why}: its volumes are shown as last seen")));
     format!("[{}]", warnings.collect::<Vec<_>>().join(","))
 }
 
-/// Applies the `dangling` filter. `is_kept` is the engine's result, which covers only its own containers. `is_used`
+/// Applies the `dangling` filter. `engine_matches` is the engine's result, which covers only its own containers. `is_used`
 /// comes from the reservations on all nodes, if the volume has a record, and alone decides if the volume is on
 /// `several` nodes or on none.
-fn use_is_wanted(
+fn matches_dangling(
     dangling: Option<bool>,
-    is_kept: bool,
+    engine_matches: bool,
     is_used: Option<bool>,
     several: bool,
 ) -> bool {
@@ -220,7 +230,7 @@ fn use_is_wanted(
         (None, _) => true,
         (Some(dangling), Some(is_used)) if several => dangling != is_used,
         (Some(true), Some(true)) => false,
-        (Some(_), _) => is_kept,
+        (Some(_), _) => engine_matches,
     }
 }
 
@@ -264,23 +274,23 @@ mod tests {
         let mut query = Query::default();
         query.set("filters", filters);
         let wanted = VolumeQuery::parse(&query).expect("filters");
-        let kept = world.view(|view| Gathered::kept(view, |node| &node.volumes.items));
-        let asked = unused.map(|names| {
+        let cached = world.view(|view| NodeLists::cached(view, |node| &node.volumes.items));
+        let fresh = unused.map(|names| {
             let items = names.iter().map(|name| json!({ "Name": name }).to_string());
             let items = items.map(serde_json::value::RawValue::from_string);
-            let mut asked = kept.clone();
-            asked.put(
+            let mut fresh = cached.clone();
+            fresh.put(
                 node(1),
                 Arc::new(items.map(|item| item.expect("JSON")).collect()),
             );
-            asked
+            fresh
         });
         let project = project_in(wanted.filters());
         let listing = Listing {
             cluster: &world.cluster,
             wanted: &wanted,
-            kept: &kept,
-            asked: asked.as_ref(),
+            cached: &cached,
+            fresh: fresh.as_ref(),
             project_nodes: project.and_then(|app| world.view(|view| view.project_nodes(app))),
         };
         let body = listing.body(&[]).expect("a list");
@@ -305,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn the_engine_and_the_reservations_say_what_is_in_use() {
+    fn dangling_filter_uses_engines_and_reservations() {
         let mut world = world();
         let unused = r#"{"dangling":["true"]}"#;
         check(
@@ -325,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_says_whose_volumes_may_have_changed() {
+    fn list_warns_about_unreachable_nodes() {
         assert_eq!(warnings(&[]), "null");
         let why = ["node host1 is down".to_owned()];
         let warning = r#"["node host1 is down: its volumes are shown as last seen"]"#;
@@ -335,16 +345,16 @@ mod tests {
     #[test]
     fn a_volume_is_unused_if_no_node_uses_it() {
         // No filter.
-        assert!(use_is_wanted(None, false, Some(true), false));
+        assert!(matches_dangling(None, false, Some(true), false));
         // On one node its engine knows, except for a container that is just being created.
-        assert!(use_is_wanted(Some(true), true, Some(false), false));
-        assert!(!use_is_wanted(Some(true), true, Some(true), false));
-        assert!(!use_is_wanted(Some(true), false, Some(false), false));
-        assert!(use_is_wanted(Some(false), true, None, false));
+        assert!(matches_dangling(Some(true), true, Some(false), false));
+        assert!(!matches_dangling(Some(true), true, Some(true), false));
+        assert!(!matches_dangling(Some(true), false, Some(false), false));
+        assert!(matches_dangling(Some(false), true, None, false));
         // On several nodes or none, only the reservations decide.
-        assert!(use_is_wanted(Some(true), false, Some(false), true));
-        assert!(!use_is_wanted(Some(true), true, Some(true), true));
-        assert!(use_is_wanted(Some(false), false, Some(true), true));
-        assert!(!use_is_wanted(Some(false), false, Some(false), true));
+        assert!(matches_dangling(Some(true), false, Some(false), true));
+        assert!(!matches_dangling(Some(true), true, Some(true), true));
+        assert!(matches_dangling(Some(false), false, Some(true), true));
+        assert!(!matches_dangling(Some(false), false, Some(false), true));
     }
 }

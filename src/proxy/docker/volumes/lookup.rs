@@ -30,7 +30,7 @@ pub(super) struct Ambiguous {
 
 impl Found {
     /// Returns true if no such volume exists.
-    pub(super) fn is_nothing(&self) -> bool {
+    pub(super) fn is_missing(&self) -> bool {
         self.record.is_none() && self.nodes.is_empty()
     }
 
@@ -80,14 +80,14 @@ impl Found {
 /// Finds a volume by a reference: a name, or `node/name`.
 pub(super) fn find(view: &View<'_>, reference: &str) -> Found {
     let found = with_name(view, reference);
-    if !found.is_nothing() {
+    if !found.is_missing() {
         return found;
     }
     let by_node = reference.split_once('/');
     let by_node = by_node.map(|(node, name)| on_node(view, node, name));
     // An unknown volume keeps the client's reference as its name.
     by_node
-        .filter(|by_node| !by_node.is_nothing())
+        .filter(|by_node| !by_node.is_missing())
         .unwrap_or(found)
 }
 
@@ -105,7 +105,7 @@ fn with_name(view: &View<'_>, name: &str) -> Found {
             None => {
                 let mut holders = holders();
                 holders.retain(|holder| belongs_to(record, holder));
-                with_those_out_of_sight(view, record, holders)
+                with_down_nodes(view, record, holders)
             }
         },
     };
@@ -130,7 +130,7 @@ fn belongs_to(record: &Volume, node: &Node) -> bool {
 }
 
 /// Adds recorded nodes that are down and whose lists were never read.
-fn with_those_out_of_sight(
+fn with_down_nodes(
     view: &View<'_>,
     record: &Volume,
     mut holders: Vec<Arc<Node>>,
@@ -176,11 +176,11 @@ fn on_node(view: &View<'_>, node: &str, name: &str) -> Found {
 /// Returns the error for a name that matches different volumes on several nodes.
 pub(super) fn ambiguous(name: &str, nodes: &[Arc<Node>]) -> ApiError {
     let nodes: Vec<_> = nodes.iter().map(|node| node.info.name.as_str()).collect();
-    let ways: Vec<_> = nodes.iter().map(|node| format!("{node}/{name}")).collect();
+    let alternatives: Vec<_> = nodes.iter().map(|node| format!("{node}/{name}")).collect();
     ApiError::bad_parameter(format!(
         "volume {name} exists on {}: use {}",
         nodes.join(" and "),
-        ways.join(" or ")
+        alternatives.join(" or ")
     ))
 }
 
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reference_is_a_record_or_what_nodes_list() {
+    fn reference_resolves_to_a_record_or_listed_volumes() {
         let world = world();
         let check = |reference: &str, expected: &str| {
             let found = world.view(|view| find(view, reference));
@@ -231,8 +231,8 @@ mod tests {
                 "-"
             };
             let part = if found.in_part { " in part" } else { "" };
-            let said = format!("{} {record} [{nodes}]{part}", found.name);
-            assert_eq!(said, expected, "{reference}");
+            let actual = format!("{} {record} [{nodes}]{part}", found.name);
+            assert_eq!(actual, expected, "{reference}");
         };
         check("own", "own - [host1 host2 host3]");
         check("host1/own", "own - [host1] in part");
@@ -248,11 +248,11 @@ mod tests {
     }
 
     #[test]
-    fn one_node_is_asked_about_a_volume() {
+    fn volume_resolves_to_one_node() {
         let mut world = world();
         let check = |world: &World, reference: &str, expected: &str| {
             let one = world.view(|view| find(view, reference).one(view, reference));
-            let said = match one {
+            let actual = match one {
                 Ok(Some(node)) => world.view(|view| view.node_name(node)),
                 Ok(None) => "nobody".to_owned(),
                 Err(ambiguous) => {
@@ -260,7 +260,7 @@ mod tests {
                     format!("{} {of_project}", ambiguous.error.message)
                 }
             };
-            assert_eq!(said, expected, "{reference}");
+            assert_eq!(actual, expected, "{reference}");
         };
         check(&world, "data", "host2");
         check(&world, "late", "nobody");
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn different_volumes_of_one_name_are_not_one() {
+    fn same_named_unmanaged_volumes_are_distinct() {
         let world = world();
         let is_one = |name: &str| world.view(|view| find(view, name)).is_one_volume();
         assert!(!is_one("own"));

@@ -25,17 +25,17 @@ use flotilla_model::inventory::Volumes;
 use http::StatusCode;
 
 use crate::Proxy;
-use crate::docker::node_lists::Gathered;
+use crate::docker::node_lists::NodeLists;
 use crate::docker::volumes::lookup::{Ambiguous, Found, find};
 use crate::docker::{list_refresh, projects};
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, from_engine};
 use crate::forward::{engines_query, forward, nodes, with_query};
 use listing::Listing;
-use records::{is_nowhere, rendered};
+use records::{is_unbound, rendered};
 use remove::no_such_volume;
 
-pub(crate) use records::unmade;
+pub(crate) use records::unbound_volumes;
 
 /// Handles requests for volumes.
 pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
@@ -50,7 +50,7 @@ pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
         Operation::VolumeUpdate if proxy.fleet.only().is_none() => Err(ApiError::unavailable(
             "volume update only valid for cluster volumes, but swarm is unavailable",
         )),
-        _ => pass(proxy, exchange).await,
+        _ => forward_to_owner(proxy, exchange).await,
     }
 }
 
@@ -59,7 +59,7 @@ pub(crate) fn is_known(proxy: &Proxy, reference: &str) -> bool {
     !proxy
         .manager
         .view(|view| find(view, reference))
-        .is_nothing()
+        .is_missing()
 }
 
 /// Resolves a reference to a volume's name and node.
@@ -69,7 +69,7 @@ pub(crate) fn place_of(
 ) -> Result<(String, Option<NodeId>), ApiError> {
     proxy.manager.view(|view| {
         let found = find(view, reference);
-        if found.is_nothing() {
+        if found.is_missing() {
             return Err(no_such_volume(reference));
         }
         let node = found.one(view, reference);
@@ -88,50 +88,50 @@ async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let cluster = proxy.manager.cluster();
     if let Some(host) = proxy.fleet.only()
         && wanted.wants_node(host.info.name.as_str(), &host.info.id.to_string())
-        && !cluster.volumes().any(|volume| is_nowhere(volume))
+        && !cluster.volumes().any(|volume| is_unbound(volume))
         && !cluster.has_superseded_volumes()
         && host.volumes().with_files.is_empty()
-        && let Ok(answer) = host.call(call.clone()).await
+        && let Ok(response) = host.call(call.clone()).await
     {
-        return Ok(reply::passed_on(answer));
+        return Ok(reply::pass_through(response));
     }
-    let silent = nodes::silent(proxy);
+    let unreachable = nodes::unreachable(proxy);
     let project = project_in(wanted.filters());
-    let (kept, project_nodes) = proxy.manager.view(|view| {
-        let kept = Gathered::kept(view, |node| &node.volumes.items);
+    let (cached, project_nodes) = proxy.manager.view(|view| {
+        let cached = NodeLists::cached(view, |node| &node.volumes.items);
         (
-            kept,
+            cached,
             project.and_then(|project| view.project_nodes(project)),
         )
     });
-    let asked = match wanted.dangling() {
+    let fresh = match wanted.dangling() {
         Some(_) => {
             let read = |body: &[u8]| Volumes::read(body).map(|volumes| volumes.items);
-            Some(list_refresh::ask(proxy, kept.clone(), call, read).await)
+            Some(list_refresh::fetch(proxy, cached.clone(), call, read).await)
         }
         None => None,
     };
     let listing = Listing {
         cluster: &cluster,
         wanted: &wanted,
-        kept: &kept,
-        asked: asked.as_ref(),
+        cached: &cached,
+        fresh: fresh.as_ref(),
         project_nodes,
     };
-    let reasons: Vec<_> = silent.iter().map(|(_, why)| why.to_string()).collect();
+    let reasons: Vec<_> = unreachable.iter().map(|(_, why)| why.to_string()).collect();
     let mut reply = reply::json(StatusCode::OK, listing.body(&reasons)?);
-    nodes::mark_silent(&silent, &mut reply);
+    nodes::mark_unreachable(&unreachable, &mut reply);
     Ok(reply)
 }
 
 /// Forwards the request to the volume's engine. Records are shown from memory.
-async fn pass(proxy: &Proxy, exchange: Exchange) -> Outcome {
+async fn forward_to_owner(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let reference = exchange.name().to_owned();
     let found = proxy.manager.view(|view| find(view, &reference));
     if exchange.route.operation == Operation::VolumeInspect && found.record.is_some() {
         return show(proxy, &reference, exchange.version).await;
     }
-    let host = its_host(proxy, &found, &reference)?;
+    let host = volume_host(proxy, &found, &reference)?;
     let Some(host) = host.or_else(|| proxy.fleet.only()) else {
         return Err(no_such_volume(&reference));
     };
@@ -143,16 +143,16 @@ async fn pass(proxy: &Proxy, exchange: Exchange) -> Outcome {
 /// Renders a volume as its engine does, else from its record.
 async fn show(proxy: &Proxy, reference: &str, version: ApiVersion) -> Outcome {
     let found = proxy.manager.view(|view| find(view, reference));
-    if let Some(host) = its_host(proxy, &found, reference)? {
+    if let Some(host) = volume_host(proxy, &found, reference)? {
         let target = Operation::VolumeInspect.target(&[&found.name]);
         let call = EngineCall::get(target).at(version);
-        let answer = host
+        let response = host
             .call(call)
             .await
             .map_err(|error| on_lost_node(from_engine(error), &host, &found.name))?;
         // A volume that is only reserved for the node is created with its container.
-        if answer.status != StatusCode::NOT_FOUND || found.record.is_none() {
-            return Ok(reply::passed_on(answer));
+        if response.status != StatusCode::NOT_FOUND || found.record.is_none() {
+            return Ok(reply::pass_through(response));
         }
     }
     match &found.record {
@@ -162,13 +162,17 @@ async fn show(proxy: &Proxy, reference: &str, version: ApiVersion) -> Outcome {
 }
 
 /// Returns the engine to query for a volume; see [`Found::one`].
-fn its_host(proxy: &Proxy, found: &Found, reference: &str) -> Result<Option<Arc<Host>>, ApiError> {
+fn volume_host(
+    proxy: &Proxy,
+    found: &Found,
+    reference: &str,
+) -> Result<Option<Arc<Host>>, ApiError> {
     let one = proxy.manager.view(|view| found.one(view, reference));
     let one = one.map_err(|Ambiguous { error, of_project }| {
         let host = of_project.and_then(|node| proxy.fleet.host(&node));
-        let way = host.map(|host| format!("; {}", projects::way_to(proxy, &host)));
+        let hint = host.map(|host| format!("; {}", projects::compose_hint(proxy, &host)));
         ApiError {
-            message: error.message + &way.unwrap_or_default(),
+            message: error.message + &hint.unwrap_or_default(),
             ..error
         }
     })?;
@@ -180,8 +184,8 @@ fn its_host(proxy: &Proxy, found: &Found, reference: &str) -> Result<Option<Arc<
 pub(crate) fn on_lost_node(mut error: ApiError, host: &Host, volume: &str) -> ApiError {
     if !host.is_up() {
         error.message = format!(
-            "{}: volume {volume} is on it, so what mounts the volume stays there until the node is back; to begin anew without its \
-             data take another name (`docker compose -p NAME up`)",
+            "{}: volume {volume} is on it, so what mounts the volume stays there until the node is back; to start \
+             over without its data, use another name (`docker compose -p NAME up`)",
             error.message
         );
     }

@@ -18,14 +18,14 @@ pub(super) enum NewVolume {
     /// Record the volume. The second value is the node that already has it, if there is one.
     Record(VolumeSpec, Option<NodeId>),
     /// Create it on this node now, because the client named the node.
-    MakeOn(NodeId, VolumeSpec),
+    CreateOn(NodeId, VolumeSpec),
 }
 
-/// Plans a create, failing as an engine would. `made_up_name` is used for an anonymous volume.
+/// Plans a create, failing as an engine would. `generated_name` is used for an anonymous volume.
 pub(super) fn new_volume(
     view: &View<'_>,
     wanted: VolumeCreate,
-    made_up_name: String,
+    generated_name: String,
 ) -> Result<NewVolume, ApiError> {
     let named = wanted.name.split_once('/');
     let named = named.and_then(|(node, name)| {
@@ -36,9 +36,12 @@ pub(super) fn new_volume(
         Some((node, name)) => (Some(node), name),
         None => (None, wanted.name.clone()),
     };
-    let spec = spec(view, wanted, name, made_up_name)?;
+    let spec = spec(view, wanted, name, generated_name)?;
     match node {
-        Some(node) => Ok(NewVolume::MakeOn(node.info.id, made_on(view, spec, node)?)),
+        Some(node) => Ok(NewVolume::CreateOn(
+            node.info.id,
+            spec_for_node(view, spec, node)?,
+        )),
         None => recorded(view, spec),
     }
 }
@@ -59,13 +62,13 @@ fn spec(
     view: &View<'_>,
     wanted: VolumeCreate,
     name: String,
-    made_up_name: String,
+    generated_name: String,
 ) -> Result<VolumeSpec, ApiError> {
     let mut labels = wanted.labels;
     let name = if name.is_empty() {
         let anonymous = labels.get_or_insert_default();
         anonymous.insert(ANONYMOUS_LABEL.to_owned(), String::new());
-        made_up_name
+        generated_name
     } else {
         name
     };
@@ -93,7 +96,7 @@ fn check_driver(view: &View<'_>, spec: &VolumeSpec) -> Result<(), ApiError> {
     }
     check_local_name(name)?;
     // An engine returns a volume that it already has, and ignores the options.
-    if !find(view, name).is_nothing() {
+    if !find(view, name).is_missing() {
         return Ok(());
     }
     check_local_options(name, spec.options.as_ref().unwrap_or(&Default::default()))
@@ -118,7 +121,7 @@ fn recorded(view: &View<'_>, spec: VolumeSpec) -> Result<NewVolume, ApiError> {
 
 /// Returns the spec to create on this node, preferring an existing volume of that name. This also reactivates a
 /// superseded volume.
-fn made_on(view: &View<'_>, spec: VolumeSpec, node: &Node) -> Result<VolumeSpec, ApiError> {
+fn spec_for_node(view: &View<'_>, spec: VolumeSpec, node: &Node) -> Result<VolumeSpec, ApiError> {
     let name = &spec.name;
     let found = find(view, name).nodes;
     let elsewhere = found.iter().find(|other| other.info.id != node.info.id);
@@ -163,12 +166,12 @@ mod tests {
             let wanted = VolumeCreate::parse(body.to_string().as_bytes()).expect("a body");
             let new = world.view(|view| new_volume(view, wanted, "f00".to_owned()));
             let name = |node: &NodeId| world.view(|view| view.node_name(*node));
-            let said = match &new {
-                Ok(NewVolume::Record(spec, has_it)) => {
-                    let has_it = has_it.as_ref().map_or("nowhere".to_owned(), name);
-                    format!("record {} {} {has_it}", spec.name, spec.options.is_some())
+            let actual = match &new {
+                Ok(NewVolume::Record(spec, holder)) => {
+                    let holder = holder.as_ref().map_or("nowhere".to_owned(), name);
+                    format!("record {} {} {holder}", spec.name, spec.options.is_some())
                 }
-                Ok(NewVolume::MakeOn(node, spec)) => {
+                Ok(NewVolume::CreateOn(node, spec)) => {
                     format!(
                         "make {} {} {}",
                         spec.name,
@@ -178,7 +181,7 @@ mod tests {
                 }
                 Err(error) => format!("{} {}", error.status.as_u16(), error.message),
             };
-            assert!(said.starts_with(expected), "{body}: {said}");
+            assert!(actual.starts_with(expected), "{body}: {actual}");
         };
         check(json!({"Name": "new"}), "record new false nowhere");
         check(json!({}), "record f00 false nowhere");

@@ -10,7 +10,7 @@ use api_compat::volume_create::ANONYMOUS_LABEL;
 use flotilla_model::{LOCAL_DRIVER, Volume, VolumeSpec};
 use flotilla_planner::view::View;
 
-use super::records::is_nowhere;
+use super::records::is_unbound;
 
 /// Returns the names of records that no node has a volume for and that the filters select. Volumes in use are kept when
 /// the removal is committed.
@@ -24,7 +24,7 @@ pub(super) fn unused_records(view: &View<'_>, wanted: &Filters) -> Result<Vec<St
             let labels = volume.spec.labels.as_ref()?;
             labels.get(name).map(String::as_str)
         };
-        is_nowhere(volume)
+        is_unbound(volume)
             && is_prunable(&volume.spec)
             && view.volume_holders(&volume.spec.name).is_empty()
             && (all || label(ANONYMOUS_LABEL).is_some())
@@ -48,7 +48,7 @@ mod tests {
     use flotilla_state::Command;
 
     #[test]
-    fn a_prune_takes_anonymous_records_or_all() {
+    fn prune_selects_anonymous_records_unless_all_is_set() {
         let mut world = World::new(1);
         let anonymous = [(ANONYMOUS_LABEL.to_owned(), String::new())];
         let record =

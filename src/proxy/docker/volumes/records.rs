@@ -8,14 +8,14 @@ use flotilla_state::Cluster;
 use serde::Serialize;
 
 /// Returns true if no node has the volume yet.
-pub(super) fn is_nowhere(volume: &Volume) -> bool {
+pub(super) fn is_unbound(volume: &Volume) -> bool {
     volume.residence.nodes().next().is_none()
 }
 
 /// Returns the volumes that are on no node yet, as an engine's `system/df` shows a volume that takes no space.
-pub(crate) fn unmade(cluster: &Cluster) -> Result<Vec<Vec<u8>>, ApiError> {
-    let unmade = cluster.volumes().filter(|volume| is_nowhere(volume));
-    let shown = unmade.map(|volume| {
+pub(crate) fn unbound_volumes(cluster: &Cluster) -> Result<Vec<Vec<u8>>, ApiError> {
+    let unbound_volumes = cluster.volumes().filter(|volume| is_unbound(volume));
+    let shown = unbound_volumes.map(|volume| {
         let usage = Usage {
             ref_count: cluster.volume_users(volume.realm, &volume.spec.name),
             size: 0,
@@ -40,7 +40,7 @@ struct Usage {
 fn rendered_with(volume: &Volume, usage: Option<Usage>) -> Result<Vec<u8>, ApiError> {
     #[derive(Serialize)]
     #[serde(rename_all = "PascalCase")]
-    struct Shown<'a> {
+    struct VolumeJson<'a> {
         created_at: String,
         driver: &'a str,
         labels: &'a Option<BTreeMap<String, String>>,
@@ -55,7 +55,7 @@ fn rendered_with(volume: &Volume, usage: Option<Usage>) -> Result<Vec<u8>, ApiEr
         Residence::On { .. } => "local",
         Residence::Unbound | Residence::Shared { .. } | Residence::PerNode { .. } => "global",
     };
-    let shown = Shown {
+    let shown = VolumeJson {
         created_at: volume.created.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
         driver: &volume.spec.driver,
         labels: &volume.spec.labels,
@@ -101,8 +101,11 @@ mod tests {
             [json("data", "local", ""), json("late", "global", "")]
         );
         // Only volumes that no engine counts are added to the disk usage.
-        let unmade = unmade(&world.cluster).expect("JSON");
+        let unbound_volumes = unbound_volumes(&world.cluster).expect("JSON");
         let usage = r#","UsageData":{"RefCount":0,"Size":0}"#;
-        assert_eq!(unmade, [json("late", "global", usage).into_bytes()]);
+        assert_eq!(
+            unbound_volumes,
+            [json("late", "global", usage).into_bytes()]
+        );
     }
 }

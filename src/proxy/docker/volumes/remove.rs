@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::lookup::{ambiguous, find};
 use super::prune_rules::unused_records;
 use crate::Proxy;
-use crate::docker::prunes::{self, PRUNE_PATIENCE};
+use crate::docker::prunes::{self, PRUNE_TIMEOUT};
 use crate::forward::exchange::Exchange;
 use crate::forward::fan_out::{self, Parts};
 use crate::forward::reply::{self, Outcome, from_manager, ok_json};
@@ -31,9 +31,9 @@ pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
     if !found.is_one_volume() {
         return Err(ambiguous(reference, &found.nodes));
     }
-    let hosts = match proxy.fleet.only().filter(|_| found.is_nothing()) {
+    let hosts = match proxy.fleet.only().filter(|_| found.is_missing()) {
         Some(host) => vec![host],
-        None if !found.is_nothing() => proxy.fleet.hosts_of(&found.node_ids()),
+        None if !found.is_missing() => proxy.fleet.hosts_of(&found.node_ids()),
         None if forced => return Ok(reply::status(StatusCode::NO_CONTENT)),
         None => return Err(no_such_volume(reference)),
     };
@@ -53,7 +53,7 @@ pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
         VolumeRemoval::Done => Ok(reply::status(StatusCode::NO_CONTENT)),
         VolumeRemoval::Missing if is_gone_if_missing => Ok(reply::status(StatusCode::NO_CONTENT)),
         VolumeRemoval::Missing => Err(no_such_volume(reference)),
-        VolumeRemoval::Refused(refused) => Ok(reply::passed_on(refused)),
+        VolumeRemoval::Refused(refused) => Ok(reply::pass_through(refused)),
     }
 }
 
@@ -72,12 +72,12 @@ struct Pruned {
 }
 
 /// Fails while a container with volumes is being recreated, because they appear unused until it exists.
-fn expect_none_awaited(proxy: &Proxy) -> Result<(), ApiError> {
+fn check_no_recreation(proxy: &Proxy) -> Result<(), ApiError> {
     let cluster = proxy.manager.cluster();
-    let mut awaited = cluster.being_made();
-    match awaited.find(|placement| !placement.volumes.is_empty()) {
+    let mut recreating = cluster.being_made();
+    match recreating.find(|placement| !placement.volumes.is_empty()) {
         Some(placement) => Err(ApiError::conflict(format!(
-            "container {} is being made anew, and its volumes are not in use until then: prune once it is there",
+            "container {} is being recreated, and its volumes appear unused until then: prune afterwards",
             placement.name
         ))),
         None => Ok(()),
@@ -95,19 +95,19 @@ pub(super) async fn prune_all(proxy: &Proxy, exchange: Exchange) -> Outcome {
         query.set("filters", &wanted.to_json());
     }
     if wanted.contains("all") {
-        expect_none_awaited(proxy)?;
+        check_no_recreation(proxy)?;
     }
-    let (hosts, call) = prunes::asked(proxy, "/volumes/prune", &query, &wanted, exchange.version);
+    let (hosts, call) = prunes::prepare(proxy, "/volumes/prune", &query, &wanted, exchange.version);
     let caller = &exchange.peer.caller;
     let pruned = hosts
         .into_iter()
         .map(|host| prune_one(proxy, host, &call, caller));
     let (parts, gone): (Vec<_>, Vec<_>) = join_all(pruned).await.into_iter().unzip();
     let parts = Parts(parts.into_iter().flat_map(|parts| parts.0).collect());
-    let (answers, missing) = parts.merge()?;
+    let (responses, missing) = parts.merge()?;
     let mut total = Pruned::default();
-    for (host, answer) in answers {
-        total.space_reclaimed += fan_out::read::<Pruned>(&host, &answer.body)?.space_reclaimed;
+    for (host, response) in responses {
+        total.space_reclaimed += fan_out::read::<Pruned>(&host, &response.body)?.space_reclaimed;
     }
     let mut names: Vec<_> = gone.into_iter().flatten().collect();
     let manager = &proxy.manager;
@@ -126,18 +126,22 @@ async fn prune_one(
     call: &EngineCall,
     caller: &Caller,
 ) -> (Parts, Vec<String>) {
-    let _turn = proxy.manager.volume_removal_turn(host.info.id).await;
+    let _permit = proxy.manager.volume_removal_turn(host.info.id).await;
     let cluster = proxy.manager.cluster();
-    let mut awaited = cluster.being_made();
-    if awaited.any(|placement| placement.node == host.info.id && !placement.volumes.is_empty()) {
+    let mut recreating = cluster.being_made();
+    if recreating.any(|placement| placement.node == host.info.id && !placement.volumes.is_empty()) {
         return (Parts(Vec::new()), Vec::new());
     }
-    let parts = fan_out::ask(vec![Arc::clone(&host)], call, PRUNE_PATIENCE).await;
+    let parts = fan_out::send(vec![Arc::clone(&host)], call, PRUNE_TIMEOUT).await;
     let mut gone = Vec::new();
-    for answer in parts.0.iter().filter_map(|part| part.answer.as_ref().ok()) {
-        let pruned = fan_out::read::<Pruned>(&host, &answer.body).unwrap_or_default();
+    for response in parts
+        .0
+        .iter()
+        .filter_map(|part| part.response.as_ref().ok())
+    {
+        let pruned = fan_out::read::<Pruned>(&host, &response.body).unwrap_or_default();
         let names = pruned.volumes_deleted.unwrap_or_default();
-        if answer.status.is_success() && !names.is_empty() {
+        if response.status.is_success() && !names.is_empty() {
             host.reread(ListKind::Volumes).await;
             gone = proxy.manager.volumes_pruned(&host, &names, caller).await;
         }

@@ -24,7 +24,7 @@ pub(super) struct Row {
     /// The data that the row shows.
     pub(super) source: Source,
     /// The name that the row shows.
-    pub(super) shown_as: String,
+    pub(super) display_name: String,
 }
 
 /// The data that a row shows.
@@ -37,18 +37,18 @@ pub(super) enum Source {
 }
 
 /// Builds the rows of a list. `listed` are volumes as nodes list them, each with the index of its node in `nodes`.
-/// Volumes of healthy nodes come first. Volumes that are `due` for a deferred removal are left out. A name gets its
+/// Volumes of healthy nodes come first. Volumes that are `deferred` for a deferred removal are left out. A name gets its
 /// node in front if the volume is `superseded`, or if several nodes have an unrecorded volume of that name.
 pub(super) fn rows(
     listed: &[(usize, &str)],
-    due: &BTreeSet<(usize, &str)>,
+    deferred: &BTreeSet<(usize, &str)>,
     superseded: &BTreeSet<(usize, &str)>,
     nodes: &[&str],
     records: &BTreeMap<&str, Place>,
 ) -> Vec<Row> {
     let mut holders: BTreeMap<&str, usize> = BTreeMap::new();
     let is_there =
-        |volume: &&(usize, &str)| !due.contains(*volume) && !superseded.contains(*volume);
+        |volume: &&(usize, &str)| !deferred.contains(*volume) && !superseded.contains(*volume);
     for (_, name) in listed.iter().filter(is_there) {
         *holders.entry(name).or_default() += 1;
     }
@@ -59,14 +59,14 @@ pub(super) fn rows(
     let mut shown = BTreeSet::new();
     let mut rows = Vec::new();
     for (at, volume) in listed.iter().enumerate() {
-        if due.contains(volume) {
+        if deferred.contains(volume) {
             continue;
         }
         let (node, name) = volume;
         if superseded.contains(volume) {
             rows.push(Row {
                 source: Source::Listed(at),
-                shown_as: qualified(*node, name),
+                display_name: qualified(*node, name),
             });
             continue;
         }
@@ -84,19 +84,22 @@ pub(super) fn rows(
                 !is_one_of_several
             }
         };
-        let shown_as = if is_the_record {
+        let display_name = if is_the_record {
             shown.insert(*name);
             (*name).to_owned()
         } else {
             qualified(*node, name)
         };
         let source = Source::Listed(at);
-        rows.push(Row { source, shown_as });
+        rows.push(Row {
+            source,
+            display_name,
+        });
     }
     let missing = records.keys().filter(|name| !shown.contains(*name));
     rows.extend(missing.map(|name| Row {
         source: Source::Record,
-        shown_as: (*name).to_owned(),
+        display_name: (*name).to_owned(),
     }));
     rows
 }
@@ -121,14 +124,14 @@ mod tests {
             let marked = marked.filter(move |text| text.ends_with(mark));
             marked.map(read).collect()
         };
-        let (due, superseded) = (marked('!'), marked('~'));
+        let (deferred, superseded) = (marked('!'), marked('~'));
         let listed: Vec<_> = listed.split_whitespace().map(read).collect();
         let records = records.iter().copied().collect();
-        let shown: Vec<_> = rows(&listed, &due, &superseded, &NODES, &records)
+        let shown: Vec<_> = rows(&listed, &deferred, &superseded, &NODES, &records)
             .into_iter()
             .map(|row| match row.source {
-                Source::Listed(_) => row.shown_as,
-                Source::Record => format!("{}*", row.shown_as),
+                Source::Listed(_) => row.display_name,
+                Source::Record => format!("{}*", row.display_name),
             })
             .collect();
         assert_eq!(shown.join(" "), expected);
