@@ -1,6 +1,6 @@
-//! Sends an open page the parts that have changed, as server-sent events.
+//! Streams the changed parts of an open page as server-sent events.
 //!
-//! **Invariant**: visitors of the same page share one rendering, and a page that is dear is rendered less often.
+//! **Invariant**: visitors of the same page share one rendering, and expensive pages are rendered less often.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -19,63 +19,63 @@ use parking_lot::Mutex;
 use super::screens::{Gathered, gather};
 use super::visitor::Visitor;
 use crate::Proxy;
-use crate::reply::Reply;
+use crate::forward::reply::Reply;
 
-/// The pause between two looks, and the shortest one between two renderings.
+/// Polling interval, and the minimum time between renderings.
 const PAUSE: Duration = Duration::from_millis(400);
-/// Ages and usage figures change without any event. They are shown after this time.
+/// Refresh interval for ages and usage metrics, which change without an event.
 pub(super) const REFRESH: Duration = Duration::from_secs(2);
-/// The pause after a rendering is at least so many times as long as that took, up to [`LONGEST_PAUSE`].
-const REST: u32 = 40;
+/// The pause after a rendering as a multiple of its duration, up to [`LONGEST_PAUSE`].
+const PAUSE_FACTOR: u32 = 40;
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-/// So many looks may find nothing before the browser is told so, since proxies end silent connections.
-const SILENT_LOOKS: usize = 40;
+/// Number of idle polls before a keep-alive is sent, because proxies close idle connections.
+const KEEP_ALIVE_POLLS: usize = 40;
 
-type KeptPage = Kept<Arc<Gathered>>;
+type CachedPage = Cached<Arc<Gathered>>;
 
 /// The pages that are open, by role and address.
 #[derive(Debug, Default)]
-pub(super) struct Pages(Mutex<BTreeMap<(Role, String), Weak<KeptPage>>>);
+pub(super) struct Pages(Mutex<BTreeMap<(Role, String), Weak<CachedPage>>>);
 
-/// A value that is computed anew once the cluster has changed.
+/// A cached value that is recomputed when the cluster changes.
 #[derive(Debug)]
-pub(super) struct Kept<T>(tokio::sync::Mutex<Option<Computed<T>>>);
+pub(super) struct Cached<T>(tokio::sync::Mutex<Option<Computed<T>>>);
 
 #[derive(Debug)]
 struct Computed<T> {
     value: T,
-    /// The numbers of commits and of events that it knows.
+    /// The log index and event number that the value reflects.
     changes: (u64, u64),
-    rests_until: Instant,
+    throttled_until: Instant,
     stale_at: Instant,
 }
 
 /// One open page.
-struct Follower {
+struct Subscriber {
     visitor: Visitor,
     query: Query,
-    page: Arc<KeptPage>,
+    page: Arc<CachedPage>,
     sent: Option<Arc<Gathered>>,
 }
 
-/// The address of the changes of a screen.
+/// Returns the URL of a screen's event stream.
 pub(super) fn address(screen: &str, mut query: Query) -> String {
     query.set("page", screen);
     format!("live?{}", query.encode())
 }
 
-/// The stream of changes. It begins with all parts, and ends when the manager stops.
+/// Returns the stream of changes. It begins with all parts, and ends when the manager stops.
 pub(super) fn stream(visitor: Visitor, query: Query) -> Reply {
     let mut stopping = visitor.proxy.fleet.stopping();
     let page = visitor.proxy.dashboard.pages.open(visitor.role, &query);
     let events = stream::unfold(
-        Follower {
+        Subscriber {
             visitor,
             query,
             page,
             sent: None,
         },
-        Follower::next,
+        Subscriber::next,
     );
     let events = events.take_until(async move { stopping.wait().await });
     let body = StreamBody::new(events.map(|event| Ok(Frame::data(Bytes::from(event)))));
@@ -83,7 +83,7 @@ pub(super) fn stream(visitor: Visitor, query: Query) -> Reply {
 }
 
 impl Pages {
-    fn open(&self, role: Role, query: &Query) -> Arc<KeptPage> {
+    fn open(&self, role: Role, query: &Query) -> Arc<CachedPage> {
         let mut pages = self.0.lock();
         pages.retain(|_, page| page.strong_count() > 0);
         let known = pages.entry((role, query.encode())).or_default();
@@ -93,58 +93,63 @@ impl Pages {
     }
 }
 
-impl<T> Default for Kept<T> {
+impl<T> Default for Cached<T> {
     fn default() -> Self {
         Self(tokio::sync::Mutex::default())
     }
 }
 
-impl<T: Clone> Kept<T> {
-    /// The kept value if it still holds, else the result of `compute`. Without any change it holds for `refresh`.
+impl<T: Clone> Cached<T> {
+    /// Returns the cached value if it is valid, otherwise awaits `compute`. Without changes, a value expires after
+    /// `refresh`.
     pub(super) async fn get(
         &self,
         proxy: &Proxy,
         refresh: Duration,
         compute: impl Future<Output = T>,
     ) -> T {
-        let mut kept = self.0.lock().await;
+        let mut cached = self.0.lock().await;
         let (begun, changes) = (
             clock::instant(),
             (proxy.manager.applied(), proxy.fleet.ring.follow().0),
         );
-        if let Some(kept) = kept.as_ref().filter(|kept| kept.holds(begun, changes)) {
-            return kept.value.clone();
+        if let Some(cached) = cached
+            .as_ref()
+            .filter(|cached| cached.is_valid(begun, changes))
+        {
+            return cached.value.clone();
         }
         let value = compute.await;
-        let rest = (clock::instant().duration_since(begun) * REST).clamp(PAUSE, LONGEST_PAUSE);
+        let pause =
+            (clock::instant().duration_since(begun) * PAUSE_FACTOR).clamp(PAUSE, LONGEST_PAUSE);
         let computed = Computed {
             value,
             changes,
-            rests_until: begun + rest,
+            throttled_until: begun + pause,
             stale_at: begun + refresh,
         };
-        kept.insert(computed).value.clone()
+        cached.insert(computed).value.clone()
     }
 }
 
 impl<T> Computed<T> {
-    fn holds(&self, now: Instant, changes: (u64, u64)) -> bool {
-        now < self.rests_until || (changes == self.changes && now < self.stale_at)
+    fn is_valid(&self, now: Instant, changes: (u64, u64)) -> bool {
+        now < self.throttled_until || (changes == self.changes && now < self.stale_at)
     }
 }
 
-impl Follower {
+impl Subscriber {
     /// Waits for the next event.
     async fn next(mut self) -> Option<(String, Self)> {
-        for _ in 0..SILENT_LOOKS {
+        for _ in 0..KEEP_ALIVE_POLLS {
             if let Some(sent) = &self.sent {
-                // A page that does not follow the cluster may cost engines a request.
+                // Rendering a static page may query engines, so do not repeat it.
                 if sent.as_ref().as_ref().is_ok_and(|page| !page.is_live()) {
                     return None;
                 }
                 tokio::time::sleep(PAUSE).await;
             }
-            let now = self.look().await;
+            let now = self.current_page().await;
             let before = self.sent.replace(Arc::clone(&now));
             if before.as_ref() != Some(&now) {
                 return Some((event(before.as_deref(), &now), self));
@@ -153,11 +158,11 @@ impl Follower {
         Some((":\n\n".to_owned(), self))
     }
 
-    async fn look(&self) -> Arc<Gathered> {
+    async fn current_page(&self) -> Arc<Gathered> {
         let render = async {
             Arc::new(Box::pin(gather(&self.visitor, self.query.text("page"), &self.query)).await)
         };
-        // Lines of a log come without an event too, and are waited for.
+        // Log lines also arrive without an event, and should appear promptly.
         let refresh = match self.query.text("page") {
             "logs" => PAUSE,
             _ => REFRESH,
@@ -166,7 +171,7 @@ impl Follower {
     }
 }
 
-/// The event that turns one page into the other. A page that is gone stays as it was, below the reason.
+/// Returns the event that updates `before` to `now`. On an error, the old content stays below a notice.
 fn event(before: Option<&Gathered>, now: &Gathered) -> String {
     let before = before.and_then(|before| before.as_ref().ok());
     let parts = now.iter().flat_map(|page| page.changed_since(before));

@@ -1,6 +1,6 @@
-//! Follows the logs that somebody looks at, and keeps their newest lines.
+//! Follows the logs that visitors are viewing and buffers their latest lines.
 //!
-//! **Invariant**: all visitors of a log share one stream for each container, and the end of one stream ends no other.
+//! **Invariant**: all visitors of a log share one stream per container, and streams end independently.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -26,35 +26,35 @@ use tokio::time::{sleep, timeout, timeout_at};
 use super::screens::{Gathered, find_project, find_service};
 use super::visitor::Visitor;
 use crate::Proxy;
-use crate::services::ContainerLog;
+use crate::docker::swarm::ContainerLog;
 
-/// Most logs that are followed at once.
-const OPEN: usize = 64;
-/// Most containers of one log.
-const CONTAINERS: usize = 50;
-/// The time for which a log is followed after the last look.
-const INTEREST: Duration = Duration::from_secs(15);
-/// The time for which a page waits for the lines that were written before it was opened.
-const FIRST_LINES: Duration = Duration::from_secs(3);
-/// The pause between two looks at a container whose log is not open.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// Maximum number of logs followed concurrently.
+const MAX_OPEN_LOGS: usize = 64;
+/// Maximum number of containers per log.
+const MAX_CONTAINERS: usize = 50;
+/// How long a log is followed after it was last viewed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a page waits for the backlog.
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(3);
+/// Polling interval for a container whose log stream is closed.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The logs that are followed.
 pub(super) type Tails = Mutex<BTreeMap<Source, Arc<Tail>>>;
 
-/// One merged log. Its readers end with it.
+/// A merged log. Dropping it stops its readers.
 #[derive(Debug)]
 pub(super) struct Tail {
     title: String,
     lines: Arc<Mutex<Lines>>,
     readers: Mutex<BTreeMap<ContainerId, Running>>,
-    /// Each reader holds this until it has the lines that were written before it began.
+    /// Held by each reader until it has loaded its backlog.
     loading: Arc<RwLock<()>>,
     opened: Instant,
-    looked_at: Mutex<Instant>,
+    viewed_at: Mutex<Instant>,
 }
 
-/// Ends a reader when dropped.
+/// Aborts a reader on drop.
 #[derive(Debug)]
 struct Running(AbortHandle);
 
@@ -66,7 +66,7 @@ struct Reader {
     loading: Option<OwnedRwLockReadGuard<()>>,
 }
 
-/// The page of the logs that the query names. It outlives their owner, which may only be moving.
+/// Renders the log page. It stays available if its source disappears, which may be due to rescheduling.
 pub(super) async fn page(visitor: &Visitor, query: &Query) -> Gathered {
     let unnamed = || ApiError::bad_parameter("open logs from a container, a service or a project");
     let (proxy, source) = (&visitor.proxy, Source::of(query).ok_or_else(unnamed)?);
@@ -84,12 +84,12 @@ pub(super) async fn page(visitor: &Visitor, query: &Query) -> Gathered {
             .cloned()
             .ok_or(error)?,
     };
-    *tail.looked_at.lock() = clock::instant();
-    drop(timeout_at((tail.opened + FIRST_LINES).into(), tail.loading.write()).await);
+    *tail.viewed_at.lock() = clock::instant();
+    drop(timeout_at((tail.opened + BACKLOG_TIMEOUT).into(), tail.loading.write()).await);
     Ok(logs::page(&tail.title, &source, &tail.lines.lock(), query))
 }
 
-/// The name of a source, and its containers now.
+/// Returns a source's name and current containers.
 fn members(visitor: &Visitor, source: &Source) -> Result<(String, Vec<Arc<Container>>), ApiError> {
     Ok(match source {
         Source::Container(name) => {
@@ -127,9 +127,9 @@ fn open(proxy: &Arc<Proxy>, source: &Source, title: String) -> Result<Arc<Tail>,
     if let Some(tail) = tails.get(source) {
         return Ok(Arc::clone(tail));
     }
-    if tails.len() >= OPEN {
+    if tails.len() >= MAX_OPEN_LOGS {
         return Err(ApiError::unavailable(format!(
-            "{OPEN} logs are open at this manager: close one, or use docker logs"
+            "{MAX_OPEN_LOGS} logs are open at this manager: close one, or use docker logs"
         )));
     }
     let tail = Arc::new(Tail::new(title));
@@ -140,9 +140,9 @@ fn open(proxy: &Arc<Proxy>, source: &Source, title: String) -> Result<Arc<Tail>,
 }
 
 async fn close_when_unwatched(proxy: Arc<Proxy>, source: Source, tail: Arc<Tail>) {
-    let is_watched = || clock::instant() < *tail.looked_at.lock() + INTEREST;
+    let is_watched = || clock::instant() < *tail.viewed_at.lock() + IDLE_TIMEOUT;
     let mut stopping = proxy.fleet.stopping();
-    while timeout(LOOK_AGAIN, stopping.wait()).await.is_err() && is_watched() {}
+    while timeout(POLL_INTERVAL, stopping.wait()).await.is_err() && is_watched() {}
     proxy.dashboard.logs.lock().remove(&source);
 }
 
@@ -154,16 +154,16 @@ impl Tail {
             readers: Mutex::default(),
             loading: Arc::default(),
             opened: clock::instant(),
-            looked_at: Mutex::new(clock::instant()),
+            viewed_at: Mutex::new(clock::instant()),
         }
     }
 
-    /// Reads these containers from now on. If they are too many, running and new ones come first.
+    /// Sets the containers to follow. Above the limit, prefers running and newer ones.
     fn follow(&self, fleet: &Arc<Fleet>, mut members: Vec<Arc<Container>>) {
         members.retain(|one| one.state != RunState::Created);
         members.sort_by_key(|one| Reverse((one.state.is_up(), one.created_nanos)));
-        self.lines.lock().left_out = members.len().saturating_sub(CONTAINERS);
-        members.truncate(CONTAINERS);
+        self.lines.lock().left_out = members.len().saturating_sub(MAX_CONTAINERS);
+        members.truncate(MAX_CONTAINERS);
         let mut readers = self.readers.lock();
         readers.retain(|id, _| members.iter().any(|one| one.id == *id));
         for one in members {
@@ -195,7 +195,7 @@ impl Drop for Running {
 }
 
 impl Reader {
-    /// Reads what was written, and then follows each run of the container.
+    /// Reads the backlog, then follows each run of the container.
     async fn run(mut self) {
         let has_terminal = self.until_inspected().await;
         self.copy(false, has_terminal).await;
@@ -206,11 +206,11 @@ impl Reader {
             if std::mem::replace(&mut read, run) != run {
                 self.copy(true, has_terminal).await;
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Returns true if the container has a terminal. If its engine does not answer, one line says so.
+    /// Returns true if the container has a TTY. Adds one notice line and retries while its engine is unreachable.
     async fn until_inspected(&mut self) -> bool {
         let at = clock::now();
         loop {
@@ -218,21 +218,21 @@ impl Reader {
                 return has_terminal;
             }
             let notice = format!(
-                "[{}] no answer, waiting for the node",
+                "[{}] no response, waiting for the node",
                 self.container.host.name
             );
             self.lines
                 .lock()
                 .add(&self.container, at, notice.as_bytes());
             self.loading = None;
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn inspect(&self) -> Option<bool> {
         let host = self.fleet.host(&self.container.host.id)?;
         let call = EngineCall::get(format!("/containers/{}/json", self.container.id));
-        let reply = timeout(INTEREST, host.call(call)).await.ok()?.ok()?;
+        let reply = timeout(IDLE_TIMEOUT, host.call(call)).await.ok()?.ok()?;
         let inspected: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
         Some(inspected["Config"]["Tty"] == true)
     }
@@ -251,7 +251,7 @@ impl Reader {
     }
 }
 
-/// A line as its container wrote it.
+/// Returns a line as its container wrote it.
 fn text(line: &Line) -> Vec<u8> {
     let [node, service, task] = Default::default();
     let bare = Form {

@@ -1,24 +1,24 @@
-//! Serves the dashboard: gathers what [`dashboard`](flotilla_dashboard) shows, and does what its buttons say.
+//! Serves the dashboard: gathers the data that [`flotilla_dashboard`] renders, and executes its forms.
 //!
-//! | file | what |
+//! | file | responsibility |
 //! | --- | --- |
-//! | `screens.rs`, `troubles.rs`, `last_lines.rs` | gather what a screen shows |
+//! | `screens.rs`, `problems.rs`, `last_lines.rs` | gather each screen's data |
 //! | `logs.rs`, `files.rs` | read logs and files from engines |
-//! | `live.rs` | sends an open page its changes |
-//! | `actions.rs` | carries out forms |
-//! | `team.rs` | lets the browsers of a team in |
-//! | `visitor.rs` | asks our own API in a visitor's name |
+//! | `live.rs` | streams updates to open pages |
+//! | `actions.rs` | executes forms |
+//! | `team.rs` | authenticates browsers on the team listener |
+//! | `visitor.rs` | calls the API on a visitor's behalf |
 //!
-//! **Invariant**: the dashboard changes the cluster only through the API, as any other client does.
+//! **Invariant**: the dashboard changes the cluster only through the API, like any other client.
 
 mod actions;
 mod files;
 mod last_lines;
 mod live;
 mod logs;
+mod problems;
 mod screens;
 pub(super) mod team;
-mod troubles;
 mod visitor;
 
 use std::sync::Arc;
@@ -37,24 +37,24 @@ use http::header::{
 use http::{HeaderValue, Method, Request, StatusCode};
 
 use crate::Proxy;
-use crate::exchange::{Peer, read_body};
-use crate::reply::{self, Outcome, Reply};
+use crate::forward::exchange::{Peer, read_body};
+use crate::forward::reply::{self, Outcome, Reply};
 use visitor::Visitor;
 
-/// Largest form, in bytes.
+/// Maximum form size, in bytes.
 const FORM_MAX_BYTES: usize = 64 << 10;
 
-/// What all visitors share, so that fifty cost about as much as one.
+/// Caches shared by all visitors, so that fifty cost about as much as one.
 #[derive(Debug, Default)]
 pub(super) struct Shared {
     pages: live::Pages,
     logs: logs::Tails,
-    losses: troubles::Losses,
+    losses: crate::dashboard::problems::Losses,
     last_lines: last_lines::LastLines,
 }
 
-/// Answers a request below [`admin_api::DASHBOARD`], as far as the role allows.
-pub(super) async fn answer(
+/// Handles a request under [`admin_api::DASHBOARD`] with the given role.
+pub(super) async fn respond(
     proxy: &Arc<Proxy>,
     request: Request<Body>,
     peer: Peer,
@@ -68,22 +68,22 @@ pub(super) async fn answer(
     let outcome = Box::pin(route(&visitor, request)).await;
     let refused =
         |error: ApiError| document(&visitor, error.status, &Page::refusal(&error.message), "");
-    guarded(outcome.unwrap_or_else(refused))
+    with_security_headers(outcome.unwrap_or_else(refused))
 }
 
 async fn route(visitor: &Visitor, request: Request<Body>) -> Outcome {
-    let (head, mut body) = request.into_parts();
-    let name = head
+    let (parts, mut body) = request.into_parts();
+    let name = parts
         .uri
         .path()
         .strip_prefix(admin_api::DASHBOARD)
         .ok_or_else(ApiError::page_not_found)?;
-    match head.method {
+    match parts.method {
         Method::GET | Method::HEAD => {
             get(
                 visitor,
                 name,
-                Query::parse(head.uri.query().unwrap_or_default())?,
+                Query::parse(parts.uri.query().unwrap_or_default())?,
             )
             .await
         }
@@ -122,9 +122,9 @@ async fn post(visitor: &Visitor, name: &str, form: Query) -> Outcome {
     if form.contains("preview") {
         return get(visitor, name, form).await;
     }
-    // A container that is created is started too, even if the visitor leaves.
+    // Run to completion, so that a created container is started even if the visitor disconnects.
     let done = to_its_end(actions::perform(visitor.clone(), action, form.clone())).await;
-    match done.ok_or_else(|| ApiError::internal("the manager failed: its log says why"))? {
+    match done.ok_or_else(|| ApiError::internal("internal error: see the manager's log"))? {
         Ok(next) => see_other(&next),
         Err(error) if action == Action::Create => {
             let page = screens::create(visitor, &form, Some(&error.message)).await?;
@@ -161,8 +161,8 @@ fn see_other(address: &str) -> Outcome {
     Ok(reply)
 }
 
-/// Tells the browser to run nothing foreign, and to keep and pass on nothing.
-fn guarded(mut reply: Reply) -> Reply {
+/// Adds headers that disable third-party content, caching and referrers.
+fn with_security_headers(mut reply: Reply) -> Reply {
     let headers = [
         (CONTENT_SECURITY_POLICY, assets::CONTENT_SECURITY_POLICY),
         (REFERRER_POLICY, "no-referrer"),

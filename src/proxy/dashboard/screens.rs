@@ -1,7 +1,7 @@
-//! Gathers what each screen shows.
+//! Gathers the data for each screen.
 //!
-//! **Invariant**: a screen that follows the cluster is gathered from the managers' memory. Usage figures and logs get
-//! there by shared readers.
+//! **Invariant**: live screens are built from the managers' memory, which shared readers supply with usage metrics and
+//! logs.
 
 use std::sync::Arc;
 
@@ -21,12 +21,12 @@ use serde_json::json;
 
 use super::last_lines::last_lines;
 use super::visitor::{Visitor, escaped};
-use super::{files, logs, troubles};
+use super::{files, logs, problems};
 
-/// A page, or the reason why there is none.
+/// A page, or the error to display.
 pub(super) type Gathered = Result<Page, ApiError>;
 
-/// Maps the name of each screen to what gathers it.
+/// Builds the screen with the given name.
 pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Gathered {
     let (name, search, role) = (query.text("name"), &Search::of(query), visitor.role);
     let list = |list: fn(&View<'_>, &Search) -> Page| {
@@ -35,7 +35,7 @@ pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Ga
     match screen {
         "" => Ok(pool(visitor, search).await),
         "waiting" => Ok(flotilla_dashboard::waiting::page(
-            &troubles::all(&visitor.proxy).await,
+            &problems::all(&visitor.proxy).await,
             search,
         )),
         "create" => create(visitor, query, None).await,
@@ -71,20 +71,20 @@ pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Ga
 
 async fn pool(visitor: &Visitor, search: &Search) -> Page {
     let proxy = &visitor.proxy;
-    let troubles = troubles::all(proxy).await;
-    // Troubles take the place of the losses on the page, and the scheduler has more urgent work then.
-    let losses = match troubles.is_empty() {
-        true => troubles::losses(proxy).await,
+    let problems = problems::all(proxy).await;
+    // Problems replace the node-loss plans on the page, and the scheduler has more urgent work then.
+    let losses = match problems.is_empty() {
+        true => problems::losses(proxy).await,
         false => None,
     };
     proxy.manager.view(|view| {
-        flotilla_dashboard::pool::page(view, search, &troubles, losses.as_deref(), &|node| {
+        flotilla_dashboard::pool::page(view, search, &problems, losses.as_deref(), &|node| {
             used(visitor, node)
         })
     })
 }
 
-/// The usage of a node. The look has its containers measured for a while.
+/// Returns a node's usage, and keeps its containers sampled for a while.
 fn used(visitor: &Visitor, node: NodeId) -> Option<Resources> {
     visitor.proxy.fleet.used_on(node)?.both()
 }
@@ -120,7 +120,7 @@ async fn plan(visitor: &Visitor, form: &Form<'_>) -> Result<(NewWorkload, Plan),
     let new = NewWorkload::read(form.fields, form.is_service)?;
     let mut create = new.container();
     if visitor.proxy.manager.image(&new.image).is_none() {
-        // It will be pulled, so it keeps the container from no node.
+        // The image will be pulled, so it must not exclude any node.
         create["Image"] = "".into();
     }
     let plan = visitor
@@ -143,8 +143,8 @@ fn node(visitor: &Visitor, name: &str) -> Gathered {
 
 async fn what_if(visitor: &Visitor, name: &str) -> Gathered {
     let node = find_node(visitor, name)?;
-    let lost = troubles::loss(&visitor.proxy, node.id, MoveReason::Lost).await?;
-    let drained = troubles::loss(&visitor.proxy, node.id, MoveReason::Planned).await?;
+    let lost = problems::loss(&visitor.proxy, node.id, MoveReason::Lost).await?;
+    let drained = problems::loss(&visitor.proxy, node.id, MoveReason::Planned).await?;
     Ok(flotilla_dashboard::node::what_if(
         &node,
         &lost,
@@ -160,7 +160,7 @@ async fn service(visitor: &Visitor, name: &str) -> Gathered {
             .cloned()
     });
     let lines = last_lines(visitor, failed.as_ref()).await;
-    let obstacle = troubles::obstacle(&visitor.proxy, &service);
+    let obstacle = problems::obstacle(&visitor.proxy, &service);
     let page = manager.view(|view| {
         flotilla_dashboard::service::page(view, &service, obstacle.as_ref(), lines, visitor.role)
     });
@@ -172,17 +172,17 @@ async fn service(visitor: &Visitor, name: &str) -> Gathered {
 async fn project(visitor: &Visitor, name: &str) -> Gathered {
     let (proxy, project) = (&visitor.proxy, find_project(visitor, name)?);
     let has_member = |node: &Node| project.containers.iter().any(|one| one.host.id == node.id);
-    let mut troubles = troubles::of_nodes(proxy, has_member).await;
-    troubles.extend(
+    let mut problems = problems::of_nodes(proxy, has_member).await;
+    problems.extend(
         project
             .services
             .iter()
-            .filter_map(|one| troubles::of_service(proxy, one)),
+            .filter_map(|one| problems::of_service(proxy, one)),
     );
     let lines = last_lines(visitor, project.last_failure()).await;
     Ok(proxy
         .manager
-        .view(|view| project.page(view, name, &troubles, lines, visitor.role)))
+        .view(|view| project.page(view, name, &problems, lines, visitor.role)))
 }
 
 async fn container(visitor: &Visitor, name: &str) -> Gathered {
@@ -213,7 +213,7 @@ async fn container(visitor: &Visitor, name: &str) -> Gathered {
     Ok(with_history(visitor, page, &subject))
 }
 
-/// The move that brought a container to its node. `None` if that is down: then it matters why the container waits.
+/// Describes the container's last move. Returns `None` if its node is down, since the reason it waits matters more.
 fn last_move(visitor: &Visitor, container: &Container) -> Option<String> {
     let manager = &visitor.proxy.manager;
     let subject = Subject::container(&container.name(), container.is_task());

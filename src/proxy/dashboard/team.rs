@@ -1,6 +1,6 @@
-//! The dashboard for a team: a listener of its own, for browsers that have signed in by a link or come through a known proxy.
+//! The team dashboard: a separate listener for browsers authenticated by a sign-in link or a trusted proxy.
 //!
-//! **Invariant**: nothing but the dashboard is reached from here, and no stream goes on after its session has ended.
+//! **Invariant**: only the dashboard is reachable here, and no stream outlives its session.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -20,6 +20,7 @@ use flotilla_runtime::spawn::{Stopping, spawn_stream};
 use flotilla_transport::certificates::BrowserServer;
 use flotilla_transport::{Body, full, keep_alive};
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use http::Request;
 use http::request::Parts;
 use http_body::Body as _;
@@ -33,21 +34,21 @@ use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
 use crate::Proxy;
-use crate::exchange::{Peer, read_body};
-use crate::listen::ACCEPT_PAUSE;
-use crate::reply::{self, Outcome, Reply};
-use crate::web_pages::Transport;
+use crate::forward::exchange::{Peer, read_body};
+use crate::forward::reply::{self, Outcome, Reply};
+use crate::server::cross_origin::Transport;
+use crate::server::listener::ACCEPT_RETRY_DELAY;
 
-/// The time from making a link to the end of its session.
+/// Session lifetime, measured from the creation of the link.
 const SESSION: SignedDuration = SignedDuration::from_hours(12);
-/// Time limit for a handshake, and for the head of the next request.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// Limit for the head of a request, which is read before anybody is known.
-const HEAD_BYTES: usize = 64 << 10;
-/// Most connections at once, so that strangers cannot use up the manager's open files.
+/// Timeout for the handshake and for each request's headers.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Size limit for request headers, which are read before authentication.
+const HEADER_MAX_BYTES: usize = 64 << 10;
+/// Connection limit, so that unauthenticated clients cannot exhaust file descriptors.
 const CONNECTIONS_MAX: usize = 1024;
 
-/// The way in for a team's browsers.
+/// The team dashboard's server.
 #[derive(Debug)]
 pub struct Team {
     tls: BrowserServer,
@@ -61,7 +62,7 @@ enum Admission {
 }
 
 impl Team {
-    /// People sign in by links, which lead to this `HOST:PORT`.
+    /// Authenticates users by sign-in links that point to `address` (`HOST:PORT`).
     pub fn by_links(tls: BrowserServer, seal: Arc<Seal>, address: String) -> Self {
         let gate = Mutex::new(Gate::new(seal, SignIn::Team));
         Self {
@@ -70,7 +71,7 @@ impl Team {
         }
     }
 
-    /// People are signed in by the proxy that has the certificate in this file.
+    /// Delegates authentication to the proxy whose certificate is in `file`.
     pub fn by_proxy(
         tls: BrowserServer,
         file: &std::path::Path,
@@ -82,95 +83,97 @@ impl Team {
     }
 
     /// Serves browsers until the manager stops.
-    pub async fn serve(
+    pub fn serve(
         self: Arc<Self>,
         listener: TcpListener,
         proxy: Arc<Proxy>,
         mut stopping: Stopping,
-    ) {
-        let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        loop {
-            let accepted = tokio::select! {
-                biased;
-                () = stopping.wait() => return,
-                accepted = listener.accept() => accepted,
-            };
-            let (Ok((stream, address)), Ok(place)) =
-                (accepted, Arc::clone(&room).try_acquire_owned())
-            else {
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-                continue;
-            };
-            let (team, proxy) = (Arc::clone(&self), Arc::clone(&proxy));
-            spawn_stream(tracing::debug_span!("browser", %address), async move {
-                let _place = place;
-                if let Err(error) = team.serve_connection(stream, &proxy).await {
-                    tracing::debug!(%error, "a browser's connection broke off");
-                }
-            });
-        }
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+            loop {
+                let accepted = tokio::select! {
+                    biased;
+                    () = stopping.wait() => return,
+                    accepted = listener.accept() => accepted,
+                };
+                let (Ok((stream, address)), Ok(permit)) =
+                    (accepted, Arc::clone(&permits).try_acquire_owned())
+                else {
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+                    continue;
+                };
+                let (team, proxy) = (Arc::clone(&self), Arc::clone(&proxy));
+                spawn_stream(tracing::debug_span!("browser", %address), async move {
+                    let _permit = permit;
+                    if let Err(error) = team.serve_connection(stream, &proxy).await {
+                        tracing::debug!(%error, "browser connection failed");
+                    }
+                });
+            }
+        })
     }
 
     async fn serve_connection(&self, stream: TcpStream, proxy: &Arc<Proxy>) -> io::Result<()> {
         stream.set_nodelay(true)?;
         keep_alive(&stream)?;
         let acceptor = TlsAcceptor::from(self.tls.config().map_err(io::Error::other)?);
-        let stream = tokio::time::timeout(HEAD_TIMEOUT, acceptor.accept(stream)).await??;
+        let stream = tokio::time::timeout(HEADER_TIMEOUT, acceptor.accept(stream)).await??;
         let service = hyper::service::service_fn(|request| async move {
-            let reply = Box::pin(self.answer(proxy, request)).await;
+            let reply = Box::pin(self.respond(proxy, request)).await;
             Ok::<_, Infallible>(reply.unwrap_or_else(|notice| notice.reply().map(full)))
         });
         let serving = hyper::server::conn::http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(HEAD_TIMEOUT)
-            .max_buf_size(HEAD_BYTES)
+            .header_read_timeout(HEADER_TIMEOUT)
+            .max_buf_size(HEADER_MAX_BYTES)
             .serve_connection(TokioIo::new(stream), service);
         serving.await.map_err(io::Error::other)
     }
 
-    async fn answer(
+    async fn respond(
         &self,
         proxy: &Arc<Proxy>,
         request: Request<Incoming>,
     ) -> Result<Reply, Notice> {
-        let (mut head, body) = request.into_parts();
-        let session = self.admit(&mut head)?;
-        if !lasts(proxy, &session) {
+        let (mut parts, body) = request.into_parts();
+        let session = self.admit(&mut parts)?;
+        if !is_valid(proxy, &session) {
             return Err(Notice::NotSignedIn(SignIn::Team));
         }
-        let request = Request::from_parts(head, body.map_err(Into::into).boxed_unsync());
+        let request = Request::from_parts(parts, body.map_err(Into::into).boxed_unsync());
         let reply =
-            super::answer(proxy, request, peer(&session.visitor), session.visitor.role).await;
-        Ok(reply.map(|body| while_it_lasts(body, Arc::clone(proxy), session)))
+            super::respond(proxy, request, peer(&session.visitor), session.visitor.role).await;
+        Ok(reply.map(|body| while_valid(body, Arc::clone(proxy), session)))
     }
 
-    fn admit(&self, head: &mut Parts) -> Result<Session, Notice> {
+    fn admit(&self, parts: &mut Parts) -> Result<Session, Notice> {
         match &self.admission {
-            Admission::Links { gate, .. } => gate.lock().admit(head, clock::now()),
-            Admission::Proxy => behind_proxy(head).map(|visitor| session(visitor, clock::now())),
+            Admission::Links { gate, .. } => gate.lock().admit(parts, clock::now()),
+            Admission::Proxy => behind_proxy(parts).map(|visitor| session(visitor, clock::now())),
         }
     }
 }
 
-/// Answers a client of the API that asks for a link.
+/// Creates a sign-in link for an API client.
 pub(crate) async fn link(proxy: &Proxy, mut body: Body, peer: Peer) -> Outcome {
     let body = read_body(&mut body, proxy.settings.max_body).await?;
-    let asked: AskLink = serde_json::from_slice(&body)
+    let request: AskLink = serde_json::from_slice(&body)
         .map_err(|error| ApiError::bad_parameter(error.to_string()))?;
     let (gate, address) = gate(proxy)?;
-    tracing::info!(by = %peer.caller, role = ?asked.role, "a link to the dashboard was made");
+    tracing::info!(by = %peer.caller, role = ?request.role, "dashboard link created");
     let visitor = Visitor {
         name: format!("{} (by link)", peer.caller),
-        role: asked.role,
+        role: request.role,
         certificate: peer.certificate,
     };
-    let dice = Dice {
+    let entropy = Dice {
         token: clock::random_bytes(),
         path: clock::random_bytes(),
         nonce: clock::random_bytes(),
     };
     let now = clock::now();
-    let path = gate.lock().link(&session(visitor, now), &dice, now);
+    let path = gate.lock().link(&session(visitor, now), &entropy, now);
     reply::ok_json(&Link {
         url: format!("https://{address}{path}"),
         expires: now + LINK_VALIDITY,
@@ -204,15 +207,15 @@ fn peer(visitor: &Visitor) -> Peer {
     Peer::new(caller, visitor.name.clone(), Transport::Browser)
 }
 
-fn lasts(proxy: &Proxy, session: &Session) -> bool {
+fn is_valid(proxy: &Proxy, session: &Session) -> bool {
     let is_admitted = |serial| proxy.manager.cluster().admits(serial);
     clock::now() < session.expires && session.visitor.certificate.is_none_or(is_admitted)
 }
 
-fn while_it_lasts(body: Body, proxy: Arc<Proxy>, session: Session) -> Body {
+fn while_valid(body: Body, proxy: Arc<Proxy>, session: Session) -> Body {
     if body.size_hint().exact().is_some() {
         return body;
     }
-    let frames = BodyStream::new(body).take_while(move |_| ready(lasts(&proxy, &session)));
+    let frames = BodyStream::new(body).take_while(move |_| ready(is_valid(&proxy, &session)));
     StreamBody::new(frames).boxed_unsync()
 }

@@ -1,4 +1,4 @@
-//! Somebody who has a page open, and requests to our own API in their name.
+//! A dashboard user, and API requests on their behalf.
 
 use std::sync::Arc;
 
@@ -12,11 +12,11 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::exchange::Peer;
+use crate::forward::exchange::Peer;
 use crate::{Handling, Proxy};
 
-/// Largest answer that is read, in bytes.
-const ANSWER_MAX_BYTES: usize = 64 << 20;
+/// Maximum size of a buffered response.
+const RESPONSE_MAX_BYTES: usize = 64 << 20;
 
 /// A visitor of the dashboard.
 #[derive(Debug, Clone)]
@@ -27,7 +27,7 @@ pub(super) struct Visitor {
 }
 
 impl Visitor {
-    /// Refuses a visitor with a lesser role.
+    /// Fails unless the visitor has at least this role.
     pub(super) fn needs(&self, role: Role) -> Result<(), ApiError> {
         let refusal = || {
             format!(
@@ -53,29 +53,29 @@ impl Visitor {
         decoded(&self.call(Method::POST, target, Some(body)).await?)
     }
 
-    /// Sends a request and reads the whole answer. A refusal is an error with the API's own words.
+    /// Sends a request and buffers the response. Error statuses become errors with the API's message.
     pub(super) async fn call(
         &self,
         method: Method,
         target: &str,
         body: Option<&Value>,
     ) -> Result<Bytes, ApiError> {
-        let (head, body) = self.send(method, target, body).await?.into_parts();
-        let body = whole(body).await?;
-        if head.status.is_client_error() || head.status.is_server_error() {
+        let (parts, body) = self.send(method, target, body).await?.into_parts();
+        let body = buffer_body(body).await?;
+        if parts.status.is_client_error() || parts.status.is_server_error() {
             let message = decoded::<Value>(&body)?["message"]
                 .as_str()
                 .unwrap_or_default()
                 .to_owned();
             return Err(ApiError {
-                status: head.status,
+                status: parts.status,
                 message,
             });
         }
         Ok(body)
     }
 
-    /// Sends a request. It takes the way of any client's, to the leader if need be.
+    /// Sends a request through the normal client path, including forwarding to the leader.
     pub(super) fn send(&self, method: Method, target: &str, body: Option<&Value>) -> Handling<'_> {
         let request = Request::builder()
             .method(method)
@@ -84,30 +84,33 @@ impl Visitor {
         let request = request.body(full(body.map(Value::to_string).unwrap_or_default()));
         Box::pin(async move {
             let request = request.map_err(|error| ApiError::bad_parameter(error.to_string()))?;
-            Ok(self.proxy.answer_client(request, self.peer.clone()).await)
+            Ok(self
+                .proxy
+                .respond_to_client(request, self.peer.clone())
+                .await)
         })
     }
 }
 
-/// A name as part of a path or a query.
+/// Percent-encodes a name for a path or query.
 pub(super) fn escaped(name: &str) -> String {
     utf8_percent_encode(name, NON_ALPHANUMERIC).to_string()
 }
 
-async fn whole(body: Body) -> Result<Bytes, ApiError> {
-    read_whole(body, ANSWER_MAX_BYTES)
+async fn buffer_body(body: Body) -> Result<Bytes, ApiError> {
+    read_whole(body, RESPONSE_MAX_BYTES)
         .await
         .map_err(|error| match error {
             NotWhole::TooLong => {
-                ApiError::too_large("that is too much for a page: use the docker CLI")
+                ApiError::too_large("the response is too large for a page: use the docker CLI")
             }
             NotWhole::Broken(error) => {
-                ApiError::unavailable(format!("the answer broke off: {error}"))
+                ApiError::unavailable(format!("the response was interrupted: {error}"))
             }
         })
 }
 
 fn decoded<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     serde_json::from_slice(body)
-        .map_err(|error| ApiError::internal(format!("an answer cannot be read: {error}")))
+        .map_err(|error| ApiError::internal(format!("invalid API response: {error}")))
 }

@@ -1,0 +1,86 @@
+//! Lists and removes managers, and hands out the token for new ones.
+
+use api_compat::error::ApiError;
+use flotilla_model::Caller;
+use flotilla_model::admin_api::{AskToken, JoinToken, Manager, ManagerRole};
+use flotilla_peers::{Known, Managers, MemberError, Role};
+use http::StatusCode;
+
+use crate::Proxy;
+use crate::forward::reply::{self, Outcome, from_manager};
+
+/// Lists the managers, by address.
+pub(super) fn list(proxy: &Proxy) -> Outcome {
+    let mut all = managers(proxy)?.list();
+    all.sort_by(|a, b| (&a.address, a.id).cmp(&(&b.address, b.id)));
+    reply::ok_json(&all.into_iter().map(render).collect::<Vec<_>>())
+}
+
+/// Responds with the join token for managers.
+pub(super) async fn token(proxy: &Proxy, request: AskToken, caller: Caller) -> Outcome {
+    let managers = managers(proxy)?;
+    let Some(address) = managers.address() else {
+        return Err(ApiError::conflict(
+            "this manager does not listen for other managers: start it with `--listen tcp://0.0.0.0:2376` besides its \
+             socket",
+        ));
+    };
+    if request.rotate {
+        let rotated = proxy.manager.rotate_join_token(caller).await;
+        rotated.map_err(from_manager)?;
+    }
+    reply::ok_json(&JoinToken {
+        address: address.to_owned(),
+        token: managers.token().reveal(),
+    })
+}
+
+/// Transfers leadership to another manager.
+pub(super) async fn step_down(proxy: &Proxy) -> Outcome {
+    managers(proxy)?.step_down().await.map_err(member_error)?;
+    Ok(reply::status(StatusCode::NO_CONTENT))
+}
+
+/// Removes a manager by address or ID prefix.
+pub(super) async fn remove(proxy: &Proxy, manager: &str, force: bool) -> Outcome {
+    let removed = managers(proxy)?.remove(manager, force).await;
+    removed.map_err(member_error)?;
+    Ok(reply::status(StatusCode::NO_CONTENT))
+}
+
+pub(super) fn managers(proxy: &Proxy) -> Result<&Managers, ApiError> {
+    let managers = proxy.settings.managers.as_deref();
+    managers.ok_or_else(|| ApiError::unavailable("this manager has no peers"))
+}
+
+fn member_error(error: MemberError) -> ApiError {
+    let text = error.to_string();
+    match error {
+        MemberError::Unknown(_) => ApiError::not_found(text),
+        MemberError::Ambiguous(_) => ApiError::bad_parameter(text),
+        MemberError::Leads(_) | MemberError::Answers(_) | MemberError::NoSuccessor => {
+            ApiError::conflict(text)
+        }
+        // This status makes the forwarding manager retry on the new leader.
+        MemberError::NotLeader(_) => ApiError {
+            status: StatusCode::MISDIRECTED_REQUEST,
+            message: text,
+        },
+        MemberError::Change(_) => ApiError::unavailable(text),
+    }
+}
+
+fn render(known: Known) -> Manager {
+    Manager {
+        id: known.id.to_string(),
+        address: known.address,
+        role: match known.role {
+            Role::Leader => ManagerRole::Leader,
+            Role::Voter => ManagerRole::Voter,
+            Role::Learner => ManagerRole::Learner,
+        },
+        reachable: known.reachable,
+        behind: known.behind,
+        older: known.is_older,
+    }
+}

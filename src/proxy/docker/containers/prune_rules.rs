@@ -1,0 +1,102 @@
+//! Selects the stopped containers to prune where the engine cannot be trusted to.
+//!
+//! To its engine, an exclusive container waiting for the cluster to restart it looks like any stopped container. A
+//! filter cannot protect it: an engine keeps only containers that have *all* `label!` labels, so adding one would
+//! weaken the client's.
+//!
+//! **Invariant**: all other rules match the engine's (moby `daemon/prune.go`).
+
+use std::collections::BTreeMap;
+
+use api_compat::filters::Filters;
+use api_compat::internal_objects::is_switch;
+use api_compat::labels;
+use api_compat::query::Query;
+use api_compat::route::Operation;
+use flotilla_model::{NodeId, RequestId};
+use flotilla_state::Cluster;
+use jiff::Timestamp;
+use serde::Deserialize;
+
+use crate::forward::with_query;
+
+/// A stopped container, as its engine lists it.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct Stopped {
+    pub(super) id: String,
+    /// Seconds since the Unix epoch.
+    created: i64,
+    size_rw: i64,
+    names: Option<Vec<String>>,
+    labels: Option<BTreeMap<String, String>>,
+}
+
+impl Stopped {
+    /// Returns the request target that lists stopped containers with their sizes.
+    pub(super) fn list() -> String {
+        let mut filters = Filters::default();
+        for status in ["created", "exited", "dead"] {
+            filters.add("status", status);
+        }
+        let mut query = Query::default();
+        query.set("all", "1");
+        query.set("size", "1");
+        query.set("filters", &filters.to_json());
+        with_query(Operation::ContainerList.target(&[]), &query.encode())
+    }
+
+    /// Returns true if the container matches the prune filters. `until` is the parsed `until` filter.
+    pub(super) fn is_wanted(&self, wanted: &Filters, until: Option<Timestamp>) -> bool {
+        let is_old = until.is_none_or(|until| self.created < until.as_second());
+        is_old && wanted.match_labels_and_not(|name| self.label(name))
+    }
+
+    /// Returns true if the cluster will restart the container, as it does with all switches.
+    pub(super) fn will_restart(&self, cluster: &Cluster) -> bool {
+        let request = self.label(labels::ID).and_then(|id| id.parse().ok());
+        let placement = request.and_then(|request: RequestId| cluster.placement(request));
+        let mut names = self.names.iter().flatten();
+        names.any(|name| is_switch(name, |label| self.label(label).is_some()))
+            || placement.is_some_and(|placement| placement.must_be_gone())
+    }
+
+    /// Returns the bytes that its removal frees.
+    pub(super) fn size_bytes(&self) -> u64 {
+        u64::try_from(self.size_rw).unwrap_or_default()
+    }
+
+    fn label(&self, name: &str) -> Option<&str> {
+        self.labels.as_ref()?.get(name).map(String::as_str)
+    }
+}
+
+/// Returns true if the node may have containers that the cluster will restart.
+pub(super) fn needs_manual_prune(cluster: &Cluster, node: NodeId) -> bool {
+    let mut placements = cluster.placements_on(node);
+    placements.any(|placement| placement.must_be_gone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn filters_match_as_on_an_engine() {
+        let json = r#"{"Id":"a","Created":100,"SizeRw":7,"Labels":{"keep":"1","of":"web"}}"#;
+        let stopped: Stopped = serde_json::from_str(json).expect("a container");
+        assert_eq!(stopped.size_bytes(), 7);
+        let check = |filters: &str, until: Option<i64>, expected: bool| {
+            let wanted = Filters::parse(filters).expect("filters");
+            let until = until.map(|second| Timestamp::from_second(second).expect("a time"));
+            assert_eq!(stopped.is_wanted(&wanted, until), expected, "{filters}");
+        };
+        check("", None, true);
+        check("", Some(100), false);
+        check("", Some(101), true);
+        check(r#"{"label":["of=web"]}"#, None, true);
+        check(r#"{"label":["of=db"]}"#, None, false);
+        check(r#"{"label!":["keep"]}"#, None, false);
+        check(r#"{"label!":["keep","other"]}"#, None, true);
+    }
+}

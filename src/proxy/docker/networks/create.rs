@@ -1,0 +1,64 @@
+//! `POST /networks/create`.
+
+use api_compat::labels;
+use api_compat::network_create::Create;
+use api_compat::network_overlay::{from_swarm_scope, names_overlay_driver};
+use api_compat::route::Operation;
+use flotilla_engine::ListKind;
+use http::StatusCode;
+
+use super::{driver, new_network, pass_through_host};
+use crate::Proxy;
+use crate::docker::projects;
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::{self, Outcome, from_manager};
+use crate::forward::{forward, nodes, with_query};
+
+const SWARM_SCOPE_WARNING: &str =
+    "a swarm-scoped bridge network connects its containers across nodes, like an overlay network";
+
+/// Records a network. Its first container binds it to a node, unless it is created as `node/name`.
+pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
+    let alone = pass_through_host(proxy);
+    let body = match &alone {
+        Some(_) => exchange.read_body().await?,
+        None => exchange.read_json().await?,
+    };
+    // Needed even with one engine: a network with internal labels would be mistaken for a cluster network.
+    for (label, _) in Create::read(&body).iter().flat_map(|create| &create.labels) {
+        labels::check_of_network(label)?;
+    }
+    let manager = &proxy.manager;
+    let rewritten = match manager.cluster().swarm() {
+        Some(_) => from_swarm_scope(&body)?,
+        None => None,
+    };
+    let warning = rewritten.as_ref().map_or("", |_| SWARM_SCOPE_WARNING);
+    let body = rewritten.map_or(body, Into::into);
+    // An engine would refuse any overlay network because it is not in a swarm, and hide the real error.
+    let crosses_hosts = names_overlay_driver(&body)
+        || Create::read(&body)
+            .is_ok_and(|create| manager.view(|view| driver::crosses_hosts(view, &create, &body)));
+    if let Some(host) = alone.filter(|_| !crosses_hosts) {
+        let exchange = exchange.with_body(body);
+        let target = with_query(Operation::NetworkCreate.target(&[]), exchange.raw_query());
+        let reply = forward(&host, &target, exchange).await?;
+        if reply.status().is_success() {
+            host.reread(ListKind::Networks).await;
+        }
+        return Ok(reply);
+    }
+    if proxy.fleet.hosts().is_empty() {
+        return Err(nodes::no_node_error(proxy));
+    }
+    let create = Create::read(&body)?;
+    let managers = manager.manager_addresses();
+    let place = manager.view(|view| new_network::place(view, &managers, &create, crosses_hosts))?;
+    projects::check_single_project(proxy, create.label(labels::GROUP))?;
+    let new = manager.view(|view| new_network::record(view, &create, place, &body))?;
+    let request = exchange.attempt.request;
+    let created = manager.create_network(new, request, &exchange.peer.caller);
+    let id = created.await.map_err(from_manager)?;
+    let created = format!("{{\"Id\":\"{id}\",\"Warning\":\"{warning}\"}}\n");
+    Ok(reply::json(StatusCode::CREATED, created))
+}

@@ -1,0 +1,43 @@
+//! Pins a service's image to its current registry digest. Clients do this themselves since API 1.30.
+//!
+//! Source: moby 28.5.2 `daemon/cluster/services.go`.
+//!
+//! **Invariant**: if the registry is unreachable, the service is accepted with a warning.
+
+use api_compat::ApiVersion;
+use api_compat::error::ApiError;
+use api_compat::image_ref::ImageRef;
+use api_compat::query::Query;
+use api_compat::swarm::kept;
+use api_compat::swarm::service_spec::ServiceSpec;
+use http::HeaderValue;
+
+use crate::Proxy;
+use crate::docker::images::in_registry;
+
+/// The first API version in which clients pin images.
+const CLIENTS_PIN: ApiVersion = ApiVersion::new(1, 30);
+
+/// Returns the spec with the image's digest, or unchanged with a warning if the lookup fails.
+pub(super) async fn pinned(
+    proxy: &Proxy,
+    text: String,
+    version: ApiVersion,
+    auth: Option<HeaderValue>,
+) -> Result<(String, Option<String>), ApiError> {
+    let image = ServiceSpec::parse(&text)?.task.container.image;
+    let name = ImageRef::parse(&image).ok().map(ImageRef::or_latest);
+    let name = name.filter(|name| name.digest.is_none());
+    let Some(name) = name.filter(|_| version < CLIENTS_PIN) else {
+        return Ok((text, None));
+    };
+    let mut query = Query::default();
+    query.set("fromImage", &name.familiar());
+    match in_registry(proxy, &query, ApiVersion::MAX, auth).await {
+        Some(known) => {
+            let pinned = format!("{}@{}", name.familiar(), known.digest);
+            Ok((kept::with_image(&text, &pinned)?, None))
+        }
+        None => Ok((text, Some(kept::digest_warning(&image)))),
+    }
+}

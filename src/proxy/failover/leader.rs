@@ -1,0 +1,487 @@
+//! Routes changes to the leader, and confirms failed lookups with it.
+//!
+//! The manager that receives a client's request assigns its ID. If the leader is lost, the request is retried under
+//! that ID on the next leader, which resumes it.
+//!
+//! **Invariant**: clients read their own writes on any manager.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::error::ApiError;
+use api_compat::route::Operation;
+use bytes::Bytes;
+use flotilla_control::{Leader, as_forwarded};
+use flotilla_engine::{Change, Host};
+use flotilla_model::inventory::Container;
+use flotilla_model::{ContainerId, ManagerId, RequestId, admin_api};
+use flotilla_runtime::clock;
+use flotilla_transport::{Body, full};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+use hyper::body::Incoming;
+
+use crate::docker::build::builders;
+use crate::docker::containers::lookup::is_id_of;
+use crate::failover::attempt::{Attempt, is_not_leader, status_of};
+use crate::failover::leader_wait::LeaderWait;
+use crate::failover::name_reuse::ReuseGuard;
+use crate::failover::operations::{Effect, depends_on_tags, effect, reads_state};
+use crate::failover::peer_api::CONTAINERS_PATH;
+use crate::failover::precondition::Precondition;
+use crate::forward::exchange::{Exchange, Peer, read_body};
+use crate::forward::reply::{self, Outcome};
+use crate::{Proxy, admin};
+
+/// How long to wait for a container created by the leader to appear in the local inventory.
+const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time after which that container's event is presumed lost.
+const EVENT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for a lookup on the leader, or for catching up with it.
+pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Polling interval for the inventory.
+pub(crate) const INVENTORY_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Paths that are never forwarded: the manager list, which is the local view, and backups, which are large.
+const LOCAL_PATHS: [&str; 2] = [admin_api::MANAGERS, admin_api::BACKUP];
+
+/// Reads a request's attempt and caller from its headers.
+pub(crate) fn attempt(headers: &HeaderMap, peer: &mut Peer) -> Attempt {
+    Attempt::of(headers, peer, new_request())
+}
+
+fn new_request() -> RequestId {
+    RequestId::from_bytes(clock::random_bytes())
+}
+
+/// Executes a change on the leader, retrying if the leader changes.
+pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
+    if proxy.manager.is_alone() {
+        return proxy.handle(exchange).await;
+    }
+    if exchange.peer.is_manager() {
+        return as_forwarded(Box::pin(change_as_leader(proxy, exchange))).await;
+    }
+    let body = exchange.read_body().await?;
+    let mut reuse = ReuseGuard::default();
+    let mut before = Precondition::default();
+    let mut leader_wait = LeaderWait::default();
+    loop {
+        let attempt = before.by_id(exchange.with_body(body.clone()));
+        let operation = attempt.route.operation;
+        before.capture(proxy, &exchange, &body);
+        let leader = proxy.manager.leader();
+        let is_repeated = exchange.attempt.is_repeated;
+        if !before.catch_up(proxy, operation, is_repeated, leader).await {
+            leader_wait.wait(leader).await?;
+            continue;
+        }
+        before.capture(proxy, &exchange, &body);
+        reuse.check(proxy, &exchange)?;
+        if leader != Leader::Nobody && before.is_rename_begun(proxy, &exchange) {
+            return before.wait_for_rename(proxy, exchange).await;
+        }
+        if is_repeated && leader != Leader::Nobody && before.is_stop_pending(proxy, operation) {
+            let timeout = exchange.query()?.text("t").parse().ok();
+            before.wait_for_stop(proxy, operation, timeout).await?;
+            continue;
+        }
+        let outcome = match leader {
+            _ if before.is_name_reused(proxy, &exchange) => {
+                let message = format!("No such container: {}", exchange.name());
+                Some(Err(ApiError::not_found(message)))
+            }
+            Leader::Me => Some(change_as_leader(proxy, attempt).await),
+            Leader::Other(member) => {
+                if depends_on_tags(operation) {
+                    builders::commit_tags(proxy).await;
+                }
+                let pending_effect = PendingEffect::before(proxy, operation, exchange.name()).await;
+                let unbound = unbound_container(proxy, operation, exchange.name());
+                let reply = forward_to_leader(
+                    proxy,
+                    member,
+                    attempt.request,
+                    &attempt.peer,
+                    attempt.attempt,
+                );
+                let reply = reply.await;
+                if let Some(reply) = &reply {
+                    pending_effect.after(proxy, reply).await;
+                    if let Some(container) = unbound
+                        && reply.status() == StatusCode::NOT_FOUND
+                        && wait_for_binding(proxy, &container).await?
+                    {
+                        continue;
+                    }
+                }
+                reply.map(|reply| Ok(reply.map(full)))
+            }
+            Leader::Nobody => None,
+        };
+        match outcome {
+            Some(outcome) if !is_not_leader(&outcome) => {
+                return match exchange.attempt.is_repeated {
+                    true => before.respond(proxy, exchange, outcome).await,
+                    false => outcome,
+                };
+            }
+            _ => {
+                // A former leader may have begun the change even if it responded that it is not the leader.
+                exchange.attempt.is_repeated |= leader != Leader::Nobody;
+                leader_wait.wait(leader).await?;
+            }
+        }
+    }
+}
+
+/// Returns the container that an operation changes, if this manager lists it and its ID is not in the state. The leader
+/// may not know it.
+fn unbound_container(proxy: &Proxy, operation: Operation, name: &str) -> Option<Arc<Container>> {
+    effect(operation).filter(|effect| !matches!(effect, Effect::Creates))?;
+    let (_, container) = proxy.container(name).ok()?;
+    let is_bound = proxy.manager.cluster().placement_of(container.id).is_some();
+    (!is_bound).then_some(container)
+}
+
+/// Waits for the outcome of a container's create. Returns true if the state has the container then, so that the leader
+/// finds it.
+async fn wait_for_binding(proxy: &Proxy, container: &Container) -> Result<bool, ApiError> {
+    let manager = &proxy.manager;
+    if let Some(request) = container.request
+        && !manager.until_bound(request, VISIBILITY_TIMEOUT).await
+    {
+        return Err(ApiError::unavailable(format!(
+            "container {} is still being created: try again",
+            container.name()
+        )));
+    }
+    Ok(manager.cluster().placement_of(container.id).is_some())
+}
+
+/// Executes a change as the leader of several managers. A rejection commits nothing, so a quorum must confirm that it
+/// is not based on a deposed leader's stale state.
+async fn change_as_leader(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let leadership = proxy.manager.leadership();
+    let outcome = proxy.handle(exchange).await;
+    if matches!(
+        status_of(&outcome),
+        StatusCode::FORBIDDEN | StatusCode::NOT_FOUND | StatusCode::CONFLICT
+    ) {
+        let confirmed = proxy.manager.confirm_unchanged(&leadership).await;
+        confirmed.map_err(reply::from_manager)?;
+    }
+    outcome
+}
+
+/// Forwards an admin API request to the leader, which has the scheduling decisions. Returns `None` if this manager must
+/// handle it. Sets `is_repeated` if an earlier leader may have executed it.
+pub(crate) async fn forward_admin_request(
+    proxy: &Proxy,
+    request: &mut Request<Body>,
+    peer: &Peer,
+    is_repeated: &mut bool,
+) -> Option<Outcome> {
+    let is_own = request.method() == Method::GET && LOCAL_PATHS.contains(&request.uri().path());
+    if proxy.manager.is_alone() || peer.is_manager() || is_own || is_link_request(request) {
+        return None;
+    }
+    let body = read_body(request.body_mut(), proxy.settings.max_body).await;
+    let body = match body {
+        Ok(body) => body,
+        Err(error) => return Some(Err(error)),
+    };
+    let mut attempt = Attempt::first(new_request());
+    let is_removal = admin::removes_known_member(proxy, request.method(), request.uri().path());
+    let is_step_down = request.uri().path() == format!("{}/step-down", admin_api::MANAGERS);
+    let mut contacted = Leader::Nobody;
+    let mut leader_wait = LeaderWait::default();
+    loop {
+        let leader = proxy.manager.leader();
+        // The leader has changed, so the step-down is complete.
+        if is_step_down && ![contacted, leader].contains(&Leader::Nobody) && contacted != leader {
+            return Some(Ok(reply::status(StatusCode::NO_CONTENT)));
+        }
+        if leader != Leader::Nobody {
+            contacted = leader;
+        }
+        if let Leader::Other(member) = leader {
+            let resend = copy(request, &body);
+            if let Some(reply) = forward_to_leader(proxy, member, resend, peer, attempt).await {
+                let is_gone = is_removal && reply.status() == StatusCode::NOT_FOUND;
+                if is_gone && attempt.is_repeated {
+                    return Some(Ok(reply::status(StatusCode::NO_CONTENT)));
+                }
+                let outcome = Ok(reply.map(full));
+                if !is_not_leader(&outcome) {
+                    return Some(outcome);
+                }
+            }
+            // The request may still have taken effect.
+            attempt.is_repeated = true;
+            *is_repeated = true;
+        }
+        // Any manager can serve reads from its local state.
+        if leader == Leader::Me || request.method() == Method::GET {
+            let (method, path) = (request.method(), request.uri().path());
+            let is_done = is_removal && attempt.is_repeated;
+            if is_done && !admin::removes_known_member(proxy, method, path) {
+                return Some(Ok(reply::status(StatusCode::NO_CONTENT)));
+            }
+            *request.body_mut() = full(body);
+            return None;
+        }
+        if let Err(error) = leader_wait.wait(leader).await {
+            return Some(Err(error));
+        }
+    }
+}
+
+/// Returns true for a request for a dashboard link. It is handled locally, because the link points to this manager.
+pub(crate) fn is_link_request(request: &Request<Body>) -> bool {
+    request.method() == Method::POST && request.uri().path() == admin_api::LINKS
+}
+
+fn copy(request: &Request<Body>, body: &Bytes) -> Request<Body> {
+    let mut resend = Request::new(full(body.clone()));
+    *resend.method_mut() = request.method().clone();
+    *resend.uri_mut() = request.uri().clone();
+    *resend.headers_mut() = request.headers().clone();
+    resend.headers_mut().remove(http::header::CONTENT_LENGTH);
+    resend
+}
+
+/// Sends a request to the leader and buffers the response. Returns `None` if it fails or the leader changes first.
+async fn forward_to_leader(
+    proxy: &Proxy,
+    leader: ManagerId,
+    mut request: Request<Body>,
+    peer: &Peer,
+    attempt: Attempt,
+) -> Option<Response<Bytes>> {
+    attempt.put(request.headers_mut(), &peer.caller);
+    let target = request.uri().path_and_query()?.to_string();
+    let manager = &proxy.manager;
+    let reply = async {
+        let reply = manager.ask_manager(leader, &target, request).await;
+        let reply: Response<Incoming> = reply
+            .inspect_err(|error| tracing::debug!(%error, "the leader did not respond"))
+            .ok()?;
+        let (mut parts, body) = reply.into_parts();
+        let body = Limited::new(body, proxy.settings.max_body).collect().await;
+        reply::strip_hop_by_hop(&mut parts.headers);
+        Some(Response::from_parts(parts, body.ok()?.to_bytes()))
+    };
+    let reply = tokio::select! {
+        biased;
+        reply = reply => reply?,
+        () = manager.until_not_led_by(Leader::Other(leader)) => return None,
+    };
+    manager.catch_up_with(&reply).await;
+    Some(reply)
+}
+
+/// The effect that this manager must observe before responding, so that its client reads its own write.
+enum PendingEffect {
+    Nothing,
+    /// A container that is being created.
+    Created,
+    /// A container that changes, as it was before, and the last event of the change.
+    Changed(Arc<Container>, Change, Option<&'static str>),
+    /// A container that is being removed.
+    Removed(Change),
+}
+
+impl PendingEffect {
+    async fn before(proxy: &Proxy, operation: Operation, name: &str) -> Self {
+        let effect = match effect(operation) {
+            None => return Self::Nothing,
+            Some(Effect::Creates) => return Self::Created,
+            Some(effect) => effect,
+        };
+        let Ok((host, container)) = proxy.container(name) else {
+            return Self::Nothing;
+        };
+        let change = host.change(container.id).await;
+        match effect {
+            Effect::Changes(last) => Self::Changed(container, change, last),
+            _ => Self::Removed(change),
+        }
+    }
+
+    async fn after(self, proxy: &Proxy, reply: &Response<Bytes>) {
+        if !reply.status().is_success() {
+            return;
+        }
+        match self {
+            Self::Nothing => {}
+            Self::Changed(container, change, last) => {
+                change.finish(last).await;
+                proxy.entry.follows(&container).await;
+            }
+            Self::Removed(change) => change.removed().await,
+            Self::Created => {
+                if let Some(id) = container_in(reply) {
+                    wait_until_visible(proxy, id).await;
+                }
+            }
+        }
+    }
+}
+
+fn container_in(reply: &Response<Bytes>) -> Option<ContainerId> {
+    let body = api_compat::json_view::View::parse(reply.body()).ok()?;
+    body.text_of("Id").parse().ok()
+}
+
+/// Returns the node on which the cluster has placed a container.
+fn host_of(proxy: &Proxy, container: ContainerId) -> Option<Arc<Host>> {
+    let node = proxy.manager.cluster().placement_of(container)?.node;
+    proxy.fleet.host(&node)
+}
+
+/// Periodically refreshes a container in case its event was lost. Never returns.
+async fn poll_container(proxy: &Proxy, container: ContainerId) {
+    loop {
+        tokio::time::sleep(EVENT_TIMEOUT).await;
+        if let Some(host) = host_of(proxy, container) {
+            host.change(container).await.finish(None).await;
+        }
+    }
+}
+
+/// Waits until the inventory has a container, if this manager reaches its node.
+async fn wait_until_visible(proxy: &Proxy, container: ContainerId) {
+    // A missing host means that this manager is about to connect to the node.
+    let is_unreachable = || host_of(proxy, container).is_some_and(|host| !host.is_up());
+    let shown = async {
+        while proxy.fleet.inventory.get(&container).is_none() && !is_unreachable() {
+            tokio::time::sleep(INVENTORY_POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = tokio::time::timeout(VISIBILITY_TIMEOUT, shown) => {}
+        () = poll_container(proxy, container) => {}
+    }
+}
+
+/// Handles a read. Catches up with the leader before returning 404, because the object may have just been created
+/// through another manager.
+pub(crate) async fn look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    if proxy.manager.is_alone() || !reads_state(exchange.route.operation) {
+        return proxy.handle(exchange).await;
+    }
+    let resend = exchange.with_body(Bytes::new());
+    let outcome = proxy.handle(exchange).await;
+    let is_missing = status_of(&outcome) == StatusCode::NOT_FOUND;
+    let caught_up = tokio::time::timeout(LOOKUP_TIMEOUT, proxy.manager.has_caught_up());
+    match is_missing && caught_up.await == Ok(true) {
+        true => proxy.handle(resend).await,
+        false => outcome,
+    }
+}
+
+/// Handles a read of one container. After missed events, a name may still resolve to a removed or renamed container. An
+/// inspect therefore resolves the name again after a 404, or if a replacement took the name during the request.
+pub(crate) async fn look_up_container(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let is_inspect = exchange.route.operation == Operation::ContainerInspect;
+    let found = is_inspect.then(|| proxy.container(exchange.name()));
+    let found = found.and_then(Result::ok);
+    let by_name = found.filter(|(_, container)| !is_id_of(container, exchange.name()));
+    let retry = by_name.map(|found| (found, exchange.with_body(Bytes::new())));
+    let outcome = find_and_look_up(proxy, exchange).await;
+    let is_missing = status_of(&outcome) == StatusCode::NOT_FOUND && !proxy.manager.is_alone();
+    match retry {
+        Some(((_, found), resend)) if is_replaced(proxy, found.id, resend.name()) => {
+            find_and_look_up(proxy, resend).await
+        }
+        Some(((host, gone), resend)) if is_missing => {
+            host.change(gone.id).await.finish(None).await;
+            find_and_look_up(proxy, resend).await
+        }
+        _ => outcome,
+    }
+}
+
+/// Returns true if a container was rescheduled, and the name no longer resolves to it.
+fn is_replaced(proxy: &Proxy, id: ContainerId, name: &str) -> bool {
+    proxy.manager.cluster().replacement_of(id).is_some()
+        && !proxy.container(name).is_ok_and(|(_, now)| now.id == id)
+}
+
+async fn find_and_look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let (name, peer) = (exchange.name().to_owned(), exchange.peer.clone());
+    let is_confirmed = confirm_container(proxy, &name, &peer).await;
+    let outcome = look_up(proxy, exchange).await;
+    match is_confirmed {
+        true => outcome,
+        false => unconfirmed_not_found(&name, outcome),
+    }
+}
+
+/// Looks up a locally unknown container on the leader: it may have just been created through another manager. Returns
+/// false if the leader is unreachable, or knows a container that this manager cannot observe.
+pub(crate) async fn confirm_container(proxy: &Proxy, name: &str, peer: &Peer) -> bool {
+    proxy.until_container_listed(name).await;
+    if proxy.manager.refresh_named(name).await.is_err() {
+        return false;
+    }
+    let is_missing = |error: ApiError| error.status == StatusCode::NOT_FOUND;
+    let is_unknown = || {
+        matches!(proxy.fleet.inventory.find(name).sole(name), Ok(None))
+            || proxy.container(name).is_err_and(is_missing)
+    };
+    if is_unknown() {
+        proxy.manager.until_made_anew(name).await;
+    }
+    if name.is_empty() || peer.is_manager() || !is_unknown() {
+        return true;
+    }
+    let leader = match proxy.manager.leader() {
+        Leader::Me => return catch_up_on(proxy, name).await,
+        Leader::Nobody => return false,
+        Leader::Other(leader) => leader,
+    };
+    let mut request = Request::new(full(Bytes::new()));
+    match format!("{CONTAINERS_PATH}{name}").parse() {
+        Ok(uri) => *request.uri_mut() = uri,
+        Err(_) => return true,
+    }
+    let lookup = forward_to_leader(proxy, leader, request, peer, Attempt::first(new_request()));
+    let Ok(Some(reply)) = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await else {
+        return false;
+    };
+    let Some(id) = container_in(&reply) else {
+        return reply.status() != StatusCode::SERVICE_UNAVAILABLE;
+    };
+    if !catch_up_on(proxy, name).await {
+        return false;
+    }
+    // The container may be an unmanaged one, which the state does not have.
+    if is_unknown() {
+        wait_until_visible(proxy, id).await;
+    }
+    proxy.container(name).is_ok() || host_of(proxy, id).is_none()
+}
+
+/// Catches up with the log, since a leader may have been deposed unknowingly, then refreshes the container from the
+/// engines. Returns false on failure.
+pub(crate) async fn catch_up_on(proxy: &Proxy, name: &str) -> bool {
+    let manager = &proxy.manager;
+    if manager.is_alone() {
+        return true;
+    }
+    let caught_up = tokio::time::timeout(LOOKUP_TIMEOUT, manager.has_caught_up()).await;
+    caught_up == Ok(true) && manager.refresh_named(name).await.is_ok()
+}
+
+/// Replaces an unconfirmed 404 with a 503.
+fn unconfirmed_not_found(name: &str, outcome: Outcome) -> Outcome {
+    if status_of(&outcome) != StatusCode::NOT_FOUND {
+        return outcome;
+    }
+    Err(ApiError::unavailable(format!(
+        "this manager cannot reach the leader or a node, and may not know about container {name} yet: try again"
+    )))
+}

@@ -1,0 +1,273 @@
+//! TLS connections from clients and other managers, which share one port.
+//!
+//! **Invariant**: revoking a certificate closes its connections, and none of its requests is served afterwards.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use api_compat::error::ApiError;
+use flotilla_model::{Caller, ClientCertificate, ClientName, Serial};
+use flotilla_peers::{Managers, Purpose, Visit};
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::Stopping;
+use flotilla_state::Cluster;
+use flotilla_transport::Connection;
+use flotilla_transport::certificates::{HostNames, Subject};
+use futures_util::future::BoxFuture;
+use jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
+use rustix::net::{Shutdown, shutdown};
+use rustls::server::Acceptor;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::server::TlsStream;
+
+use crate::Proxy;
+use crate::forward::exchange::Peer;
+use crate::server::cross_origin::Transport;
+use crate::server::raw_hijack;
+
+/// Timeout for a client's handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long before a certificate expires its client is warned.
+const EXPIRY_WARNING_PERIOD: SignedDuration = SignedDuration::from_hours(30 * 24);
+/// The name of HTTP/2 in ALPN.
+const HTTP2: &[u8] = b"h2";
+/// The first byte of a TLS connection.
+const HANDSHAKE: u8 = 22;
+
+/// The open connections of clients with certificates of the cluster.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Admitted(Arc<Mutex<BTreeMap<u64, (Serial, OwnedFd)>>>);
+
+impl Admitted {
+    fn enter(&self, serial: Serial, stream: &TcpStream) -> io::Result<Entry> {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let socket = stream.as_fd().try_clone_to_owned()?;
+        self.0.lock().insert(number, (serial, socket));
+        Ok(Entry {
+            number,
+            admitted: self.clone(),
+        })
+    }
+
+    /// Closes the connections whose certificates are no longer valid.
+    fn end_revoked(&self, cluster: &Cluster) {
+        for (serial, socket) in self.0.lock().values() {
+            if !cluster.admits(*serial) {
+                // The connection may already be closed.
+                let _ = shutdown(socket, Shutdown::Both);
+            }
+        }
+    }
+}
+
+/// Unregisters a connection on drop.
+struct Entry {
+    number: u64,
+    admitted: Admitted,
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        self.admitted.0.lock().remove(&self.number);
+    }
+}
+
+/// Closes connections as their certificates are revoked, until the manager stops.
+pub fn end_revoked(proxy: Arc<Proxy>, mut stopping: Stopping) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut changes = proxy.manager.watch();
+        let mut seen = proxy.manager.cluster();
+        loop {
+            tokio::select! {
+                biased;
+                () = stopping.wait() => return,
+                changed = changes.changed() => if changed.is_err() { return },
+            }
+            let now = proxy.manager.cluster();
+            if now.certificates_differ(&seen) {
+                proxy.admitted.end_revoked(&now);
+            }
+            seen = now;
+        }
+    })
+}
+
+/// A peer that has completed the TLS handshake.
+pub(crate) enum TlsPeer {
+    /// A client.
+    Client(Connection, Peer),
+    /// Another manager, or one that is joining.
+    Manager(Arc<Managers>, Visit),
+}
+
+/// Performs the handshake with a client or manager. An error explains the rejection.
+pub(crate) async fn handshake(stream: TcpStream, proxy: &Proxy) -> io::Result<TlsPeer> {
+    let none = || io::Error::other("there are no certificates");
+    let server = proxy.settings.tls.as_ref().ok_or_else(none)?;
+    let accepting = async {
+        let mut first = [0];
+        if stream.peek(&mut first).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        if first[0] != HANDSHAKE {
+            let error = ApiError::bad_parameter(
+                "this port requires TLS with a client certificate: run `flotilla client-cert NAME` on the manager's \
+                 host to create one",
+            );
+            raw_hijack::reject_client(stream, &error, &proxy.identity()).await;
+            return Err(io::Error::other("the client did not use TLS"));
+        }
+        let (local, address) = (stream.local_addr()?.ip(), stream.peer_addr()?.ip());
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        if let Some(purpose) = Purpose::of(&start.client_hello())
+            && let Some(managers) = &proxy.settings.managers
+        {
+            let visit = managers.meet(start, purpose).await?;
+            return Ok(TlsPeer::Manager(Arc::clone(managers), visit));
+        }
+        let serial = Serial::from_random(clock::random_bytes());
+        let config = server.config(&HostNames::of_this_machine(), local, serial, clock::now());
+        let mut config = config.map_err(io::Error::other)?;
+        // Only for clients that offer it: the handshake fails if both sides name protocols and none is common.
+        let offered = start
+            .client_hello()
+            .alpn()
+            .into_iter()
+            .flatten()
+            .any(|name| name == HTTP2);
+        if offered {
+            Arc::make_mut(&mut config).alpn_protocols = vec![HTTP2.to_vec()];
+        }
+        let stream = start.into_stream(config).await?;
+        let certificate = stream.get_ref().1.peer_certificates();
+        let subject = certificate.and_then(|all| Subject::of(all.first()?));
+        let subject = subject.ok_or_else(|| io::Error::other("its certificate has no subject"))?;
+        // An external CA may issue names that are reserved for other callers here.
+        let caller = match subject.name.parse::<ClientName>() {
+            Ok(name) => Caller::client(&name),
+            Err(_) => Caller::client_at(address),
+        };
+        let certificate = subject.serial.filter(|_| server.is_the_clusters());
+        let entry = certificate.map(|serial| proxy.admitted.enter(serial, stream.get_ref().0));
+        let connection = ClientStream {
+            stream,
+            _entry: entry.transpose()?,
+        };
+        // Checked after registering the connection, so that no revocation is missed.
+        if certificate.is_some_and(|serial| !proxy.manager.cluster().admits(serial)) {
+            return Err(io::Error::other("its certificate was revoked"));
+        }
+        let peer = Peer {
+            certificate,
+            ..Peer::new(caller.clone(), caller.identity, Transport::Tls)
+        };
+        Ok(TlsPeer::Client(Box::new(connection), peer))
+    };
+    let timed_out = |_| {
+        Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            "TLS handshake timed out",
+        ))
+    };
+    tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting)
+        .await
+        .unwrap_or_else(timed_out)
+}
+
+/// Returns the warning for a client whose certificate expires soon.
+pub(crate) fn expiry_warning(proxy: &Proxy, peer: &Peer) -> Option<String> {
+    let cluster = proxy.manager.cluster();
+    expires_soon(cluster.certificate(peer.certificate?)?, clock::now())
+}
+
+fn expires_soon(certificate: &ClientCertificate, now: Timestamp) -> Option<String> {
+    let ClientCertificate { name, expires, .. } = certificate;
+    let is_soon = expires.duration_since(now) < EXPIRY_WARNING_PERIOD;
+    is_soon.then(|| {
+        let day = expires.strftime("%Y-%m-%d");
+        format!(
+            "WARNING: your certificate expires on {day}: `flotilla client-cert {name} --force` renews it"
+        )
+    })
+}
+
+/// A client's TLS connection.
+struct ClientStream {
+    stream: TlsStream<TcpStream>,
+    _entry: Option<Entry>,
+}
+
+impl AsyncRead for ClientStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match std::task::ready!(Pin::new(&mut self.stream).poll_read(cx, buf)) {
+            // Many clients disconnect without `close_notify`. Treat that as EOF, as on plain TCP.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
+            read => Poll::Ready(read),
+        }
+    }
+}
+
+impl AsyncWrite for ClientStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_is_warned_a_month_before_expiry() {
+        let day = |number: i64| Timestamp::from_second(number * 86_400).expect("a time");
+        let certificate = ClientCertificate {
+            serial: Serial::from_bytes([1; 16]),
+            name: "alice".parse().expect("a name"),
+            issued_by: "local".to_owned(),
+            issued: day(0),
+            expires: day(365),
+            revoked: None,
+        };
+        assert_eq!(expires_soon(&certificate, day(300)), None);
+        let warning = expires_soon(&certificate, day(340)).unwrap_or_default();
+        assert!(warning.contains("expires on 1971-01-01: `flotilla client-cert alice"));
+    }
+}
