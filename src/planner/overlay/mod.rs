@@ -6,20 +6,20 @@
 //!
 //! **Invariant**: what a node needs follows from the network and the node's number alone. Any manager makes the same.
 
-mod answer;
 mod bridge;
 mod image;
+mod links;
 mod problems;
 mod resolution;
-mod said;
+mod response;
+mod status;
 mod switch;
-mod ways;
 
-pub use answer::Answer;
 pub use bridge::bridge;
 pub use flotilla_switch as protocol;
 pub use image::{NoProgram, SwitchImage};
 pub use problems::{problems, warnings};
 pub use resolution::{Attached, Attachment, Plan, switches_before};
-pub use said::Said;
+pub use response::Answer;
+pub use status::Said;
 pub use switch::{Switch, UPLINK, redirect_body};

@@ -15,7 +15,7 @@ use flotilla_model::admin_api::{
 };
 use flotilla_switch::configuration::Condition;
 
-use super::ways::{Way, phrases};
+use super::links::{Way, phrases};
 
 /// Number of bytes that a packet grows by between hosts.
 const AROUND: u32 = 50;

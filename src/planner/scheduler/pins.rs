@@ -15,7 +15,7 @@ use flotilla_model::{
 };
 use flotilla_state::NewVolume;
 
-use super::host_ports::{address, publishes};
+use super::ports::host::{address, publishes};
 use super::{Pin, Unplaceable};
 use crate::view::{Joins, ProjectHome, View, project_of};
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use api_compat::labels;
 use flotilla_model::Placement;
 
-use super::CreateOrder;
+use crate::scheduler::CreateOrder;
 use crate::view::View;
 
 impl View<'_> {

@@ -8,7 +8,6 @@
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
-mod calm;
 mod container_names;
 mod containers;
 mod exit_causes;
@@ -17,13 +16,14 @@ mod images;
 mod isolation;
 mod leftover_tasks;
 mod lost_nodes;
-mod moving;
+mod moves;
 mod name_resolution;
 mod network_check;
 mod networks;
 mod overlay;
 mod pending_tasks;
 mod projects;
+mod quiet_period;
 mod replaced;
 mod service_addresses;
 mod service_dependencies;
@@ -41,7 +41,6 @@ use flotilla_model::{NodeId, Policy};
 use flotilla_state::Cluster;
 use jiff::Timestamp;
 
-pub use calm::NotNow;
 pub use exit_causes::ExitCause;
 pub use host_checks::CheckedPort;
 pub use images::{Image, OriginalImage, TagCache, moved};
@@ -54,6 +53,7 @@ pub use overlay::{
     has_its_addresses, is_internal, members,
 };
 pub use projects::{ProjectHome, project_of};
+pub use quiet_period::NotNow;
 pub use service_addresses::address_in;
 pub use services::{ServiceStatus, ShownTask, Sight};
 pub use settings::Settings;

@@ -19,7 +19,6 @@
 //! seen now, so any leader can go on at any time.
 
 mod addresses;
-mod ends;
 mod exclusive;
 mod failover;
 mod history;
@@ -28,6 +27,7 @@ mod restarts;
 mod runs;
 mod slots;
 mod starts;
+mod termination;
 #[cfg(test)]
 mod tests;
 mod update;
@@ -136,7 +136,7 @@ pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -
     let service = view.cluster.service(id);
     let scene = service.and_then(|service| Scene::of(view, service, &seen));
     let mut next = Next::default();
-    ends::noticed(view, progress, scene.as_ref(), &seen, &mut next);
+    termination::noticed(view, progress, scene.as_ref(), &seen, &mut next);
     if let Some(scene) = &scene
         && next.steps.is_empty()
     {
@@ -163,7 +163,7 @@ pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -
     let mut removals = Vec::new();
     if next.steps.is_empty() {
         removals = history::forgotten(view, &seen, &unconfirmed, &mut next);
-        removals.extend(ends::abandoned(view, &seen, &mut next));
+        removals.extend(termination::abandoned(view, &seen, &mut next));
     }
     if !next.steps.is_empty() {
         let made = service.map_or(0, |service| service.tasks_made);

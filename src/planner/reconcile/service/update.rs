@@ -12,7 +12,7 @@ use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Placement, Slot, Task, Update, UpdateState};
 use flotilla_state::{Command, ServiceChange, TaskStep};
 
-use super::{Next, Scene, Seen, after, ends, failover, restarts};
+use super::{Next, Scene, Seen, after, failover, restarts, termination};
 use crate::view::Sight;
 
 /// The time after which a task stops whose successor has no room beside it. A new leader finds no room until it has heard from the
@@ -27,7 +27,7 @@ pub(super) fn is_failed_by(scene: &Scene<'_>, task: &Task) -> bool {
             && is_of(scene, update, task)
             && task.is_wanted()
             && task.attempts.all == 0
-            && ends::is_early(task, scene.view.now, scene.update_config().monitor)
+            && termination::is_early(task, scene.view.now, scene.update_config().monitor)
     })
 }
 

@@ -1,9 +1,9 @@
 //! Small tables for each filter and strategy, the text of refusals, and properties that hold for any nodes and
 //! requests.
 
-mod any_request;
-mod more_replicas;
+mod properties;
 mod rebalance;
+mod scale_up;
 mod strategies;
 
 use std::collections::BTreeMap;

@@ -1,0 +1,241 @@
+//! Finds the nodes of the containers and images that affinities mean.
+//!
+//! Complete names, ids and labels are looked up in indexes. Patterns are compared with everything. A container that
+//! is about to be created counts too, so that creates at the same time keep apart just like creates in a row.
+//!
+//! **Invariant**: a container counts from its reservation on. It counts as pending until the inventory lists it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use api_compat::ApiVersion;
+use api_compat::affinity::{Affinity, Subject};
+use api_compat::container_item::Head;
+use api_compat::create::Create;
+use api_compat::labels::GROUP;
+use flotilla_model::inventory::{Container, Found, Node};
+use flotilla_model::{NodeId, Placement, Realm, RequestId};
+
+use crate::scheduler::Near;
+use crate::view::View;
+
+/// Containers that have a node and that the inventory does not list yet.
+#[derive(Debug, Clone, Default)]
+pub struct PendingContainers(BTreeMap<RequestId, PendingContainer>);
+
+/// A container that is about to be created.
+#[derive(Debug, Clone)]
+pub struct PendingContainer {
+    pub(crate) node: NodeId,
+    pub(crate) name: String,
+    pub(crate) image: String,
+    pub(crate) labels: Vec<(String, String)>,
+    pub(crate) is_in_host_network: bool,
+}
+
+impl PendingContainers {
+    /// Adds a container that has a node.
+    pub fn add(&mut self, request: RequestId, container: PendingContainer) {
+        self.0.insert(request, container);
+    }
+
+    /// Removes a container that the inventory now lists, or that was not created.
+    pub fn remove(&mut self, request: RequestId) {
+        self.0.remove(&request);
+    }
+
+    /// The nodes of a Compose project's pending containers that are in their hosts' networks.
+    pub(crate) fn in_host_network(&self, project: &str) -> Vec<NodeId> {
+        let is_of_project = |(key, value): &(String, String)| key == GROUP && value == project;
+        let all = self.0.values().filter(|one| one.is_in_host_network);
+        let all = all.filter(|one| one.labels.iter().any(is_of_project));
+        all.map(|one| one.node).collect()
+    }
+
+    /// The nodes of pending containers that the affinity matches.
+    fn nodes(&self, affinity: &Affinity) -> BTreeSet<NodeId> {
+        let all = self.0.values();
+        let meant = all.filter(|pending| pending.is_meant_by(affinity));
+        meant.map(|pending| pending.node).collect()
+    }
+}
+
+impl PendingContainer {
+    /// Creates the entry from the create request.
+    pub fn new(wanted: &Create<'_>, name: &str, node: NodeId) -> Self {
+        let labels = wanted.labels.iter();
+        Self {
+            node,
+            name: name.to_owned(),
+            image: wanted.image.to_string(),
+            is_in_host_network: wanted.network_mode.is_the_hosts(),
+            labels: labels
+                .map(|(key, value)| (key.to_string(), value.to_string()))
+                .collect(),
+        }
+    }
+
+    /// Returns true if the affinity matches this container or its image.
+    pub(crate) fn is_meant_by(&self, affinity: &Affinity) -> bool {
+        let mut labels = self.labels.iter();
+        match affinity.subject() {
+            Subject::Container => affinity.names(&self.name),
+            Subject::Image => image_names(&self.image).any(|name| affinity.names(name)),
+            Subject::HasLabel(wanted) => labels.any(|(key, _)| key == wanted),
+            Subject::Label(wanted) => {
+                labels.any(|(key, value)| key == wanted && affinity.names(value))
+            }
+        }
+    }
+}
+
+impl View<'_> {
+    /// The affinities, each with the nodes that have a match. The container that the new one replaces does not count
+    /// for affinities that keep containers apart.
+    pub(crate) fn near(
+        &self,
+        affinities: &[Affinity],
+        pending: &PendingContainers,
+        replaced: Option<&Placement>,
+    ) -> Vec<Near> {
+        let read = |affinity: &Affinity| {
+            let besides = replaced.filter(|_| affinity.is_negated());
+            let mut nodes = self.nodes_with(affinity, besides);
+            nodes.extend(pending.nodes(affinity));
+            Near {
+                text: affinity.to_string(),
+                negated: affinity.is_negated(),
+                soft: affinity.is_soft(),
+                nodes,
+            }
+        };
+        affinities.iter().map(read).collect()
+    }
+
+    fn nodes_with(&self, affinity: &Affinity, besides: Option<&Placement>) -> BTreeSet<NodeId> {
+        let (promised, mut containers) = match affinity.subject() {
+            Subject::Container => self.containers_called(affinity),
+            Subject::Image => return self.with_image(affinity),
+            Subject::HasLabel(key) => (None, self.inventory.labelled(key, None)),
+            Subject::Label(key) => (None, self.labelled(key, affinity)),
+        };
+        if let Some(besides) = besides {
+            containers.retain(|container| besides.container != Some(container.id));
+        }
+        let is_besides =
+            |promised: &Placement| besides.is_some_and(|one| one.request == promised.request);
+        let promised = promised.filter(|promised| !is_besides(promised));
+        let promised = promised.map(|promised| promised.node);
+        let seen = containers.iter().map(|container| container.host.id);
+        promised.into_iter().chain(seen).collect()
+    }
+
+    /// The placement and the observed containers with the name.
+    fn containers_called(
+        &self,
+        affinity: &Affinity,
+    ) -> (Option<Arc<Placement>>, Vec<Arc<Container>>) {
+        let Some(name) = affinity.exact() else {
+            let is_meant = |container: &Arc<Container>| {
+                let mut names = container.names.iter();
+                names.any(|name| affinity.names(name)) || affinity.names(&container.id.to_string())
+            };
+            let mut all = self.inventory.list(false);
+            all.retain(is_meant);
+            return (None, all);
+        };
+        let promised = self.cluster.placement_named(Realm::DEFAULT, name).cloned();
+        let seen = match self.inventory.find(name) {
+            Found::One(container) => vec![container],
+            Found::SameName(containers) => containers,
+            Found::None | Found::SamePrefix => Vec::new(),
+        };
+        (promised, seen)
+    }
+
+    fn labelled(&self, key: &str, affinity: &Affinity) -> Vec<Arc<Container>> {
+        if let Some(value) = affinity.exact() {
+            return self.inventory.labelled(key, Some(value));
+        }
+        let is_meant = |container: &Arc<Container>| {
+            let mut item = Vec::new();
+            container.render(&mut item, ApiVersion::MAX, "", "");
+            let head = Head::parse(&item);
+            let value = head.as_ref().ok().and_then(|head| head.label(key));
+            value.is_some_and(|value| affinity.names(value))
+        };
+        let mut all = self.inventory.labelled(key, None);
+        all.retain(is_meant);
+        all
+    }
+
+    fn with_image(&self, affinity: &Affinity) -> BTreeSet<NodeId> {
+        let has = |node: &&Arc<Node>| {
+            let images = &node.images;
+            let found = affinity
+                .exact()
+                .and_then(|reference| images.find(reference));
+            found.is_some()
+                || images.all().iter().any(|image| {
+                    let mut tags = image.tags.iter().flat_map(|tag| image_names(tag));
+                    affinity.names(&image.id) || tags.any(|name| affinity.names(name))
+                })
+        };
+        let with = self.inventory.nodes().filter(has);
+        with.map(|node| node.info.id).collect()
+    }
+}
+
+/// The names of an image: as written, and without its tag.
+fn image_names(reference: &str) -> impl Iterator<Item = &str> {
+    let repository = reference
+        .rsplit_once(':')
+        .filter(|(_, tag)| !tag.contains('/'))
+        .map(|(repository, _)| repository);
+    std::iter::once(reference).chain(repository)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pending() -> PendingContainer {
+        PendingContainer {
+            is_in_host_network: false,
+            node: NodeId::from_bytes([1; 16]),
+            name: "web1".to_owned(),
+            image: "localhost:5000/nginx:1.25".to_owned(),
+            labels: vec![("tier".to_owned(), "front".to_owned())],
+        }
+    }
+
+    #[test]
+    fn a_container_is_meant_before_it_is_made() {
+        let check = |text: &str, expected: bool| {
+            let affinity = Affinity::parse(text).expect(text);
+            assert_eq!(pending().is_meant_by(&affinity), expected, "{text}");
+        };
+        check("container==web1", true);
+        check("container!=web*", true);
+        check("container==web", false);
+        check("image==localhost:5000/nginx", true);
+        check("image==localhost:5000/nginx:1.25", true);
+        check("image==nginx", false);
+        check("image==*/nginx", true);
+        check("tier==front", true);
+        check("tier==back", false);
+        check("label==tier", true);
+        check("label==zone", false);
+    }
+
+    #[test]
+    fn a_pending_container_counts_until_it_is_listed() {
+        let mut all = PendingContainers::default();
+        let request = RequestId::from_bytes([7; 16]);
+        let affinity = Affinity::parse("container==web1").expect("valid");
+        all.add(request, pending());
+        assert_eq!(all.nodes(&affinity).len(), 1);
+        all.remove(request);
+        assert!(all.nodes(&affinity).is_empty());
+    }
+}

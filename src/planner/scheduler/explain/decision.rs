@@ -1,0 +1,125 @@
+//! Explains a decision in numbers and words, for users who ask why a container is on its node, or where a new one
+//! would go.
+//!
+//! **Invariant**: the explanation agrees with [`place`](crate::scheduler::place). A test compares the two.
+
+use flotilla_model::generic::Left;
+use flotilla_model::{NodeName, Resources, Strategy};
+
+use crate::scheduler::strategies::{self, spread};
+use crate::scheduler::{
+    Candidate, Chosen, Grouped, Incompatible, NodeSummary, Refusal, Request, Sources, broken,
+    incompatible, passes, place, standing,
+};
+
+/// Limit for the number of fitting nodes that are shown.
+const SHOWN: usize = 16;
+
+/// A decision with its reasons.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Decision {
+    /// The chosen node, or the refusal.
+    pub outcome: Result<Chosen, Refusal>,
+    /// The number of nodes.
+    pub candidates: usize,
+    /// The number of nodes that fit.
+    pub fit: usize,
+    /// The best fitting nodes, best first.
+    pub best: Vec<Standing>,
+    /// The nodes that do not fit.
+    pub unfit: Vec<Incompatible>,
+}
+
+/// The facts about a fitting node at the time of the decision.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Standing {
+    /// The node.
+    pub node: NodeName,
+    /// The node's last probe went unanswered.
+    pub suspect: bool,
+    /// The node was lost more than once lately.
+    pub unsteady: bool,
+    /// The number of soft wishes that the node does not meet.
+    pub broken: usize,
+    /// The share of the node that would be left after placing, in thousandths: of CPU or memory, whichever is
+    /// scarcer.
+    pub left_per_mille: u64,
+    /// The CPU and memory that were free before.
+    pub free: Resources,
+    /// The free amounts of the generic resources that the container needs.
+    pub stock: Vec<(String, Left)>,
+    /// The number of containers on the node.
+    pub containers: u32,
+    /// The node had the image.
+    pub has_image: bool,
+}
+
+/// Chooses among `candidates` and explains the choice.
+pub fn decide(request: &Request, candidates: &[Candidate]) -> Decision {
+    explain(place(request, candidates), request, candidates)
+}
+
+/// Explains a choice, or a refusal, that was made among `candidates`.
+pub fn explain(
+    outcome: Result<Chosen, Refusal>,
+    request: &Request,
+    candidates: &[Candidate],
+) -> Decision {
+    let sources = Sources::new(candidates);
+    let mut fits: Vec<_> = candidates
+        .iter()
+        .filter(|candidate| passes(request, candidate, &sources))
+        .map(|candidate| (standing(request, candidate), candidate))
+        .collect();
+    let fit = fits.len();
+    let best_first = |(standing, _): &(_, _)| std::cmp::Reverse(*standing);
+    if fit > SHOWN {
+        // The other nodes are not shown, so they need no order.
+        fits.select_nth_unstable_by_key(SHOWN, best_first);
+        fits.truncate(SHOWN);
+    }
+    fits.sort_unstable_by_key(best_first);
+    let best = fits.into_iter();
+    Decision {
+        outcome,
+        candidates: candidates.len(),
+        fit,
+        best: best
+            .map(|(_, candidate)| shown(request, candidate))
+            .collect(),
+        unfit: incompatible(request, candidates, &sources),
+    }
+}
+
+impl Decision {
+    /// The reasons why the other nodes do not fit, one sentence per reason.
+    pub fn why_not(&self) -> Vec<String> {
+        Grouped(&self.unfit).sentences()
+    }
+}
+
+fn shown(request: &Request, candidate: &Candidate) -> Standing {
+    Standing {
+        node: candidate.name.clone(),
+        suspect: candidate.suspect,
+        unsteady: candidate.unsteady,
+        broken: broken(request, candidate),
+        left_per_mille: {
+            let brief = NodeSummary::of(candidate);
+            let left = match request.strategy {
+                Strategy::Spread => spread::left(request, &brief),
+                Strategy::Binpack | Strategy::Random => brief.left(request.claim),
+            };
+            strategies::share(left, candidate.capacity) / (strategies::WHOLE / 1000)
+        },
+        free: candidate.free(),
+        stock: {
+            let names = request.generic.iter().map(|(name, _)| name);
+            let left =
+                names.filter_map(|name| Some((name.to_owned(), candidate.stock.left(name)?)));
+            left.collect()
+        },
+        containers: candidate.containers,
+        has_image: candidate.has_image,
+    }
+}

@@ -1,0 +1,312 @@
+//! Dry runs: shows where containers would go, and which containers could no longer run if a node was lost.
+//!
+//! The same scheduler answers, with the same numbers as for a real create.
+//!
+//! **Invariant**: a dry run commits nothing and asks no engine.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_model::admin_api::{self, Plan};
+use flotilla_model::generic::Wishes;
+use flotilla_model::{NodeId, PublishedPort, Resources, VolumeKind};
+
+use super::report::told;
+use crate::scheduler::affinities::PendingContainer;
+use crate::scheduler::headroom::{HeadroomDryRun, TRIED};
+use crate::scheduler::placement::relax;
+use crate::scheduler::rescheduling::{NodeLossPlan, Workload, one_host};
+use crate::scheduler::{
+    Candidate, Chosen, CreateOrder, Decision, Ledger, Pin, Random, Refusal, Request, Scheduler,
+    TakenPort, Unplaceable, explain,
+};
+use crate::view::{Image, Joins, View};
+
+/// The resources that a plan has used on a node so far.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Added {
+    claim: Resources,
+    generic: Wishes,
+    pub(crate) containers: u32,
+    ports: Vec<TakenPort>,
+}
+
+pub(crate) type AddedByNode = BTreeMap<NodeId, Added>;
+
+impl Scheduler {
+    /// Plans the nodes of `count` containers like this one, and then the loss of the node `lose`. `image` is the
+    /// image that the order's reference means.
+    pub fn plan(
+        &mut self,
+        view: &View<'_>,
+        order: Option<(&CreateOrder<'_>, u32)>,
+        image: Option<&Image>,
+        lose: Option<&NodeLossPlan>,
+        random: &Random<'_>,
+    ) -> Result<Plan, Unplaceable> {
+        let mut added = AddedByNode::new();
+        let mut plan = Plan::default();
+        let mut planned = Vec::new();
+        if let Some((order, count)) = order {
+            let creates = PlannedCreates {
+                order,
+                count,
+                image,
+            };
+            let request = self.plan_creates(view, &creates, random, &mut added, &mut plan)?;
+            let there = lose.and_then(|lose| Some((lose.node, added.remove(&lose.node)?)));
+            if let Some((node, there)) = there {
+                let one = || planned_workload(view, order, node, request.clone());
+                planned.extend((0..there.containers).map(|_| one()));
+            }
+        }
+        if let Some(lose) = lose {
+            plan.loss = Some(self.plan_loss(view, lose, planned, added)?);
+        }
+        Ok(plan)
+    }
+
+    /// Places the containers one after the other. Returns the needs of a single container without its networks, since
+    /// those would move with it.
+    fn plan_creates(
+        &mut self,
+        view: &View<'_>,
+        creates: &PlannedCreates<'_>,
+        random: &Random<'_>,
+        added: &mut AddedByNode,
+        plan: &mut Plan,
+    ) -> Result<Request, Unplaceable> {
+        let order = creates.order;
+        let joins = view.joins(order.wanted);
+        let mut request = self.request(view, order, &joins, random)?;
+        let mut colocation = self.colocation_hint(view, order.wanted, &joins);
+        let mut network_pins = view.network_pins(&joins);
+        let mut ledger = self
+            .nodes
+            .for_request(view, &request, creates.image, None)
+            .clone();
+        if request.image.is_empty() {
+            ledger.change_all(|node| node.has_image = true);
+        }
+        let mut headroom = self.headroom_dry_run(view);
+        let name = planned_name(order);
+        for number in 0..creates.count {
+            request.seed = random.seed(request.strategy).rotate_left(number);
+            let one = Planned::with_headroom(order, &request, &colocation, &ledger, &mut headroom);
+            plan.decision = Some(one.told(view, order, name));
+            let Some(chosen) = one.chosen() else {
+                break;
+            };
+            plan.warning = one.warning.clone();
+            plan.placed.push(chosen.name.to_string());
+            ledger.hold(chosen.node, &one.request, name);
+            let once = Added::one(&one.request, name);
+            added.entry(chosen.node).or_default().add(once);
+            let pending = PendingContainer::new(order.wanted, name, chosen.node);
+            let affinities = order.policies.affinities.iter();
+            for (near, affinity) in request.affinities.iter_mut().zip(affinities) {
+                if pending.is_meant_by(affinity) {
+                    near.nodes.insert(chosen.node);
+                }
+            }
+            if plan.placed.len() == 1 {
+                let networks = networks_with_first(view, &joins, chosen);
+                request.pins.extend(networks.iter().cloned());
+                network_pins.extend(networks);
+                request.pins.extend(volumes_with_first(view, order, chosen));
+                colocation = None;
+            }
+        }
+        request.pins.retain(|pin| !network_pins.contains(pin));
+        Ok(request)
+    }
+}
+
+/// The containers of a dry run.
+struct PlannedCreates<'a> {
+    order: &'a CreateOrder<'a>,
+    count: u32,
+    image: Option<&'a Image>,
+}
+
+/// A planned container, as a workload that would have to leave its node again.
+fn planned_workload(
+    view: &View<'_>,
+    order: &CreateOrder<'_>,
+    node: NodeId,
+    mut request: Request,
+) -> Workload {
+    let name = planned_name(order);
+    let ports = std::mem::take(&mut request.ports);
+    let (ports, hints) = match order.wanted.network_mode.is_the_hosts() {
+        true => (Vec::new(), ports),
+        false => (ports, Vec::new()),
+    };
+    Workload {
+        name: name.to_owned(),
+        request: Request { ports, ..request },
+        hints,
+        affinities: order.policies.affinities.clone(),
+        known_as: PendingContainer::new(order.wanted, name, node),
+        id: None,
+        placement: None,
+        is_running: true,
+        is_job: false,
+        follows: None,
+        is_removed_at_exit: false,
+        networks: one_host(view, view.joins(order.wanted).ids()),
+        volumes: BTreeSet::new(),
+        needs: Vec::new(),
+        stays: None,
+        lacks: None,
+    }
+}
+
+/// The volumes that no node has yet. They tie all further containers to the node of the first one.
+fn volumes_with_first(view: &View<'_>, order: &CreateOrder<'_>, first: &Chosen) -> Vec<Pin> {
+    let volumes = view.new_volumes(order.wanted, first.node).into_iter();
+    let bound = volumes.filter(|new| new.spec.kind() == VolumeKind::OneNode);
+    let pins = bound.map(|new| pin_with_first(&format!("volume {}", new.spec.name), first));
+    pins.collect()
+}
+
+/// The networks that no node has yet. They tie all further containers to the node of the first one.
+fn networks_with_first(view: &View<'_>, joins: &Joins, first: &Chosen) -> Vec<Pin> {
+    let networks = joins.ids().into_iter();
+    let networks = networks.filter_map(|id| view.cluster.network(id));
+    let unbound = networks.filter(|network| network.node().is_none() && !network.crosses_hosts());
+    let pins = unbound.map(|network| pin_with_first(&format!("network {}", network.name), first));
+    pins.collect()
+}
+
+fn pin_with_first(what: &str, first: &Chosen) -> Pin {
+    Pin {
+        nodes: BTreeSet::from([first.node]),
+        why: format!("{what}, which would be on {}", first.name),
+    }
+}
+
+/// The outcome of one planned create.
+struct Planned {
+    /// The request that was used in the end. It may have been relaxed.
+    request: Request,
+    decision: Decision,
+    /// The refusal that led to relaxing the request.
+    relaxed: Option<Refusal>,
+    /// The reason for a refusal although some nodes fit.
+    refused: Option<Unplaceable>,
+    warning: Option<String>,
+}
+
+impl Planned {
+    /// Chooses a node as a create does. If the settings ask for it, the cluster must still survive the loss of any
+    /// node.
+    fn with_headroom(
+        order: &CreateOrder<'_>,
+        request: &Request,
+        colocation: &Option<Pin>,
+        nodes: &Ledger,
+        headroom: &mut Option<HeadroomDryRun<'_>>,
+    ) -> Self {
+        let mut left_out = BTreeSet::new();
+        let mut refused = None;
+        while left_out.len() < TRIED {
+            let mut one = Self::chosen_among(&nodes.without(&left_out), request, colocation);
+            let Some(chosen) = one.chosen() else {
+                break;
+            };
+            let node = chosen.node;
+            let judged = headroom.as_mut().map(|it| it.claim(order, node));
+            match judged.transpose() {
+                Ok(warning) => {
+                    one.warning = warning.flatten();
+                    return one;
+                }
+                Err(why) => refused = refused.or(Some(why)),
+            }
+            left_out.insert(node);
+        }
+        // The explanation covers all nodes, including those that were left out.
+        let all = Self::chosen_among(nodes, request, colocation);
+        Self { refused, ..all }
+    }
+
+    fn chosen_among(nodes: &Ledger, request: &Request, colocation: &Option<Pin>) -> Self {
+        let mut refusal = None;
+        let mut last = None;
+        for request in relax(request.clone(), colocation.clone()) {
+            let outcome = nodes.choose(&request);
+            let relaxed = refusal.take().filter(|_| request.ports.is_empty());
+            refusal = outcome.as_ref().err().cloned();
+            last = Some((request, outcome, relaxed));
+            if refusal.is_none() {
+                break;
+            }
+        }
+        let (request, outcome, relaxed) = last.expect("something is asked for");
+        Self {
+            decision: explain(outcome, &request, nodes.nodes()),
+            request,
+            relaxed,
+            refused: None,
+            warning: None,
+        }
+    }
+
+    fn chosen(&self) -> Option<&Chosen> {
+        let chosen = self.decision.outcome.as_ref().ok();
+        chosen.filter(|_| self.refused.is_none())
+    }
+
+    fn told(&self, view: &View<'_>, order: &CreateOrder<'_>, name: &str) -> admin_api::Decision {
+        let relaxed = self.relaxed.as_ref();
+        let mut told = told(
+            order,
+            name,
+            &self.request,
+            &self.decision,
+            relaxed,
+            view.now,
+        );
+        if let Some(why) = &self.refused {
+            told.node = None;
+            told.refusal = Some(why.to_string());
+        }
+        told
+    }
+}
+
+impl Added {
+    pub(crate) fn one(request: &Request, by: &str) -> Self {
+        let taken = |port: &PublishedPort| TakenPort {
+            port: *port,
+            by: by.to_owned(),
+        };
+        Self {
+            claim: request.claim,
+            generic: request.generic.clone(),
+            containers: 1,
+            ports: request.ports.iter().map(taken).collect(),
+        }
+    }
+
+    pub(crate) fn add(&mut self, more: Self) {
+        self.claim = self.claim.saturating_add(more.claim);
+        for (name, amount) in more.generic.iter() {
+            self.generic.add(name, amount);
+        }
+        self.containers += more.containers;
+        self.ports.extend(more.ports);
+    }
+
+    pub(crate) fn apply(&self, candidate: &mut Candidate) {
+        candidate.claimed = candidate.claimed.saturating_add(self.claim);
+        candidate.stock.take(&self.generic);
+        candidate.containers += self.containers;
+        candidate.taken.extend_from_slice(&self.ports);
+    }
+}
+
+/// The container's name in a plan.
+fn planned_name<'a>(order: &'a CreateOrder<'_>) -> &'a str {
+    order.name.as_deref().unwrap_or("(planned)")
+}

@@ -1,0 +1,78 @@
+//! Translates decisions into the types of Flotilla's own API.
+
+use flotilla_model::admin_api;
+use jiff::Timestamp;
+
+use crate::scheduler::{CreateOrder, Decision, Refusal, Request, Standing};
+
+/// Translates a decision. `relaxed` is the refusal that the request got with its host ports.
+pub(crate) fn told(
+    order: &CreateOrder<'_>,
+    name: &str,
+    request: &Request,
+    decision: &Decision,
+    relaxed: Option<&Refusal>,
+    at: Timestamp,
+) -> admin_api::Decision {
+    let (node, refusal) = match &decision.outcome {
+        Ok(chosen) => (Some(chosen.name.to_string()), None),
+        Err(refusal) => (None, Some(refusal.to_string())),
+    };
+    let taken = relaxed.and_then(Refusal::ports_taken);
+    let (exposed_taken, ports_taken) = match order.wanted.network_mode.is_the_hosts() {
+        true => (taken, None),
+        false => (None, taken),
+    };
+    let constraints = order.policies.constraints.iter().map(ToString::to_string);
+    let affinities = order.policies.affinities.iter().map(ToString::to_string);
+    admin_api::Decision {
+        since: None,
+        container: name.to_owned(),
+        at,
+        node,
+        refusal,
+        ports_taken,
+        exposed_taken,
+        strategy: request.strategy,
+        claim: admin_api::Resources {
+            cpu_nanos: request.claim.cpu_nanos,
+            memory_bytes: request.claim.memory_bytes,
+        },
+        generic: order
+            .wanted
+            .generic
+            .iter()
+            .map(|(name, amount)| (name.to_owned(), amount.to_string()))
+            .collect(),
+        constraints: constraints.collect(),
+        affinities: affinities.collect(),
+        nodes: decision.candidates,
+        fit: decision.fit,
+        best: decision.best.iter().map(standing).collect(),
+        unfit: decision.why_not(),
+    }
+}
+
+fn standing(standing: &Standing) -> admin_api::Standing {
+    let Standing {
+        free, containers, ..
+    } = *standing;
+    admin_api::Standing {
+        node: standing.node.to_string(),
+        suspect: standing.suspect,
+        unsteady: standing.unsteady,
+        soft_unmet: standing.broken,
+        left_per_mille: standing.left_per_mille,
+        free: admin_api::Resources {
+            cpu_nanos: free.cpu_nanos,
+            memory_bytes: free.memory_bytes,
+        },
+        generic: standing
+            .stock
+            .iter()
+            .map(|(name, left)| (name.clone(), left.free))
+            .collect(),
+        containers,
+        has_image: standing.has_image,
+    }
+}

@@ -1,0 +1,28 @@
+//! Features: an engine that is too old for a field of the request would silently ignore it, so it does not get the
+//! container.
+
+use api_compat::features::Feature;
+
+use crate::scheduler::{Candidate, Reason, Request};
+
+pub(crate) fn passes(request: &Request, candidate: &Candidate) -> bool {
+    lacking(request, candidate).is_none()
+}
+
+pub(crate) fn reason(request: &Request, candidate: &Candidate) -> Option<Reason> {
+    let Feature { field, since } = *lacking(request, candidate)?;
+    let speaks = candidate.newest_api?;
+    Some(Reason::Feature {
+        field,
+        since,
+        speaks,
+    })
+}
+
+fn lacking<'a>(request: &'a Request, candidate: &Candidate) -> Option<&'a Feature> {
+    let speaks = candidate.newest_api?;
+    request
+        .features
+        .iter()
+        .find(|feature| feature.since > speaks)
+}

@@ -1,0 +1,16 @@
+//! Generic resources: the node must have enough of them free, such as a number of GPUs, or all of them if the request
+//! asks for all.
+//!
+//! The caller has removed the resources that no node reports, so a node that does not report one of the others has
+//! none of it.
+
+use crate::scheduler::{Candidate, Reason, Request};
+
+pub(crate) fn passes(request: &Request, candidate: &Candidate) -> bool {
+    request.generic.is_empty() || candidate.stock.scarcity(&request.generic).is_none()
+}
+
+pub(crate) fn reason(request: &Request, candidate: &Candidate) -> Option<Reason> {
+    let scarcity = candidate.stock.scarcity(&request.generic)?;
+    Some(Reason::Scarce(scarcity))
+}

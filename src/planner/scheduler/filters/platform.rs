@@ -1,0 +1,23 @@
+//! Platforms: the node must run programs of the platform that the user asked for.
+
+use crate::scheduler::{Candidate, Reason, Request};
+
+pub(crate) fn passes(request: &Request, candidate: &Candidate) -> bool {
+    match (&request.platform, &candidate.platform) {
+        (Some(asked), Some(has)) => has.runs(asked),
+        (Some(_), None) => false,
+        (None, _) => true,
+    }
+}
+
+pub(crate) fn reason(request: &Request, candidate: &Candidate) -> Option<Reason> {
+    match (&request.platform, &candidate.platform) {
+        (Some(asked), Some(has)) if !has.runs(asked) => Some(Reason::Platform {
+            asked: asked.clone(),
+            has: has.clone(),
+        }),
+        // A ready node has been reached, so its platform is known.
+        (Some(_), None) => Some(Reason::Joining),
+        (Some(_), Some(_)) | (None, _) => None,
+    }
+}

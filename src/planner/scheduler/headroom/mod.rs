@@ -1,0 +1,451 @@
+//! N+1: makes sure that the cluster could lose any node. If a create, start or update would break that, the manager
+//! warns about it or refuses it, as the settings say.
+//!
+//! All containers count that hold resources and are not tied to their node by a volume, even if the cluster would not
+//! restart them elsewhere by itself. Only their resources are compared: constraints and the like may rule out more
+//! nodes.
+//!
+//! **Invariant**: the check includes the new container and runs before the choice is committed.
+
+pub(crate) mod survival;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use flotilla_model::{NodeId, Placement, Realm, RequestId, Residence, Resources, SurviveNodeLoss};
+
+use super::{
+    Choice, CreateOrder, Load, Random, Scheduler, Standby, Survival, Unplaceable, unschedulable,
+};
+use crate::view::{Image, View};
+
+/// The resources that a container would newly hold.
+#[derive(Clone)]
+struct AddedLoad {
+    node: NodeId,
+    /// The amount that its node would have less.
+    more: Load,
+    /// The amount that would have to move if its node was lost. `None` if the container is tied to the node.
+    moves: Option<Load>,
+    /// The existing placement that this is about. Its current resources do not count.
+    instead_of: Option<RequestId>,
+}
+
+/// Limit for the nodes that are tried before a create is refused. Each try looks at all plans.
+pub(super) const TRIED: usize = 8;
+/// The name that messages use for the new container.
+const THIS_ONE: &str = "this container";
+/// Limit for the containers that a message names.
+const NAMED: usize = 3;
+
+impl Scheduler {
+    /// Chooses a node so that the cluster could still lose any node, if the settings ask for that. If the best node
+    /// does not allow it, tries the next best ones. Returns a warning if there is one.
+    pub fn place_with_headroom(
+        &mut self,
+        view: &View<'_>,
+        order: &CreateOrder<'_>,
+        image: Option<&Image>,
+        not_on: &BTreeSet<NodeId>,
+        named: (RequestId, &str),
+        random: &Random<'_>,
+    ) -> Result<(Choice, Option<String>), Unplaceable> {
+        let choice = self.place(view, order, image, not_on, Some(named), random)?;
+        let why = match self.survives_create(view, order, choice.node) {
+            Ok(warning) => return Ok((choice, warning)),
+            Err(why) => why,
+        };
+        let mut left_out = not_on.clone();
+        let mut tried = choice.node;
+        for _ in 1..TRIED {
+            left_out.insert(tried);
+            let Ok(next) = self.place(view, order, image, &left_out, Some(named), random) else {
+                break;
+            };
+            if let Ok(warning) = self.survives_create(view, order, next.node) {
+                return Ok((next, warning));
+            }
+            tried = next.node;
+        }
+        // The remembered decision shows all nodes, including those that were tried.
+        drop(self.place(view, order, image, not_on, Some(named), random));
+        self.recent.refuse(named.0, why.to_string());
+        Err(why)
+    }
+
+    /// Chooses a node with which the cluster can still lose any node, whatever the settings say. `attempts` has the nodes to
+    /// leave out, attempt by attempt.
+    pub(super) fn place_safely(
+        &mut self,
+        view: &View<'_>,
+        order: &CreateOrder<'_>,
+        image: Option<&Image>,
+        attempts: &[BTreeSet<NodeId>],
+        named: (RequestId, &str),
+        random: &Random<'_>,
+    ) -> Option<Choice> {
+        let mut tried: BTreeSet<NodeId> = BTreeSet::new();
+        for not_on in attempts {
+            while tried.len() < TRIED
+                && let Ok(choice) =
+                    self.place(view, order, image, &(not_on | &tried), Some(named), random)
+            {
+                let mut headroom = FailoverHeadroom::new(view);
+                headroom.add(view.load_added_by(order, choice.node));
+                if headroom.at_risk(&mut self.survival).is_empty() {
+                    return Some(choice);
+                }
+                tried.insert(choice.node);
+            }
+        }
+        None
+    }
+
+    /// The nodes that the cluster could not lose.
+    pub(super) fn at_risk(&mut self, view: &View<'_>) -> Vec<NodeId> {
+        FailoverHeadroom::new(view).at_risk(&mut self.survival)
+    }
+
+    /// Returns true if the cluster could lose any one node. It cannot lose its only one, even if that is empty.
+    pub(super) fn can_lose_any(&mut self, view: &View<'_>) -> bool {
+        let headroom = FailoverHeadroom::new(view);
+        let usable = headroom.standbys.iter().filter(|one| one.takes_work);
+        usable.count() > 1 && headroom.at_risk(&mut self.survival).is_empty()
+    }
+
+    /// Checks a create on a node. Returns a warning if there is one.
+    fn survives_create(
+        &mut self,
+        view: &View<'_>,
+        order: &CreateOrder<'_>,
+        node: NodeId,
+    ) -> Result<Option<String>, Unplaceable> {
+        if view.policy().survive_node_loss == SurviveNodeLoss::Off {
+            return Ok(None);
+        }
+        self.weigh(view, view.load_added_by(order, node))
+    }
+
+    /// Checks an update or a new start of a container with these resources. Returns a warning if there is one.
+    pub fn survives_claim(
+        &mut self,
+        view: &View<'_>,
+        placement: &Placement,
+        claim: Resources,
+    ) -> Result<Option<String>, Unplaceable> {
+        if view.policy().survive_node_loss == SurviveNodeLoss::Off {
+            return Ok(None);
+        }
+        let generic = view.cluster.tracked_resources((&placement.generic).into());
+        let whole = Load {
+            amount: claim,
+            generic,
+        };
+        let more = if placement.holds_resources {
+            Load {
+                amount: claim.saturating_sub(placement.claim),
+                ..Load::default()
+            }
+        } else {
+            whole.clone()
+        };
+        let added = AddedLoad {
+            node: placement.node,
+            more,
+            moves: view.pinned_by(placement).is_none().then_some(whole),
+            instead_of: Some(placement.request),
+        };
+        self.weigh(view, added)
+    }
+
+    fn weigh(&mut self, view: &View<'_>, added: AddedLoad) -> Result<Option<String>, Unplaceable> {
+        if added.more.is_empty() {
+            return Ok(None);
+        }
+        let node = added.node;
+        let mut headroom = FailoverHeadroom::new(view);
+        headroom.add(added);
+        let at_risk = headroom.at_risk(&mut self.survival);
+        judged(view, headroom.warning(node, &at_risk))
+    }
+
+    /// Returns the N+1 check for a dry run, or `None` if the settings do not ask for it.
+    pub(super) fn headroom_dry_run<'a>(&self, view: &'a View<'a>) -> Option<HeadroomDryRun<'a>> {
+        if view.policy().survive_node_loss == SurviveNodeLoss::Off {
+            return None;
+        }
+        Some(HeadroomDryRun {
+            survival: self.survival.clone(),
+            headroom: FailoverHeadroom::new(view),
+        })
+    }
+}
+
+/// Turns a warning into a refusal if the settings say so.
+fn judged(view: &View<'_>, warning: Option<String>) -> Result<Option<String>, Unplaceable> {
+    match (warning, view.policy().survive_node_loss) {
+        (Some(why), SurviveNodeLoss::Refuse) => Err(Unplaceable::Conflict(format!(
+            "{why}; the manager's setting survive-node-loss=refuse forbids that: claim less, free something or add a node"
+        ))),
+        (warning, _) => Ok(warning),
+    }
+}
+
+impl View<'_> {
+    /// The resources that a create would newly hold on a node.
+    fn load_added_by(&self, order: &CreateOrder<'_>, node: NodeId) -> AddedLoad {
+        let generic = self.generic_claim(&order.wanted.generic, node);
+        let load = Load {
+            amount: self.claim(order.wanted),
+            generic: self.cluster.tracked_resources((&generic).into()),
+        };
+        let mut volumes = order.wanted.volumes.iter();
+        let is_movable = !order.wanted.anonymous_volumes
+            && volumes.all(|volume| {
+                let record = self.cluster.volume(Realm::DEFAULT, &volume.name);
+                record.is_some_and(|record| {
+                    matches!(
+                        record.residence,
+                        Residence::Shared { .. } | Residence::PerNode { .. }
+                    )
+                })
+            });
+        let replaced = self.replaced(order);
+        let here = replaced
+            .as_ref()
+            .filter(|one| one.node == node && one.holds_resources);
+        let more = here.map_or(load.clone(), |replaced| Load {
+            amount: load.amount.saturating_sub(replaced.claim),
+            generic: self
+                .cluster
+                .tracked_resources((&generic.beyond(&replaced.generic)).into()),
+        });
+        AddedLoad {
+            node,
+            moves: is_movable.then_some(load),
+            more,
+            instead_of: replaced.map(|replaced| replaced.request),
+        }
+    }
+}
+
+/// The free resources of all nodes, less those of containers that are about to be created.
+#[derive(Clone)]
+struct FailoverHeadroom<'a> {
+    view: &'a View<'a>,
+    standbys: Vec<Standby>,
+    added: BTreeMap<NodeId, Vec<AddedLoad>>,
+}
+
+impl<'a> FailoverHeadroom<'a> {
+    fn new(view: &'a View<'a>) -> Self {
+        let up = view.cluster.nodes().filter(|node| node.is_ready());
+        let standbys = up.filter_map(|node| {
+            let seen = view.inventory.node(node.id)?;
+            Some(Standby {
+                node: node.id,
+                takes_work: seen.usage_known && seen.is_up() && node.takes_new_work(),
+                free: view.free(node.id),
+                stock: view.stock(node.id),
+                digest: Some(view.cluster.totals(node.id).digest),
+            })
+        });
+        Self {
+            view,
+            standbys: standbys.collect(),
+            added: BTreeMap::new(),
+        }
+    }
+
+    /// Adds a container that is only considered. No plan is kept for its node.
+    fn add(&mut self, added: AddedLoad) {
+        if let Some(standby) = self.standby(added.node) {
+            standby.free = standby.free.saturating_sub(added.more.amount);
+            standby.stock.take(&added.more.generic);
+            standby.digest = None;
+        }
+        self.added.entry(added.node).or_default().push(added);
+    }
+
+    /// Removes the container that was added last. `before` is its node's earlier state.
+    fn take_back(&mut self, before: Standby) {
+        if let Some(added) = self.added.get_mut(&before.node) {
+            added.pop();
+        }
+        if let Some(standby) = self.standby(before.node) {
+            *standby = before;
+        }
+    }
+
+    /// Keeps the containers that were added to a node, so that plans for it can be kept. All of them are alike, so
+    /// their number is enough to tell the node's old and new state apart.
+    fn keep(&mut self, node: NodeId) {
+        let promised = self.view.cluster.totals(node).digest;
+        let added = self.added.get(&node).map_or(0, Vec::len) as u64;
+        if let Some(standby) = self.standby(node) {
+            standby.digest = Some(promised.wrapping_add(added));
+        }
+    }
+
+    fn standby(&mut self, node: NodeId) -> Option<&mut Standby> {
+        self.standbys
+            .iter_mut()
+            .find(|standby| standby.node == node)
+    }
+
+    /// The nodes that the cluster could not lose.
+    fn at_risk(&self, survival: &mut Survival) -> Vec<NodeId> {
+        let claims = |node| {
+            let movable = self.movable_on(node).into_iter();
+            movable.map(|(_, load)| load).collect()
+        };
+        survival.at_risk(&self.standbys, claims)
+    }
+
+    /// The containers of a node that could run elsewhere, by name.
+    fn movable_on(&self, node: NodeId) -> Vec<(String, Load)> {
+        let added = self.added.get(&node).map_or(&[][..], Vec::as_slice);
+        let is_replaced = |one: &Placement| {
+            let mut added = added.iter();
+            added.any(|added| added.instead_of == Some(one.request))
+        };
+        let running = self.view.cluster.placements_on(node);
+        let running = running
+            .filter(|one| one.holds_resources && !is_replaced(one))
+            .filter(|one| self.view.pinned_by(one).is_none());
+        let running = running.map(|one| {
+            let load = Load {
+                amount: one.claim,
+                generic: (&one.generic).into(),
+            };
+            (one.name.clone(), load)
+        });
+        let added = added.iter().filter_map(|added| added.moves.clone());
+        running
+            .chain(added.map(|load| (THIS_ONE.to_owned(), load)))
+            .collect()
+    }
+
+    /// The warning about nodes that the cluster could not lose with the new container on `node`. Names the containers
+    /// that would find no room, for the first of these nodes.
+    fn warning(&self, node: NodeId, at_risk: &[NodeId]) -> Option<String> {
+        let name = |id: NodeId| Some(self.view.cluster.node(id)?.name.as_str());
+        let mut lost: Vec<_> = at_risk
+            .iter()
+            .filter_map(|id| Some((name(*id)?, *id)))
+            .collect();
+        lost.sort_unstable();
+        let (first, id) = *lost.first()?;
+        let movable = self.movable_on(id);
+        let loads: Vec<Load> = movable.iter().map(|(_, load)| load.clone()).collect();
+        let stranded = unschedulable(&loads, id, &self.standbys);
+        let stranded = stranded.iter().map(|at| movable[*at].0.as_str());
+        let names: Vec<_> = lost.iter().map(|(name, _)| *name).collect();
+        Some(format!(
+            "with this container on {}, what runs on {} would find no room elsewhere if that node was lost (on {first}: {})",
+            name(node).unwrap_or_default(),
+            names.join(", "),
+            listed(stranded.collect()),
+        ))
+    }
+}
+
+/// Lists the first few names. Equal names appear once.
+fn listed(mut names: Vec<&str>) -> String {
+    let all = names.len();
+    names.dedup();
+    names.truncate(NAMED);
+    let more = all - names.len();
+    let mut text = names.join(", ");
+    if more > 0 {
+        text.push_str(&format!(" and {more} more"));
+    }
+    text
+}
+
+/// The state of the cluster during a dry run.
+#[derive(Clone)]
+pub(super) struct HeadroomDryRun<'a> {
+    survival: Survival,
+    headroom: FailoverHeadroom<'a>,
+}
+
+impl HeadroomDryRun<'_> {
+    /// Checks a planned create like [`Scheduler::place_with_headroom`] and returns a warning if there is one. The
+    /// container counts from now on, unless it is refused.
+    pub(super) fn claim(
+        &mut self,
+        order: &CreateOrder<'_>,
+        node: NodeId,
+    ) -> Result<Option<String>, Unplaceable> {
+        let view = self.headroom.view;
+        let added = view.load_added_by(order, node);
+        if added.more.is_empty() {
+            return Ok(None);
+        }
+        let before = self.headroom.standby(node).cloned();
+        self.headroom.add(added);
+        let at_risk = self.headroom.at_risk(&mut self.survival);
+        let judged = judged(view, self.headroom.warning(node, &at_risk));
+        match (&judged, before) {
+            (Err(_), Some(before)) => self.headroom.take_back(before),
+            (Err(_), None) => {}
+            (Ok(_), _) => self.headroom.keep(node),
+        }
+        judged
+    }
+
+    /// Returns true if the cluster could lose as many nodes as before once these containers have moved. They count on their
+    /// new node from now on, unless it could not.
+    pub(super) fn survives_move(
+        &mut self,
+        from: NodeId,
+        to: NodeId,
+        moved: &[Arc<Placement>],
+    ) -> bool {
+        let before = self.headroom.at_risk(&mut self.survival).len();
+        let mut after = self.headroom.clone();
+        for one in moved {
+            let load = Load {
+                amount: one.claim,
+                generic: (&one.generic).into(),
+            };
+            if let Some(standby) = after.standby(from) {
+                standby.free = standby.free.saturating_add(load.amount);
+                standby.stock.give_back(&load.generic);
+            }
+            after.add(AddedLoad {
+                node: from,
+                more: Load::default(),
+                moves: None,
+                instead_of: Some(one.request),
+            });
+            after.add(AddedLoad {
+                node: to,
+                more: load.clone(),
+                moves: Some(load),
+                instead_of: None,
+            });
+        }
+        let survives = after.at_risk(&mut self.survival).len() <= before;
+        if survives {
+            self.headroom = after;
+        }
+        survives
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_many_names_a_few_are_listed() {
+        let check = |names: &[&str], expected: &str| {
+            assert_eq!(listed(names.to_vec()), expected, "{names:?}");
+        };
+        check(&["a"], "a");
+        check(&["a", "b", "c"], "a, b, c");
+        check(&["a", "b", "c", "d", "e"], "a, b, c and 2 more");
+    }
+}

@@ -1,0 +1,480 @@
+//! N+1: checks that the containers of any one node would fit on the others.
+//!
+//! The check packs by best fit decreasing. It takes the lost node's containers in order: first those that need
+//! generic resources such as GPUs, which few nodes have, then the others, the largest first. Each goes to the node
+//! that is left with the least. A plan that worked is kept. It stays valid as long as the lost node holds the same
+//! resources and the others still have room for the plan. So a new placement invalidates only a few plans.
+//!
+//! **Invariant**: a valid plan proves that the containers fit, whatever happened since it was made. A node is
+//! reported at risk only after a new try.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_model::generic::{Stock, Wishes};
+use flotilla_model::{NodeId, Resources};
+
+use crate::scheduler::{Candidate, Refusal, Request, Sources, passes, refuse};
+
+/// The resources that a container holds, of all kinds.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Load {
+    /// The CPU and memory.
+    pub amount: Resources,
+    /// The generic resources.
+    pub generic: Wishes,
+}
+
+impl Load {
+    /// Returns true if the load is zero.
+    pub fn is_empty(&self) -> bool {
+        self.amount == Resources::ZERO && self.generic.is_empty()
+    }
+
+    /// The sort key for packing: the greatest load goes first.
+    pub fn rank(&self) -> (bool, u64) {
+        (!self.generic.is_empty(), size(self.amount))
+    }
+
+    fn add(&mut self, more: &Self) {
+        self.amount = self.amount.saturating_add(more.amount);
+        for (name, amount) in more.generic.iter() {
+            self.generic.add(name, amount);
+        }
+    }
+
+    /// The same load without generic resources that no node reports.
+    fn tracked_resources(&self, stated: &BTreeSet<String>) -> Self {
+        let mut counted = self.clone();
+        counted.generic.retain(|name| stated.contains(name));
+        counted
+    }
+}
+
+/// A node that could take over containers of a lost one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Standby {
+    /// The node.
+    pub node: NodeId,
+    /// The node can take new containers.
+    pub takes_work: bool,
+    /// The free CPU and memory.
+    pub free: Resources,
+    /// The generic resources, and how much of them is in use.
+    pub stock: Stock,
+    /// A digest that changes with the resources held on the node. `None` during a trial, so that no plan is kept.
+    pub digest: Option<u64>,
+}
+
+impl Standby {
+    fn has_room(&self, load: &Load) -> bool {
+        self.takes_work
+            && load.amount.fits_in(self.free)
+            && self.stock.scarcity(&load.generic).is_none()
+    }
+
+    fn take(&mut self, load: &Load) {
+        self.free = self.free.saturating_sub(load.amount);
+        self.stock.take(&load.generic);
+    }
+}
+
+/// A plan: the distribution of a lost node's containers over the others.
+#[derive(Debug, Clone)]
+struct Plan {
+    digest: u64,
+    /// The generic resources that were tracked.
+    stated: BTreeSet<String>,
+    takes: BTreeMap<NodeId, Load>,
+}
+
+/// The plans for the loss of each node.
+#[derive(Debug, Clone, Default)]
+pub struct Survival {
+    plans: BTreeMap<NodeId, Plan>,
+    made: u64,
+}
+
+impl Survival {
+    /// The nodes whose loss would leave containers without room. `claims` returns the loads of a node.
+    pub fn at_risk(
+        &mut self,
+        nodes: &[Standby],
+        claims: impl Fn(NodeId) -> Vec<Load>,
+    ) -> Vec<NodeId> {
+        let stated = stated(nodes);
+        let by_id: BTreeMap<NodeId, &Standby> =
+            nodes.iter().map(|node| (node.node, node)).collect();
+        self.plans.retain(|node, _| by_id.contains_key(node));
+        let mut at_risk = Vec::new();
+        for lost in nodes {
+            let plan = self.plans.get(&lost.node);
+            if plan.is_some_and(|plan| plan.holds(lost, &by_id, &stated)) {
+                continue;
+            }
+            // The old plan stays until there is a new one. This may be a trial, and a packing may not find the plan again.
+            self.made += 1;
+            let packing = pack(&claims(lost.node), lost.node, nodes, &stated);
+            if !packing.unschedulable.is_empty() {
+                at_risk.push(lost.node);
+            } else if let Some(digest) = lost.digest {
+                let plan = Plan {
+                    digest,
+                    stated: stated.clone(),
+                    takes: packing.takes,
+                };
+                self.plans.insert(lost.node, plan);
+            }
+        }
+        at_risk
+    }
+
+    /// The number of plans made so far.
+    pub fn plans_made(&self) -> u64 {
+        self.made
+    }
+}
+
+impl Plan {
+    fn holds(
+        &self,
+        lost: &Standby,
+        by_id: &BTreeMap<NodeId, &Standby>,
+        stated: &BTreeSet<String>,
+    ) -> bool {
+        lost.digest == Some(self.digest)
+            && self.stated == *stated
+            && self.takes.iter().all(|(node, taken)| {
+                let still = by_id.get(node);
+                still.is_some_and(|node| node.has_room(taken))
+            })
+    }
+}
+
+/// The loads that would not fit on the other nodes, as indexes into `claims`.
+pub fn unschedulable(claims: &[Load], lost: NodeId, nodes: &[Standby]) -> Vec<usize> {
+    pack(claims, lost, nodes, &stated(nodes)).unschedulable
+}
+
+/// The fitting node that is left with the least. The N+1 check packs the same way.
+pub fn best_fit<'a>(
+    request: &Request,
+    candidates: &'a [Candidate],
+) -> Result<&'a Candidate, Refusal> {
+    let sources = Sources::new(candidates);
+    let fits = candidates
+        .iter()
+        .filter(|candidate| passes(request, candidate, &sources));
+    let left = |candidate: &Candidate| candidate.free().saturating_sub(request.claim);
+    let best = fits.min_by_key(|candidate| (size(left(candidate)), candidate.node));
+    best.ok_or_else(|| refuse(request, candidates, &sources))
+}
+
+/// The generic resources that any node reports.
+fn stated(nodes: &[Standby]) -> BTreeSet<String> {
+    let names = nodes.iter().flat_map(|node| node.stock.all_left());
+    names.map(|(name, _)| name.to_owned()).collect()
+}
+
+/// The distribution of one node's loads over the others.
+#[derive(Debug, Default)]
+struct Packing {
+    takes: BTreeMap<NodeId, Load>,
+    /// The loads that fit nowhere, as indexes.
+    unschedulable: Vec<usize>,
+}
+
+/// Packs the loads on the other nodes by best fit decreasing.
+fn pack(claims: &[Load], lost: NodeId, nodes: &[Standby], stated: &BTreeSet<String>) -> Packing {
+    let claims = claims
+        .iter()
+        .map(|load| load.tracked_resources(stated))
+        .enumerate();
+    let mut claims: Vec<_> = claims.filter(|(_, claim)| !claim.is_empty()).collect();
+    claims.sort_by_key(|(_, claim)| Reverse(claim.rank()));
+    let mut packing = Packing::default();
+    if claims.is_empty() {
+        return packing;
+    }
+    let others = nodes
+        .iter()
+        .filter(|node| node.node != lost && node.takes_work);
+    let mut rooms: Vec<Standby> = others.cloned().collect();
+    for (at, claim) in claims {
+        let fits = rooms.iter_mut().filter(|node| node.has_room(&claim));
+        let least = |node: &&mut Standby| (size(node.free.saturating_sub(claim.amount)), node.node);
+        let Some(room) = fits.min_by_key(least) else {
+            packing.unschedulable.push(at);
+            continue;
+        };
+        room.take(&claim);
+        packing.takes.entry(room.node).or_default().add(&claim);
+    }
+    packing
+}
+
+/// Combines CPU and memory into one number: a CPU counts as much as 4 GiB.
+fn size(amount: Resources) -> u64 {
+    let Resources {
+        cpu_nanos,
+        memory_bytes,
+    } = amount;
+    (memory_bytes >> 20).saturating_add(cpu_nanos / 1_000_000 * 4)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use flotilla_model::generic::{Amount, Taken};
+
+    fn id(number: u8) -> NodeId {
+        NodeId::from_bytes([number; 16])
+    }
+
+    const GIB: u64 = 1 << 30;
+
+    fn gib(amount: u64) -> Resources {
+        Resources::new(0, amount * GIB)
+    }
+
+    /// Reads `4g2`: 4 GiB and two GPUs. Without a `g`, GPUs are not reported.
+    fn read(text: &str) -> (u64, Option<u32>) {
+        let number = |text: &str| text.parse().expect("a number");
+        match text.split_once('g') {
+            Some((gib, gpus)) => (number(gib), Some(gpus.parse().expect("a number"))),
+            None => (number(text), None),
+        }
+    }
+
+    fn load((amount, gpus): (u64, Option<u32>)) -> Load {
+        let mut generic = Wishes::default();
+        generic.add("gpu", Amount::Count(gpus.unwrap_or_default()));
+        Load {
+            amount: gib(amount),
+            generic,
+        }
+    }
+
+    /// One word per node: the free amount, a slash, and the loads joined by plus signs.
+    struct Pool(Vec<(Standby, Vec<Load>)>);
+
+    impl Pool {
+        fn read(text: &str) -> Self {
+            let read = |(number, word): (u8, &str)| {
+                let (free, claims) = word.split_once('/').expect("a slash");
+                let claims = claims.split('+').filter(|text| !text.is_empty());
+                let claims: Vec<Load> = claims.map(|text| load(read(text))).collect();
+                let (free, gpus) = read(free);
+                let has = gpus.map(|gpus| ("gpu", u64::from(gpus)));
+                let standby = Standby {
+                    node: id(number),
+                    takes_work: true,
+                    free: gib(free),
+                    stock: Stock::new(has.into_iter().collect(), Taken::default()),
+                    digest: Some(digest(&claims)),
+                };
+                (standby, claims)
+            };
+            Self((1..).zip(text.split_whitespace()).map(read).collect())
+        }
+
+        fn at_risk(&self, survival: &mut Survival) -> Vec<u8> {
+            let nodes: Vec<Standby> = self.0.iter().map(|(node, _)| node.clone()).collect();
+            let claims = |node: NodeId| {
+                let found = self.0.iter().find(|(standby, _)| standby.node == node);
+                found.map(|(_, claims)| claims.clone()).unwrap_or_default()
+            };
+            let at_risk = survival.at_risk(&nodes, claims);
+            at_risk.iter().map(|node| node.as_bytes()[0]).collect()
+        }
+    }
+
+    fn digest(claims: &[Load]) -> u64 {
+        let number = |load: &Load| {
+            let gpus: u64 = load.generic.iter().map(|_| 1000).sum();
+            load.amount.memory_bytes / GIB + gpus
+        };
+        let numbers = claims.iter().map(number);
+        numbers.fold(1, |digest: u64, claim| {
+            digest.wrapping_mul(31).wrapping_add(claim)
+        })
+    }
+
+    #[test]
+    fn what_one_node_runs_must_fit_on_the_others() {
+        let check = |text: &str, expected: &[u8]| {
+            let found = Pool::read(text).at_risk(&mut Survival::default());
+            assert_eq!(found, expected, "{text}");
+        };
+        check("4/2+2 4/2+2 4/2+2", &[]);
+        check("1/4 1/4 1/4", &[1, 2, 3]);
+        check("8/1 1/8 1/8", &[]);
+        check("4/ 0/4 0/5", &[3]);
+        // The nodes have enough room in total, but no single one has enough.
+        check("2/4 2/ 2/", &[1]);
+        check("9/5", &[1]);
+        check("9/", &[]);
+        // GPUs count too, if a node reports them.
+        check("9g0/1g1 9g1/ 9/", &[]);
+        check("9g0/1g2 9g1/ 9g1/", &[1]);
+        check("9g0/1g1+1g1 9g1/ 9g1/", &[]);
+        check("9/1g2 9/ 9/", &[]);
+        check("9g2/1g2 9/ 9/", &[1]);
+        // The node with the GPU keeps its room for containers that need the GPU.
+        check("9g0/4+3g1 4g1/ 9/", &[]);
+        check("", &[]);
+    }
+
+    #[test]
+    fn what_finds_no_room_is_told() {
+        let check = |text: &str, lost: usize, expected: &[usize]| {
+            let pool = Pool::read(text).0;
+            let nodes: Vec<Standby> = pool.iter().map(|(node, _)| node.clone()).collect();
+            let (lost, claims) = &pool[lost - 1];
+            assert_eq!(unschedulable(claims, lost.node, &nodes), expected, "{text}");
+        };
+        check("4/2+2 4/2+2 4/2+2", 1, &[]);
+        check("1/4 1/4 1/4", 2, &[0]);
+        // The other containers still find room.
+        check("2/1+4+2 2/ 1/", 1, &[1]);
+        check("2/3+0+4 2/ 2/", 1, &[2, 0]);
+        check("9g0/1+1g1 9/ 9/", 1, &[1]);
+    }
+
+    #[test]
+    fn only_what_was_broken_is_planned_anew() {
+        let mut survival = Survival::default();
+        let check = |text: &str, survival: &mut Survival, plans: u64| {
+            assert_eq!(
+                Pool::read(text).at_risk(survival),
+                Vec::<u8>::new(),
+                "{text}"
+            );
+            assert_eq!(survival.plans_made(), plans, "{text}");
+        };
+        check("3/1 5/1 9/1", &mut survival, 3);
+        check("3/1 5/1 9/1", &mut survival, 3);
+        // The third node has a new container: only its own plan is made again.
+        check("3/1 5/1 8/1+1", &mut survival, 4);
+        // The first node has no room left, which the plans of the other two used.
+        check("0/1+3 5/1 8/1+1", &mut survival, 7);
+    }
+
+    #[test]
+    fn no_plan_is_kept_for_what_is_only_asked_about() {
+        let mut survival = Survival::default();
+        let mut asked = |text| {
+            let mut pool = Pool::read(text);
+            pool.0[0].0.digest = None;
+            pool.at_risk(&mut survival)
+        };
+        assert_eq!(asked("9/1 2/ 2/"), [] as [u8; 0]);
+        assert_eq!(asked("9/3 2/ 2/"), [1]);
+    }
+
+    #[test]
+    fn a_trial_that_fails_takes_no_plan_away() {
+        let mut survival = Survival::default();
+        assert_eq!(Pool::read("0/2 2/").at_risk(&mut survival), [] as [u8; 0]);
+        assert_eq!(Pool::read("0/2 1/").at_risk(&mut survival), [1]);
+        assert_eq!(Pool::read("0/2 2/").at_risk(&mut survival), [] as [u8; 0]);
+        assert_eq!(survival.plans_made(), 3);
+    }
+
+    #[test]
+    fn what_is_counted_from_now_on_is_planned_for() {
+        let mut survival = Survival::default();
+        assert_eq!(
+            Pool::read("9/1g1 9/ 9/").at_risk(&mut survival),
+            [] as [u8; 0]
+        );
+        assert_eq!(Pool::read("9g1/1g1 9/ 9/").at_risk(&mut survival), [1]);
+    }
+
+    /// Returns true if any distribution of the claims over the rooms works.
+    fn fits_somehow(claims: &[Load], rooms: &mut [Standby]) -> bool {
+        let Some((first, rest)) = claims.split_first() else {
+            return true;
+        };
+        (0..rooms.len()).any(|at| {
+            if !rooms[at].has_room(first) {
+                return false;
+            }
+            let before = rooms[at].clone();
+            rooms[at].take(first);
+            let fits = fits_somehow(rest, rooms);
+            rooms[at] = before;
+            fits
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn what_is_kept_holds_as_well_as_what_is_made_anew(
+            steps in prop::collection::vec((0usize..4, 1u64..4, 0u32..2, any::<bool>()), 1..40),
+        ) {
+            let mut pool = Pool::read("9g1/ 7/ 12g3/ 8/");
+            let mut survival = Survival::default();
+            for (at, claim, gpus, gives_back) in steps {
+                let (node, claims) = &mut pool.0[at];
+                if gives_back {
+                    let freed = claims.pop().unwrap_or_default();
+                    node.free = node.free.saturating_add(freed.amount);
+                    node.stock.give_back(&freed.generic);
+                } else {
+                    let more = load((claim, Some(gpus)));
+                    if node.has_room(&more) {
+                        node.take(&more);
+                        claims.push(more);
+                    }
+                }
+                node.digest = Some(digest(claims));
+                let kept = pool.at_risk(&mut survival);
+                let anew = pool.at_risk(&mut Survival::default());
+                // An earlier plan may work where the packing finds none now, but never the other way round.
+                prop_assert!(kept.iter().all(|node| anew.contains(node)), "{:?} {:?}", kept, anew);
+                // A plan never takes more of a node than the node has.
+                for (_, plan) in survival.plans.iter().filter(|(lost, _)| !kept.contains(&lost.as_bytes()[0])) {
+                    for (taker, taken) in &plan.takes {
+                        let node = pool.0.iter().find(|(node, _)| node.node == *taker);
+                        prop_assert!(node.is_some_and(|(node, _)| node.has_room(taken)));
+                    }
+                }
+            }
+        }
+
+        #[test]
+        fn a_node_that_can_be_lost_has_room_elsewhere(
+            nodes in prop::collection::vec(
+                (0u64..6, prop::option::of(0u32..3), prop::collection::vec((1u64..4, 0u32..2), 0..4), prop::bool::weighted(0.9)),
+                1..4,
+            ),
+        ) {
+            let words = nodes.iter().map(|(free, gpus, claims, _)| {
+                let gpus = gpus.map_or_else(String::new, |gpus| format!("g{gpus}"));
+                let claims: Vec<_> = claims.iter().map(|(gib, gpus)| format!("{gib}g{gpus}")).collect();
+                format!("{free}{gpus}/{}", claims.join("+"))
+            });
+            let mut pool = Pool::read(&words.collect::<Vec<_>>().join(" "));
+            for ((node, _), (.., takes_work)) in pool.0.iter_mut().zip(&nodes) {
+                node.takes_work = *takes_work;
+            }
+            let at_risk = pool.at_risk(&mut Survival::default());
+            let stated: BTreeSet<String> = nodes.iter().filter_map(|(_, gpus, ..)| gpus.map(|_| "gpu".to_owned())).collect();
+            for (lost, claims) in &pool.0 {
+                let others = pool.0.iter().map(|(node, _)| node).filter(|node| node.node != lost.node);
+                let mut rooms: Vec<Standby> = others.cloned().collect();
+                let claims: Vec<Load> = claims.iter().map(|claim| claim.tracked_resources(&stated)).collect();
+                let fits = fits_somehow(&claims, &mut rooms);
+                let is_at_risk = at_risk.contains(&lost.node.as_bytes()[0]);
+                prop_assert!(fits || is_at_risk, "{:?} has no room elsewhere", lost.node);
+                // With a single node left, the packing has no choice.
+                if rooms.len() < 2 {
+                    prop_assert_eq!(fits, !is_at_risk);
+                }
+            }
+        }
+    }
+}

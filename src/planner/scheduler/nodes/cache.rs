@@ -1,0 +1,204 @@
+//! The scheduler's cache of nodes. Each decision updates only the nodes that have changed since the last one.
+//!
+//! `Cluster::nodes_changed_since` finds changed reservations, and `engine::Changes` reports changed observations.
+//! Facts that depend on the request, such as the nodes with its image or conflicting ports, are marked for each
+//! request.
+//!
+//! **Invariant**: the cache is equal to one built from scratch. The simulation compares the two.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use flotilla_model::{NodeId, Placement, Resources, inventory};
+use flotilla_state::Cluster;
+
+use crate::scheduler::{Candidate, Ledger, Request, SLOTS_LABELS, TakenPort, Traits};
+use crate::view::{Image, View};
+
+/// The nodes as of the last decision.
+#[derive(Debug, Default)]
+pub struct NodeCache {
+    cluster: Arc<Cluster>,
+    nodes: Ledger,
+    /// Nodes that are marked as having the image of the last request.
+    with_image: BTreeSet<NodeId>,
+    /// Nodes that are marked as having taken ports of the last request.
+    with_ports: BTreeSet<NodeId>,
+    /// The node whose entry leaves out the container that the last request replaces.
+    without_one: Option<NodeId>,
+}
+
+impl NodeCache {
+    /// Updates the nodes that have changed. `observed` are the nodes with new observations since the last call.
+    pub fn refresh(&mut self, view: &View<'_>, observed: BTreeSet<NodeId>) {
+        let mut changed = observed;
+        changed.extend(view.cluster.nodes_changed_since(&self.cluster));
+        changed.extend(self.without_one.take());
+        for id in changed {
+            match view.candidate(id) {
+                Some(mut candidate) => {
+                    candidate.has_image = self.with_image.contains(&id);
+                    self.nodes.put(candidate);
+                }
+                None => self.nodes.remove(id),
+            }
+        }
+        self.cluster = Arc::clone(view.cluster);
+    }
+
+    /// The nodes as one request finds them, without the placement that it replaces. With `image` as `None`, no node
+    /// has the image.
+    pub(crate) fn for_request(
+        &mut self,
+        view: &View<'_>,
+        request: &Request,
+        image: Option<&Image>,
+        replaced: Option<&Placement>,
+    ) -> &Ledger {
+        let holders = image.into_iter().flat_map(|image| &image.holders);
+        let with_image: BTreeSet<_> = holders.copied().collect();
+        for id in with_image.symmetric_difference(&self.with_image) {
+            let has_image = with_image.contains(id);
+            self.nodes.change(*id, |node| node.has_image = has_image);
+        }
+        self.with_image = with_image;
+        for id in std::mem::take(&mut self.with_ports) {
+            self.nodes.change(id, |node| node.taken.clear());
+        }
+        if let Some(replaced) = replaced {
+            let mut held = Request::default();
+            if replaced.holds_resources {
+                held.claim = replaced.claim;
+                held.generic = view.cluster.tracked_resources((&replaced.generic).into());
+            }
+            self.nodes.give_back(replaced.node, &held);
+            self.without_one = Some(replaced.node);
+        }
+        if !request.ports.is_empty() {
+            for node in view.inventory.nodes() {
+                let id = node.info.id;
+                let taken = view.taken(request, id);
+                if !taken.is_empty() {
+                    self.with_ports.insert(id);
+                    self.nodes.change(id, |node| node.taken = taken);
+                }
+            }
+        }
+        &self.nodes
+    }
+
+    /// Differences between the cache and a fresh build, in words: always none. Call it after [`Self::refresh`].
+    pub fn stale(&self, view: &View<'_>) -> Vec<String> {
+        let ids = view.cluster.nodes().map(|node| node.id);
+        let anew: BTreeMap<_, _> = ids
+            .filter_map(|id| Some((id, view.candidate(id)?)))
+            .collect();
+        let kept = self.nodes.nodes().iter().cloned().map(|mut node| {
+            node.has_image = false;
+            node.taken.clear();
+            (node.node, node)
+        });
+        let kept: BTreeMap<_, _> = kept.collect();
+        let all: BTreeSet<_> = anew.keys().chain(kept.keys()).collect();
+        let differs = all.into_iter().filter(|id| anew.get(id) != kept.get(id));
+        differs
+            .map(|id| format!("{:?} is taken for {:?}", anew.get(id), kept.get(id)))
+            .collect()
+    }
+}
+
+impl View<'_> {
+    /// A node with its current reservations and observations. The facts that depend on a request are left empty.
+    pub(crate) fn candidate(&self, id: NodeId) -> Option<Candidate> {
+        let (node, seen) = (self.cluster.node(id)?, self.inventory.node(id)?);
+        let counts = self.inventory.counts(&id);
+        let promised = self.cluster.totals(id);
+        let liveness = seen.health.liveness;
+        // The node answers, but its deferred jobs have not run yet.
+        let came_back = node.is_down();
+        let engine = node.engine.as_ref();
+        Some(Candidate {
+            node: id,
+            name: node.name.clone(),
+            // The manager's own observation counts before it is committed, so that nothing is placed on a lost node.
+            status: match liveness {
+                inventory::Liveness::Down => flotilla_model::NodeStatus::Down {
+                    reason: seen.health.reason.clone(),
+                },
+                inventory::Liveness::Ready | inventory::Liveness::Suspect if came_back => {
+                    flotilla_model::NodeStatus::Ready
+                }
+                inventory::Liveness::Ready | inventory::Liveness::Suspect => node.status.clone(),
+            },
+            suspect: liveness == inventory::Liveness::Suspect,
+            unsteady: node.is_unsteady(),
+            availability: node.availability,
+            usage_known: seen.usage_known && !came_back,
+            platform: engine.map(|engine| engine.platform.clone()),
+            machine: engine.map_or(Resources::ZERO, |engine| engine.capacity),
+            capacity: node.capacity(),
+            claimed: promised.claimed,
+            unmanaged: counts.unmanaged_claims,
+            stock: self.stock(id),
+            containers: promised
+                .placements
+                .saturating_add(u32::try_from(counts.unmanaged).unwrap_or(u32::MAX)),
+            slots: self.slots(node, seen),
+            newest_api: engine.map(|engine| engine.api.max),
+            has_image: false,
+            taken: Vec::new(),
+            traits: Arc::new(traits(node, seen)),
+        })
+    }
+
+    /// The largest number of containers that a node takes. A label that is not a number sets no limit; the manager
+    /// warns about it elsewhere.
+    fn slots(&self, node: &flotilla_model::Node, seen: &inventory::Node) -> Option<u32> {
+        let said = [&node.labels, &seen.facts.labels]
+            .into_iter()
+            .find_map(|labels| {
+                let mut said = SLOTS_LABELS.iter().filter_map(|name| labels.get(*name));
+                said.find_map(|text| crate::scheduler::slots(text))
+            });
+        said.or(self.policy().slots)
+    }
+
+    /// The requested ports that are reserved or in use on the node.
+    fn taken(&self, request: &Request, node: NodeId) -> Vec<TakenPort> {
+        let book = self.cluster.ports();
+        let promised = |port| {
+            let holder = book.holder_on(node, port).map(|hold| hold.request);
+            let holder = holder.or_else(|| book.exposer_on(node, port))?;
+            self.cluster
+                .placement(holder)
+                .map(|placement| placement.name.clone())
+        };
+        let in_use = |port| {
+            let publisher = self.inventory.publisher(&node, port);
+            Some(
+                publisher
+                    .or_else(|| self.inventory.exposer(&node, port))?
+                    .name(),
+            )
+        };
+        let ports = request.ports.iter();
+        ports
+            .filter_map(|port| {
+                let by = promised(port).or_else(|| in_use(port))?;
+                Some(TakenPort { port: *port, by })
+            })
+            .collect()
+    }
+}
+
+/// The facts about a node that constraints can match.
+fn traits(node: &flotilla_model::Node, seen: &inventory::Node) -> Traits {
+    Traits {
+        hostname: seen.facts.hostname.clone(),
+        is_manager: node.is_manager(),
+        address: seen.info.address.clone().or_else(|| node.address.clone()),
+        node_labels: node.labels.clone(),
+        engine_labels: seen.facts.labels.clone(),
+        says: seen.facts.says.clone(),
+    }
+}

@@ -1,0 +1,182 @@
+//! The ledger: nodes and their free resources, kept from one decision to the next.
+//!
+//! Placing or removing a container changes one node and looks at no other container. The ledger keeps a small summary
+//! of every node side by side, so that thousands of nodes fit into the processor's cache. It looks at a whole node
+//! only if that node could be chosen.
+//!
+//! **Invariant**: the ledger chooses the same node as [`place`] does. The resources held on a node are the sum over
+//! the containers that were placed there and not removed.
+
+use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_model::NodeId;
+
+use crate::scheduler::strategies::node_summary::NodeSummary;
+use crate::scheduler::{
+    Candidate, Chosen, Place, Refusal, Request, Sources, TakenPort, broken, passes, place,
+    strategies,
+};
+
+/// The nodes and their free resources.
+#[derive(Debug, Clone, Default)]
+pub struct Ledger {
+    nodes: Vec<Candidate>,
+    /// A summary of each node, in the same order.
+    summaries: Vec<NodeSummary>,
+    at: BTreeMap<NodeId, usize>,
+}
+
+impl Ledger {
+    /// Creates a ledger of these nodes.
+    pub fn new(nodes: Vec<Candidate>) -> Self {
+        let ids = nodes.iter().map(|node| node.node);
+        let at = ids.enumerate().map(|(at, id)| (id, at)).collect();
+        let summaries = nodes.iter().map(NodeSummary::of).collect();
+        Self {
+            nodes,
+            summaries,
+            at,
+        }
+    }
+
+    /// The nodes in their current state.
+    pub fn nodes(&self) -> &[Candidate] {
+        &self.nodes
+    }
+
+    /// The node with this id.
+    pub fn node(&self, id: NodeId) -> Option<&Candidate> {
+        self.at.get(&id).map(|at| &self.nodes[*at])
+    }
+
+    /// Adds a node, or replaces it if the ledger has it.
+    pub fn put(&mut self, node: Candidate) {
+        let id = node.node;
+        match self.at.get(&id) {
+            Some(at) => self.nodes[*at] = node,
+            None => {
+                self.at.insert(id, self.nodes.len());
+                self.summaries.push(NodeSummary::of(&node));
+                self.nodes.push(node);
+            }
+        }
+        self.note(id);
+    }
+
+    /// Removes a node.
+    pub fn remove(&mut self, id: NodeId) {
+        let Some(at) = self.at.remove(&id) else {
+            return;
+        };
+        self.nodes.swap_remove(at);
+        self.summaries.swap_remove(at);
+        if let Some(moved) = self.nodes.get(at) {
+            self.at.insert(moved.node, at);
+        }
+    }
+
+    /// Changes one node.
+    pub fn change(&mut self, id: NodeId, change: impl FnOnce(&mut Candidate)) {
+        if let Some(node) = self.node_mut(id) {
+            change(node);
+        }
+        self.note(id);
+    }
+
+    /// Changes all nodes.
+    pub fn change_all(&mut self, change: impl Fn(&mut Candidate)) {
+        self.nodes.iter_mut().for_each(change);
+        self.summaries = self.nodes.iter().map(NodeSummary::of).collect();
+    }
+
+    /// The same ledger without some of its nodes.
+    pub fn without(&self, nodes: &BTreeSet<NodeId>) -> Cow<'_, Self> {
+        if nodes.is_empty() {
+            return Cow::Borrowed(self);
+        }
+        let others = self.nodes.iter().filter(|node| !nodes.contains(&node.node));
+        Cow::Owned(Self::new(others.cloned().collect()))
+    }
+
+    /// Chooses a node without reserving anything.
+    pub fn choose(&self, request: &Request) -> Result<Chosen, Refusal> {
+        match self.best(request) {
+            Some(best) => Ok(Chosen::of(best)),
+            None => place(request, &self.nodes),
+        }
+    }
+
+    /// Chooses a node and reserves the request's resources there for `holder`.
+    pub fn place(&mut self, request: &Request, holder: &str) -> Result<Chosen, Refusal> {
+        let chosen = self.choose(request)?;
+        self.hold(chosen.node, request, holder);
+        Ok(chosen)
+    }
+
+    /// The best node that fits. Checks a whole node only if its summary could be the best.
+    fn best(&self, request: &Request) -> Option<&Candidate> {
+        let sources = Sources::new(&self.nodes);
+        let mut best: Option<(Place, &Candidate)> = None;
+        for (brief, node) in self.summaries.iter().zip(&self.nodes) {
+            if !brief.has_room(request.claim) {
+                continue;
+            }
+            let standing = |broken| {
+                (
+                    Reverse(brief.is_doubtful),
+                    Reverse(broken),
+                    strategies::rank(request, brief),
+                )
+            };
+            let is_better =
+                |standing: &Place| best.as_ref().is_none_or(|(found, _)| standing > found);
+            if !is_better(&standing(0)) || !passes(request, node, &sources) {
+                continue;
+            }
+            let standing = standing(broken(request, node));
+            if is_better(&standing) {
+                best = Some((standing, node));
+            }
+        }
+        best.map(|(_, node)| node)
+    }
+
+    /// Reserves the request's resources on a node, even if they do not fit: the container may already run there.
+    pub fn hold(&mut self, id: NodeId, request: &Request, holder: &str) {
+        let Some(node) = self.node_mut(id) else {
+            return;
+        };
+        node.claimed = node.claimed.saturating_add(request.claim);
+        node.stock.take(&request.generic);
+        node.containers = node.containers.saturating_add(1);
+        let ports = request.ports.iter().map(|port| TakenPort {
+            port: *port,
+            by: holder.to_owned(),
+        });
+        node.taken.extend(ports);
+        self.note(id);
+    }
+
+    /// Frees the resources of one container, except its ports.
+    pub fn give_back(&mut self, id: NodeId, request: &Request) {
+        if let Some(node) = self.node_mut(id) {
+            node.claimed = node.claimed.saturating_sub(request.claim);
+            node.stock.give_back(&request.generic);
+            node.containers = node.containers.saturating_sub(1);
+        }
+        self.note(id);
+    }
+
+    /// Updates a node's summary.
+    fn note(&mut self, id: NodeId) {
+        if let Some(at) = self.at.get(&id) {
+            self.summaries[*at] = NodeSummary::of(&self.nodes[*at]);
+        }
+    }
+
+    fn node_mut(&mut self, id: NodeId) -> Option<&mut Candidate> {
+        self.at.get(&id).map(|at| &mut self.nodes[*at])
+    }
+}

@@ -1,0 +1,7 @@
+//! The scheduler's model of nodes: their attributes, capacity and usage.
+
+pub(crate) mod cache;
+pub(crate) mod candidate;
+pub(crate) mod ledger;
+pub(crate) mod resources;
+pub(crate) mod usage;

@@ -1,0 +1,330 @@
+//! Chooses the node for a create. If no node fits, drops one wish after the other.
+//!
+//! **Invariant**: the answer follows from the view, the scheduler's own state and the random input.
+
+use std::collections::BTreeSet;
+
+use api_compat::create::Create;
+use api_compat::image_ref::ImageRef;
+use api_compat::policies::Policies;
+use flotilla_model::inventory::Ambiguous;
+use flotilla_model::{
+    BlobId, IfLost, NodeId, OnNodeLoss, Owner, Platform, PortClaim, PortOrigin, PublishedPort,
+    RequestId,
+};
+use flotilla_state::{MOVES, Reservation};
+
+use super::affinities::PendingContainers;
+use super::colocation::ProjectHints;
+use super::explain::recent_decisions::RecentDecisions;
+use super::explain::report::told;
+use super::nodes::cache::NodeCache;
+use super::ports::host::{Number, Random, port_claims, waiting};
+use super::{CreateOrder, Pin, Refusal, Request, Survival, explain};
+use crate::view::{Image, Joins, View};
+
+/// The scheduler's state between decisions. All of it follows from views or is a hint.
+#[derive(Debug, Default)]
+pub struct Scheduler {
+    /// The cache of nodes.
+    pub nodes: NodeCache,
+    /// Containers that have a node and that the inventory does not list yet.
+    pub pending: PendingContainers,
+    /// Networks and volumes that Compose projects share with others.
+    pub hints: ProjectHints,
+    /// The plans for the loss of each node.
+    pub survival: Survival,
+    /// The latest decisions, in words.
+    pub recent: RecentDecisions,
+}
+
+/// The chosen node, and the host ports that the container holds there.
+#[derive(Debug)]
+pub struct Choice {
+    /// The node.
+    pub node: NodeId,
+    /// The ports with their numbers, free on that node.
+    pub ports: Vec<PortClaim>,
+    /// The ports whose numbers the cluster chose.
+    pub numbers: Vec<Number>,
+    /// The cluster's networks that the container joins.
+    pub joins: Joins,
+    /// The reason why no node of the requested platform was chosen, if this node has another one.
+    pub foreign: Option<Refusal>,
+}
+
+impl Choice {
+    /// The reservation to commit for a container with this request id and name. `recipe` is its stored create request.
+    pub fn reservation(
+        &self,
+        view: &View<'_>,
+        order: &CreateOrder<'_>,
+        (request, name): (RequestId, &str),
+        recipe: Option<BlobId>,
+    ) -> Reservation {
+        let wanted = order.wanted;
+        let volumes = wanted.volumes.iter();
+        Reservation {
+            request,
+            name: name.to_owned(),
+            node: self.node,
+            owner: Owner::Plain,
+            claim: view.claim(wanted),
+            generic: view.generic_claim(&wanted.generic, self.node),
+            ports: self.ports.clone(),
+            networks: self.joins.ids().into_iter().collect(),
+            volumes: volumes.map(|one| one.name.to_string()).collect(),
+            new_volumes: view.new_volumes(wanted, self.node),
+            replaces: view.replaced(order).map(|replaced| replaced.request),
+            recipe,
+            if_lost: if_lost(view, order),
+        }
+    }
+
+    /// The ports that the container may listen on in its host's network.
+    pub fn exposed(&self) -> Box<[PublishedPort]> {
+        let claims = self.ports.iter();
+        let exposed = claims.filter(|claim| claim.origin == PortOrigin::Exposed);
+        exposed.map(|claim| claim.port).collect()
+    }
+}
+
+/// What the order says of the loss of the container's node. Managers of older versions could not follow.
+fn if_lost(view: &View<'_>, order: &CreateOrder<'_>) -> IfLost {
+    match view.cluster.feature_level() < MOVES {
+        // Nobody may ignore this one, so the commit is refused.
+        true => IfLost {
+            exclusive: order.wanted.exclusive,
+            ..IfLost::default()
+        },
+        false => wishes_if_lost(order.wanted, order.policies),
+    }
+}
+
+/// What a create says of the loss of the container's node.
+pub fn wishes_if_lost(wanted: &Create<'_>, policies: &Policies) -> IfLost {
+    let asked = |moves| match moves {
+        true => OnNodeLoss::Move,
+        false => OnNodeLoss::Hold,
+    };
+    IfLost {
+        restarts: !matches!(wanted.restart_policy.as_ref(), "" | "no"),
+        asked: policies.moves.map(asked),
+        exclusive: wanted.exclusive,
+        ..IfLost::default()
+    }
+}
+
+/// The reason why a container cannot be placed.
+#[derive(Debug, thiserror::Error)]
+pub enum Unplaceable {
+    /// A reference matches several containers.
+    #[error(transparent)]
+    Ambiguous(#[from] Ambiguous),
+    /// No node has the image.
+    #[error("no node has the image {image}")]
+    NoImage {
+        /// The image as the client wrote it.
+        image: String,
+    },
+    /// No node fits. Has the reason for each node.
+    #[error(transparent)]
+    NoNode(#[from] Refusal),
+    /// No node fits, because the containers that the new one needs are on different nodes.
+    #[error("{refusal}; {advice}")]
+    Apart {
+        /// The reason for each node.
+        refusal: Refusal,
+        /// A command that helps.
+        advice: String,
+    },
+    /// The request contradicts the state of the cluster.
+    #[error("{0}")]
+    Conflict(String),
+}
+
+impl Scheduler {
+    /// Updates the cache. `observed` are the nodes with new observations since the last call.
+    pub fn refresh(&mut self, view: &View<'_>, observed: BTreeSet<NodeId>) {
+        self.nodes.refresh(view, observed);
+    }
+
+    /// Chooses a node for the order, except those in `not_on`. Remembers the decision under `named`. `image` is the
+    /// image that the order's reference means.
+    pub fn place(
+        &mut self,
+        view: &View<'_>,
+        order: &CreateOrder<'_>,
+        image: Option<&Image>,
+        not_on: &BTreeSet<NodeId>,
+        named: Option<(RequestId, &str)>,
+        random: &Random<'_>,
+    ) -> Result<Choice, Unplaceable> {
+        let ports = port_claims(order.wanted);
+        let joins = view.joins(order.wanted);
+        let replaced = view.replaced(order);
+        let request = self.request(view, order, &joins, random)?;
+        let colocation = self.colocation_hint(view, order.wanted, &joins);
+        let nodes = self
+            .nodes
+            .for_request(view, &request, image, replaced.as_deref());
+        let nodes = nodes.without(not_on);
+        let mut refusal = None;
+        let mut foreign = None;
+        for request in relax(request, colocation) {
+            let outcome = nodes.choose(&request);
+            if let Some((id, name)) = named {
+                let relaxed = refusal.as_ref().filter(|_| request.ports.is_empty());
+                let decision = explain(outcome.clone(), &request, nodes.nodes());
+                let decision = told(order, name, &request, &decision, relaxed, view.now);
+                self.recent.keep(id, decision);
+            }
+            match outcome {
+                Ok(chosen) => {
+                    let mut ports = match request.ports.as_slice() {
+                        [] => waiting(ports),
+                        _ => ports,
+                    };
+                    let node = chosen.node;
+                    let replaced = view.replaced(order).map(|replaced| replaced.request);
+                    let mut numbers =
+                        view.share_ports(order.wanted, node, replaced, &mut ports, random);
+                    numbers.extend(view.choose_numbers(order.wanted, node, &mut ports, random)?);
+                    return Ok(Choice {
+                        node,
+                        numbers,
+                        ports,
+                        joins,
+                        foreign: foreign.filter(|_| request.platform.is_none()),
+                    });
+                }
+                Err(why) => {
+                    if request.platform.is_some() {
+                        foreign = Some(why.clone());
+                    }
+                    refusal = Some(why);
+                }
+            }
+        }
+        Err(match refusal {
+            Some(Refusal::NoImage { image }) => Unplaceable::NoImage {
+                image: with_tag(image),
+            },
+            Some(refusal) => match view.way_together(order.wanted) {
+                Some(advice) => Unplaceable::Apart { refusal, advice },
+                None => Unplaceable::NoNode(refusal),
+            },
+            None => Unplaceable::Conflict("nothing was asked for".to_owned()),
+        })
+    }
+
+    /// Translates the order into a request to the filters and strategies.
+    pub(super) fn request(
+        &self,
+        view: &View<'_>,
+        order: &CreateOrder<'_>,
+        joins: &Joins,
+        random: &Random<'_>,
+    ) -> Result<Request, Unplaceable> {
+        let strategy = order.strategy.unwrap_or(view.policy().strategy);
+        let replaced = view.replaced(order);
+        let affinities = &order.policies.affinities;
+        Ok(Request {
+            claim: view.claim(order.wanted),
+            generic: view.cluster.tracked_resources(order.wanted.generic.clone()),
+            ports: port_claims(order.wanted)
+                .iter()
+                .map(|claim| claim.port)
+                .collect(),
+            image: order.wanted.image.to_string(),
+            bring_image: true,
+            platform: Platform::asked(order.query.text("platform")),
+            constraints: order.policies.constraints.clone(),
+            pins: [view.pins(order.wanted, joins)?, order.pins.clone()].concat(),
+            affinities: view.near(affinities, &self.pending, replaced.as_deref()),
+            features: order.features.clone(),
+            strategy,
+            seed: random.seed(strategy),
+        })
+    }
+}
+
+/// The request, followed by relaxed versions to try if no node fits: without host ports, without the colocation hint,
+/// on any platform.
+///
+/// An engine creates a container whose port is taken, and refuses only to start it. Compose relies on that: it
+/// creates the new container before it stops the old one. So a taken port moves a container to another node if
+/// possible, but does not forbid the create. Likewise, an engine runs programs of other platforms if its kernel has
+/// an interpreter for them.
+pub(super) fn relax(request: Request, colocation: Option<Pin>) -> Vec<Request> {
+    let any_platform = request.platform.is_some().then(|| Request {
+        platform: None,
+        ..request.clone()
+    });
+    let mut asked = Vec::new();
+    for request in [request].into_iter().chain(any_platform) {
+        let grouped = colocation.clone().map(|colocation| {
+            let mut grouped = request.clone();
+            grouped.pins.push(colocation);
+            grouped
+        });
+        for request in grouped.into_iter().chain([request]) {
+            let without_ports = (!request.ports.is_empty()).then(|| Request {
+                ports: Vec::new(),
+                ..request.clone()
+            });
+            asked.push(request);
+            asked.extend(without_ports);
+        }
+    }
+    asked
+}
+
+/// The image's name as an engine writes it when it does not have the image: `busybox:latest`.
+fn with_tag(image: String) -> String {
+    match ImageRef::parse(&image) {
+        Ok(reference) => reference.or_latest().familiar(),
+        Err(_) => image,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The letters say what each try includes: `g`roup, `p`latform, p`o`rts.
+    #[test]
+    fn wishes_are_given_up_one_by_one() {
+        let port = PublishedPort::on_all("tcp", 80).expect("a port");
+        let check = |wishes: &str, expected: &str| {
+            let has = |wish| wishes.contains(wish);
+            let request = Request {
+                platform: has('p').then(|| Platform::asked("linux/arm64").expect("one")),
+                ports: has('o').then_some(port).into_iter().collect(),
+                ..Request::default()
+            };
+            let colocation = has('g').then(|| Pin {
+                nodes: BTreeSet::new(),
+                why: String::new(),
+            });
+            let marks = |request: &Request| {
+                [
+                    (!request.pins.is_empty(), 'g'),
+                    (request.platform.is_some(), 'p'),
+                    (!request.ports.is_empty(), 'o'),
+                ]
+                .iter()
+                .filter_map(|(is_asked, mark)| is_asked.then_some(*mark))
+                .collect::<String>()
+            };
+            let tries: Vec<_> = relax(request, colocation).iter().map(marks).collect();
+            assert_eq!(tries.join(" "), expected, "{wishes}");
+        };
+        check("", "");
+        check("o", "o ");
+        check("p", "p ");
+        check("go", "go g o ");
+        check("po", "po p o ");
+        check("gpo", "gpo gp po p go g o ");
+    }
+}

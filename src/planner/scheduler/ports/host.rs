@@ -1,0 +1,318 @@
+//! Host ports of a container: those that the user chose, and numbers that the cluster chooses for the rest.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use api_compat::create::{Create, HostPort, NetworkMode, Wanted, exposed_ports};
+use api_compat::labels;
+use flotilla_model::{
+    NodeId, PortClaim, PortOrigin, Protocol, PublishedPort, RandomPorts, Strategy,
+};
+
+use super::ingress::shared_before;
+use crate::scheduler::Unplaceable;
+use crate::view::View;
+
+/// Input from the shell. The core draws no random numbers and does not know the machine.
+#[derive(Clone, Copy)]
+pub struct Random<'a> {
+    /// A random number for this decision.
+    pub number: u64,
+    /// Returns true if another process on the manager's machine uses the port. Clients of the manager would reach
+    /// that process.
+    pub is_port_avoided: &'a dyn Fn(Protocol, u16) -> bool,
+}
+
+impl std::fmt::Debug for Random<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Random").field(&self.number).finish()
+    }
+}
+
+impl Random<'_> {
+    /// The seed for the strategy. Zero unless the strategy is random.
+    pub fn seed(&self, strategy: Strategy) -> u64 {
+        match strategy {
+            Strategy::Random => self.number,
+            Strategy::Spread | Strategy::Binpack => 0,
+        }
+    }
+}
+
+/// A host port that the cluster chose, and its place in the body of the create.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Number {
+    /// The key in `PortBindings`.
+    pub key: String,
+    /// The index of the binding under that key, or `None` if the port has no binding yet.
+    pub index: Option<usize>,
+    /// The number.
+    pub number: u16,
+}
+
+impl View<'_> {
+    /// Chooses numbers for ports that allow any number, or any of a range. The numbers are free in the whole cluster
+    /// and not in use on the node.
+    pub(crate) fn choose_numbers(
+        &self,
+        wanted: &Create<'_>,
+        node: NodeId,
+        ports: &mut Vec<PortClaim>,
+        random: &Random<'_>,
+    ) -> Result<Vec<Number>, Unplaceable> {
+        let mut numbers = Vec::new();
+        for wish in open_wishes(wanted) {
+            let OpenWish {
+                protocol, address, ..
+            } = wish;
+            let range = wish.range.unwrap_or(self.policy().random_ports);
+            match self.free_number(node, protocol, address, range, ports, random) {
+                Some(number) => {
+                    ports.push(PortClaim {
+                        port: PublishedPort {
+                            protocol,
+                            address,
+                            number,
+                        },
+                        container_port: wish.private,
+                        origin: PortOrigin::Chosen,
+                        group: group(wanted),
+                    });
+                    numbers.push(Number {
+                        key: wish.key.to_owned(),
+                        index: wish.index,
+                        number,
+                    });
+                }
+                // A range may be fully taken in the cluster and still have a free port on the node when the container
+                // starts. The engine decides then.
+                None if wish.range.is_some() => {}
+                None => {
+                    return Err(Unplaceable::Conflict(format!(
+                        "all {protocol} ports from {} to {} are taken in the cluster: give the port a number, or the managers \
+                         a wider range with --random-ports",
+                        range.first, range.last
+                    )));
+                }
+            }
+        }
+        Ok(numbers)
+    }
+
+    pub(crate) fn free_number(
+        &self,
+        node: NodeId,
+        protocol: Protocol,
+        address: Option<IpAddr>,
+        range: RandomPorts,
+        taken: &[PortClaim],
+        random: &Random<'_>,
+    ) -> Option<u16> {
+        let span = u64::from(range.last.checked_sub(range.first)?) + 1;
+        // Each port of a container starts its search at another number.
+        let drawn = random.number.rotate_left(11 * taken.len() as u32) % span;
+        let start = u16::try_from(u64::from(range.first) + drawn).ok()?;
+        let will_do = |number: u16| {
+            let port = PublishedPort {
+                protocol,
+                address,
+                number,
+            };
+            let is_taken =
+                |claim: &PortClaim| claim.port.protocol == protocol && claim.port.number == number;
+            !taken.iter().any(is_taken)
+                && self.cluster.service_at(protocol, number).is_none()
+                && self.inventory.publisher(&node, &port).is_none()
+                && !(random.is_port_avoided)(protocol, number)
+        };
+        let book = self.cluster.ports();
+        book.free_number(protocol, range, start, will_do)
+    }
+}
+
+/// The numbers that the cluster chose for an earlier container with the same request.
+pub fn numbers_kept(wanted: &Create<'_>, ports: &[PortClaim]) -> Vec<Number> {
+    let chosen = ports
+        .iter()
+        .filter(|claim| claim.origin == PortOrigin::Chosen);
+    let mut chosen: Vec<_> = chosen.collect();
+    // Each number is for one port, also if several lead to the same one of the container.
+    let mut take = |private: u16, protocol: Protocol| {
+        let is_its =
+            |claim: &&PortClaim| claim.container_port == private && claim.port.protocol == protocol;
+        let claim = chosen.remove(chosen.iter().position(is_its)?);
+        Some(claim.port.number)
+    };
+    let mut kept = shared_before(wanted, ports, &mut take);
+    kept.extend(open_wishes(wanted).into_iter().filter_map(|wish| {
+        Some(Number {
+            key: wish.key.to_owned(),
+            index: wish.index,
+            number: take(wish.private, wish.protocol)?,
+        })
+    }));
+    kept
+}
+
+/// The host ports whose numbers the user chose. A container on its host's network publishes nothing, and its engine
+/// warns about that. Such a container may listen on the ports that it exposes, so those count instead.
+pub(crate) fn port_claims(wanted: &Create<'_>) -> Vec<PortClaim> {
+    if wanted.network_mode.is_the_hosts() {
+        let ports = exposed_ports(&wanted.exposed);
+        return ports
+            .filter_map(|(_, number, protocol)| PublishedPort::on_all(protocol, number))
+            .map(exposed_claim)
+            .collect();
+    }
+    if !wanted.network_mode.can_publish() {
+        return Vec::new();
+    }
+    let wishes = wanted.host_ports.iter();
+    wishes
+        .filter_map(|wish| {
+            let Wanted::Number(number) = wish.wanted else {
+                return None;
+            };
+            Some(PortClaim {
+                port: PublishedPort {
+                    protocol: Protocol::read(&wish.protocol)?,
+                    address: address(wish),
+                    number,
+                },
+                container_port: wish.private,
+                origin: PortOrigin::Asked,
+                group: group(wanted),
+            })
+        })
+        .collect()
+}
+
+/// The claim for a port that a container exposes on its host's network.
+pub fn exposed_claim(port: PublishedPort) -> PortClaim {
+    PortClaim {
+        port,
+        container_port: port.number,
+        origin: PortOrigin::Exposed,
+        group: None,
+    }
+}
+
+/// A requested host port without a fixed number.
+struct OpenWish<'a> {
+    key: &'a str,
+    index: Option<usize>,
+    private: u16,
+    protocol: Protocol,
+    address: Option<IpAddr>,
+    /// The allowed numbers, if the user gave a range.
+    range: Option<RandomPorts>,
+}
+
+/// The requested host ports without a fixed number. Leaves out SCTP, which only engines listen for, and containers
+/// without a network of their own, which publish nothing.
+fn open_wishes<'a>(wanted: &'a Create<'_>) -> Vec<OpenWish<'a>> {
+    if !publishes(wanted) {
+        return Vec::new();
+    }
+    let protocol = |text: &str| match Protocol::read(text) {
+        Some(Protocol::Sctp) | None => None,
+        known => known,
+    };
+    let bound = wanted.host_ports.iter().filter_map(|wish| {
+        let range = match wish.wanted {
+            Wanted::Number(_) => return None,
+            Wanted::Random => None,
+            Wanted::Range(first, last) => Some(RandomPorts { first, last }),
+        };
+        Some(OpenWish {
+            key: &wish.key,
+            index: Some(wish.index),
+            private: wish.private,
+            protocol: protocol(&wish.protocol)?,
+            address: address(wish),
+            range,
+        })
+    });
+    let besides = wanted.published_besides();
+    let besides = besides.filter_map(|(key, private, text)| {
+        Some(OpenWish {
+            key,
+            index: None,
+            private,
+            protocol: protocol(text)?,
+            address: None,
+            range: None,
+        })
+    });
+    bound.chain(besides).collect()
+}
+
+/// Returns true if the container has its own network and so can publish ports.
+pub(crate) const fn publishes(wanted: &Create<'_>) -> bool {
+    matches!(
+        wanted.network_mode,
+        NetworkMode::Default | NetworkMode::Named(_)
+    )
+}
+
+/// The host address that was asked for, or `None` for all addresses. `::` stands for all IPv6 addresses only.
+pub(crate) fn address(wish: &HostPort<'_>) -> Option<IpAddr> {
+    let address: Option<IpAddr> = wish.address.parse().ok();
+    address.filter(|address| *address != Ipv4Addr::UNSPECIFIED)
+}
+
+/// The group of containers that share entries for published ports.
+fn group(wanted: &Create<'_>) -> Option<String> {
+    labels::entry_group(|name| {
+        let mut labels = wanted.labels.iter();
+        let found = labels.find(|(key, _)| key == name);
+        found.map(|(_, value)| value.to_string())
+    })
+}
+
+/// Marks the ports that the user chose as waiting, because other containers hold them on the node.
+pub(crate) fn waiting(mut ports: Vec<PortClaim>) -> Vec<PortClaim> {
+    let asked = ports.iter_mut();
+    for claim in asked.filter(|claim| claim.origin == PortOrigin::Asked) {
+        claim.origin = PortOrigin::Waiting;
+    }
+    ports
+}
+
+#[cfg(test)]
+mod tests {
+    use api_compat::create::Body;
+
+    use super::*;
+
+    /// Lists the ports that a create holds: number, protocol and origin.
+    fn held(host_config: &str, after: impl Fn(Vec<PortClaim>) -> Vec<PortClaim>) -> String {
+        let body = format!(
+            r#"{{"Image":"i","ExposedPorts":{{"80/tcp":{{}},"53/udp":{{}},"x":{{}}}},"HostConfig":{host_config}}}"#
+        );
+        let body = Body::parse(body.as_bytes()).expect("a body");
+        let wanted = body.read().expect("readable");
+        let claims = after(port_claims(&wanted));
+        let claims = claims
+            .iter()
+            .map(|claim| format!("{} {:?}", claim.port, claim.origin));
+        claims.collect::<Vec<_>>().join(", ")
+    }
+
+    #[test]
+    fn ports_are_held_as_the_network_has_them() {
+        let published = r#""PortBindings":{"80/tcp":[{"HostPort":"8080"},{"HostPort":""}]}"#;
+        let check = |mode: &str, claims: &str, waits: &str| {
+            let config = format!(r#"{{"NetworkMode":"{mode}",{published}}}"#);
+            assert_eq!(held(&config, |claims| claims), claims, "{mode}");
+            assert_eq!(held(&config, waiting), waits, "{mode}");
+        };
+        for bridged in ["", "bridge", "front"] {
+            check(bridged, "8080/tcp Asked", "8080/tcp Waiting");
+        }
+        // An engine publishes nothing here, and an exposed port does not wait for another.
+        let exposed = "53/udp Exposed, 80/tcp Exposed";
+        check("host", exposed, exposed);
+        check("none", "", "");
+        check("container:x", "", "");
+    }
+}

@@ -1,0 +1,4 @@
+//! Allocation of host ports, and ports that replicas share through the ingress.
+
+pub(crate) mod host;
+pub(crate) mod ingress;

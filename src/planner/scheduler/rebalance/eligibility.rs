@@ -1,0 +1,116 @@
+//! Decides which containers of a node may move for a better balance. Nothing forces them, so they must not lose anything:
+//! no data, no time, and no container that they were to be with.
+//!
+//! **Invariant**: what would not move by itself if its node was lost does not move here either.
+
+use flotilla_model::admin_api::Stranded;
+
+use crate::scheduler::Scheduler;
+use crate::scheduler::nodes::usage::{Gauge, Usage, must_stop_first};
+use crate::scheduler::rescheduling::{Group, NodeLossPlan, Workload};
+use crate::view::View;
+
+/// Containers that may move, together.
+#[derive(Clone)]
+pub(crate) struct Movable {
+    pub(crate) group: Group,
+    /// Their part of their node's usage.
+    pub(crate) usage: Usage,
+}
+
+impl Movable {
+    fn of(view: &View<'_>, group: Group) -> Self {
+        let members = group.members.iter();
+        let placements = members.filter_map(|one| view.cluster.placement(one.placement?));
+        let usage = placements.fold(Usage::default(), |sum, one| sum.with(&Usage::by(one)));
+        Self { group, usage }
+    }
+
+    /// The gauge of a node that falls when these leave.
+    pub(crate) fn gauge(&self) -> Gauge {
+        match self.usage.unstated == self.usage.running {
+            true => Gauge::Unstated,
+            false => Gauge::Reserved,
+        }
+    }
+
+    /// The name that sorts groups which are alike.
+    pub(crate) fn name(&self) -> &str {
+        &self.group.members[0].name
+    }
+}
+
+impl Scheduler {
+    /// The containers of a node that may move, and the others that run there, with the reasons.
+    pub(crate) fn movable(
+        &self,
+        view: &View<'_>,
+        plan: &NodeLossPlan,
+    ) -> (Vec<Movable>, Vec<Stranded>) {
+        let groups = self.groups(view, plan, Vec::new());
+        let (mut movable, mut stay) = (Vec::new(), Vec::new());
+        for (at, group) in groups.iter().enumerate() {
+            let mut others = groups.iter().enumerate().filter(|(other, _)| *other != at);
+            let reasons = why_all_stay(view, plan, group).or_else(|| {
+                let (_, other) = others.find(|(_, other)| wants(other, group))?;
+                let why = format!("{} wants to be with it", other.members[0].name);
+                Some(group.running().map(|one| stays(one, &why)).collect())
+            });
+            match reasons {
+                Some(reasons) => stay.extend(reasons),
+                None => movable.push(Movable::of(view, group.clone())),
+            }
+        }
+        (movable, stay)
+    }
+}
+
+/// The reasons why the members of a group stay, or `None` if they may move.
+fn why_all_stay(view: &View<'_>, plan: &NodeLossPlan, group: &Group) -> Option<Vec<Stranded>> {
+    if let Some(stranded) = group.stays() {
+        return Some(stranded);
+    }
+    let mut members = group.members.iter();
+    let (tied, why) = members.find_map(|one| Some((one, why_it_stays(view, plan, one)?)))?;
+    let told = |member: &Workload| match member.name == tied.name {
+        true => stays(member, &why),
+        false => stays(member, &format!("it stays with {}: {why}", tied.name)),
+    };
+    Some(group.running().map(told).collect())
+}
+
+fn stays(member: &Workload, why: &str) -> Stranded {
+    Stranded {
+        container: member.name.clone(),
+        why: why.to_owned(),
+        is_job: member.is_job,
+    }
+}
+
+fn why_it_stays(view: &View<'_>, plan: &NodeLossPlan, member: &Workload) -> Option<String> {
+    let placement = view.cluster.placement(member.placement?)?;
+    if let Some(why) = &member.follows {
+        return Some(why.clone());
+    }
+    if let Some(path) = plan.path_of(placement.request) {
+        return Some(format!("the path {path} is on that node only"));
+    }
+    let why = match placement {
+        _ if placement.is_of_task() => "it belongs to a service, which has its own rules",
+        _ if placement.if_lost.exclusive.is_some() => {
+            "it must not run twice, so it would be interrupted"
+        }
+        _ if must_stop_first(placement) => "it has volumes, so it would be interrupted",
+        _ if view.moved_lately(placement) => "it was started or moved less than 10 minutes ago",
+        _ if !view.may_move(placement) => "the setting on-node-loss says hold",
+        _ => return None,
+    };
+    Some(why.to_owned())
+}
+
+/// Returns true if a container has to be on the node of one of `group`.
+fn wants(other: &Group, group: &Group) -> bool {
+    let wishes = other.affinities.iter();
+    let mut wishes = wishes.filter(|wish| !wish.is_negated() && !wish.is_soft());
+    wishes.any(|wish| group.members.iter().any(|one| one.is_meant_by(wish)))
+}

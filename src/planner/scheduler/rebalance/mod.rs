@@ -1,0 +1,419 @@
+//! Decides which containers should move so that nodes are as full as the strategy wants them, with few moves.
+//!
+//! | strategy | goal | moves |
+//! | --- | --- | --- |
+//! | `spread`, `random` | no node is much fuller than the average | the container that evens out most, from the fullest node |
+//! | `binpack` | no node runs only what others in use have room for | all containers of such a node, or none |
+//!
+//! **Invariant**: each move brings the goal closer. Once it is reached, or nothing helps, the same cluster gives no
+//! further moves.
+
+pub(crate) mod eligibility;
+pub(crate) mod steps;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_model::admin_api::{Moved, Stranded};
+use flotilla_model::{NodeId, RequestId, Strategy};
+
+use super::explain::dry_run::{Added, AddedByNode};
+use super::filters::image::Sources;
+use super::headroom::HeadroomDryRun;
+use super::nodes::usage::{Gauge, Usage};
+use super::rescheduling::{Departure, NodeLossPlan, leaving};
+use super::strategies::WHOLE;
+use super::{Scheduler, broken, passes};
+use crate::view::View;
+use eligibility::Movable;
+
+/// Limit for the nodes whose containers are looked at. The others wait for the next time.
+const LOOKED_AT: usize = 16;
+/// `binpack` keeps the rest of each node free, for containers that start again.
+const FULL: u64 = WHOLE * 90 / 100;
+
+/// Containers that move together.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Relocation {
+    /// Their node.
+    pub from: NodeId,
+    /// Their new node.
+    pub to: NodeId,
+    /// Their placements.
+    pub containers: Vec<RequestId>,
+}
+
+/// The moves that bring the nodes closer to the goal, and the usage of each node before and after.
+#[derive(Debug, Clone, Default)]
+pub struct Rebalancing {
+    /// The moves, in order.
+    pub moves: Vec<Relocation>,
+    /// The reason for the first move, in words.
+    pub why: Option<String>,
+    /// The reason why the goal is not reached after the moves, in words.
+    pub left: Option<String>,
+    /// Containers that stay on the fullest nodes, with the reasons.
+    pub stay: Vec<Stranded>,
+    /// The usage of the nodes before the moves.
+    pub before: BTreeMap<NodeId, Usage>,
+    /// The usage of the nodes after the moves.
+    pub after: BTreeMap<NodeId, Usage>,
+}
+
+/// The goal of a strategy, as a sentence.
+pub fn goal(strategy: Strategy) -> &'static str {
+    match strategy {
+        Strategy::Spread | Strategy::Random => {
+            "no node is reserved 15 points more or less than the average, or runs a quarter more or less of the containers \
+             that state neither CPU nor memory"
+        }
+        Strategy::Binpack => "no node runs only what other nodes in use have room for",
+    }
+}
+
+impl Relocation {
+    /// The same as departures from a node.
+    pub fn departures(&self) -> Vec<Departure> {
+        let containers = self.containers.iter();
+        let departures = containers.map(|request| Departure {
+            request: *request,
+            to: Some(self.to),
+            is_needed: false,
+        });
+        departures.collect()
+    }
+}
+
+impl View<'_> {
+    /// The nodes that containers should leave: those that gain most first. Takes time in proportion to all containers, and
+    /// looks at none of them closely.
+    pub fn nodes_to_relieve(&self) -> Vec<NodeId> {
+        let usage = self.usage();
+        let all = sum(&usage);
+        let mut nodes: Vec<_> = usage.iter().collect();
+        match self.policy().strategy {
+            Strategy::Spread | Strategy::Random => {
+                let gauges = [Gauge::Reserved, Gauge::Unstated];
+                let is_lacking = |gauge: &Gauge| {
+                    let mut nodes = usage.values();
+                    nodes.any(|node| gauge.is_too_empty(node, &all))
+                };
+                let lacking = gauges.map(|gauge| (gauge, is_lacking(&gauge)));
+                nodes.retain(|(_, node)| {
+                    lacking.iter().any(|(gauge, is_lacking)| {
+                        let is_above = gauge.of(node) > gauge.of(&all);
+                        gauge.is_too_full(node, &all) || (*is_lacking && is_above)
+                    })
+                });
+                nodes.sort_by_key(|(id, node)| {
+                    (
+                        node.movable == 0,
+                        Reverse(gauges.map(|one| one.of(node))),
+                        **id,
+                    )
+                });
+            }
+            Strategy::Binpack => {
+                nodes.retain(|(id, node)| {
+                    node.running > 0 && node.movable == node.running && !self.has_unmanaged(**id)
+                });
+                nodes.sort_by_key(|(id, node)| (Gauge::Reserved.of(node), node.running, **id));
+            }
+        }
+        let nodes = nodes.into_iter().map(|(id, _)| *id);
+        nodes.take(LOOKED_AT).collect()
+    }
+
+    /// Returns true if containers run on the node that were not created through the cluster.
+    fn has_unmanaged(&self, node: NodeId) -> bool {
+        let mut there = self.inventory.on_node(&node);
+        there.any(|one| one.request.is_none() && one.state.is_up())
+    }
+
+    /// The containers that are moving while their former node is there, with their new nodes.
+    pub fn moving(&self) -> Vec<Moved> {
+        let nodes = self.cluster.nodes().filter(|node| node.is_ready());
+        nodes.flat_map(|node| leaving(self, node.id)).collect()
+    }
+}
+
+fn sum(usage: &BTreeMap<NodeId, Usage>) -> Usage {
+    let nodes = usage.values();
+    nodes.fold(Usage::default(), |sum, node| sum.with(node))
+}
+
+/// The state of the cluster after some moves.
+#[derive(Clone)]
+struct Balance<'a> {
+    view: &'a View<'a>,
+    /// The check that the cluster can lose a node, if the settings ask for it.
+    headroom: Option<HeadroomDryRun<'a>>,
+    usage: BTreeMap<NodeId, Usage>,
+    added: AddedByNode,
+    /// The containers that may still move, by node.
+    movable: BTreeMap<NodeId, Vec<Movable>>,
+    moves: Vec<Relocation>,
+}
+
+impl Scheduler {
+    /// Plans up to `limit` moves. `plans` have the stored create bodies of the nodes that containers should leave.
+    pub fn rebalance(
+        &mut self,
+        view: &View<'_>,
+        plans: &[NodeLossPlan],
+        limit: usize,
+    ) -> Rebalancing {
+        let before = view.usage();
+        let mut balance = Balance {
+            view,
+            headroom: self.headroom_dry_run(view),
+            usage: before.clone(),
+            added: AddedByNode::new(),
+            movable: BTreeMap::new(),
+            moves: Vec::new(),
+        };
+        let mut stay = Vec::new();
+        for plan in plans.iter().filter(|plan| before.contains_key(&plan.node)) {
+            let (movable, others) = self.movable(view, plan);
+            balance.movable.insert(plan.node, movable);
+            stay.extend(others);
+        }
+        let strategy = view.policy().strategy;
+        match strategy {
+            Strategy::Spread | Strategy::Random => {
+                for gauge in [Gauge::Reserved, Gauge::Unstated] {
+                    self.even_out(&mut balance, gauge, limit);
+                }
+            }
+            Strategy::Binpack => self.empty_nodes(&mut balance, limit),
+        }
+        let first = balance.moves.first().map(|first| [first.from, first.to]);
+        Rebalancing {
+            why: first.and_then(|first| why(view, strategy, &before, &first)),
+            left: match strategy {
+                Strategy::Spread | Strategy::Random => {
+                    let nodes: Vec<_> = before.keys().copied().collect();
+                    why(view, strategy, &balance.usage, &nodes)
+                }
+                Strategy::Binpack => None,
+            },
+            stay,
+            moves: balance.moves,
+            before,
+            after: balance.usage,
+        }
+    }
+
+    /// Has containers leave the nodes that are too full, the fullest first, until they are good enough. Then the fullest
+    /// nodes give to those that are too empty.
+    fn even_out(&mut self, balance: &mut Balance<'_>, gauge: Gauge, limit: usize) {
+        let all = sum(&balance.usage);
+        let (mut relieved, mut stuck) = (BTreeSet::new(), BTreeSet::new());
+        let (mut filled, mut spent) = (BTreeSet::new(), BTreeSet::new());
+        while balance.moves.len() < limit {
+            let nodes = balance.usage.iter();
+            let too_full = nodes.filter(|(_, node)| gauge.is_too_full(node, &all));
+            relieved.extend(too_full.map(|(id, _)| *id));
+            let left = relieved.difference(&stuck);
+            let left = left.filter(|id| !gauge.is_good_enough(&balance.usage[*id], &all));
+            let fullest = left.max_by_key(|id| (gauge.of(&balance.usage[*id]), Reverse(**id)));
+            if let Some(fullest) = fullest.copied() {
+                if !self.move_one(balance, gauge, fullest, None) {
+                    stuck.insert(fullest);
+                }
+                continue;
+            }
+            let nodes = balance.usage.iter();
+            let too_empty = nodes.filter(|(_, node)| gauge.is_too_empty(node, &all));
+            filled.extend(too_empty.map(|(id, _)| *id));
+            filled.retain(|id| !gauge.is_filled(&balance.usage[id], &all));
+            let givers = balance.movable.keys().filter(|id| !spent.contains(*id));
+            let fullest = givers.max_by_key(|id| (gauge.of(&balance.usage[*id]), Reverse(**id)));
+            let Some(fullest) = fullest.copied().filter(|_| !filled.is_empty()) else {
+                return;
+            };
+            if !self.move_one(balance, gauge, fullest, Some(&filled)) {
+                spent.insert(fullest);
+            }
+        }
+    }
+
+    /// Moves the container whose leaving evens out most, if any does: to one of the nodes `only`, or to any.
+    fn move_one(
+        &mut self,
+        balance: &mut Balance<'_>,
+        gauge: Gauge,
+        from: NodeId,
+        only: Option<&BTreeSet<NodeId>>,
+    ) -> bool {
+        let node = balance.usage[&from];
+        let may_take = |id: &NodeId| *id != from && only.is_none_or(|only| only.contains(id));
+        let others = balance.usage.iter().filter(|(id, _)| may_take(id));
+        let mut others: Vec<_> = others.map(|(id, usage)| (*id, *usage)).collect();
+        others.sort_by_key(|(id, usage)| (gauge.of(usage), usage.running, *id));
+        let Some((_, emptiest)) = others.first().copied() else {
+            return false;
+        };
+        while let Some(next) = balance.take_best(gauge, from, &emptiest) {
+            let helps = |to: &Usage| gain(gauge, &node, to, &next.usage).is_some();
+            let to = self.destination(balance, &next, &others, helps);
+            if to.is_some_and(|to| balance.carry_out(&next, from, to)) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Has all containers leave those nodes whose containers find room on the others in use.
+    fn empty_nodes(&mut self, balance: &mut Balance<'_>, limit: usize) {
+        let mut nodes: Vec<_> = balance.movable.keys().copied().collect();
+        nodes.sort_by_key(|id| {
+            let usage = &balance.usage[id];
+            (Gauge::Reserved.of(usage), usage.running, *id)
+        });
+        for node in nodes {
+            let mut movable = balance.movable.remove(&node).unwrap_or_default();
+            // The largest is taken first, from the end.
+            movable.reverse();
+            let leaving = movable.iter().map(|one| one.usage.running).sum::<u32>();
+            let fits = balance.moves.len() + movable.len() <= limit;
+            if !fits || leaving == 0 || leaving != balance.usage[&node].running {
+                continue;
+            }
+            let mut emptied = balance.clone();
+            emptied.movable.insert(node, movable);
+            if self.empty(&mut emptied, node) {
+                *balance = emptied;
+            }
+        }
+    }
+
+    /// Moves all containers of a node. Returns false if one finds no room.
+    fn empty(&mut self, balance: &mut Balance<'_>, from: NodeId) -> bool {
+        while let Some(next) = balance.movable.get_mut(&from).and_then(Vec::pop) {
+            let others = balance.usage.iter();
+            let in_use = others.filter(|(id, usage)| **id != from && usage.running > 0);
+            let mut in_use: Vec<_> = in_use.map(|(id, usage)| (*id, *usage)).collect();
+            let fullness = |usage: &Usage| (Gauge::Reserved.of(usage), usage.running);
+            in_use.sort_by_key(|(id, usage)| (Reverse(fullness(usage)), *id));
+            let has_room = |to: &Usage| Gauge::Reserved.of(&to.with(&next.usage)) <= FULL;
+            let to = self.destination(balance, &next, &in_use, has_room);
+            if !to.is_some_and(|to| balance.carry_out(&next, from, to)) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// The first of `nodes` that can take containers and gets `accepted`. It must meet their soft wishes too, or they would
+    /// be better off where they are.
+    fn destination(
+        &mut self,
+        balance: &Balance<'_>,
+        movable: &Movable,
+        nodes: &[(NodeId, Usage)],
+        accepted: impl Fn(&Usage) -> bool,
+    ) -> Option<NodeId> {
+        let mut request = movable.group.request.clone();
+        request.ports.extend(&movable.group.hints);
+        let ledger = self.nodes.for_request(balance.view, &request, None, None);
+        let sources = Sources::new(ledger.nodes());
+        let fits = |id: &NodeId| {
+            let known = ledger.node(*id);
+            let known = known.filter(|node| !node.suspect && request.claim.fits_in(node.free()));
+            known.is_some_and(|node| {
+                let mut node = node.clone();
+                // Some other node has the image.
+                node.has_image = true;
+                if let Some(added) = balance.added.get(id) {
+                    added.apply(&mut node);
+                }
+                passes(&request, &node, &sources) && broken(&request, &node) == 0
+            })
+        };
+        let mut nodes = nodes.iter();
+        let chosen = nodes.find(|(id, usage)| accepted(usage) && fits(id));
+        chosen.map(|(id, _)| *id)
+    }
+}
+
+impl Balance<'_> {
+    /// Takes out the containers of a node whose move to the emptiest one would even out most.
+    fn take_best(&mut self, gauge: Gauge, from: NodeId, emptiest: &Usage) -> Option<Movable> {
+        let node = self.usage[&from];
+        let movable = self.movable.get_mut(&from)?;
+        let gain = |one: &Movable| gain(gauge, &node, emptiest, &one.usage);
+        let all = movable.iter().enumerate();
+        let helpful = all.filter(|(_, one)| one.gauge() == gauge && gain(one).is_some());
+        let best = helpful.max_by_key(|(_, one)| (gain(one), Reverse(one.name())));
+        let best = best.map(|(at, _)| at)?;
+        Some(movable.remove(best))
+    }
+
+    /// Counts containers on their new node. Returns false if the cluster could then no longer lose a node.
+    fn carry_out(&mut self, movable: &Movable, from: NodeId, to: NodeId) -> bool {
+        let members = movable.group.members.iter();
+        let requests: Vec<_> = members.filter_map(|one| one.placement).collect();
+        if let Some(headroom) = &mut self.headroom {
+            let placements = requests.iter();
+            let placements = placements.filter_map(|one| self.view.cluster.placement(*one));
+            let placements: Vec<_> = placements.cloned().collect();
+            if !headroom.survives_move(from, to, &placements) {
+                return false;
+            }
+        }
+        let left = self.usage[&from].without(&movable.usage);
+        let reached = self.usage[&to].with(&movable.usage);
+        self.usage.extend([(from, left), (to, reached)]);
+        let mut once = Added::one(&movable.group.request, movable.name());
+        once.containers = movable.usage.running;
+        self.added.entry(to).or_default().add(once);
+        for other in self.movable.values_mut().flatten() {
+            other.group.notice(&movable.group.members, to);
+        }
+        self.moves.push(Relocation {
+            from,
+            to,
+            containers: requests,
+        });
+        true
+    }
+}
+
+/// The amount by which a move evens out two nodes. `None` if it does not.
+fn gain(gauge: Gauge, from: &Usage, to: &Usage, moved: &Usage) -> Option<u128> {
+    let (left, reached) = (from.without(moved), to.with(moved));
+    // `spread` would bring the next such container back otherwise.
+    if gauge == Gauge::Unstated && reached.as_spread_sees() > from.as_spread_sees() {
+        return None;
+    }
+    let square = |usage: &Usage| u128::from(gauge.of(usage)).pow(2);
+    let (before, after) = (square(from) + square(to), square(&left) + square(&reached));
+    before.checked_sub(after).filter(|gain| *gain > 0)
+}
+
+/// The reason why containers should move, from the one of these nodes that is farthest from the average.
+fn why(
+    view: &View<'_>,
+    strategy: Strategy,
+    usage: &BTreeMap<NodeId, Usage>,
+    nodes: &[NodeId],
+) -> Option<String> {
+    if strategy == Strategy::Binpack {
+        let name = view.node_name(*nodes.first()?);
+        return Some(format!(
+            "what runs on node {name} has room on other nodes in use"
+        ));
+    }
+    let all = sum(usage);
+    [Gauge::Reserved, Gauge::Unstated]
+        .into_iter()
+        .find_map(|gauge| {
+            let is_far = |node| gauge.is_too_full(node, &all) || gauge.is_too_empty(node, &all);
+            let far = nodes.iter().filter(|id| is_far(&usage[*id]));
+            let distance = |id: &NodeId| gauge.of(&usage[id]).abs_diff(gauge.of(&all));
+            let farthest = far.max_by_key(|id| (distance(id), Reverse(**id)))?;
+            let name = view.node_name(*farthest);
+            Some(gauge.in_words(&name, &usage[farthest], &all))
+        })
+}

@@ -1,0 +1,135 @@
+//! Decides which moves of a rebalancing begin now, and says what an operator is told of it.
+//!
+//! **Invariant**: an answer names only moves that begin, or that would begin if somebody asked.
+
+use std::time::Duration;
+
+use flotilla_model::RequestId;
+use flotilla_model::admin_api::{self, Balance, GroupMove};
+
+use crate::scheduler::{Departures, Rebalancing, Relocation, Usage, goal};
+use crate::view::View;
+
+/// The number of moves that begin at a time.
+const AT_ONCE: usize = 4;
+
+/// Limit for the moves of a plan.
+const AT_MOST: usize = 200;
+
+/// The number of moves to plan, if an operator has set this limit.
+pub fn at_most(limit: Option<u32>) -> usize {
+    let limit = limit.and_then(|limit| usize::try_from(limit).ok());
+    limit.map_or(AT_MOST, |limit| limit.min(AT_MOST))
+}
+
+/// Keeps those moves of a plan that can begin now, and returns them as departures. Of each service, one container leaves at
+/// a time. A client's change of a container comes first: then it is busy.
+pub fn first_moves(
+    view: &View<'_>,
+    planned: &mut Rebalancing,
+    is_busy: impl Fn(&RequestId) -> bool,
+) -> Departures {
+    let is_free = |one: &Relocation| !one.containers.iter().any(&is_busy);
+    planned.moves.retain(is_free);
+    planned.moves.truncate(AT_ONCE);
+    let Some(first) = planned.moves.first() else {
+        return Departures::default();
+    };
+    let leaving = planned.moves.iter().map(Relocation::departures);
+    let departures = Departures {
+        leaving: leaving.collect(),
+        ..Departures::default()
+    };
+    let departures = view.next_to_leave(first.from, departures);
+    let moves = std::mem::take(&mut planned.moves).into_iter();
+    let leaves = |one: &Relocation| departures.leaving.contains(&one.departures());
+    planned.moves = moves.filter(leaves).collect();
+    departures
+}
+
+/// A plan as operators see it. Each node must have been ready for the time `calm`, or else nothing moves now.
+pub fn shown_rebalance(
+    view: &View<'_>,
+    planned: &Rebalancing,
+    calm: Duration,
+) -> admin_api::Rebalance {
+    let name = |request: &RequestId| Some(view.cluster.placement(*request)?.name.clone());
+    let moves = planned.moves.iter().map(|one| GroupMove {
+        containers: one.containers.iter().filter_map(name).collect(),
+        from: view.node_name(one.from),
+        to: view.node_name(one.to),
+    });
+    let usage = |usage: &Usage| admin_api::Usage {
+        reserved_per_mille: usage.reserved_per_mille(),
+        running: usage.running,
+    };
+    let nodes = planned.before.iter().filter_map(|(id, before)| {
+        let after = planned.after.get(id).filter(|after| *after != before)?;
+        Some(Balance {
+            node: view.node_name(*id),
+            before: usage(before),
+            after: usage(after),
+        })
+    });
+    let mut nodes: Vec<_> = nodes.collect();
+    nodes.sort_by(|one, other| one.node.cmp(&other.node));
+    let not_now = view.why_not_now(calm);
+    admin_api::Rebalance {
+        goal: goal(view.policy().strategy).to_owned(),
+        wait_seconds: not_now.as_ref().and_then(|why| Some(why.wait?.as_secs())),
+        not_now: not_now.map(|not_now| not_now.why),
+        why: planned.why.clone(),
+        moves: moves.collect(),
+        moving: view.moving(),
+        left: planned.left.clone(),
+        stay: planned.stay.clone(),
+        nodes,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::view::testing::{World, node};
+
+    #[test]
+    fn a_few_moves_begin_and_none_that_a_client_changes() {
+        let mut world = World::new(2);
+        let requests: Vec<_> = (1..=6)
+            .map(|number| {
+                let name = format!("web{number}");
+                world.reserves(number, &name, &[], &[]).request
+            })
+            .collect();
+        let check = |busy: &[usize], expected: &str| {
+            let moves = requests.iter().map(|request| Relocation {
+                from: node(1),
+                to: node(2),
+                containers: vec![*request],
+            });
+            let mut planned = Rebalancing {
+                moves: moves.collect(),
+                ..Rebalancing::default()
+            };
+            let answer = world.view(|view| {
+                let is_busy = |one: &RequestId| busy.iter().any(|at| requests[*at] == *one);
+                let departures = first_moves(view, &mut planned, is_busy);
+                assert_eq!(departures.leaving.len(), planned.moves.len());
+                shown_rebalance(view, &planned, Duration::ZERO)
+            });
+            let names = answer.moves.iter().flat_map(|one| one.containers.clone());
+            assert_eq!(names.collect::<Vec<_>>().join(" "), expected);
+        };
+        check(&[], "web1 web2 web3 web4");
+        check(&[0, 2], "web2 web4 web5 web6");
+        check(&[0, 1, 2, 3, 4, 5], "");
+    }
+
+    #[test]
+    fn an_operator_can_ask_for_less_only() {
+        let check = |limit, expected| assert_eq!(at_most(limit), expected);
+        check(None, AT_MOST);
+        check(Some(3), 3);
+        check(Some(1_000_000), AT_MOST);
+    }
+}

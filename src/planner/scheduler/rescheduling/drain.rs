@@ -1,0 +1,135 @@
+//! Decides which containers leave a drained node next, so that a service goes on while its node is emptied.
+//!
+//! **Invariant**: of the containers of one service, only one leaves at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api_compat::container_item::Head;
+use api_compat::{ApiVersion, labels};
+use flotilla_model::NodeId;
+use flotilla_model::inventory::Container;
+
+use super::{Departure, Departures};
+use crate::view::View;
+
+/// The number of groups that leave a node at a time.
+const AT_ONCE: usize = 4;
+
+impl View<'_> {
+    /// The part of these departures that can begin now. The rest waits for the end of others, which may leave other nodes.
+    pub fn next_to_leave(&self, node: NodeId, mut departures: Departures) -> Departures {
+        let mut busy = BTreeSet::new();
+        let mut running: BTreeMap<&str, u32> = BTreeMap::new();
+        for container in self.inventory.containers() {
+            let Some(service) = container.entry.as_deref() else {
+                continue;
+            };
+            match self.is_leaving(container) {
+                true => drop(busy.insert(service)),
+                false => *running.entry(service).or_default() += u32::from(container.state.is_up()),
+            }
+        }
+        let mut room = AT_ONCE.saturating_sub(self.cluster.deferred_removals_on(node).count());
+        let groups = departures.leaving.len();
+        departures.leaving.retain(|group| {
+            let members = group.iter();
+            let members = members.filter_map(|member| self.container_of(member));
+            // Nobody would miss one that does not run.
+            let members = members.filter(|member| member.state.is_up());
+            let services: Vec<_> = members
+                .filter_map(|member| Some((member.entry.as_deref()?, member)))
+                .collect();
+            let may_leave = |(service, member): &(&str, &Container)| {
+                let left = running
+                    .get(service)
+                    .map_or(0, |running| running.saturating_sub(1));
+                !busy.contains(service)
+                    && (self.has_successor_first(member) || left >= min_available(member))
+            };
+            let leaves = room > 0 && services.iter().all(may_leave);
+            if leaves {
+                room -= 1;
+                busy.extend(services.iter().map(|(service, _)| service));
+            }
+            leaves
+        });
+        departures.waits_for_room |= departures.leaving.len() < groups;
+        departures
+    }
+
+    fn container_of(&self, departure: &Departure) -> Option<&Container> {
+        let placement = self.cluster.placement(departure.request)?;
+        self.inventory.get(&placement.container?).map(AsRef::as_ref)
+    }
+
+    /// Returns true if the container stops only once the one runs that takes its place.
+    fn has_successor_first(&self, container: &Container) -> bool {
+        let placement = self.cluster.placement_of(container.id);
+        placement.is_some_and(|placement| !self.leaves_first(placement))
+    }
+}
+
+/// The number of containers of its service that must go on running, as the container's label says.
+fn min_available(container: &Container) -> u32 {
+    let mut item = Vec::new();
+    container.render(&mut item, ApiVersion::MAX, "", "");
+    let labels = Head::parse(&item)
+        .map(|head| head.labels)
+        .unwrap_or_default();
+    let asked = labels.iter().find(|(key, _)| key == labels::MIN_AVAILABLE);
+    asked
+        .and_then(|(_, number)| api_compat::lenient::parse(number))
+        .unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::view::testing::{World, node, reservation};
+
+    #[test]
+    fn one_container_of_a_service_leaves_at_a_time() {
+        check("a=web b=web c=db", "", "a c");
+        check("a b c", "", "a b c");
+        check("a=web", "b=web", "a");
+        // With a volume, a container stops before the next one runs.
+        check("a=web/1", "", "");
+        check("a=web/1", "b=web", "a");
+        check("a=web/1 b=web/1", "c=web", "a");
+    }
+
+    /// Containers run on a drained node and on another one, as `a=web/1`: with their service, and with a volume and the number of
+    /// those that must go on running. The expected ones may leave.
+    #[track_caller]
+    fn check(here: &str, elsewhere: &str, expected: &str) {
+        let mut world = World::new(2);
+        let mut leaving = Vec::new();
+        let here = here.split(' ').map(|text| (1, text));
+        let elsewhere = elsewhere.split_whitespace().map(|text| (2, text));
+        for (number, (on, text)) in (1..).zip(here.chain(elsewhere)) {
+            let (name, service) = text.split_once('=').unwrap_or((text, ""));
+            let (service, least) = service.split_once('/').unwrap_or((service, ""));
+            let volumes: &[_] = if least.is_empty() { &[] } else { &[name] };
+            let reservation = reservation(on, number, name, &[], volumes);
+            if on == 1 {
+                leaving.push(vec![Departure {
+                    request: reservation.request,
+                    to: Some(node(2)),
+                    is_needed: false,
+                }]);
+            }
+            let labels = json!({ labels::ENTRY: service, labels::MIN_AVAILABLE: least });
+            world.starts(reservation, json!({ "Labels": labels }));
+        }
+        let departures = Departures {
+            leaving,
+            ..Departures::default()
+        };
+        let leaving = world.view(|view| view.next_to_leave(node(1), departures).leaving);
+        let name = |one: &Departure| Some(world.cluster.placement(one.request)?.name.clone());
+        let leaving: Vec<_> = leaving.iter().flatten().filter_map(name).collect();
+        assert_eq!(leaving.join(" "), expected);
+    }
+}

@@ -1,0 +1,378 @@
+//! Decides which containers of a lost node have to stay together: those that share a network or a volume of their node, those that
+//! need each other, and those with an affinity that no other node can meet.
+//!
+//! **Invariant**: each container is in one group.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api_compat::affinity::Affinity;
+use flotilla_model::admin_api::Stranded;
+use flotilla_model::{NodeId, PublishedPort};
+use flotilla_state::MoveReason;
+
+use super::Held;
+use super::workload::Workload;
+use crate::scheduler::{Load, Request};
+
+/// Containers that must stay together.
+#[derive(Clone)]
+pub(crate) struct Group {
+    pub(crate) members: Vec<Workload>,
+    /// The needs of all members together.
+    pub(crate) request: Request,
+    pub(crate) hints: Vec<PublishedPort>,
+    /// The affinities of `request`, in the same order.
+    pub(crate) affinities: Vec<Affinity>,
+}
+
+impl Group {
+    pub(super) fn of(mut members: Vec<Workload>) -> Self {
+        let mut request = Request::default();
+        let (mut hints, mut affinities) = (Vec::new(), Vec::new());
+        for at in 0..members.len() {
+            let asked = std::mem::take(&mut members[at].request);
+            request.claim = request.claim.saturating_add(asked.claim);
+            for (name, amount) in asked.generic.iter() {
+                request.generic.add(name, amount);
+            }
+            request.platform = request.platform.or(asked.platform);
+            request.ports.extend(asked.ports);
+            request.constraints.extend(asked.constraints);
+            request.pins.extend(asked.pins);
+            hints.extend(&members[at].hints);
+            for (wish, near) in members[at].affinities.iter().zip(asked.affinities) {
+                let mut others = members.iter().enumerate();
+                let is_met = others.any(|(other, one)| other != at && one.is_meant_by(wish));
+                // All members are on one node, so another member neither adds to nor takes from such an affinity.
+                if !is_met {
+                    affinities.push(wish.clone());
+                    request.affinities.push(near);
+                }
+            }
+        }
+        Self {
+            members,
+            request,
+            hints,
+            affinities,
+        }
+    }
+
+    pub(super) fn load(&self) -> Load {
+        Load {
+            amount: self.request.claim,
+            generic: self.request.generic.clone(),
+        }
+    }
+
+    /// Updates the group's affinities after other containers have moved to a node.
+    pub(crate) fn notice(&mut self, arrived: &[Workload], node: NodeId) {
+        let wishes = self.affinities.iter().zip(&mut self.request.affinities);
+        for (wish, near) in wishes {
+            if arrived.iter().any(|workload| workload.is_meant_by(wish)) {
+                near.nodes.insert(node);
+            }
+        }
+    }
+
+    /// The members are held for now.
+    pub(super) fn held(&self, why: &str) -> Held {
+        let stranded = self.running().map(|member| Stranded {
+            container: member.name.clone(),
+            why: why.to_owned(),
+            is_job: member.is_job,
+        });
+        Held {
+            stranded: stranded.collect(),
+            is_for_now: true,
+        }
+    }
+
+    /// The reasons why the members cannot run elsewhere, or `None` if they can.
+    pub(crate) fn stays(&self) -> Option<Vec<Stranded>> {
+        let tied = self
+            .members
+            .iter()
+            .find_map(|member| Some((member, member.stays.as_ref()?)));
+        let nobody_moves = self.members.iter().all(|member| member.follows.is_some());
+        let (tied, why) = match nobody_moves {
+            true => return Some(self.running().map(Workload::left_behind).collect()),
+            false => tied?,
+        };
+        let told = |member: &Workload| Stranded {
+            container: member.name.clone(),
+            why: match &member.stays {
+                Some(why) => why.clone(),
+                None => format!("it stays with {}: {why}", tied.name),
+            },
+            is_job: member.is_job,
+        };
+        Some(self.running().map(told).collect())
+    }
+
+    /// The reasons why the members cannot leave yet, or `None` if they can: an image is missing elsewhere, or one of them runs
+    /// that would be stopped before its end, since it is not started elsewhere.
+    pub(super) fn waits(&self, because: MoveReason) -> Option<Held> {
+        let needed = self.needed();
+        let reason = |member: &Workload| {
+            let would_end = because == MoveReason::Planned
+                && member.is_running
+                && member.is_job
+                && !needed.contains(&*member.name);
+            let ends = member.follows.clone().filter(|_| would_end);
+            member.lacks.clone().or(ends)
+        };
+        let mut members = self.members.iter();
+        let (first, why) = members.find_map(|member| Some((member, reason(member)?)))?;
+        let told = |member: &Workload| Stranded {
+            container: member.name.clone(),
+            why: reason(member)
+                .unwrap_or_else(|| format!("it leaves together with {}: {why}", first.name)),
+            is_job: member.is_job,
+        };
+        Some(Held {
+            stranded: self.running().map(told).collect(),
+            is_for_now: true,
+        })
+    }
+
+    /// Returns true for members that run on another node too, once the group is there.
+    pub(super) fn runs_elsewhere(&self, member: &Workload) -> bool {
+        member.is_running && (member.follows.is_none() || self.needed().contains(&*member.name))
+    }
+
+    /// The names of the members without which those cannot run that move by themselves.
+    pub(super) fn needed(&self) -> BTreeSet<&str> {
+        let mut needed = BTreeSet::new();
+        let by_themselves = self.members.iter().filter(|one| one.follows.is_none());
+        let mut running: Vec<_> = by_themselves.collect();
+        while let Some(member) = running.pop() {
+            for name in &member.needs {
+                if needed.insert(name.as_str()) {
+                    running.extend(self.members.iter().filter(|one| one.name == *name));
+                }
+            }
+        }
+        needed
+    }
+
+    /// The members that somebody would miss.
+    pub(crate) fn running(&self) -> impl Iterator<Item = &Workload> {
+        self.members.iter().filter(|member| member.is_running)
+    }
+}
+
+/// Groups the containers that depend on each other.
+pub(super) fn together(workloads: Vec<Workload>) -> Vec<Vec<Workload>> {
+    let mut joined: Vec<usize> = (0..workloads.len()).collect();
+    let (mut by_network, mut by_volume) = (BTreeMap::new(), BTreeMap::new());
+    let names = workloads.iter().enumerate();
+    let by_name: BTreeMap<_, _> = names.map(|(at, one)| (one.name.as_str(), at)).collect();
+    for (at, workload) in workloads.iter().enumerate() {
+        for network in &workload.networks {
+            let first = *by_network.entry(*network).or_insert(at);
+            join(&mut joined, at, first);
+        }
+        for volume in &workload.volumes {
+            let first = *by_volume.entry(volume.as_str()).or_insert(at);
+            join(&mut joined, at, first);
+        }
+        let needed = workload.needs.iter();
+        for needed in needed.filter_map(|name| by_name.get(name.as_str())) {
+            join(&mut joined, at, *needed);
+        }
+        for wish in workload.wishes_unmet_elsewhere() {
+            let mut others = workloads.iter().enumerate();
+            let meant = others.find(|(other, one)| *other != at && one.is_meant_by(wish));
+            if let Some((meant, _)) = meant {
+                join(&mut joined, at, meant);
+            }
+        }
+    }
+    let mut groups: BTreeMap<usize, Vec<Workload>> = BTreeMap::new();
+    for (at, workload) in workloads.into_iter().enumerate() {
+        let first = first_of(&joined, at);
+        groups.entry(first).or_default().push(workload);
+    }
+    groups.into_values().collect()
+}
+
+/// Merges two groups. Each container points at an earlier one of its group, and the first points at itself.
+fn join(joined: &mut [usize], one: usize, other: usize) {
+    let (one, other) = (first_of(joined, one), first_of(joined, other));
+    joined[one.max(other)] = one.min(other);
+}
+
+fn first_of(joined: &[usize], mut at: usize) -> usize {
+    while joined[at] != at {
+        at = joined[at];
+    }
+    at
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::scheduler::Near;
+    use crate::scheduler::affinities::PendingContainer;
+    use flotilla_model::{ContainerId, NetworkId};
+
+    fn id(name: &str) -> ContainerId {
+        ContainerId::from_bytes([name.as_bytes()[0]; 32])
+    }
+
+    /// Reads `web +x net7 ==db ~!=db stays`: a name, a dependency, a network, affinities, and marks for a container
+    /// that cannot move (`stays`), does not move by itself (`follows`), is to end some day (`job`), has ended (`ended`), or has
+    /// an image that no other node has (`lacks`).
+    fn read(text: &str) -> Workload {
+        let (name, words) = text.split_once(' ').unwrap_or((text, ""));
+        let node = NodeId::from_bytes([1; 16]);
+        let mut workload = Workload {
+            name: name.to_owned(),
+            request: Request::default(),
+            hints: Vec::new(),
+            affinities: Vec::new(),
+            known_as: PendingContainer {
+                is_in_host_network: false,
+                node,
+                name: name.to_owned(),
+                image: String::new(),
+                labels: Vec::new(),
+            },
+            id: Some(id(name)),
+            placement: None,
+            is_running: true,
+            is_job: false,
+            follows: None,
+            is_removed_at_exit: false,
+            networks: Vec::new(),
+            volumes: BTreeSet::new(),
+            needs: Vec::new(),
+            stays: None,
+            lacks: None,
+        };
+        for word in words.split_whitespace() {
+            if let Some(needed) = word.strip_prefix('+') {
+                workload.needs.push(needed.to_owned());
+            } else if let Some(network) = word.strip_prefix("net") {
+                let number = network.parse().expect("a number");
+                workload.networks.push(NetworkId::from_bytes([number; 32]));
+            } else if word == "follows" {
+                workload.follows = Some("it has no restart policy".to_owned());
+            } else if word == "job" {
+                workload.follows = Some("it has no restart policy".to_owned());
+                workload.is_job = true;
+            } else if word == "ended" {
+                workload.follows = Some("it does not run".to_owned());
+                workload.is_running = false;
+            } else if word == "lacks" {
+                workload.lacks = Some("no image".to_owned());
+            } else if word == "stays" {
+                workload.stays = Some("data is there".to_owned());
+            } else {
+                let affinity = Affinity::parse(&format!("container{word}")).expect(word);
+                workload.request.affinities.push(Near {
+                    text: affinity.to_string(),
+                    negated: affinity.is_negated(),
+                    soft: affinity.is_soft(),
+                    nodes: BTreeSet::new(),
+                });
+                workload.affinities.push(affinity);
+            }
+        }
+        workload
+    }
+
+    fn groups(all: &str) -> Vec<Group> {
+        let workloads = all.split(',').map(|text| read(text.trim())).collect();
+        together(workloads).into_iter().map(Group::of).collect()
+    }
+
+    #[test]
+    fn what_cannot_be_without_each_other_stays_together() {
+        let check = |all: &str, expected: &str| {
+            let groups = groups(all);
+            let names = groups.iter().map(|group| {
+                let names = group.members.iter().map(|one| one.name.as_str());
+                names.collect::<Vec<_>>().join("+")
+            });
+            assert_eq!(names.collect::<Vec<_>>().join(" "), expected, "{all}");
+        };
+        check("a, b", "a b");
+        check("a net1, b net2, c net1", "a+c b");
+        check("a net1, b net2, c net1 net2, d", "a+b+c d");
+        check("a +b, b, c +a", "a+b+c");
+        check("a, b +x", "a b");
+        check("a ==b, b", "a+b");
+        check("a !=b, b", "a b");
+        check("a ==~b, b", "a b");
+        check("a ==a", "a");
+        check("a ==c, b net1, c net1", "a+b+c");
+    }
+
+    #[test]
+    fn what_others_cannot_run_without_is_started() {
+        let check = |all: &str, expected: &str| {
+            let groups = groups(all);
+            let needed = groups.iter().flat_map(Group::needed);
+            assert_eq!(needed.collect::<Vec<_>>().join(" "), expected, "{all}");
+        };
+        check("a +b, b follows", "b");
+        check("a +b, b +c follows, c follows", "b c");
+        check("a net1, b net1 follows, c net1 +b follows", "");
+    }
+
+    #[test]
+    fn a_group_waits_for_what_would_be_lost_on_the_way() {
+        let check = |because: MoveReason, all: &str, expected: &str| {
+            let held = groups(all)[0].waits(because);
+            let held = held.map_or_else(Vec::new, |held| held.stranded).into_iter();
+            let told = held.map(|one| format!("{}: {}", one.container, one.why));
+            let told: Vec<_> = told.collect();
+            assert_eq!(told.join("; "), expected, "{all}");
+        };
+        let with_job = "a net1, b net1 job";
+        let waits =
+            "a: it leaves together with b: it has no restart policy; b: it has no restart policy";
+        check(MoveReason::Planned, with_job, waits);
+        check(MoveReason::Lost, with_job, "");
+        check(MoveReason::Planned, "a +b, b job", "");
+        check(MoveReason::Planned, "a net1, b net1 ended", "");
+        let without_image = "a: it leaves together with b: no image";
+        check(
+            MoveReason::Lost,
+            "a net1, b net1 ended lacks",
+            without_image,
+        );
+    }
+
+    #[test]
+    fn one_that_stays_keeps_those_that_cannot_be_without_it() {
+        let groups = groups("a +b, b stays, c");
+        let told = |group: &Group| {
+            let stays = group.stays().unwrap_or_default().into_iter();
+            let told = stays.map(|one| format!("{}: {}", one.container, one.why));
+            told.collect::<Vec<_>>().join("; ")
+        };
+        assert_eq!(
+            told(&groups[0]),
+            "a: it stays with b: data is there; b: data is there"
+        );
+        assert_eq!(told(&groups[1]), "");
+    }
+
+    #[test]
+    fn a_wish_is_met_by_what_comes_along_or_went_before() {
+        let mut groups = groups("a ==b !=c, b, c");
+        let wishes = |group: &Group| {
+            let wishes = group.request.affinities.iter();
+            wishes
+                .map(|near| format!("{} {}", near.text, near.nodes.len()))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(wishes(&groups[0]), ["container!=c 0"]);
+        let (first, rest) = groups.split_at_mut(1);
+        first[0].notice(&rest[0].members, NodeId::from_bytes([2; 16]));
+        assert_eq!(wishes(&first[0]), ["container!=c 1"]);
+    }
+}

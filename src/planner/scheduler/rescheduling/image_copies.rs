@@ -1,0 +1,153 @@
+//! Decides which images need a copy on a second node: those of running containers that may move, and of all that leave together
+//! with them. Without it, a lost node takes along what its containers could be made from.
+//!
+//! **Invariant**: an image that two nodes have is never copied.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use flotilla_model::inventory::Container;
+use flotilla_model::{ContainerId, NetworkId, Node, NodeId, Placement};
+
+use super::one_host;
+use crate::scheduler::pull_targets::{PullTo, Receiver, receivers};
+use crate::view::{Image, OriginalImage, View};
+
+/// A reason why containers leave a node together: all that have the same one do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Tie {
+    /// They are in this network, which is on one node.
+    Network(NetworkId),
+    /// They are this container, or need it.
+    Container(ContainerId),
+}
+
+impl View<'_> {
+    /// The images of running containers that may move, and of those that leave with them, by the names that the containers were
+    /// created from. The ids of those whose names now resolve to other images follow.
+    pub fn images_that_move(&self) -> Vec<String> {
+        let setting = self.policy().on_node_loss;
+        let has_heir =
+            |one: &Placement| one.moves(setting) || (one.is_of_task() && one.is_meant_to_run());
+        let placements = self.cluster.placements().map(AsRef::as_ref);
+        let (mut leaving, others): (Vec<_>, Vec<_>) = placements.partition(|one| has_heir(one));
+        let mut tied: BTreeMap<Tie, Vec<&Placement>> = BTreeMap::new();
+        for placement in others {
+            for tie in self.ties(placement) {
+                tied.entry(tie).or_default().push(placement);
+            }
+        }
+        let (mut names, mut originals) = (BTreeSet::new(), BTreeSet::new());
+        while let Some(placement) = leaving.pop() {
+            let image = self.seen(placement).and_then(Container::image);
+            originals.extend(image.clone().filter(|_| !placement.is_of_task()));
+            names.extend(image.map(|(name, _)| name));
+            let ties = self.ties(placement).into_iter();
+            leaving.extend(ties.filter_map(|tie| tied.remove(&tie)).flatten());
+        }
+        let by_id = |(name, id): (String, String)| match self.original_image(&name, &id) {
+            OriginalImage::ById(id) => Some(id),
+            OriginalImage::ByName | OriginalImage::Missing => None,
+        };
+        let ids: BTreeSet<_> = originals.into_iter().filter_map(by_id).collect();
+        names.into_iter().chain(ids).collect()
+    }
+
+    fn seen(&self, placement: &Placement) -> Option<&Container> {
+        self.inventory.get(&placement.container?).map(AsRef::as_ref)
+    }
+
+    fn ties(&self, placement: &Placement) -> Vec<Tie> {
+        let networks = one_host(self, placement.networks.iter().copied());
+        let details = self.seen(placement).and_then(|seen| seen.details.as_ref());
+        let needs = details.into_iter().flat_map(|details| &details.needs);
+        let needed = needs.filter_map(|name| Some(self.needed(name).ok()??.id));
+        let networks = networks.into_iter().map(Tie::Network);
+        let containers = needed.chain(placement.container).map(Tie::Container);
+        networks.chain(containers).collect()
+    }
+
+    /// The node that should get the second copy of an image. `None` if none is needed, or no node can take it.
+    pub fn second_holder(&self, reference: &str, image: &Image) -> Option<NodeId> {
+        let [holder] = &image.holders[..] else {
+            return None;
+        };
+        let platform = |node| Some(self.cluster.node(node)?.engine.as_ref()?.platform.clone());
+        let needed: Vec<_> = platform(*holder).into_iter().collect();
+        // Another kind of image store would give the image another id, and only a tag can record that.
+        let store = |node| Some(self.inventory.node(node)?.facts.images_in_containerd);
+        let is_by_id = reference.starts_with("sha256:");
+        let takes_it = |node: &&Arc<Node>| {
+            node.id != *holder
+                && node.is_ready()
+                && node.takes_new_work()
+                && self.is_up(node.id)
+                && (!is_by_id || store(node.id) == store(*holder))
+                && platform(node.id).iter().eq(&needed)
+        };
+        let others = self.cluster.nodes().filter(takes_it);
+        let others = others.map(|node| Receiver {
+            node: node.id,
+            availability: node.availability,
+            platform: platform(node.id),
+        });
+        let others: Vec<_> = others.collect();
+        let chosen = receivers(PullTo::Nodes(1), &image.id, &needed, &others);
+        chosen.first().copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::view::testing::{World, network, reservation};
+    use flotilla_model::inventory::{Container, Details};
+    use flotilla_state::Command;
+
+    #[test]
+    fn what_leaves_together_needs_its_images_together() {
+        check("web!, job", "web");
+        check("web! net1, job net1, other net2", "job web");
+        check("web! net1, db net1 net2, job net2", "db job web");
+        check("web! +db, db", "db web");
+        check("web!, job +web", "job web");
+        check("job net1, db net1", "");
+    }
+
+    /// Containers on one node, as `web! net1 +db`: marked if they have a restart policy, with their networks and what they need.
+    /// Each was made from an image of its own name.
+    #[track_caller]
+    fn check(containers: &str, expected: &str) {
+        let mut world = World::new(2);
+        for number in [1, 2] {
+            world.apply(Command::AddNetwork {
+                network: network(number),
+                name: format!("net{number}"),
+                spec: "{}".to_owned(),
+                group: None,
+                node: None,
+                overlay: None,
+            });
+        }
+        for (number, text) in (1..).zip(containers.split(", ")) {
+            let mut words = text.split(' ');
+            let name = words.next().unwrap_or_default();
+            let (needs, networks): (Vec<_>, Vec<_>) = words.partition(|word| word.starts_with('+'));
+            let networks = networks.iter().map(|word| word[3..].parse());
+            let networks: Vec<u8> = networks.collect::<Result<_, _>>().expect("numbers");
+            let image = name.trim_end_matches('!');
+            let item = json!({ "Image": image, "ImageID": format!("sha256:{image}") });
+            let mut reservation = reservation(1, number, image, &networks, &[]);
+            reservation.if_lost.restarts = name.ends_with('!');
+            let mut seen = Container::clone(&world.starts(reservation, item));
+            seen.details = Some(Details {
+                needs: needs.iter().map(|word| word[1..].into()).collect(),
+                ..Details::default()
+            });
+            world.inventory.put(seen.into());
+        }
+        let images = world.view(|view| view.images_that_move());
+        assert_eq!(images.join(" "), expected, "{containers}");
+    }
+}

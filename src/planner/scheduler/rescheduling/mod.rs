@@ -1,0 +1,458 @@
+//! Decides where the containers of a lost node go, or why they wait for it. Also answers what would be if a node was lost.
+//!
+//! | file | what |
+//! | --- | --- |
+//! | `create_spec.rs` | how a container was made |
+//! | `workload.rs` | its needs on another node, or why it stays |
+//! | `groups.rs` | which containers have to stay together |
+//! | `volumes.rs` | the volumes that go along |
+//!
+//! A container that would not move by itself comes along with its group, and is then not started, unless another one cannot run
+//! without it. The cluster's strategy chooses the nodes. If some containers find no room that way, they are packed like the N+1
+//! check does it.
+//!
+//! **Invariant**: containers that depend on each other move together or not at all.
+
+mod create_spec;
+pub(crate) mod drain;
+mod groups;
+pub(crate) mod image_copies;
+mod volumes;
+mod workload;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use flotilla_model::admin_api::{Loss, Moved, Stranded};
+use flotilla_model::{NodeId, OnNodeLoss, Placement, RequestId};
+use flotilla_state::{MoveReason, why_not_twice};
+
+use super::explain::dry_run::{Added, AddedByNode};
+use super::{Chosen, Scheduler, Unplaceable, best_fit};
+use crate::view::View;
+use create_spec::CreateSpec;
+use groups::together;
+
+pub(super) use groups::Group;
+pub use volumes::{VolumeDeparture, WithVolumes};
+pub(super) use workload::{Workload, one_host};
+
+/// The node that is lost or drained, and the stored create bodies of its containers.
+#[derive(Debug)]
+pub struct NodeLossPlan {
+    pub(super) node: NodeId,
+    because: MoveReason,
+    specs: BTreeMap<RequestId, CreateSpec>,
+    /// The stored ids of the containers' images.
+    images: BTreeMap<RequestId, String>,
+    volumes: WithVolumes,
+}
+
+/// A container that leaves its lost node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Departure {
+    /// Its placement.
+    pub request: RequestId,
+    /// Its new node. `None` if it is not made anew, because it was started with `--rm` and does not move by itself.
+    pub to: Option<NodeId>,
+    /// A container that moves cannot run without this one, so this one is started even if it would not move by itself.
+    pub is_needed: bool,
+}
+
+/// What becomes of the containers of a lost node.
+#[derive(Debug, Default)]
+pub struct Departures {
+    /// The containers that leave, in groups that leave together.
+    pub leaving: Vec<Vec<Departure>>,
+    /// Groups that leave with volumes.
+    pub with_volumes: Vec<VolumeDeparture>,
+    /// The others, with the reasons.
+    pub held: Vec<Stranded>,
+    /// Some are held only for now: no node has room for them, or they wait for an image or for the end of another one.
+    pub waits_for_room: bool,
+}
+
+/// What becomes of a group once its node is lost: its new node, or the reason why it is held.
+struct Fate {
+    group: Group,
+    outcome: Result<(NodeId, String), Held>,
+}
+
+/// Why containers are held.
+struct Held {
+    stranded: Vec<Stranded>,
+    /// They move as soon as there is room, or what they wait for has come.
+    is_for_now: bool,
+}
+
+impl Fate {
+    fn is_short_of_room(&self) -> bool {
+        self.outcome.as_ref().is_err_and(|why| why.is_for_now)
+    }
+}
+
+impl NodeLossPlan {
+    /// Creates the plan for a node without its containers. `bodies` are their stored create bodies.
+    pub fn new(
+        node: NodeId,
+        because: MoveReason,
+        bodies: impl Iterator<Item = (RequestId, Bytes)>,
+    ) -> Self {
+        let specs = bodies.filter_map(|(request, body)| Some((request, CreateSpec::read(&body)?)));
+        Self {
+            node,
+            because,
+            specs: specs.collect(),
+            images: BTreeMap::new(),
+            volumes: WithVolumes::Stay,
+        }
+    }
+
+    /// Adds the stored ids of the containers' images. They count for containers that the manager has not observed.
+    #[must_use]
+    pub fn with_images(self, images: BTreeMap<RequestId, String>) -> Self {
+        Self { images, ..self }
+    }
+
+    /// The path of its host that a container cannot be without.
+    pub(super) fn path_of(&self, request: RequestId) -> Option<&str> {
+        self.specs.get(&request)?.path.as_deref()
+    }
+
+    /// The reason why a container waits that must not run twice: only an operator can say that its machine is off.
+    fn why_it_waits(&self, view: &View<'_>, placement: &Placement) -> Option<String> {
+        let node = view.cluster.node(self.node)?;
+        let can_be_told = self.because == MoveReason::Planned && view.is_up(self.node);
+        let is_known = can_be_told || node.confirmed_lost;
+        let may_run = placement.must_be_gone() && !is_known;
+        may_run.then(|| why_not_twice("it", node.name.as_str()))
+    }
+
+    /// What becomes of containers that restart, unless they say otherwise.
+    fn setting(&self, view: &View<'_>) -> OnNodeLoss {
+        match self.because {
+            MoveReason::Lost => view.policy().on_node_loss,
+            MoveReason::Planned => OnNodeLoss::Move,
+        }
+    }
+}
+
+/// A way to choose nodes for the containers of a lost one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Packing {
+    /// As the cluster's strategy says.
+    ByStrategy,
+    /// So that as many as possible fit.
+    Tight,
+}
+
+impl Scheduler {
+    /// Decides which containers leave a lost node, and where they go.
+    pub fn departures(
+        &mut self,
+        view: &View<'_>,
+        plan: &NodeLossPlan,
+    ) -> Result<Departures, Unplaceable> {
+        let fates = self.fates(view, plan, Vec::new(), AddedByNode::new())?;
+        let mut departures = Departures::default();
+        for Fate { group, outcome } in fates {
+            // Services replace their tasks themselves.
+            let is_of_task = |one: &Workload| {
+                let placement = one
+                    .placement
+                    .and_then(|request| view.cluster.placement(request));
+                placement.is_some_and(|placement| placement.is_of_task())
+            };
+            if group.members.iter().any(is_of_task) {
+                continue;
+            }
+            let members = group.members.iter();
+            match outcome {
+                Ok((to, _)) if !group.volumes().is_empty() => {
+                    departures.with_volumes.push(group.with_its_volumes(to));
+                }
+                Ok((to, _)) => {
+                    let needed = group.needed();
+                    let leaving = members.filter_map(|member| {
+                        let is_needed = needed.contains(&*member.name);
+                        let is_gone =
+                            member.is_removed_at_exit && member.follows.is_some() && !is_needed;
+                        Some(Departure {
+                            request: member.placement?,
+                            to: (!is_gone).then_some(to),
+                            is_needed,
+                        })
+                    });
+                    departures.leaving.push(leaving.collect());
+                }
+                Err(why) => {
+                    departures.waits_for_room |= why.is_for_now;
+                    departures.held.extend(why.stranded);
+                }
+            }
+        }
+        Ok(departures)
+    }
+
+    /// Finds a new node for each container of the lost node, and for `planned`, which do not exist yet.
+    pub(super) fn plan_loss(
+        &mut self,
+        view: &View<'_>,
+        plan: &NodeLossPlan,
+        planned: Vec<Workload>,
+        added: AddedByNode,
+    ) -> Result<Loss, Unplaceable> {
+        let mut loss = Loss {
+            node: view.node_name(plan.node),
+            stranded: unmanaged_on(view, plan.node),
+            ..Loss::default()
+        };
+        for Fate { group, outcome } in self.fates(view, plan, planned, added)? {
+            match outcome {
+                Ok((_, node)) => {
+                    let (go_on, end): (Vec<_>, Vec<_>) = group
+                        .running()
+                        .partition(|member| group.runs_elsewhere(member));
+                    loss.movable.extend(go_on.into_iter().map(|member| Moved {
+                        container: member.name.clone(),
+                        node: node.clone(),
+                        volumes: member.volumes.iter().cloned().collect(),
+                    }));
+                    loss.stranded
+                        .extend(end.into_iter().map(Workload::left_behind));
+                }
+                Err(why) => loss.stranded.extend(why.stranded),
+            }
+        }
+        if plan.because == MoveReason::Planned {
+            loss.movable.extend(leaving(view, plan.node));
+            loss.stranded.extend(not_known_to_be_gone(view, plan.node));
+        }
+        loss.movable.sort_by(|a, b| a.container.cmp(&b.container));
+        loss.stranded.sort_by(|a, b| a.container.cmp(&b.container));
+        Ok(loss)
+    }
+
+    /// What becomes of each group of containers on the lost node.
+    fn fates(
+        &mut self,
+        view: &View<'_>,
+        plan: &NodeLossPlan,
+        planned: Vec<Workload>,
+        added: AddedByNode,
+    ) -> Result<Vec<Fate>, Unplaceable> {
+        let node = plan.node;
+        if view.cluster.node(node).is_none() {
+            return Err(Unplaceable::Conflict(
+                "the node has just left the cluster".to_owned(),
+            ));
+        }
+        let groups = self.groups(view, plan, planned);
+        let by_strategy = self.spread_out(
+            view,
+            plan,
+            groups.clone(),
+            added.clone(),
+            Packing::ByStrategy,
+        );
+        let held = |fates: &[Fate]| fates.iter().filter(|fate| fate.is_short_of_room()).count();
+        if held(&by_strategy) == 0 {
+            return Ok(by_strategy);
+        }
+        let tight = self.spread_out(view, plan, groups, added, Packing::Tight);
+        Ok(match held(&tight) < held(&by_strategy) {
+            true => tight,
+            false => by_strategy,
+        })
+    }
+
+    /// The containers of the lost node in groups that stay together, the largest first.
+    pub(super) fn groups(
+        &self,
+        view: &View<'_>,
+        plan: &NodeLossPlan,
+        planned: Vec<Workload>,
+    ) -> Vec<Group> {
+        let node = plan.node;
+        let there = view.cluster.placements_on(node);
+        let mut workloads: Vec<_> = there
+            .filter(|placement| !placement.is_of_global_service())
+            .map(|placement| self.workload(view, placement, plan))
+            .chain(planned)
+            .collect();
+        for workload in &mut workloads {
+            for near in &mut workload.request.affinities {
+                near.nodes.remove(&node);
+            }
+            workload.pin_volumes(view);
+        }
+        let groups = together(workloads).into_iter().map(Group::of);
+        let mut groups: Vec<_> = groups.collect();
+        groups.sort_by_key(|group| Reverse(group.load().rank()));
+        groups
+    }
+
+    /// Finds a node for one group after the other.
+    fn spread_out(
+        &mut self,
+        view: &View<'_>,
+        plan: &NodeLossPlan,
+        groups: Vec<Group>,
+        mut added: AddedByNode,
+        packing: Packing,
+    ) -> Vec<Fate> {
+        let mut fates = Vec::new();
+        let mut rest = VecDeque::from(groups);
+        while let Some(group) = rest.pop_front() {
+            let stays = group.stays().map(|stranded| Held {
+                stranded,
+                is_for_now: false,
+            });
+            let held = stays
+                .or_else(|| group.held_by_failed_move(view))
+                .or_else(|| group.waits(plan.because));
+            let outcome = match held {
+                Some(held) => Err(held),
+                None => self.plan_move(view, plan.node, &group, &mut added, packing),
+            };
+            if let Ok((to, _)) = &outcome {
+                for other in &mut rest {
+                    other.notice(&group.members, *to);
+                }
+            }
+            fates.push(Fate { group, outcome });
+        }
+        fates
+    }
+
+    /// Finds the node that would take a group of the lost node, or the reason why there is none.
+    fn plan_move(
+        &mut self,
+        view: &View<'_>,
+        from: NodeId,
+        group: &Group,
+        added: &mut AddedByNode,
+        packing: Packing,
+    ) -> Result<(NodeId, String), Held> {
+        let mut with_hints = group.request.clone();
+        with_hints.ports.extend(&group.hints);
+        let mut refusal = None;
+        for request in [&with_hints, &group.request] {
+            let mut nodes = self.nodes.for_request(view, request, None, None).clone();
+            nodes.remove(from);
+            if nodes.nodes().is_empty() {
+                return Err(group.held("no node would be left"));
+            }
+            nodes.change_all(|node| {
+                // Some node has the image. The plan does not check how long a transfer takes.
+                node.has_image = true;
+                if let Some(added) = added.get(&node.node) {
+                    added.apply(node);
+                }
+            });
+            let chosen = match packing {
+                Packing::ByStrategy => nodes.choose(request),
+                Packing::Tight => best_fit(request, nodes.nodes()).map(Chosen::of),
+            };
+            match chosen {
+                Ok(chosen) => {
+                    let mut once = Added::one(&with_hints, &group.members[0].name);
+                    once.containers = u32::try_from(group.members.len()).unwrap_or(u32::MAX);
+                    added.entry(chosen.node).or_default().add(once);
+                    return Ok((chosen.node, chosen.name.to_string()));
+                }
+                Err(why) => refusal = Some(why),
+            }
+        }
+        let why = refusal.map_or_else(String::new, |why| why.to_string());
+        Err(group.held(&why))
+    }
+}
+
+/// The containers that have to leave a node and have not stopped there yet. A node that is down cannot stop them, so there they
+/// have left once they run elsewhere.
+pub(super) fn leaving(view: &View<'_>, node: NodeId) -> impl Iterator<Item = Moved> {
+    let removed = view.cluster.deferred_removals_on(node);
+    removed.filter_map(move |stone| {
+        let new = view.cluster.replacement_of(stone.container?)?;
+        let has_left = view.has_begun(new) || view.node_of_former(new).is_some();
+        let has_left = has_left && !view.is_up(node);
+        (!has_left).then(|| Moved {
+            container: new.name.clone(),
+            node: view.node_name(new.node),
+            volumes: Vec::new(),
+        })
+    })
+}
+
+/// The containers that must not run twice, and wait elsewhere because a silent node may still run them.
+fn not_known_to_be_gone(view: &View<'_>, node: NodeId) -> Vec<Stranded> {
+    let waiting = view.waiting_for_former_on(node);
+    let waiting = waiting.filter(|_| !view.is_up(node));
+    let waiting = waiting.map(|new| Stranded {
+        container: new.name.clone(),
+        why: why_not_twice("it", &view.node_name(node)),
+        is_job: false,
+    });
+    waiting.collect()
+}
+
+/// The unmanaged containers that run on a node. The cluster cannot create them elsewhere.
+fn unmanaged_on(view: &View<'_>, node: NodeId) -> Vec<Stranded> {
+    let there = view.inventory.on_node(&node);
+    there
+        .filter(|container| container.request.is_none() && container.state.is_up())
+        .map(|container| Stranded {
+            container: container.name(),
+            why: "it was made on that node itself".to_owned(),
+            is_job: false,
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::view::testing::{World, node, reservation};
+    use flotilla_state::{Command, MOVES, Move};
+
+    #[test]
+    fn what_runs_elsewhere_has_left_a_silent_node() {
+        check(false, false, "web");
+        check(false, true, "web");
+        check(true, false, "web");
+        check(true, true, "");
+    }
+
+    /// A container was moved off node 1, which may have fallen silent since. The new one may run. The expected ones are still to
+    /// leave.
+    #[track_caller]
+    fn check(is_silent: bool, runs_elsewhere: bool, expected: &str) {
+        let mut world = World::new(2);
+        world.apply(Command::RaiseFeatureLevel { level: MOVES });
+        world.starts(reservation(1, 1, "web", &[], &[]), json!({}));
+        let new = reservation(2, 2, "web", &[], &[]);
+        let replaced = RequestId::from_bytes([1; 16]);
+        world.apply(Command::Move {
+            because: MoveReason::Planned,
+            moves: vec![Move {
+                group: None,
+                replaced,
+                reservation: Some(new.clone()),
+            }],
+            volumes: None,
+        });
+        if runs_elsewhere {
+            world.starts_reserved(&new, json!({}));
+        }
+        if is_silent {
+            world.loses(1);
+        }
+        let left: Vec<_> =
+            world.view(|view| leaving(view, node(1)).map(|one| one.container).collect());
+        assert_eq!(left.join(" "), expected);
+    }
+}

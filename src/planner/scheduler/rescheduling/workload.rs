@@ -1,0 +1,367 @@
+//! A container of a lost node: its needs on another one, or the reason why it stays.
+//!
+//! **Invariant**: a container needs what its create said, as far as that is known.
+
+use std::collections::BTreeSet;
+
+use api_compat::affinity::{Affinity, Subject};
+use api_compat::labels;
+use flotilla_model::admin_api::Stranded;
+use flotilla_model::generic::Wishes;
+use flotilla_model::{
+    ContainerId, IfLost, NetworkId, NodeId, OnNodeLoss, Placement, PortOrigin, PublishedPort,
+    Realm, RequestId, Resources,
+};
+use flotilla_state::MoveReason;
+
+use super::NodeLossPlan;
+use super::create_spec::observed_spec;
+use crate::scheduler::affinities::PendingContainer;
+use crate::scheduler::{Pin, Request, Scheduler};
+use crate::view::View;
+
+/// A container of the lost node, and its needs on another one.
+#[derive(Clone)]
+pub(crate) struct Workload {
+    pub(crate) name: String,
+    /// The needs. `request.affinities` has the same order as `affinities`.
+    pub(crate) request: Request,
+    /// Ports that the container should have, but can run without.
+    pub(crate) hints: Vec<PublishedPort>,
+    pub(crate) affinities: Vec<Affinity>,
+    /// The names and labels by which the affinities of others find this container.
+    pub(crate) known_as: PendingContainer,
+    pub(crate) id: Option<ContainerId>,
+    /// Its placement, if it exists.
+    pub(crate) placement: Option<RequestId>,
+    pub(crate) is_running: bool,
+    /// It runs, and nobody wants it to run for ever.
+    pub(crate) is_job: bool,
+    /// The reason why it does not move by itself. It still comes along with others.
+    pub(crate) follows: Option<String>,
+    pub(crate) is_removed_at_exit: bool,
+    pub(crate) networks: Vec<NetworkId>,
+    /// The volumes that it takes along.
+    pub(crate) volumes: BTreeSet<String>,
+    /// The names of the containers that this one depends on.
+    pub(crate) needs: Vec<String>,
+    /// The reason why it cannot run on another node.
+    pub(crate) stays: Option<String>,
+    /// The reason why it cannot run on another node yet, though nothing ties it to its own.
+    pub(crate) lacks: Option<String>,
+}
+
+impl Workload {
+    pub(crate) fn is_meant_by(&self, affinity: &Affinity) -> bool {
+        let by_id = |id: ContainerId| affinity.names(&id.to_string());
+        self.known_as.is_meant_by(affinity)
+            || (*affinity.subject() == Subject::Container && self.id.is_some_and(by_id))
+    }
+
+    pub(super) fn left_behind(&self) -> Stranded {
+        Stranded {
+            container: self.name.clone(),
+            why: self
+                .stays
+                .clone()
+                .or_else(|| self.follows.clone())
+                .unwrap_or_default(),
+            is_job: self.is_job,
+        }
+    }
+
+    /// The hard affinities that no other node can meet.
+    pub(super) fn wishes_unmet_elsewhere(&self) -> impl Iterator<Item = &Affinity> {
+        let wishes = self.affinities.iter().zip(&self.request.affinities);
+        let unmet = wishes
+            .filter(|(wish, near)| !wish.is_negated() && !wish.is_soft() && near.nodes.is_empty());
+        unmet.map(|(wish, _)| wish)
+    }
+}
+
+impl Scheduler {
+    /// Describes a container of the node that is lost.
+    pub(super) fn workload(
+        &self,
+        view: &View<'_>,
+        placement: &Placement,
+        plan: &NodeLossPlan,
+    ) -> Workload {
+        let node = plan.node;
+        let seen = placement.container;
+        let seen = seen.and_then(|id| view.inventory.get(&id));
+        let observed = seen.and_then(|container| observed_spec(view, container));
+        let kept = plan.specs.get(&placement.request);
+        // The stored body has what the create said. The observation has what became of it.
+        let spec = kept.or(observed.as_ref()).cloned().unwrap_or_default();
+        let known_as = observed.as_ref().unwrap_or(&spec);
+        let details = seen.and_then(|seen| seen.details.as_ref());
+        let references = details.map_or(&*spec.needs, |details| &*details.needs);
+        let (needs, missing) = needed_there(view, references, node);
+        let volumes = plan.volumes_of(view, placement);
+        let data = || {
+            let is_unseen = observed.is_none() && spec.anonymous_volumes;
+            let unseen = || is_unseen.then(|| "an anonymous volume".to_owned());
+            let path = || Some(format!("the path {}", kept?.path.as_ref()?));
+            let tied = volumes.as_ref().err().cloned();
+            tied.or_else(unseen).or_else(path)
+        };
+        let asked = placement.if_lost.asked.filter(|_| !plan.is_asked());
+        let has_label = |name: &str| spec.labels.iter().any(|(key, _)| key == name);
+        let tie = match asked {
+            // A hook's data is its service's, so the service's container decides for both.
+            _ if api_compat::compose::is_hook(has_label) => None,
+            // It would go without its data, but that was on its way elsewhere.
+            Some(OnNodeLoss::Move) => match view.cluster.volumes_leave(placement) {
+                Some(_) if plan.because == MoveReason::Lost => data(),
+                _ => None,
+            },
+            Some(OnNodeLoss::Hold) | None => data(),
+        };
+        let waits = view.cluster.waits_for_volumes(placement.request).is_some();
+        let is_running = seen.map_or(placement.is_meant_to_run(), |seen| {
+            let waits_for_restart = placement.restarts.due.is_some();
+            // The node may have been lost before the start was observed.
+            let is_unobserved = placement.is_meant_to_run() && !view.is_in_sight(node);
+            let runs = seen.state.is_up() || (is_unobserved && !placement.is_of_task());
+            placement.holds_resources && (runs || waits_for_restart || waits)
+        });
+        let volumes = volumes.unwrap_or_default();
+        let leaves_with_data = plan.is_asked() || !volumes.is_empty();
+        let ends = is_running && spec.is_removed_at_exit && leaves_with_data;
+        let of_origin = |origin: PortOrigin| {
+            let claims = placement.ports.iter();
+            let claims = claims.filter(move |claim| claim.origin == origin);
+            claims.map(|claim| claim.port).collect::<Vec<_>>()
+        };
+        let engine = view
+            .cluster
+            .node(node)
+            .and_then(|node| node.engine.as_ref());
+        Workload {
+            name: placement.name.clone(),
+            request: Request {
+                claim: if is_running {
+                    placement.claim
+                } else {
+                    Resources::ZERO
+                },
+                generic: match is_running {
+                    true => view
+                        .cluster
+                        .tracked_resources(Wishes::from(&placement.generic)),
+                    false => Wishes::default(),
+                },
+                ports: match is_running {
+                    true => [PortOrigin::Asked, PortOrigin::Waiting]
+                        .map(of_origin)
+                        .concat(),
+                    false => Vec::new(),
+                },
+                platform: engine.map(|engine| engine.platform.clone()),
+                constraints: spec.policies.constraints.clone(),
+                pins: unmanaged_networks(view, placement, &spec.networks),
+                affinities: view.near(&spec.policies.affinities, &self.pending, None),
+                ..Request::default()
+            },
+            hints: of_origin(PortOrigin::Exposed),
+            known_as: PendingContainer {
+                is_in_host_network: false,
+                node,
+                name: placement.name.clone(),
+                image: known_as.image.clone(),
+                labels: known_as.labels.clone(),
+            },
+            affinities: spec.policies.affinities,
+            id: placement.container,
+            placement: Some(placement.request),
+            is_running,
+            is_job: placement.holds_resources && !placement.if_lost.restarts && asked.is_none(),
+            follows: match plan.is_asked() {
+                true => None,
+                false => why_not_by_itself(placement, is_running, plan.setting(view)),
+            },
+            is_removed_at_exit: spec.is_removed_at_exit,
+            networks: one_host(view, placement.networks.iter().copied()),
+            needs,
+            volumes,
+            stays: tie
+                .map(|what| match (plan.because, asked) {
+                    (MoveReason::Lost, None | Some(OnNodeLoss::Hold)) => format!(
+                        "{what} is on that node only, and it has no label {}=move",
+                        labels::ON_NODE_LOSS
+                    ),
+                    _ => format!("{what} is on that node only"),
+                })
+                .or_else(|| {
+                    let is_held = asked == Some(OnNodeLoss::Hold);
+                    is_held.then(|| format!("its label {} says hold", labels::ON_NODE_LOSS))
+                })
+                .or_else(|| {
+                    kept.is_none()
+                        .then(|| "nobody knows how it was made".to_owned())
+                })
+                .or(missing)
+                .or_else(|| pinned_network(view, placement))
+                .or_else(|| {
+                    ends.then(|| {
+                        "it was started with --rm, so nothing is left of it once it stops"
+                            .to_owned()
+                    })
+                })
+                .or_else(|| plan.why_it_waits(view, placement)),
+            lacks: match plan.because {
+                MoveReason::Lost if view.still_serves(placement) => {
+                    Some("it still accepts connections on a published port".to_owned())
+                }
+                MoveReason::Lost | MoveReason::Planned => {
+                    image_left_behind(view, plan, placement, &spec.image)
+                }
+            },
+        }
+    }
+}
+
+/// The reason why a container does not move by itself.
+fn why_not_by_itself(
+    placement: &Placement,
+    is_running: bool,
+    setting: OnNodeLoss,
+) -> Option<String> {
+    if placement.moves(setting) || (placement.is_of_task() && is_running) {
+        return None;
+    }
+    let why = match placement.if_lost {
+        _ if !is_running => "it does not run",
+        IfLost { asked: Some(_), .. } => "its label says hold",
+        IfLost { restarts: true, .. } if setting == OnNodeLoss::Hold => {
+            "the setting on-node-loss says hold"
+        }
+        // It was started a moment ago.
+        IfLost { restarts: true, .. } => return None,
+        _ => "it has no restart policy",
+    };
+    Some(why.to_owned())
+}
+
+/// The reason why a container cannot get its image on another node. `name` is the image's name in the create request.
+fn image_left_behind(
+    view: &View<'_>,
+    plan: &NodeLossPlan,
+    placement: &Placement,
+    name: &str,
+) -> Option<String> {
+    let seen = placement.container.and_then(|id| view.inventory.get(&id));
+    let seen = seen.and_then(|seen| seen.image());
+    let name = match &seen {
+        Some((observed, _)) if name.is_empty() => observed.as_str(),
+        _ => name,
+    };
+    let own = view.inventory.node(plan.node);
+    let id = seen.as_ref().map(|(_, id)| id).filter(|id| !id.is_empty());
+    let id = id.or_else(|| plan.images.get(&placement.request));
+    let id = id.or_else(|| Some(&own?.images.find(name)?.id))?;
+    // A node that is drained gives its images to those that need them.
+    let is_planned = plan.because == MoveReason::Planned;
+    let sources = || {
+        let up = view.inventory.nodes().filter(|node| node.is_up());
+        up.filter(|node| is_planned || node.info.id != plan.node)
+    };
+    let is_held = |id: &str| sources().any(|node| node.images.with_id(id).is_some());
+    let is_own = is_planned && own.is_some_and(|it| it.is_up() && it.images.with_id(id).is_some());
+    if is_own || sources().next().is_none() || is_held(id) || view.image_ids().all(id).any(is_held)
+    {
+        return None;
+    }
+    if !sources().any(|node| node.images.find(name).is_some()) {
+        return (!is_planned).then(|| {
+            format!("its image {name} is on that node only: `docker pull` or `docker load` it")
+        });
+    }
+    // A service decides which image its next task gets.
+    let must_be_same = !placement.is_of_task() && !view.name_identifies_image(name);
+    must_be_same.then(|| {
+        let digits = id.trim_start_matches("sha256:");
+        let short = digits.get(..12).unwrap_or(digits);
+        format!(
+            "no other node has its image {short}, and {name} is a different image there: `docker load` the original, or recreate the container"
+        )
+    })
+}
+
+/// The pins from networks that were made on engines themselves. Another engine may have one of the same name.
+fn unmanaged_networks(view: &View<'_>, placement: &Placement, references: &[String]) -> Vec<Pin> {
+    let references = references.iter();
+    let unmanaged = references.filter(|one| view.promised_network(placement, one).is_none());
+    let pin = |reference: &String| match view.has_unlisted_network(placement, reference) {
+        true => Some(Pin {
+            nodes: BTreeSet::from([placement.node]),
+            why: format!(
+                "network {reference}, which is on {}",
+                view.node_name(placement.node)
+            ),
+        }),
+        false => view.unmanaged_network_pin(reference),
+    };
+    unmanaged.filter_map(pin).collect()
+}
+
+/// A message about a network of the container that somebody wants on its node.
+fn pinned_network(view: &View<'_>, placement: &Placement) -> Option<String> {
+    let networks = placement.networks.iter();
+    let mut known = networks.filter_map(|id| view.cluster.network(*id));
+    let pinned = known.find(|network| network.pinned)?;
+    Some(format!(
+        "its network {} was made for that node only",
+        pinned.name
+    ))
+}
+
+/// The names of the needed containers that would move along, and a message about one that would not.
+fn needed_there(
+    view: &View<'_>,
+    references: &[String],
+    node: NodeId,
+) -> (Vec<String>, Option<String>) {
+    let (mut needs, mut missing) = (Vec::new(), None);
+    for reference in references {
+        let seen = view.needed(reference).ok().flatten();
+        let placement = match &seen {
+            Some(seen) => view.cluster.placement_of(seen.id),
+            // It may be on its way to this node.
+            None => view
+                .cluster
+                .placement_named(Realm::DEFAULT, reference)
+                .or_else(|| view.cluster.placement_that_had(reference)),
+        };
+        let why = match (placement.filter(|placement| placement.node == node), seen) {
+            (Some(placement), _) if placement.holds_resources => {
+                needs.push(placement.name.clone());
+                continue;
+            }
+            (Some(placement), _) => format!("{}, which does not run", placement.name),
+            (None, Some(seen)) if seen.host.id == node => {
+                format!("{}, which was made on that node itself", seen.name())
+            }
+            (None, Some(seen)) => format!("{}, which is on another node", seen.name()),
+            (None, None) => format!("{reference}, which is gone"),
+        };
+        missing = Some(format!("it needs {why}"));
+    }
+    (needs, missing)
+}
+
+/// The networks of one host, which keep containers together. Those that cross hosts do not.
+pub(crate) fn one_host(
+    view: &View<'_>,
+    networks: impl IntoIterator<Item = NetworkId>,
+) -> Vec<NetworkId> {
+    let crosses_hosts = |id| {
+        let network = view.cluster.network(id);
+        network.is_some_and(|network| network.crosses_hosts())
+    };
+    networks
+        .into_iter()
+        .filter(|id| !crosses_hosts(*id))
+        .collect()
+}

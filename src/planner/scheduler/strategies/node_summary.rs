@@ -1,0 +1,45 @@
+//! A small summary of a node for every decision. Thousands of them fit into the processor's cache.
+//!
+//! **Invariant**: the summary follows from the [`Candidate`] alone.
+
+use flotilla_model::{NodeId, Resources};
+
+use crate::scheduler::Candidate;
+use crate::scheduler::filters::{ready, slots};
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct NodeSummary {
+    pub(crate) node: NodeId,
+    pub(crate) free: Resources,
+    pub(crate) capacity: Resources,
+    pub(crate) containers: u32,
+    /// The node is ready and has a free slot.
+    pub(crate) takes_work: bool,
+    /// Others are preferred to the node, however much room it has.
+    pub(crate) is_doubtful: bool,
+    pub(crate) has_image: bool,
+}
+
+impl NodeSummary {
+    pub(crate) fn of(node: &Candidate) -> Self {
+        Self {
+            node: node.node,
+            free: node.free(),
+            capacity: node.capacity,
+            containers: node.containers,
+            takes_work: ready::passes(node) && slots::passes(node),
+            is_doubtful: node.is_doubtful(),
+            has_image: node.has_image,
+        }
+    }
+
+    /// Returns true if the node has enough CPU and memory. Other filters may still reject it.
+    pub(crate) fn has_room(&self, claim: Resources) -> bool {
+        self.takes_work && claim.fits_in(self.free)
+    }
+
+    /// The CPU and memory that would be left after placing.
+    pub(crate) fn left(&self, claim: Resources) -> Resources {
+        self.free.saturating_sub(claim)
+    }
+}

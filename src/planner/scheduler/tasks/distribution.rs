@@ -1,0 +1,195 @@
+//! Spreads the tasks of a service: over the values of labels if it has placement preferences, then over nodes.
+//!
+//! **Invariant**: a fuller branch gets a task only if no node of an emptier one has room.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api_compat::constraint::Key;
+use api_compat::swarm::task_spec::Placement;
+use flotilla_model::NodeId;
+
+use crate::scheduler::filters::constraints;
+use crate::view::View;
+
+/// The values of a node's labels, in the order of the preferences. A missing label is a branch of its own.
+type Branch = Vec<String>;
+
+impl View<'_> {
+    /// The nodes to leave out for the next task of a service, attempt by attempt: at first all but the emptiest, in the end none.
+    /// `counts` has the number of its tasks on each node. The node `last` comes last.
+    pub fn fuller_nodes(
+        &self,
+        wishes: &Placement,
+        counts: &BTreeMap<NodeId, u64>,
+        last: Option<NodeId>,
+    ) -> Vec<BTreeSet<NodeId>> {
+        let keys: Vec<_> = wishes.spread_keys().collect();
+        let nodes = self.cluster.nodes().map(|node| node.id);
+        let branches = nodes.map(|node| (node, self.branch(node, &keys)));
+        fuller(&branches.collect(), counts, last)
+    }
+
+    fn branch(&self, node: NodeId, keys: &[Key]) -> Branch {
+        if keys.is_empty() {
+            return Branch::new();
+        }
+        let candidate = self.candidate(node);
+        let label = |key| {
+            let node = candidate.as_ref()?;
+            constraints::label(key, node).cloned()
+        };
+        keys.iter()
+            .map(|key| label(key).unwrap_or_default())
+            .collect()
+    }
+}
+
+/// The number of a service's tasks in each branch and on each node, to judge moves by.
+#[derive(Debug)]
+pub struct Distribution<'a> {
+    view: &'a View<'a>,
+    keys: Vec<Key>,
+    in_branch: BTreeMap<Branch, u64>,
+    on_node: BTreeMap<NodeId, u64>,
+}
+
+impl<'a> Distribution<'a> {
+    /// A distribution without tasks, for a service with these placement preferences.
+    pub fn new(view: &'a View<'a>, placement: &Placement) -> Self {
+        Self {
+            view,
+            keys: placement.spread_keys().collect(),
+            in_branch: BTreeMap::new(),
+            on_node: BTreeMap::new(),
+        }
+    }
+
+    /// Counts a task on this node.
+    pub fn add(&mut self, node: NodeId) {
+        self.change(node, 1);
+    }
+
+    /// Moves a task from one node to another.
+    pub fn shift(&mut self, from: NodeId, to: NodeId) {
+        self.change(from, -1);
+        self.change(to, 1);
+    }
+
+    /// The number of tasks on this node.
+    pub fn count_on(&self, node: NodeId) -> u64 {
+        self.on_node.get(&node).copied().unwrap_or_default()
+    }
+
+    /// Returns true if the scheduler would strictly prefer `to` for a task that is on `from`.
+    pub fn is_improved_by(&mut self, from: NodeId, to: NodeId) -> bool {
+        self.change(from, -1);
+        let is_better = self.load(to) < self.load(from);
+        self.change(from, 1);
+        is_better
+    }
+
+    /// The counts from the outermost branch to the node itself.
+    fn load(&self, node: NodeId) -> Vec<u64> {
+        let branch = self.view.branch(node, &self.keys);
+        let counts = (1..=branch.len()).map(|depth| self.in_branch.get(&branch[..depth]));
+        let counts = counts.map(|count| count.copied().unwrap_or_default());
+        counts.chain([self.count_on(node)]).collect()
+    }
+
+    fn change(&mut self, node: NodeId, by: i64) {
+        let branch = self.view.branch(node, &self.keys);
+        for depth in 1..=branch.len() {
+            let count = self.in_branch.entry(branch[..depth].to_vec()).or_default();
+            *count = count.saturating_add_signed(by);
+        }
+        let count = self.on_node.entry(node).or_default();
+        *count = count.saturating_add_signed(by);
+    }
+}
+
+fn fuller(
+    branches: &BTreeMap<NodeId, Branch>,
+    counts: &BTreeMap<NodeId, u64>,
+    last: Option<NodeId>,
+) -> Vec<BTreeSet<NodeId>> {
+    let count = |node: &NodeId| counts.get(node).copied().unwrap_or_default();
+    let mut in_branch: BTreeMap<&[String], u64> = BTreeMap::new();
+    for (node, branch) in branches {
+        for depth in 1..=branch.len() {
+            *in_branch.entry(&branch[..depth]).or_default() += count(node);
+        }
+    }
+    // Compared from left to right: the outermost branch first, the node itself in the end.
+    let load = |node: NodeId, branch: &Branch| {
+        let mut load = vec![u64::from(last == Some(node))];
+        load.extend((1..=branch.len()).map(|depth| in_branch[&branch[..depth]]));
+        load.push(count(&node));
+        load
+    };
+    let loads: Vec<_> = branches
+        .iter()
+        .map(|(node, branch)| (*node, load(*node, branch)))
+        .collect();
+    let levels: BTreeSet<_> = loads.iter().map(|(_, load)| load).collect();
+    let above = |level| {
+        let above = loads.iter().filter(|(_, load)| load > level);
+        above.map(|(node, _)| *node).collect()
+    };
+    levels.into_iter().map(above).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(number: u8) -> NodeId {
+        NodeId::from_bytes([number; 16])
+    }
+
+    /// The order in which nodes get tasks, each with its branch and its tasks so far.
+    fn order(nodes: &[(&str, u64)], last: Option<u8>, tasks: usize) -> Vec<u8> {
+        let numbered = (1..).zip(nodes);
+        let branches = numbered.clone().map(|(number, (branch, _))| {
+            let branch = branch.split_terminator('/').map(str::to_owned).collect();
+            (node(number), branch)
+        });
+        let branches = branches.collect();
+        let mut counts: BTreeMap<_, _> = numbered
+            .map(|(number, (_, count))| (node(number), *count))
+            .collect();
+        let mut order = Vec::new();
+        for _ in 0..tasks {
+            let left_out = fuller(&branches, &counts, last.map(node)).remove(0);
+            let next = (1..).find(|number| !left_out.contains(&node(*number)));
+            let next = next.expect("the emptiest node");
+            *counts.entry(node(next)).or_default() += 1;
+            order.push(next);
+        }
+        order
+    }
+
+    #[test]
+    fn tasks_go_where_the_service_has_the_fewest() {
+        assert_eq!(order(&[("", 0), ("", 0), ("", 0)], None, 4), [1, 2, 3, 1]);
+        assert_eq!(order(&[("", 2), ("", 0), ("", 1)], None, 3), [2, 2, 3]);
+        // The node that refused the last one gets the next one only if there is no other.
+        assert_eq!(order(&[("", 0), ("", 5)], Some(1), 2), [2, 2]);
+        assert_eq!(order(&[("", 0)], Some(1), 1), [1]);
+    }
+
+    #[test]
+    fn preferences_even_out_branches_before_nodes() {
+        let zones = [("a", 0), ("a", 0), ("a", 0), ("b", 0)];
+        assert_eq!(order(&zones, None, 6), [1, 4, 2, 4, 3, 4]);
+        let racks = [("a/1", 0), ("a/1", 0), ("a/2", 0), ("b/1", 0)];
+        assert_eq!(order(&racks, None, 6), [1, 4, 3, 4, 2, 4]);
+    }
+
+    #[test]
+    fn in_the_end_every_node_will_do() {
+        let branches = [(node(1), vec![]), (node(2), vec![])].into();
+        let counts = [(node(1), 1)].into();
+        let left_out = fuller(&branches, &counts, None);
+        assert_eq!(left_out, [BTreeSet::from([node(1)]), BTreeSet::new()]);
+    }
+}

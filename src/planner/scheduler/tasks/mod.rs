@@ -1,0 +1,9 @@
+//! Scheduling rules that apply only to service tasks.
+
+pub(crate) mod distribution;
+pub(crate) mod eligibility;
+pub(crate) mod pending;
+pub(crate) mod ports;
+pub(crate) mod scale_up;
+pub(crate) mod sockets;
+pub(crate) mod volumes;

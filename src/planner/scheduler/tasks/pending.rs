@@ -1,0 +1,343 @@
+//! Chooses the node for a task of a service: by the rules for any other container, on the node with the fewest of its kind.
+//!
+//! **Invariant**: the answer follows from the arguments alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use api_compat::ApiVersion;
+use api_compat::create::{Body, Create, Wanted};
+use api_compat::error::ApiError;
+use api_compat::features::Feature;
+use api_compat::policies::Policies;
+use api_compat::query::Query;
+use api_compat::swarm::container_body::{NodeFacts, TaskContext, create_body};
+use api_compat::swarm::service_spec::{PortConfig, PublishMode, ServiceSpec};
+use api_compat::swarm::task_files;
+use api_compat::swarm::task_state::TaskState;
+use flotilla_model::{
+    Caller, IfLost, NodeId, RequestId, Service, ServiceId, Slot, Strategy, Task, TaskId,
+};
+use flotilla_state::{Cluster, Reservation};
+
+use super::volumes::with_own_volumes;
+use crate::scheduler::{CreateOrder, Pin, Random, Scheduler, Unplaceable, constraints};
+use crate::view::{Image, View, with_ingress_network};
+
+const NEEDS_RESERVE: &str = "autoscaling has added it, and with it the pool could not lose any one node: it waits for more room";
+
+/// A task that needs a node.
+#[derive(Debug)]
+pub struct Waiting {
+    /// Its service.
+    pub service: Arc<Service>,
+    /// The task.
+    pub task: Arc<Task>,
+    /// The spec that it is made from.
+    pub spec: ServiceSpec,
+    /// The spec as sent.
+    text: String,
+    /// True if it waits rather than use the room that is kept for a lost node.
+    pub(crate) spares_reserve: bool,
+}
+
+impl Scheduler {
+    /// Chooses a node for a task. Returns the reservation, which has no recipe yet, and the body of the create on that node.
+    pub fn place_task(
+        &mut self,
+        view: &View<'_>,
+        waiting: &Waiting,
+        image: Option<&Image>,
+        (request, caller): (RequestId, &Caller),
+        random: &Random<'_>,
+    ) -> Result<(Reservation, Vec<u8>), Unplaceable> {
+        let draft = waiting.draft()?;
+        let draft = Body::parse(&draft).map_err(conflict)?;
+        let wanted = waiting.claims(draft.read().map_err(conflict)?);
+        let policies = Policies {
+            constraints: constraints(&waiting.spec.task.placement),
+            ..Policies::default()
+        };
+        let name = waiting.name();
+        let order = CreateOrder {
+            name: Some(name.clone()),
+            wanted: &wanted,
+            policies: &policies,
+            strategy: None,
+            features: waiting.features(),
+            body: &[],
+            pins: waiting.pins(view, &wanted),
+            paths_must_exist: false,
+            query: Query::default(),
+            version: ApiVersion::MAX,
+            caller: caller.clone(),
+            request,
+            is_repeated: false,
+        };
+        let named = (request, &*name);
+        let attempts = view.managers_first(&waiting.spec, waiting.fuller_nodes(view));
+        let has_reserve = waiting.service.spec.autoscaled().is_some() && self.can_lose_any(view);
+        if has_reserve
+            && let Some(choice) = self.place_safely(view, &order, image, &attempts, named, random)
+        {
+            return waiting.on_node(view, choice.reservation(view, &order, named, None));
+        }
+        let mut refused = Unplaceable::Conflict("the cluster has no nodes".to_owned());
+        for not_on in attempts {
+            match self.place_with_headroom(view, &order, image, &not_on, named, random) {
+                Ok(_) if has_reserve && waiting.spares_reserve => {
+                    return Err(Unplaceable::Conflict(NEEDS_RESERVE.to_owned()));
+                }
+                Ok((choice, _)) => {
+                    return waiting.on_node(view, choice.reservation(view, &order, named, None));
+                }
+                Err(why) => refused = why,
+            }
+        }
+        Err(refused)
+    }
+}
+
+impl Waiting {
+    /// The task, if it still needs a node.
+    pub fn find(cluster: &Cluster, service: ServiceId, task: TaskId) -> Option<Self> {
+        let task = cluster
+            .task(service, task)
+            .filter(|task| task.is_waiting())?;
+        let text = cluster.spec_of(task)?;
+        let service = cluster.service(service)?;
+        Some(Self {
+            service: Arc::clone(service),
+            spares_reserve: is_growth(cluster, service, task),
+            task: Arc::clone(task),
+            spec: ServiceSpec::parse(text).ok()?,
+            text: text.to_owned(),
+        })
+    }
+
+    /// The task that has this one's id now, if it needs a node and has the same spec. It may belong to another slot: a task
+    /// whose commit fails passes its id to the next one of its service.
+    pub fn refreshed(&self, cluster: &Cluster) -> Option<Self> {
+        let now = Self::find(cluster, self.service.id, self.task.id);
+        now.filter(|now| now.text == self.text)
+    }
+
+    /// The body of the create before a node is known. Fails if the task can never run.
+    pub fn draft(&self) -> Result<Vec<u8>, Unplaceable> {
+        self.body(NodeFacts::default())
+    }
+
+    /// Returns true if no user asked for the task: it replaces one of the same spec, or autoscaling has added it.
+    pub fn is_automatic(&self, cluster: &Cluster) -> bool {
+        let task = &self.task;
+        let earlier = cluster.tasks_in(task.service, task.slot);
+        let earlier = earlier.filter(|other| other.number < task.number);
+        let revision = |task: &Task| (task.spec_version, task.job_iteration);
+        match earlier.max_by_key(|other| other.number) {
+            Some(previous) => revision(previous) == revision(task),
+            None => {
+                let scaling = self.service.spec.autoscaled();
+                task.attempts.all > 0 || scaling.is_some_and(|scaling| !scaling.why.is_empty())
+            }
+        }
+    }
+
+    /// The body of the container's create.
+    fn body(&self, node: NodeFacts<'_>) -> Result<Vec<u8>, Unplaceable> {
+        let body = self.with_context(node, create_body);
+        let body = body.map_err(|rejected| Unplaceable::Conflict(rejected.0))?;
+        let own = match self.task.slot {
+            Slot::OnNode(_) => with_own_volumes(&body),
+            Slot::Replica(_) => None,
+        };
+        Ok(own.unwrap_or(body))
+    }
+
+    fn name(&self) -> String {
+        let node = match self.task.slot {
+            Slot::OnNode(node) => node.to_string(),
+            Slot::Replica(_) => String::new(),
+        };
+        let facts = NodeFacts {
+            id: &node,
+            ..NodeFacts::default()
+        };
+        self.with_context(facts, |task| task.name())
+    }
+
+    /// The published ports, with the numbers that the cluster has chosen for the current spec.
+    fn ports(&self) -> Vec<PortConfig> {
+        let current = &self.service.spec;
+        let is_current = current.version == self.task.spec_version;
+        let chosen = current.ports.iter().filter(|_| is_current);
+        let mut ports = self.spec.ports.clone();
+        for (port, chosen) in ports.iter_mut().zip(chosen) {
+            port.published = chosen.published;
+        }
+        ports
+    }
+
+    fn with_context<T>(&self, node: NodeFacts<'_>, write: impl FnOnce(&TaskContext<'_>) -> T) -> T {
+        let [service_id, task_id] = [self.service.id.to_string(), self.task.id.to_string()];
+        write(&TaskContext {
+            spec: &self.text,
+            ports: &self.ports(),
+            service_id: &service_id,
+            service_name: &self.service.name,
+            task_id: &task_id,
+            slot: match self.task.slot {
+                Slot::Replica(number) => Some(number),
+                Slot::OnNode(_) => None,
+            },
+            node,
+            generic: &BTreeMap::new(),
+        })
+    }
+
+    /// What the container claims: what its service reserves, not its limits. The engine chooses the ports to which the entry
+    /// point leads.
+    fn claims<'a>(&self, mut wanted: Create<'a>) -> Create<'a> {
+        let resources = &self.spec.task.resources;
+        wanted.claim.cpu_nanos = resources.reserved_cpu_nanos;
+        wanted.claim.memory_bytes = resources.reserved_memory_bytes;
+        let is_ingress = |private: u16| {
+            let mut ports = self.spec.ports.iter();
+            ports.any(|port| port.mode == PublishMode::Ingress && port.target == private)
+        };
+        wanted
+            .host_ports
+            .retain(|port| port.wanted != Wanted::Random || !is_ingress(port.private));
+        wanted
+    }
+
+    /// Makes a reservation the task's own, and returns it with the body of the create on its node.
+    fn on_node(
+        &self,
+        view: &View<'_>,
+        mut reserved: Reservation,
+    ) -> Result<(Reservation, Vec<u8>), Unplaceable> {
+        let body = with_node_facts(view, reserved.node, |facts| self.body(facts))?;
+        let body = with_ingress_network(body, view.cluster, &self.spec);
+        // Names of volumes may have the node's name in them, which the draft did not know.
+        let there = Body::parse(&body).map_err(conflict)?;
+        let there = there.read().map_err(conflict)?;
+        let volumes = there.volumes.iter();
+        reserved.volumes = volumes.map(|one| one.name.to_string()).collect();
+        reserved.new_volumes = view.new_volumes(&there, reserved.node);
+        reserved.owner = self.task.owner();
+        reserved.if_lost = IfLost::default();
+        Ok((reserved, body))
+    }
+
+    /// What the task's engine must be able to do.
+    fn features(&self) -> Vec<Feature> {
+        let files = Feature {
+            field: "a service with secrets or configs",
+            since: task_files::SINCE,
+        };
+        has_files(&self.spec).then_some(files).into_iter().collect()
+    }
+
+    /// Ties that follow from the service.
+    fn pins(&self, view: &View<'_>, wanted: &Create<'_>) -> Vec<Pin> {
+        let wishes = &self.spec.task.placement;
+        let mut pins = Vec::new();
+        if let Slot::OnNode(node) = self.task.slot {
+            pins.push(Pin {
+                nodes: BTreeSet::from([node]),
+                why: format!("the task's place, which is on {}", view.node_name(node)),
+            });
+        }
+        if let Some(node) = self.task.respread_target() {
+            pins.push(Pin {
+                nodes: BTreeSet::from([node]),
+                why: format!("the task's return to {}", view.node_name(node)),
+            });
+        }
+        let nodes = || view.cluster.nodes().map(|node| node.id);
+        if !wishes.platforms.is_empty() {
+            let unfit = view.unfit_for(wishes);
+            pins.push(Pin {
+                nodes: nodes().filter(|node| !unfit.contains(node)).collect(),
+                why: "the platforms of the image".to_owned(),
+            });
+        }
+        let most = wishes.max_replicas_per_node;
+        if most > 0 {
+            let counts = self.counts(view);
+            let has_room = |node: &NodeId| counts.get(node).is_none_or(|count| *count < most);
+            pins.push(Pin {
+                nodes: nodes().filter(has_room).collect(),
+                why: format!("the service's limit of {most} tasks on each node"),
+            });
+        }
+        pins.extend(view.host_port_pins(&self.task, wanted));
+        pins
+    }
+
+    /// The number of the service's live tasks on each node, without those that this one replaces.
+    fn counts(&self, view: &View<'_>) -> BTreeMap<NodeId, u64> {
+        let mut counts = view.cluster.live_tasks_by_node(self.service.id);
+        let same_slot = view.cluster.tasks_in(self.service.id, self.task.slot);
+        let replaced = same_slot.filter(|task| task.is_live());
+        for node in replaced.filter_map(|task| task.node) {
+            counts.entry(node).and_modify(|count| *count -= 1);
+        }
+        // The tasks of a lost node stay live until their replacements are ready, but do not serve.
+        counts.retain(|node, _| !view.cluster.is_down(*node));
+        counts
+    }
+
+    /// The nodes to leave out, attempt by attempt. One that refused the slot's last task comes last.
+    fn fuller_nodes(&self, view: &View<'_>) -> Vec<BTreeSet<NodeId>> {
+        if view.policy().strategy == Strategy::Binpack {
+            return vec![BTreeSet::new()];
+        }
+        let same_slot = view.cluster.tasks_in(self.service.id, self.task.slot);
+        let last = same_slot
+            .filter(|task| task.has_ended())
+            .max_by_key(|task| task.number);
+        let refused = last.filter(|last| last.state == TaskState::Rejected);
+        let refused = refused.and_then(|task| task.node);
+        view.fuller_nodes(&self.spec.task.placement, &self.counts(view), refused)
+    }
+}
+
+/// Returns true if autoscaling has added the task. It saw room for it, but others may have taken that since, or have been placed in
+/// another order. A task that replaces another one is no growth, nor is one within the range's minimum.
+fn is_growth(cluster: &Cluster, service: &Service, task: &Task) -> bool {
+    let Some(scaling) = service.spec.autoscaled().filter(|it| !it.why.is_empty()) else {
+        return false;
+    };
+    let tasks = cluster.tasks_of(service.id);
+    let placed = tasks.filter(|one| one.node.is_some() && one.desired != TaskState::Remove);
+    let slots: BTreeSet<_> = placed.map(|one| one.slot).collect();
+    !slots.contains(&task.slot) && slots.len() as u64 >= scaling.min
+}
+
+/// Does something with what templates can read of a node.
+pub fn with_node_facts<T>(
+    view: &View<'_>,
+    node: NodeId,
+    write: impl FnOnce(NodeFacts<'_>) -> T,
+) -> T {
+    let known = view.cluster.node(node).and_then(|node| node.engine.clone());
+    let seen = view.inventory.node(node);
+    write(NodeFacts {
+        id: &node.to_string(),
+        hostname: seen.map_or("", |seen| &seen.facts.hostname),
+        architecture: known.as_ref().map_or("", |known| &known.platform.arch),
+        os: known.as_ref().map_or("", |known| &known.platform.os),
+        address: seen.and_then(|seen| seen.info.address.as_deref()?.parse().ok()),
+    })
+}
+
+/// Returns true if the tasks of a service get secrets or configs.
+pub fn has_files(spec: &ServiceSpec) -> bool {
+    let container = &spec.task.container;
+    !container.secrets.is_empty() || !container.configs.is_empty()
+}
+
+fn conflict(error: ApiError) -> Unplaceable {
+    Unplaceable::Conflict(error.message)
+}

@@ -1,0 +1,61 @@
+//! Keeps a task off the nodes where one of its host ports is in use.
+//!
+//! A plain container may be created on such a node, because its client decides when to start it. A task starts by itself: it would
+//! fail again and again, and take the port as soon as its holder restarts.
+
+use std::collections::BTreeSet;
+
+use api_compat::create::Create;
+use flotilla_model::{NodeId, PortOrigin, PublishedPort, Task};
+
+use crate::scheduler::Pin;
+use crate::scheduler::ports::host::port_claims;
+use crate::scheduler::ports::ingress::can_be_shared;
+use crate::view::View;
+
+/// Limit for the containers that a message names.
+const NAMED: usize = 3;
+
+impl View<'_> {
+    /// One pin for each host port of the task that is in use on some node. Earlier tasks of its slot do not count, so that an
+    /// update creates the new container before it stops the old one.
+    pub(crate) fn host_port_pins(&self, task: &Task, wanted: &Create<'_>) -> Vec<Pin> {
+        port_claims(wanted)
+            .iter()
+            .filter(|claim| claim.origin == PortOrigin::Asked && !can_be_shared(claim))
+            .filter_map(|claim| self.host_port_pin(task, &claim.port))
+            .collect()
+    }
+
+    fn host_port_pin(&self, task: &Task, port: &PublishedPort) -> Option<Pin> {
+        let same_slot = self.cluster.tasks_in(task.service, task.slot);
+        let replaced: BTreeSet<_> = same_slot
+            .filter_map(|task| Some(&self.placement_of_task(task)?.name))
+            .collect();
+        let (mut nodes, mut holders) = (BTreeSet::new(), BTreeSet::new());
+        for node in self.cluster.nodes() {
+            let mut users = self.port_users(node.id, port);
+            match users.find(|name| !replaced.contains(name)) {
+                Some(holder) => holders.insert(holder),
+                None => nodes.insert(node.id),
+            };
+        }
+        let others = match holders.len() {
+            0 => return None,
+            1..=NAMED => String::new(),
+            all => format!(" and {} more", all - NAMED),
+        };
+        let names: Vec<_> = holders.into_iter().take(NAMED).collect();
+        let why = format!("host port {port} (in use by {}{others})", names.join(", "));
+        Some(Pin { nodes, why })
+    }
+
+    /// The names of the container that has reserved the port on the node, and of the one that publishes it there.
+    fn port_users(&self, node: NodeId, port: &PublishedPort) -> impl Iterator<Item = String> {
+        let hold = self.cluster.ports().holder_on(node, port);
+        let reserved = hold.and_then(|hold| self.cluster.placement(hold.request));
+        let published = self.inventory.publisher(&node, port);
+        let reserved = reserved.map(|placement| placement.name.clone());
+        reserved.into_iter().chain(published.map(|it| it.name()))
+    }
+}

@@ -1,0 +1,152 @@
+//! Finds out how many more replicas have room, by placing them in a copy of the state.
+//!
+//! **Invariant**: if the copy could lose any one node before a replica was added, it can do so afterwards.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api_compat::swarm::task_state::TaskState;
+use flotilla_model::{Attempts, Caller, NodeId, RequestId, ServiceId, Slot, TaskId};
+use flotilla_state::{Cluster, Command, Envelope, TaskStep};
+
+use crate::scheduler::{Random, Scheduler, Waiting};
+use crate::view::{Image, View};
+
+/// The cluster as it would be with more replicas. Its methods take only the observations from their view.
+#[derive(Debug)]
+pub struct MoreReplicas {
+    cluster: Arc<Cluster>,
+    scheduler: Scheduler,
+    caller: Caller,
+    tried: u128,
+}
+
+impl MoreReplicas {
+    /// Begins with this state.
+    pub fn new(cluster: Arc<Cluster>, caller: Caller) -> Self {
+        Self {
+            cluster,
+            scheduler: Scheduler::default(),
+            caller,
+            tried: 0,
+        }
+    }
+
+    /// Returns true if the cluster could lose any one node.
+    pub fn has_reserve(&mut self, view: &View<'_>) -> bool {
+        self.scheduler.can_lose_any(&with(view, &self.cluster))
+    }
+
+    /// The slots of a service that have their room.
+    pub fn placed(&self, service: ServiceId) -> BTreeSet<Slot> {
+        let tasks = self.cluster.tasks_of(service);
+        let placed = tasks.filter(|task| task.is_live() && task.request.is_some());
+        placed.map(|task| task.slot).collect()
+    }
+
+    /// Adds a replica that the service may do without. The error says why it has to.
+    pub fn add(
+        &mut self,
+        view: &View<'_>,
+        service: ServiceId,
+        image: Option<&Image>,
+    ) -> Result<(), String> {
+        let (cluster, mut waiting) = self.with_task(service).ok_or("the service is gone")?;
+        // The reserve is checked below, where the node at risk is known.
+        waiting.spares_reserve = false;
+        let next = self.with_place(view, &cluster, &waiting, image);
+        let next = next.map_err(|why| format!("one more would not fit: {why}"))?;
+        if let Some(node) = self.endangered(view, &next) {
+            let node = view.node_name(node);
+            return Err(format!(
+                "one more would leave no room for what runs on {node}"
+            ));
+        }
+        self.cluster = next;
+        Ok(())
+    }
+
+    /// Adds a replica that is promised already. Returns false if it fits nowhere.
+    pub fn add_promised(
+        &mut self,
+        view: &View<'_>,
+        service: ServiceId,
+        image: Option<&Image>,
+    ) -> bool {
+        let Some((cluster, waiting)) = self.with_task(service) else {
+            return false;
+        };
+        let next = self.with_place(view, &cluster, &waiting, image);
+        next.map(|next| self.cluster = next).is_ok()
+    }
+
+    fn endangered(&mut self, view: &View<'_>, next: &Arc<Cluster>) -> Option<NodeId> {
+        let first = *self.scheduler.at_risk(&with(view, next)).first()?;
+        self.has_reserve(view).then_some(first)
+    }
+
+    fn with_place(
+        &mut self,
+        view: &View<'_>,
+        cluster: &Arc<Cluster>,
+        waiting: &Waiting,
+        image: Option<&Image>,
+    ) -> Result<Arc<Cluster>, String> {
+        let view = with(view, cluster);
+        let random = Random {
+            number: 0,
+            is_port_avoided: &|_, _| false,
+        };
+        self.scheduler.refresh(&view, BTreeSet::new());
+        let by = (self.request(), &self.caller);
+        let placed = self
+            .scheduler
+            .place_task(&view, waiting, image, by, &random);
+        let (reservation, _) = placed.map_err(|why| why.to_string())?;
+        self.applied(cluster, Command::Reserve(reservation))
+    }
+
+    fn with_task(&mut self, service: ServiceId) -> Option<(Arc<Cluster>, Waiting)> {
+        self.tried += 1;
+        let (made, placed) = (
+            self.cluster.service(service)?.tasks_made,
+            self.placed(service),
+        );
+        let steps = vec![TaskStep::Add {
+            slot: (1..)
+                .map(Slot::Replica)
+                .find(|slot| !placed.contains(slot))?,
+            desired: TaskState::Running,
+            not_before: None,
+            attempts: Attempts::default(),
+            moved: None,
+        }];
+        let cluster = self
+            .applied(
+                &self.cluster,
+                Command::StepTasks {
+                    service,
+                    made,
+                    steps,
+                },
+            )
+            .ok()?;
+        let waiting = Waiting::find(&cluster, service, TaskId::nth(service, made + 1))?;
+        Some((cluster, waiting))
+    }
+
+    fn applied(&self, cluster: &Cluster, command: Command) -> Result<Arc<Cluster>, String> {
+        let envelope = Envelope::new(self.request(), self.caller.clone(), cluster.now(), command);
+        let mut next = cluster.clone();
+        next.apply(envelope).map_err(|why| why.to_string())?;
+        Ok(Arc::new(next))
+    }
+
+    fn request(&self) -> RequestId {
+        RequestId::from_bytes(self.tried.to_be_bytes())
+    }
+}
+
+fn with<'a>(view: &View<'a>, cluster: &'a Arc<Cluster>) -> View<'a> {
+    View { cluster, ..*view }
+}
