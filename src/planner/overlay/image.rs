@@ -14,7 +14,6 @@ const REPOSITORY: &str = "flotilla-switch";
 const FILE: &str = "flotilla-switch";
 /// Number of bytes of the hash in the tag.
 const HASH: usize = 8;
-const BLOCK: usize = 512;
 
 /// The image as an engine imports it.
 #[derive(Clone, PartialEq, Eq)]
@@ -121,33 +120,25 @@ fn architecture(program: &[u8]) -> Option<&'static str> {
 
 /// A tar archive with one program.
 fn archive(name: &str, program: &[u8]) -> Vec<u8> {
-    let mut head = [0; BLOCK];
-    let mut put =
-        |at: usize, text: &str| head[at..at + text.len()].copy_from_slice(text.as_bytes());
-    put(0, name);
-    put(100, "0000755");
-    put(108, "0000000");
-    put(116, "0000000");
-    put(124, &format!("{:011o}", program.len()));
-    put(136, "00000000000");
-    // The sum counts its own field as spaces.
-    put(148, "        ");
-    put(156, "0");
-    put(257, "ustar\0");
-    put(263, "00");
-    let sum: u32 = head.iter().map(|byte| u32::from(*byte)).sum();
-    head[148..155].copy_from_slice(format!("{sum:06o}\0").as_bytes());
-    let length = BLOCK + program.len().next_multiple_of(BLOCK) + 2 * BLOCK;
-    let mut all = Vec::with_capacity(length);
-    all.extend_from_slice(&head);
-    all.extend_from_slice(program);
-    all.resize(length, 0);
-    all
+    let mut header = tar::Header::new_ustar();
+    header.set_entry_type(tar::EntryType::Regular);
+    header.set_mode(0o755);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_mtime(0);
+    header.set_size(program.len() as u64);
+    let mut builder = tar::Builder::new(Vec::new());
+    builder
+        .append_data(&mut header, name, program)
+        .expect("the name is a short relative path");
+    builder.into_inner().expect("writing to a Vec cannot fail")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const BLOCK: usize = 512;
 
     #[test]
     fn the_archive_has_whole_blocks_and_a_true_sum() {
