@@ -1,6 +1,6 @@
-//! Says what has happened to nodes, containers and volumes between two states.
+//! Derives history entries for nodes, containers and volumes from two states.
 //!
-//! **Invariant**: the work grows with the changes, not with the number of containers.
+//! **Invariant**: the cost grows with the number of changes, not with the number of containers.
 
 use flotilla_model::{
     Availability, Node, NodeId, NodeStatus, Owner, Placement, RequestId, VolumeMove,
@@ -10,35 +10,36 @@ use flotilla_state::Cluster;
 
 use super::{Entry, Kind, Subject};
 
-/// The entries between two states, causes before their effects. `why_there` has the scheduler's reason for a placement.
+/// Returns the entries between two states, causes first. `placement_reason` looks up the scheduler's reason for a
+/// placement.
 pub fn changes(
     before: &Cluster,
     now: &Cluster,
-    why_there: impl Fn(RequestId) -> Option<String>,
+    placement_reason: impl Fn(RequestId) -> Option<String>,
 ) -> Vec<Entry> {
-    let step = Step { before, now };
+    let diff = StateDiff { before, now };
     let nodes = now.nodes_updated_since(before).into_iter();
-    let mut entries: Vec<_> = nodes.flat_map(|node| step.node(node)).collect();
-    entries.extend(step.services());
+    let mut entries: Vec<_> = nodes.flat_map(|node| diff.node(node)).collect();
+    entries.extend(diff.services());
     let volumes = now.volume_moves_changed_since(before);
-    entries.extend(volumes.filter_map(|one| step.volume_move(one)));
+    entries.extend(volumes.filter_map(|one| diff.volume_move(one)));
     let mut placements: Vec<_> = now.placements_changed_since(before).collect();
     placements.sort_by_key(|one| one.at);
     entries.extend(
         placements
             .iter()
-            .filter_map(|one| step.placement(one, &why_there)),
+            .filter_map(|one| diff.placement(one, &placement_reason)),
     );
     entries
 }
 
 /// Two states of the cluster.
-pub(super) struct Step<'a> {
+pub(super) struct StateDiff<'a> {
     pub(super) before: &'a Cluster,
     pub(super) now: &'a Cluster,
 }
 
-impl Step<'_> {
+impl StateDiff<'_> {
     pub(super) fn entry(&self, kind: Kind, what: &str) -> Entry {
         Entry::new(self.now.now(), kind, what)
     }
@@ -48,7 +49,7 @@ impl Step<'_> {
         node.map_or_else(|| id.to_string(), |node| node.name.to_string())
     }
 
-    /// The reason why work has to leave a node, if it has to.
+    /// Returns why workloads must leave a node, or `None` if they can stay.
     pub(super) fn why_left(&self, id: NodeId) -> Option<String> {
         let name = self.node_name(id);
         let Some(node) = self.now.node(id) else {
@@ -61,8 +62,8 @@ impl Step<'_> {
     }
 
     fn node(&self, id: NodeId) -> Vec<Entry> {
-        let news = match (self.before.node(id), self.now.node(id)) {
-            (Some(old), Some(new)) => node_news(old, new),
+        let events = match (self.before.node(id), self.now.node(id)) {
+            (Some(old), Some(new)) => node_events(old, new),
             (None, _) => vec![("was added", "")],
             (_, None) => vec![("was removed", "")],
         };
@@ -71,13 +72,13 @@ impl Step<'_> {
             let entry = self.entry(Kind::Node, &format!("{name} {what}"));
             entry.because(why).about([Subject::Node(name.clone())])
         };
-        news.into_iter().map(entry).collect()
+        events.into_iter().map(entry).collect()
     }
 
     fn placement(
         &self,
         one: &Placement,
-        why_there: impl Fn(RequestId) -> Option<String>,
+        placement_reason: impl Fn(RequestId) -> Option<String>,
     ) -> Option<Entry> {
         let entry = match (
             self.before.placement(one.request),
@@ -91,7 +92,7 @@ impl Step<'_> {
                 Some(old) if continues(old, one) => return None,
                 _ => self
                     .placed(one)
-                    .because(&why_there(one.request).unwrap_or_default()),
+                    .because(&placement_reason(one.request).unwrap_or_default()),
             },
         };
         Some(entry.about([subject(one), Subject::Node(self.node_name(one.node))]))
@@ -161,11 +162,11 @@ impl Step<'_> {
         if old.is_some_and(|old| !old.is_copying() || one.is_copying()) {
             return None;
         }
-        let asked = self.why_left(one.from).filter(|_| one.is_drain);
-        let asked = asked.unwrap_or_else(|| format!("{} asked for it", one.by));
+        let requested = self.why_left(one.from).filter(|_| one.is_drain);
+        let requested = requested.unwrap_or_else(|| format!("{} asked for it", one.by));
         let (kind, verb, why) = match &one.phase {
-            VolumeMovePhase::Copying => (Kind::Move, "began to move", &asked),
-            VolumeMovePhase::Moved => (Kind::Move, "moved", &asked),
+            VolumeMovePhase::Copying => (Kind::Move, "began to move", &requested),
+            VolumeMovePhase::Moved => (Kind::Move, "moved", &requested),
             VolumeMovePhase::GivenUp { why } | VolumeMovePhase::Failed { why } => {
                 (Kind::Failure, "did not move", why)
             }
@@ -177,12 +178,12 @@ impl Step<'_> {
     }
 }
 
-/// Returns true if `new` is the same container under another request: it moved, or its engine is asked again.
+/// Returns true if `new` is the same container under a new request ID, after a move or a retried create.
 fn continues(old: &Placement, new: &Placement) -> bool {
     old.generation < new.generation || (new.is_made_by_cluster() && old.at == new.at)
 }
 
-/// Returns true if `replacement` was to take the place of `original`, and that move could be cancelled.
+/// Returns true if `replacement` replaces `original` in a cancellable move.
 fn is_original_of(original: &Placement, replacement: &Placement) -> bool {
     let known = replacement.original.as_ref();
     known.is_some_and(|known| known.placement.request == original.request)
@@ -192,8 +193,8 @@ fn subject(placement: &Placement) -> Subject {
     Subject::container(&placement.name, placement.is_of_task())
 }
 
-/// The changes of a node, each with its reason.
-fn node_news<'a>(old: &Node, new: &'a Node) -> Vec<(&'static str, &'a str)> {
+/// Returns the changes of a node, each with its reason.
+fn node_events<'a>(old: &Node, new: &'a Node) -> Vec<(&'static str, &'a str)> {
     let status = match &new.status {
         NodeStatus::Down { reason } if !old.is_down() => Some(("was lost", reason.as_str())),
         NodeStatus::Ready if old.is_down() => Some(("is back", "")),
@@ -204,7 +205,7 @@ fn node_news<'a>(old: &Node, new: &'a Node) -> Vec<(&'static str, &'a str)> {
         Availability::Pause => "is paused",
         Availability::Drain => "is drained",
     };
-    let asked = [
+    let requested = [
         (old.availability != new.availability, availability),
         (old.endpoint != new.endpoint, "has a new endpoint"),
         (
@@ -216,8 +217,8 @@ fn node_news<'a>(old: &Node, new: &'a Node) -> Vec<(&'static str, &'a str)> {
             "is confirmed to be off",
         ),
     ];
-    let asked = asked
+    let requested = requested
         .into_iter()
         .filter_map(|(is_new, what)| is_new.then_some((what, "")));
-    status.into_iter().chain(asked).collect()
+    status.into_iter().chain(requested).collect()
 }

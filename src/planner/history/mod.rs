@@ -1,9 +1,9 @@
-//! The cluster's recent past in words: decisions, moves, updates and losses, each with its reason.
+//! A human-readable log of recent placements, moves, updates and node losses, with their reasons.
 //!
-//! Most entries follow from the difference between two states ([`changes`]), so each manager has them. Other code adds its own
-//! with [`Manager::record`](flotilla_control::Manager::record).
+//! Most entries are derived from the difference between two states ([`changes`]), so every manager has them. The
+//! control layer adds the rest.
 //!
-//! **Invariant**: the history is in memory only and has a limit. Nothing is decided from it.
+//! **Invariant**: the history is bounded and kept only in memory. No decision depends on it.
 
 mod changes;
 mod services;
@@ -18,9 +18,9 @@ use jiff::Timestamp;
 
 pub use changes::changes;
 
-/// The number of entries that are kept of each kind. So a flood of creates does not push out the loss of a node.
-const KEPT: usize = 1000;
-/// Limit for one text. A refusal may name a thousand nodes.
+/// Maximum number of entries per kind, so that a flood of creates cannot evict a node loss.
+const MAX_ENTRIES: usize = 1000;
+/// Maximum length of a text. A refusal may list a thousand nodes.
 const TEXT_BYTES: usize = 600;
 
 /// The kind of an entry.
@@ -34,7 +34,7 @@ pub enum Kind {
     Move,
     /// A service was created, scaled, updated or removed.
     Service,
-    /// A node came, went or was changed.
+    /// A node was added, removed or changed.
     Node,
 }
 
@@ -48,7 +48,7 @@ impl Kind {
         Self::Container,
     ];
 
-    /// The kind in one word.
+    /// Returns the kind in one word.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Container => "container",
@@ -60,7 +60,7 @@ impl Kind {
     }
 }
 
-/// Something that an entry is about. It goes by name, since a container that moves gets a new id.
+/// The object that an entry refers to. Identified by name, because a rescheduled container gets a new ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
     /// A container, or all tasks of one slot, such as `web.1`.
@@ -72,20 +72,20 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// The subject for a container. A task shares it with the tasks that it replaces.
+    /// Returns the subject for a container. A task shares it with the tasks that it replaces.
     pub fn container(name: &str, is_task: bool) -> Self {
         let slot = name.rsplit_once('.').filter(|_| is_task);
         Self::Container(slot.map_or(name, |(slot, _)| slot).to_owned())
     }
 
-    /// The subject's name.
+    /// Returns the subject's name.
     pub fn name(&self) -> &str {
         let (Self::Container(name) | Self::Service(name) | Self::Node(name)) = self;
         name
     }
 }
 
-/// One thing that has happened.
+/// One event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// The time.
@@ -94,9 +94,9 @@ pub struct Entry {
     pub kind: Kind,
     /// The event: "web moved from alpha to beta".
     pub what: String,
-    /// The reason: "alpha was lost". Empty if a user asked for it, or if it is not known.
+    /// The reason, such as "alpha was lost". Empty if it is unknown or a user requested the change.
     pub why: String,
-    /// The things on whose pages it is shown.
+    /// The objects whose pages show this entry.
     pub subjects: Vec<Subject>,
 }
 
@@ -138,17 +138,17 @@ pub struct History {
 }
 
 impl History {
-    /// Adds an entry. The oldest of its kind may make room for it.
+    /// Adds an entry, evicting the oldest of its kind if necessary.
     pub fn add(&mut self, entry: Entry) {
         let entries = self.kinds.entry(entry.kind).or_default();
-        if entries.len() == KEPT {
+        if entries.len() == MAX_ENTRIES {
             entries.pop_front();
         }
         self.added += 1;
         entries.push_back((self.added, Arc::new(entry)));
     }
 
-    /// The wanted entries, newest first.
+    /// Returns the matching entries, newest first.
     pub fn newest(&self, is_wanted: impl Fn(&Entry) -> bool) -> Vec<Arc<Entry>> {
         let all = self.kinds.values().flatten();
         let mut found: Vec<_> = all.filter(|(_, entry)| is_wanted(entry)).collect();

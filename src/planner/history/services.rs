@@ -1,19 +1,19 @@
-//! Says what has happened to services and their tasks between two states.
+//! Derives history entries for services and tasks from two states.
 //!
-//! **Invariant**: of a spec, only the image and the number of replicas are told. The rest may be secret.
+//! **Invariant**: entries reveal only a spec's image and replica count. The rest may be secret.
 
 use api_compat::swarm::service_spec::Mode;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Service, ServiceId, Slot, Task, UpdateState};
 
-use super::changes::Step;
+use super::changes::StateDiff;
 use super::{Entry, Kind, Subject};
 
 /// An event without its subject, and its reason.
-type News = (String, String);
+type Event = (String, String);
 
-impl Step<'_> {
-    /// The entries about services, then those about tasks.
+impl StateDiff<'_> {
+    /// Returns the entries about services, then those about tasks.
     pub(super) fn services(&self) -> impl Iterator<Item = Entry> {
         let services = self.now.services_changed_since(self.before).into_iter();
         let tasks = self.now.tasks_updated_since(self.before);
@@ -23,20 +23,20 @@ impl Step<'_> {
 
     fn service(&self, id: ServiceId) -> Vec<Entry> {
         let plain = |what: &str| [Some((what.to_owned(), String::new())), None];
-        let (name, news) = match (self.before.service(id), self.now.service(id)) {
+        let (name, events) = match (self.before.service(id), self.now.service(id)) {
             (Some(old), Some(new)) => (&new.name, [scaled(old, new), updated(old, new)]),
             (None, Some(new)) => (&new.name, plain("was created")),
             (Some(old), None) => (&old.name, plain("was removed")),
             (None, None) => return Vec::new(),
         };
-        let entry = |(what, why): News| {
+        let entry = |(what, why): Event| {
             let entry = self.entry(Kind::Service, &format!("service {name} {what}"));
             entry.because(&why).about([Subject::Service(name.clone())])
         };
-        news.into_iter().flatten().map(entry).collect()
+        events.into_iter().flatten().map(entry).collect()
     }
 
-    /// Tells of a task that failed or had to leave its node.
+    /// Returns the entry for a task that failed or was evicted from its node.
     fn task(&self, old: &Task, new: &Task) -> Option<Entry> {
         if !old.is_live() || new.is_live() || new.state == TaskState::Complete {
             return None;
@@ -73,7 +73,7 @@ fn slot_name(service: &str, slot: Slot) -> String {
     }
 }
 
-fn scaled(old: &Service, new: &Service) -> Option<News> {
+fn scaled(old: &Service, new: &Service) -> Option<Event> {
     if old.spec.text == new.spec.text {
         return None;
     }
@@ -91,7 +91,7 @@ fn scaled(old: &Service, new: &Service) -> Option<News> {
     })
 }
 
-fn updated(old: &Service, new: &Service) -> Option<News> {
+fn updated(old: &Service, new: &Service) -> Option<Event> {
     let state = |service: &Service| service.update.as_ref().map(|update| update.state);
     let has_new_spec = old.spec.version != new.spec.version;
     if has_new_spec && !state(new).is_some_and(UpdateState::is_rollback) {

@@ -1,4 +1,4 @@
-//! Commands, and what the history says of them.
+//! Tests the history entries that commands produce.
 
 use flotilla_model::{BlobId, RequestId, ServiceId};
 use flotilla_state::{
@@ -19,10 +19,13 @@ fn check(world: &mut World, command: Command, expected: &str) {
     let before = world.cluster.clone();
     world.apply(command);
     let entries = changes(&before, &world.cluster, |_| Some("it fits".to_owned()));
-    let told = entries
+    let actual = entries
         .iter()
         .map(|entry| format!("{} ({})", entry.what, entry.why));
-    assert_eq!(Vec::from_iter(told).join("; ").replace(" ()", ""), expected);
+    assert_eq!(
+        Vec::from_iter(actual).join("; ").replace(" ()", ""),
+        expected
+    );
 }
 
 fn request(number: u8) -> RequestId {
@@ -68,7 +71,7 @@ fn a_cancelled_move_has_one_entry() {
 }
 
 #[test]
-fn a_container_that_moves_says_why() {
+fn move_entries_include_the_reason() {
     let world = &mut world();
     check(
         world,
@@ -117,7 +120,7 @@ fn wanted(image: &str, replicas: u8) -> WantedService {
 }
 
 #[test]
-fn the_changes_of_a_service_are_told() {
+fn service_changes_are_recorded() {
     let (world, service) = (&mut world(), ServiceId::from_number(1));
     world.apply(Command::SetSwarm {
         spec: String::new(),
@@ -161,7 +164,7 @@ fn the_changes_of_a_service_are_told() {
 }
 
 #[test]
-fn a_flood_is_bounded_and_pushes_out_only_its_own_kind() {
+fn entries_are_evicted_per_kind() {
     let (mut history, at) = (History::default(), Timestamp::UNIX_EPOCH);
     history.add(Entry::new(at, Kind::Node, "lost"));
     for number in 0..3000 {
@@ -170,8 +173,8 @@ fn a_flood_is_bounded_and_pushes_out_only_its_own_kind() {
     }
     let all = history.newest(|_| true);
     assert_eq!(
-        (all.len(), &*all[0].what, &*all[KEPT].what),
-        (KEPT + 1, "2999", "lost")
+        (all.len(), &*all[0].what, &*all[MAX_ENTRIES].what),
+        (MAX_ENTRIES + 1, "2999", "lost")
     );
     assert!(all[0].why.len() <= TEXT_BYTES + "…".len());
 }

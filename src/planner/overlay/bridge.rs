@@ -1,6 +1,6 @@
-//! The body that creates a node's part of a network: a bridge with the whole subnet, which gives out the node's addresses.
+//! Builds the create body for a node's bridge, which spans the whole subnet and allocates from the node's block.
 //!
-//! **Invariant**: what the user said about the network reaches the engine, except for what only concerns the cluster.
+//! **Invariant**: all of the user's options reach the engine, except cluster-only ones.
 
 use api_compat::json_edit::{Edit, quote};
 use api_compat::json_view::{Malformed, View};
@@ -10,9 +10,10 @@ use flotilla_switch::Subnet;
 
 const MTU: &str = "com.docker.network.driver.mtu";
 /// Fields that an engine refuses for a bridge, or that would change its meaning.
-const OF_THE_CLUSTER: [&str; 3] = ["Scope", "Attachable", "Ingress"];
+const CLUSTER_ONLY_FIELDS: [&str; 3] = ["Scope", "Attachable", "Ingress"];
 
-/// The body for the node with this block. `spec` is the body that the user sent, `labels` are added to the user's.
+/// Returns the body for the node with this block. `spec` is the body that the user sent, `labels` are added to the
+/// user's.
 pub fn bridge(
     spec: &[u8],
     name: &str,
@@ -25,12 +26,12 @@ pub fn bridge(
     let mut edit = Edit::new(&body)?;
     let root = edit.root();
     for member in root.members() {
-        let mut fields = OF_THE_CLUSTER.iter();
+        let mut fields = CLUSTER_ONLY_FIELDS.iter();
         if fields.any(|field| member.key.eq_ignore_ascii_case(field)) {
             edit.remove(&[&*member.key]);
         }
     }
-    // The engine gives out no address that the switch needs for connections to services.
+    // Reserve the address that the switch uses for connections to services.
     let addresses = serde_json::json!({"Driver": "default", "Config": [{
         "Subnet": division.subnet(),
         "IPRange": block,
@@ -43,7 +44,7 @@ pub fn bridge(
     Ok(edit.finish())
 }
 
-/// The user's options, and the MTU that has room for the headers between hosts.
+/// Returns the user's options with an MTU that allows for the encapsulation headers.
 fn options(root: View<'_>, mtu: u32) -> String {
     let own = root.get_folded("Options");
     let own = own.iter().flat_map(View::string_pairs);

@@ -1,6 +1,6 @@
-//! The switch's image: one program, which is part of this one. No registry is needed.
+//! The switch image: a single executable that is embedded in the manager, so no registry is needed.
 //!
-//! **Invariant**: the image's name has a hash of its content, so that a node that has the name has the image.
+//! **Invariant**: the tag is a content hash, so a node that has the tag has the right image.
 
 use std::fmt::{self, Write};
 use std::sync::Arc;
@@ -13,30 +13,30 @@ use ring::digest::{SHA256, digest};
 const REPOSITORY: &str = "flotilla-switch";
 const FILE: &str = "flotilla-switch";
 /// Number of bytes of the hash in the tag.
-const HASH: usize = 8;
+const HASH_BYTES: usize = 8;
 
-/// The image as an engine imports it.
+/// A switch image that an engine can import.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SwitchImage {
     program: Arc<[u8]>,
-    /// The part of its name behind the colon.
+    /// The image tag.
     tag: String,
     architecture: &'static str,
 }
 
-/// The error for a file that is no program for a switch.
+/// The file is not a valid switch executable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("it is no program for Linux on a known architecture")]
 pub struct NoProgram;
 
 impl SwitchImage {
-    /// The image with this program.
+    /// Creates an image from an executable.
     pub fn new(program: Arc<[u8]>) -> Result<Self, NoProgram> {
         let architecture = architecture(&program).ok_or(NoProgram)?;
         let hash = digest(&SHA256, &program);
         let mut tag = String::new();
-        for byte in &hash.as_ref()[..HASH] {
-            write!(tag, "{byte:02x}").expect("a string takes all");
+        for byte in &hash.as_ref()[..HASH_BYTES] {
+            write!(tag, "{byte:02x}").expect("writing to a String cannot fail");
         }
         Ok(Self {
             program,
@@ -45,7 +45,7 @@ impl SwitchImage {
         })
     }
 
-    /// An amd64 image that holds only an ELF header, for engines that never run it.
+    /// Returns an amd64 image that holds only an ELF header, for engines that never run it.
     #[cfg(any(test, feature = "testing"))]
     pub fn header_only() -> Self {
         let header = b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0\x02\0\x3e\0";
@@ -59,17 +59,17 @@ impl SwitchImage {
             .find(|image| image.architecture == architecture)
     }
 
-    /// Its name, such as `flotilla-switch:0f3a…`.
+    /// Returns the image name, such as `flotilla-switch:0f3a…`.
     pub fn name(&self) -> String {
         format!("{REPOSITORY}:{}", self.tag)
     }
 
-    /// The architecture that a node needs for it, in the words of image manifests.
+    /// Returns the architecture, as named in image manifests.
     pub const fn architecture(&self) -> &'static str {
         self.architecture
     }
 
-    /// Path and query of the request that imports it. Its body is [`Self::archive`].
+    /// Returns the path and query of the import request. Its body is [`Self::archive`].
     pub fn import(&self) -> String {
         let mut query = Query::default();
         query.set("fromSrc", "-");
@@ -84,7 +84,7 @@ impl SwitchImage {
         format!("{}?{}", Operation::ImageCreate.target(&[]), query.encode())
     }
 
-    /// The image's files as a tar archive.
+    /// Returns the image's files as a tar archive.
     pub fn archive(&self) -> Vec<u8> {
         archive(FILE, &self.program)
     }
@@ -96,13 +96,13 @@ impl fmt::Debug for SwitchImage {
     }
 }
 
-/// The architecture that a program is for, in the words of image manifests. `None` if it is no program, or for another one.
+/// Returns an ELF file's architecture as named in image manifests, or `None` if the file is invalid or unsupported.
 fn architecture(program: &[u8]) -> Option<&'static str> {
     const LITTLE_ENDIAN: u8 = 1;
     const MACHINE: usize = 18;
-    let head = program.strip_prefix(b"\x7fELF")?;
+    let header = program.strip_prefix(b"\x7fELF")?;
     let machine: [u8; 2] = program.get(MACHINE..MACHINE + 2)?.try_into().ok()?;
-    let machine = match *head.get(1)? {
+    let machine = match *header.get(1)? {
         LITTLE_ENDIAN => u16::from_le_bytes(machine),
         _ => u16::from_be_bytes(machine),
     };
@@ -118,7 +118,7 @@ fn architecture(program: &[u8]) -> Option<&'static str> {
     })
 }
 
-/// A tar archive with one program.
+/// Builds a tar archive that contains one executable.
 fn archive(name: &str, program: &[u8]) -> Vec<u8> {
     let mut header = tar::Header::new_ustar();
     header.set_entry_type(tar::EntryType::Regular);
@@ -141,16 +141,16 @@ mod tests {
     const BLOCK: usize = 512;
 
     #[test]
-    fn the_archive_has_whole_blocks_and_a_true_sum() {
+    fn archive_is_padded_and_has_a_valid_checksum() {
         let tar = archive("it", b"content");
         assert_eq!(tar.len(), 4 * BLOCK);
         assert_eq!(&tar[..3], b"it\0");
         assert_eq!(&tar[BLOCK..BLOCK + 8], b"content\0");
-        let said = std::str::from_utf8(&tar[148..154]).expect("digits");
-        let said = u32::from_str_radix(said, 8).expect("octal");
+        let checksum = std::str::from_utf8(&tar[148..154]).expect("digits");
+        let checksum = u32::from_str_radix(checksum, 8).expect("octal");
         let others = tar[..148].iter().chain(&tar[156..BLOCK]);
         let sum: u32 = others.map(|byte| u32::from(*byte)).sum();
-        assert_eq!(said, sum + 8 * u32::from(b' '));
+        assert_eq!(checksum, sum + 8 * u32::from(b' '));
     }
 
     #[test]
@@ -172,9 +172,12 @@ mod tests {
     }
 
     #[test]
-    fn the_name_tells_the_content() {
+    fn tag_is_a_content_hash() {
         let image = SwitchImage::header_only();
-        assert_eq!(image.name().len(), "flotilla-switch:".len() + 2 * HASH);
+        assert_eq!(
+            image.name().len(),
+            "flotilla-switch:".len() + 2 * HASH_BYTES
+        );
         assert!(image.import().contains(&format!("&tag={}&", image.tag)));
     }
 }

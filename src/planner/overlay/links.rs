@@ -1,28 +1,27 @@
-//! Names many ways between nodes in few words. A host whose port is closed has no way to any other one, and that is one
-//! sentence, not fifty.
+//! Summarises sets of links between nodes, so that a host with a closed port yields one message instead of fifty.
 //!
-//! **Invariant**: each way is in one phrase.
+//! **Invariant**: each link appears in exactly one phrase.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A direction between two nodes.
-pub(super) type Way<'a> = (&'a str, &'a str);
+/// A directed link between two nodes.
+pub(super) type Link<'a> = (&'a str, &'a str);
 
-/// Some ways in words.
+/// A description of a set of links.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Phrase<'a> {
     /// Such as `between a and b`, or `from a to b, c`.
     pub(super) text: String,
-    /// The beginnings and ends, if the other directions are not among the ways.
+    /// The sources and destinations, if the reverse links are not in the set.
     pub(super) one_way: Option<(Vec<&'a str>, Vec<&'a str>)>,
 }
 
-/// Names ways in a network with this number of nodes.
-pub(super) fn phrases(ways: BTreeSet<Way<'_>>, nodes: usize) -> Vec<Phrase<'_>> {
-    let (mut mutual, mut one_way): (BTreeSet<_>, BTreeSet<_>) = ways
+/// Describes links in a network of `nodes` nodes.
+pub(super) fn phrases(links: BTreeSet<Link<'_>>, nodes: usize) -> Vec<Phrase<'_>> {
+    let (mut mutual, mut one_way): (BTreeSet<_>, BTreeSet<_>) = links
         .iter()
         .copied()
-        .partition(|(from, to)| ways.contains(&(*to, *from)));
+        .partition(|(from, to)| links.contains(&(*to, *from)));
     let others = nodes.saturating_sub(1);
     if nodes > 2 && mutual.len() == nodes * others {
         return vec![Phrase {
@@ -35,7 +34,7 @@ pub(super) fn phrases(ways: BTreeSet<Way<'_>>, nodes: usize) -> Vec<Phrase<'_>> 
         false => names.join(", "),
     };
     let mut phrases = Vec::new();
-    while let Some((from, to)) = take_most(&mut mutual) {
+    while let Some((from, to)) = take_largest_group(&mut mutual) {
         let (one, rest) = if from.len() == 1 {
             (from, to)
         } else {
@@ -47,7 +46,7 @@ pub(super) fn phrases(ways: BTreeSet<Way<'_>>, nodes: usize) -> Vec<Phrase<'_>> 
             one_way: None,
         });
     }
-    while let Some((from, to)) = take_most(&mut one_way) {
+    while let Some((from, to)) = take_largest_group(&mut one_way) {
         phrases.push(Phrase {
             text: format!("from {} to {}", list(&from), list(&to)),
             one_way: Some((from, to)),
@@ -56,21 +55,21 @@ pub(super) fn phrases(ways: BTreeSet<Way<'_>>, nodes: usize) -> Vec<Phrase<'_>> 
     phrases
 }
 
-/// Takes the ways that have most in common: their beginning, or their end.
-fn take_most<'a>(ways: &mut BTreeSet<Way<'a>>) -> Option<(Vec<&'a str>, Vec<&'a str>)> {
+/// Removes and returns the largest set of links that share a source or a destination.
+fn take_largest_group<'a>(links: &mut BTreeSet<Link<'a>>) -> Option<(Vec<&'a str>, Vec<&'a str>)> {
     let mut common: BTreeMap<(bool, &str), Vec<&str>> = BTreeMap::new();
-    for (from, to) in ways.iter().copied() {
+    for (from, to) in links.iter().copied() {
         common.entry((false, from)).or_default().push(to);
         common.entry((true, to)).or_default().push(from);
     }
-    // Of several, the first one.
+    // The first one wins a tie.
     let most = common.into_iter().rev().max_by_key(|(_, all)| all.len());
     let ((is_end, one), others) = most?;
     let (from, to) = match is_end {
         false => (vec![one], others),
         true => (others, vec![one]),
     };
-    ways.retain(|way| !(from.contains(&way.0) && to.contains(&way.1)));
+    links.retain(|link| !(from.contains(&link.0) && to.contains(&link.1)));
     Some((from, to))
 }
 
@@ -79,11 +78,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ways_with_a_node_in_common_are_one_phrase() {
-        let check = |ways: &str, expected: &[&str]| {
-            let ways = ways.split(' ').filter_map(|way| way.split_once('>'));
-            let said = phrases(ways.collect(), 4).into_iter();
-            assert_eq!(said.map(|one| one.text).collect::<Vec<_>>(), expected);
+    fn links_that_share_a_node_are_grouped() {
+        let check = |links: &str, expected: &[&str]| {
+            let links = links.split(' ').filter_map(|link| link.split_once('>'));
+            let actual = phrases(links.collect(), 4).into_iter();
+            assert_eq!(actual.map(|one| one.text).collect::<Vec<_>>(), expected);
         };
         check("", &[]);
         check("a>b", &["from a to b"]);

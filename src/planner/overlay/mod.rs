@@ -1,10 +1,9 @@
-//! Networks that cross hosts: what one node needs for one network, as bodies of requests to its engine.
+//! Overlay networks: builds the engine requests that set up a network on one node.
 //!
-//! Each node has an ordinary bridge with the subnet of the whole network, and hands out addresses of its own block.
-//! A small container, the *switch*, joins the bridges and answers for names. `docs/architecture/overlay.md` says how, and why
-//! this way.
+//! Each node has an ordinary bridge with the whole subnet, and allocates addresses from its own block. A small
+//! container, the *switch*, connects the bridges and serves DNS. See `docs/architecture/overlay.md` for the design.
 //!
-//! **Invariant**: what a node needs follows from the network and the node's number alone. Any manager makes the same.
+//! **Invariant**: the requests depend only on the network and the node's number, so all managers build the same ones.
 
 mod bridge;
 mod image;

@@ -1,12 +1,12 @@
-//! What is wrong with a network that crosses hosts, in one sentence each, and what to do about it.
+//! Diagnoses an overlay network and suggests a remedy for each problem.
 //!
-//! | seen | means |
+//! | symptom | cause |
 //! | --- | --- |
-//! | No replies from a node, and it does not hear this one | the way there is closed |
-//! | No replies from a node, and it hears this one | the way back is closed: the other node's line says so |
-//! | Replies to small packets only | some link takes less than the network's packet size |
+//! | A peer does not reply, and receives no probes | the outbound link is blocked |
+//! | A peer does not reply, but receives probes | the return link is blocked; this is reported for the peer |
+//! | Only small packets get replies | the path MTU is too small |
 //!
-//! **Invariant**: each fault is said once. Where a switch does not work, nothing is said about the ways to it.
+//! **Invariant**: each fault is reported once. Links to a failed switch are not reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,24 +15,24 @@ use flotilla_model::admin_api::{
 };
 use flotilla_switch::configuration::Condition;
 
-use super::links::{Way, phrases};
+use super::links::{Link, phrases};
 
-/// Number of bytes that a packet grows by between hosts.
-const AROUND: u32 = 50;
-/// Limit for the containers that a sentence names.
-const NAMED: usize = 5;
-/// Limit for the sentences about one network in `docker info`.
-const WARNINGS: usize = 3;
+/// Encapsulation overhead per packet, in bytes.
+const OVERHEAD_BYTES: u32 = 50;
+/// Maximum number of containers named in a message.
+const MAX_NAMES: usize = 5;
+/// Maximum number of problems listed per network in `docker info`.
+const MAX_WARNINGS: usize = 3;
 
-/// All that is wrong with a network.
+/// Returns all problems of a network.
 pub fn problems(check: &NetworkCheck) -> Vec<NetworkProblem> {
-    let mut problems: Vec<_> = check.nodes.iter().filter_map(of_node).collect();
-    problems.extend(of_ways(check));
-    problems.extend(of_names(check));
+    let mut problems: Vec<_> = check.nodes.iter().filter_map(node_problem).collect();
+    problems.extend(link_problems(check));
+    problems.extend(dns_problem(check));
     problems
 }
 
-/// The same for `docker info`, which is short, and says by itself which nodes are down.
+/// Returns a short list of problems for `docker info`, which reports down nodes separately.
 pub fn warnings(check: &NetworkCheck) -> Vec<String> {
     let mut known = check.clone();
     known.nodes.retain(|one| one.state != SwitchState::NodeDown);
@@ -40,10 +40,10 @@ pub fn warnings(check: &NetworkCheck) -> Vec<String> {
     let name = &check.name;
     let mut warnings: Vec<_> = problems
         .iter()
-        .take(WARNINGS)
+        .take(MAX_WARNINGS)
         .map(|one| format!("network {name}: {}", one.problem))
         .collect();
-    let more = problems.len().saturating_sub(WARNINGS);
+    let more = problems.len().saturating_sub(MAX_WARNINGS);
     if more > 0 {
         warnings.push(format!("network {name}: {more} more problems"));
     }
@@ -57,7 +57,7 @@ fn problem(problem: impl Into<String>, to_do: impl Into<String>) -> NetworkProbl
     }
 }
 
-fn of_node(one: &NetworkNode) -> Option<NetworkProblem> {
+fn node_problem(one: &NetworkNode) -> Option<NetworkProblem> {
     let NetworkNode {
         node,
         switch,
@@ -91,26 +91,26 @@ fn of_node(one: &NetworkNode) -> Option<NetworkProblem> {
     })
 }
 
-/// The ways between nodes whose switches work.
-fn of_ways(check: &NetworkCheck) -> Vec<NetworkProblem> {
+/// Returns the problems of links between working switches.
+fn link_problems(check: &NetworkCheck) -> Vec<NetworkProblem> {
     let works = |one: &&NetworkNode| one.state == SwitchState::Connected;
     let working = check.nodes.iter().filter(works);
     let nodes: BTreeMap<&str, &str> = working.map(|one| (&*one.node, &*one.address)).collect();
     let known =
         |path: &&NetworkPath| nodes.contains_key(&*path.from) && nodes.contains_key(&*path.to);
     let paths = check.paths.iter().filter(known);
-    let paths: BTreeMap<Way<'_>, &NetworkPath> =
+    let paths: BTreeMap<Link<'_>, &NetworkPath> =
         paths.map(|path| ((&*path.from, &*path.to), path)).collect();
-    let all = |is_wanted: &dyn Fn(&Way<'_>, &NetworkPath) -> bool| -> BTreeSet<Way<'_>> {
-        let wanted = paths.iter().filter(|(way, path)| is_wanted(way, path));
-        wanted.map(|(way, _)| *way).collect()
+    let all = |is_wanted: &dyn Fn(&Link<'_>, &NetworkPath) -> bool| -> BTreeSet<Link<'_>> {
+        let wanted = paths.iter().filter(|(link, path)| is_wanted(link, path));
+        wanted.map(|(link, _)| *link).collect()
     };
     let closed = all(&|(from, to), path| {
         let is_heard = paths.get(&(*to, *from)).is_none_or(|back| back.hears);
         path.condition == Condition::Silent && !is_heard
     });
     let small = all(&|_, path| path.condition == Condition::SmallOnly);
-    // Loss in either direction is seen by both. If only one sees it, the other one's switch was away for a moment.
+    // Both ends see real loss in either direction. If only one does, the other switch was briefly down.
     let lossy = all(&|(from, to), path| {
         let back = paths.get(&(*to, *from));
         let is_seen_there = back.is_some_and(|back| back.condition == Condition::Lossy);
@@ -132,12 +132,12 @@ fn of_ways(check: &NetworkCheck) -> Vec<NetworkProblem> {
         )
     });
     let small = phrases(small, nodes.len()).into_iter().map(|phrase| {
-        let needed = mtu + AROUND;
+        let needed = mtu + OVERHEAD_BYTES;
         problem(
             format!("packets of {mtu} bytes are lost {}", phrase.text),
             format!(
                 "the hosts' own network takes less than {needed} bytes: create this one again with `--opt \
-                 com.docker.network.driver.mtu=`, and {AROUND} less than that takes"
+                 com.docker.network.driver.mtu=`, and {OVERHEAD_BYTES} less than that takes"
             ),
         )
     });
@@ -150,12 +150,12 @@ fn of_ways(check: &NetworkCheck) -> Vec<NetworkProblem> {
     closed.chain(small).chain(lossy).collect()
 }
 
-/// Names of other hosts are missed only if there are other hosts.
-fn of_names(check: &NetworkCheck) -> Option<NetworkProblem> {
+/// Reports containers that cannot resolve remote names, if the network has more than one node.
+fn dns_problem(check: &NetworkCheck) -> Option<NetworkProblem> {
     let without = &check.without_names;
-    let names = without.iter().take(NAMED).map(|one| &*one.container);
+    let names = without.iter().take(MAX_NAMES).map(|one| &*one.container);
     let names = names.collect::<Vec<_>>().join(", ");
-    let more = match without.len().saturating_sub(NAMED) {
+    let more = match without.len().saturating_sub(MAX_NAMES) {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
@@ -172,9 +172,9 @@ mod tests {
     use super::*;
     use flotilla_model::admin_api::MemberWithoutNames;
 
-    /// Nodes with their switches' states, and the ways that are not good: `a>b silent deaf` is one from `a` to `b`, whose own
-    /// packets do not arrive at `a`.
-    fn check(nodes: &str, ways: &str) -> NetworkCheck {
+    /// Builds a check from switch states and faulty links. `a>b silent deaf` is a link from `a` to `b` on which `a`
+    /// receives no packets from `b`.
+    fn check(nodes: &str, links: &str) -> NetworkCheck {
         let node = |text: &str| {
             let (name, state) = text.split_once('=').unwrap_or((text, "connected"));
             NetworkNode {
@@ -186,19 +186,19 @@ mod tests {
             }
         };
         let nodes: Vec<_> = nodes.split(' ').map(node).collect();
-        let others: BTreeMap<&str, (&str, bool)> = ways
+        let others: BTreeMap<&str, (&str, bool)> = links
             .split(", ")
-            .filter_map(|way| {
-                let mut words = way.split(' ');
-                let way = words.next().filter(|way| !way.is_empty())?;
-                Some((way, (words.next()?, words.next() != Some("deaf"))))
+            .filter_map(|link| {
+                let mut words = link.split(' ');
+                let link = words.next().filter(|link| !link.is_empty())?;
+                Some((link, (words.next()?, words.next() != Some("deaf"))))
             })
             .collect();
         let mut paths = Vec::new();
         for from in &nodes {
             for to in nodes.iter().filter(|to| to.node != from.node) {
-                let way = format!("{}>{}", from.node, to.node);
-                let (condition, hears) = others.get(&*way).copied().unwrap_or(("good", true));
+                let link = format!("{}>{}", from.node, to.node);
+                let (condition, hears) = others.get(&*link).copied().unwrap_or(("good", true));
                 paths.push(NetworkPath {
                     from: from.node.clone(),
                     to: to.node.clone(),
@@ -221,7 +221,7 @@ mod tests {
         }
     }
 
-    fn said(check: &NetworkCheck) -> Vec<String> {
+    fn messages(check: &NetworkCheck) -> Vec<String> {
         let problems = problems(check).into_iter();
         problems
             .map(|one| format!("{} | {}", one.problem, one.to_do))
@@ -229,12 +229,12 @@ mod tests {
     }
 
     #[test]
-    fn each_fault_is_said_once_with_what_to_do() {
-        let table = |nodes: &str, ways: &str, expected: &[&str]| {
-            let said = said(&check(nodes, ways));
-            assert_eq!(said.len(), expected.len(), "{ways}: {said:#?}");
-            for (said, expected) in said.iter().zip(expected) {
-                assert!(said.starts_with(expected), "{ways}: {said}");
+    fn each_fault_is_reported_once_with_a_remedy() {
+        let table = |nodes: &str, links: &str, expected: &[&str]| {
+            let messages = messages(&check(nodes, links));
+            assert_eq!(messages.len(), expected.len(), "{links}: {messages:#?}");
+            for (messages, expected) in messages.iter().zip(expected) {
+                assert!(messages.starts_with(expected), "{links}: {messages}");
             }
         };
         table("a b c", "", &[]);
@@ -253,7 +253,7 @@ mod tests {
             "a>b silent deaf, b>a silent deaf, c>b silent deaf, b>c silent deaf",
             &["no way between b and all other nodes: UDP port 4793 is closed"],
         );
-        // It has just begun: nobody knows yet which direction it is.
+        // The fault is new, so its direction is still unknown.
         table("a b", "a>b silent, b>a silent", &[]);
         table(
             "a b c",
@@ -282,25 +282,25 @@ mod tests {
     }
 
     #[test]
-    fn containers_without_names_are_said_together() {
+    fn dns_problems_are_reported_together() {
         let mut check = check("a b", "");
         let member = |number| MemberWithoutNames {
             container: format!("c{number}"),
             node: "a".to_owned(),
         };
         check.without_names = (1..=7).map(member).collect();
-        let said = said(&check);
+        let messages = messages(&check);
         let expected = "no names of other hosts for c1, c2, c3, c4, c5 and 2 more: their resolv.conf could not";
-        assert!(said[0].starts_with(expected), "{said:?}");
-        assert_eq!(said.len(), 1);
+        assert!(messages[0].starts_with(expected), "{messages:?}");
+        assert_eq!(messages.len(), 1);
     }
 
     #[test]
-    fn warnings_are_few_and_leave_out_what_is_said_elsewhere() {
-        let said = warnings(&check("a b=node_down c=stopped", ""));
-        assert_eq!(said, ["network shop: the switch on c does not run"]);
-        let said = warnings(&check("a=silent b=silent c=silent d=silent e=silent", ""));
-        assert_eq!(said.len(), 4);
-        assert_eq!(said[3], "network shop: 2 more problems");
+    fn warnings_are_limited_and_omit_down_nodes() {
+        let messages = warnings(&check("a b=node_down c=stopped", ""));
+        assert_eq!(messages, ["network shop: the switch on c does not run"]);
+        let messages = warnings(&check("a=silent b=silent c=silent d=silent e=silent", ""));
+        assert_eq!(messages.len(), 4);
+        assert_eq!(messages[3], "network shop: 2 more problems");
     }
 }

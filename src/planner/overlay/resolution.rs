@@ -1,9 +1,10 @@
-//! Decides which switch resolves names for a container, and where that switch sends the container's other queries.
+//! Chooses the switch that resolves names for a container, and the upstream for its other queries.
 //!
-//! Normally the container asks its engine, which forwards to the name servers of the create: first switches, then those of
-//! `--dns`. If the container is not in the network of the first one, its `resolv.conf` has to name a switch directly.
+//! Normally a container queries its engine, which forwards to the name servers set at creation: first switches, then
+//! those from `--dns`. If the container is not in the first switch's network, its `resolv.conf` must name a switch
+//! directly.
 //!
-//! **Invariant**: a container without a route out of its networks has no query forwarded by a switch.
+//! **Invariant**: no switch forwards queries for a container whose networks are all internal.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -20,7 +21,7 @@ pub struct Attachment {
     pub switch: Ipv4Addr,
 }
 
-/// What is known about a running container.
+/// The DNS-related state of a running container.
 #[derive(Debug, Clone, Copy)]
 pub struct Attached<'a> {
     /// Its DNS settings.
@@ -28,7 +29,7 @@ pub struct Attached<'a> {
     /// Its overlay networks, in order of precedence.
     pub overlays: &'a [Attachment],
     /// True if one of its networks is not internal.
-    pub has_way_out: bool,
+    pub has_egress: bool,
     /// True if it is in a network whose names only its engine knows.
     pub has_local_names: bool,
 }
@@ -40,20 +41,20 @@ pub struct Plan {
     pub resolver: usize,
     /// Where that switch sends other queries.
     pub upstream: Upstream,
-    /// What it does with unknown names without a dot.
+    /// How that switch handles unknown single-label names.
     pub single_labels: SingleLabels,
-    /// The name servers that the container's `resolv.conf` needs, if the engine's do not lead to that switch.
+    /// The name servers to write to `resolv.conf`, if the engine does not forward to that switch.
     pub redirect: Option<Vec<Ipv4Addr>>,
 }
 
-/// The number of switches that a new container gets as name servers. The first does all the work, so the others give way to the
-/// client's own servers.
+/// Returns how many switches a new container gets as name servers. Only the first is essential, so the client's servers
+/// take priority over the rest.
 pub fn switches_before(own_servers: usize) -> usize {
     MAX_SERVERS.saturating_sub(own_servers).max(1)
 }
 
 impl Attached<'_> {
-    /// The container's plan. `None` if it is in no overlay.
+    /// Returns the container's plan, or `None` if it is in no overlay.
     pub fn plan(&self) -> Option<Plan> {
         let first = self.dns.switches.first();
         match first.and_then(|switch| self.overlay_of(*switch)) {
@@ -62,17 +63,17 @@ impl Attached<'_> {
         }
     }
 
-    /// The engine is left to ask the container's own servers if it can, because it does so from the container's address.
+    /// Lets the engine query custom servers where possible, because it does so from the container's address.
     fn through_engine(&self, resolver: usize) -> Plan {
         let (switches, own) = (&self.dns.switches, &self.dns.servers);
         let in_reach = MAX_SERVERS.saturating_sub(switches.len());
         let are_attached = switches.iter().all(|it| self.overlay_of(*it).is_some());
-        let engine_asks_all = !own.is_empty() && own.len() <= in_reach && are_attached;
-        let mut asked_by_engine = own.iter().take(in_reach);
-        let needs_engine = asked_by_engine.any(|server| self.is_private(*server, resolver));
+        let engine_queries_all = !own.is_empty() && own.len() <= in_reach && are_attached;
+        let mut queried_by_engine = own.iter().take(in_reach);
+        let needs_engine = queried_by_engine.any(|server| self.is_private(*server, resolver));
         Plan {
             resolver,
-            upstream: match engine_asks_all || needs_engine {
+            upstream: match engine_queries_all || needs_engine {
                 true => Upstream::Refuse,
                 false => self.forwarding(),
             },
@@ -81,11 +82,12 @@ impl Attached<'_> {
         }
     }
 
-    /// The engine stays as the second name server only if the switch cannot do its job: musl asks all servers at once.
+    /// Keeps the engine as a second name server only if the switch cannot replace it, because musl queries all servers
+    /// in parallel.
     fn redirected(&self, switch: Ipv4Addr) -> Plan {
         let mut own = self.dns.servers.iter();
         let needs_engine =
-            self.has_local_names || own.any(|it| !self.has_way_out || self.is_private(*it, 0));
+            self.has_local_names || own.any(|it| !self.has_egress || self.is_private(*it, 0));
         let (upstream, single_labels) = match (needs_engine, self.dns.switches.is_empty()) {
             (false, _) => (self.forwarding(), self.single_labels()),
             (true, true) => (Upstream::Refuse, SingleLabels::Refuse),
@@ -101,11 +103,11 @@ impl Attached<'_> {
         }
     }
 
-    /// Where a switch forwards if that is its job.
+    /// Returns the upstream for a switch that forwards queries.
     fn forwarding(&self) -> Upstream {
         let own = self.dns.servers.iter().take(MAX_SERVERS);
         let servers: Vec<_> = own.filter_map(|server| routable(*server)).collect();
-        match (self.has_way_out, self.dns.servers.is_empty()) {
+        match (self.has_egress, self.dns.servers.is_empty()) {
             (true, true) => Upstream::Host,
             (true, false) if !servers.is_empty() => Upstream::Servers(servers),
             _ => Upstream::Refuse,
@@ -132,7 +134,7 @@ impl Attached<'_> {
     }
 }
 
-/// The address, unless it is of the container's own loopback device or of IPv6, which switches do not have.
+/// Returns the address unless it is loopback or IPv6, which a switch cannot reach.
 const fn routable(server: IpAddr) -> Option<Ipv4Addr> {
     match server {
         IpAddr::V4(server) if !server.is_loopback() => Some(server),
@@ -144,7 +146,8 @@ const fn routable(server: IpAddr) -> Option<Ipv4Addr> {
 mod tests {
     use super::*;
 
-    /// Overlay `n` has the subnet 10.n.0.0/16 and the switch 10.n.0.1. `options` has flags and the container's own servers.
+    /// Overlay `n` has the subnet 10.n.0.0/16 and the switch 10.n.0.1. `options` has flags and the container's own
+    /// servers.
     fn check(created_in: &[u8], now_in: &[u8], options: &str, expected: &str) {
         let switch = |number: &u8| Ipv4Addr::new(10, *number, 0, 1);
         let attachment = |number| Attachment {
@@ -160,7 +163,7 @@ mod tests {
         let attached = Attached {
             dns: &dns,
             overlays: &now_in.iter().map(attachment).collect::<Vec<_>>(),
-            has_way_out: !options.contains("internal"),
+            has_egress: !options.contains("internal"),
             has_local_names: options.contains("local"),
         };
         let plan = attached.plan().expect("a plan");

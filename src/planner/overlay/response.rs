@@ -1,40 +1,40 @@
-//! Reads from a switch's output what became of a configuration.
+//! Parses a switch's response to a new configuration.
 //!
-//! **Invariant**: what a switch says about an earlier configuration is no answer.
+//! **Invariant**: reports about earlier revisions are ignored.
 
 use std::cmp::Ordering;
 
 use flotilla_switch::Report;
 
-/// The beginning of the line in which a switch says which configuration is in force.
+/// The prefix of the line that reports the active configuration.
 const STATE: &[u8] = br#"{"state":"#;
 
-/// What became of a configuration.
+/// A switch's response to a configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answer {
-    /// It is in force.
+    /// The configuration is active.
     Taken,
-    /// The switch has one with this revision, which is later, and keeps it.
+    /// The switch keeps its configuration, which has this later revision.
     Later(u64),
 }
 
 impl Answer {
-    /// Reads the output after a configuration with this revision was sent. The engine's headers may be between lines. `None` if
-    /// the answer has not come yet.
-    pub fn read(said: &[u8], revision: u64) -> Option<Self> {
-        let states = memchr::memmem::find_iter(said, STATE);
-        let in_force = states.filter_map(|at| revision_at(&said[at..])).max()?;
-        match in_force.cmp(&revision) {
+    /// Parses the output that follows sending `revision`. Stream frame headers may appear between lines. Returns `None`
+    /// until the response has arrived.
+    pub fn read(output: &[u8], revision: u64) -> Option<Self> {
+        let states = memchr::memmem::find_iter(output, STATE);
+        let active = states.filter_map(|at| revision_at(&output[at..])).max()?;
+        match active.cmp(&revision) {
             Ordering::Less => None,
             Ordering::Equal => Some(Self::Taken),
-            Ordering::Greater => Some(Self::Later(in_force)),
+            Ordering::Greater => Some(Self::Later(active)),
         }
     }
 }
 
-/// The revision in a report. `None` if only a part of it has come.
-fn revision_at(said: &[u8]) -> Option<u64> {
-    let mut reports = serde_json::Deserializer::from_slice(said).into_iter::<Report>();
+/// Returns the revision in a report, or `None` if the report is incomplete.
+fn revision_at(output: &[u8]) -> Option<u64> {
+    let mut reports = serde_json::Deserializer::from_slice(output).into_iter::<Report>();
     match reports.next()?.ok()? {
         Report::State { revision, .. } => Some(revision),
         Report::Trouble { .. } | Report::Path(_) => None,
@@ -46,13 +46,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_revision_that_was_sent_is_believed() {
+    fn earlier_revisions_are_ignored() {
         let state = |revision| format!(r#"{{"state":{{"revision":{revision},"connected":true}}}}"#);
-        let check = |said: &str, expected: Option<Answer>| {
-            assert_eq!(Answer::read(said.as_bytes(), 7), expected, "{said}");
+        let check = |output: &str, expected: Option<Answer>| {
+            assert_eq!(Answer::read(output.as_bytes(), 7), expected, "{output}");
         };
         check("", None);
-        // The order did not arrive, and the switch answers the question after it.
+        // The configuration was lost, and the switch responds to the status request that followed it.
         check(&state(6), None);
         check(&format!("\u{1}\0\0{}\n", state(7)), Some(Answer::Taken));
         check(

@@ -1,6 +1,6 @@
-//! Reads from a switch's output how it is, and how the ways to its peers are.
+//! Parses a switch's status report, including the links to its peers.
 //!
-//! **Invariant**: a switch has said all once it says which configuration is in force. See [`Order::Report`].
+//! **Invariant**: the line with the active configuration ends a report. See [`Order::Report`].
 //!
 //! [`Order::Report`]: flotilla_switch::Order::Report
 
@@ -10,27 +10,28 @@ use flotilla_model::admin_api::{NetworkCheck, NetworkPath, SwitchState};
 use flotilla_switch::configuration::Path;
 use flotilla_switch::{Report, Trouble};
 
-/// What a switch says about itself.
+/// The status that a switch reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Said {
     /// True if the host's kernel carries the network.
     pub connected: bool,
-    /// Why not, for people.
+    /// A human-readable reason if it is not connected.
     pub trouble: String,
-    /// The network's number on the wire, if something else on the host has it.
+    /// The network's VNI, if it is already in use on the host.
     pub blocked_vni: Option<u32>,
-    /// The ways to the peers.
+    /// The links to the peers.
     pub paths: Vec<Path>,
 }
 
 impl Said {
-    /// Reads the output after a question. The engine's headers may be between lines. `None` if the end has not come yet.
-    pub fn read(said: &[u8]) -> Option<Self> {
+    /// Parses the output that follows a status request. Stream frame headers may appear between lines. Returns `None`
+    /// until the report is complete.
+    pub fn read(output: &[u8]) -> Option<Self> {
         let mut paths = BTreeMap::new();
         let mut trouble = String::new();
         let mut blocked_vni = None;
-        for at in memchr::memmem::find_iter(said, br#"{""#) {
-            let mut reports = serde_json::Deserializer::from_slice(&said[at..]).into_iter();
+        for at in memchr::memmem::find_iter(output, br#"{""#) {
+            let mut reports = serde_json::Deserializer::from_slice(&output[at..]).into_iter();
             match reports.next() {
                 Some(Ok(Report::Path(path))) => drop(paths.insert(path.peer.clone(), path)),
                 Some(Ok(Report::Trouble {
@@ -50,22 +51,22 @@ impl Said {
                         paths: paths.into_values().collect(),
                     });
                 }
-                // The beginning of a value within a report, or a part of one.
+                // A nested object or an incomplete report.
                 Some(Err(_)) | None => {}
             }
         }
         None
     }
 
-    /// Adds what the switch of a node says to the check of its network.
+    /// Adds this status to the network's check.
     pub fn add_to(self, check: &mut NetworkCheck, node: &str) {
-        let its_own = check.nodes.iter_mut().find(|one| one.node == node);
-        let Some(its_own) = its_own else { return };
-        its_own.state = match self.connected {
+        let entry = check.nodes.iter_mut().find(|one| one.node == node);
+        let Some(entry) = entry else { return };
+        entry.state = match self.connected {
             true => SwitchState::Connected,
             false => SwitchState::NotConnected,
         };
-        its_own.message = self.trouble;
+        entry.message = self.trouble;
         let path = |path: Path| NetworkPath {
             from: node.to_owned(),
             to: path.peer,
@@ -83,17 +84,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_blocked_until_the_switch_is_connected() {
+    fn vni_is_blocked_until_the_switch_connects() {
         let trouble = r#"{"trouble":{"trouble":{"vni_in_use":9},"message":""}}"#;
         for (connected, expected) in [(false, Some(9)), (true, None)] {
-            let said = format!(r#"{trouble}{{"state":{{"revision":7,"connected":{connected}}}}}"#);
-            let read = Said::read(said.as_bytes()).expect("all");
+            let output =
+                format!(r#"{trouble}{{"state":{{"revision":7,"connected":{connected}}}}}"#);
+            let read = Said::read(output.as_bytes()).expect("a complete report");
             assert_eq!(read.blocked_vni, expected);
         }
     }
 
     #[test]
-    fn all_is_read_up_to_the_state() {
+    fn report_ends_with_the_state_line() {
         let path = |peer: &str, condition: &str| {
             format!(
                 "{{\"path\":{{\"peer\":\"{peer}\",\"condition\":\"{condition}\",\"loss_percent\":0,\"round_trip_micros\":9}}}}\n"
@@ -101,15 +103,15 @@ mod tests {
         };
         let trouble = "{\"trouble\":{\"trouble\":\"other\",\"message\":\"no {\\\"device\\\"}\"}}\n";
         let state = "{\"state\":{\"revision\":7,\"connected\":false}}\n";
-        let mut said = format!(
+        let mut output = format!(
             "\u{1}\0\0{}{}\u{1}\0{}{trouble}",
             path("b", "good"),
             path("c", "lossy"),
             path("b", "silent"),
         );
-        assert_eq!(Said::read(said.as_bytes()), None);
-        said.push_str(state);
-        let read = Said::read(said.as_bytes()).expect("all");
+        assert_eq!(Said::read(output.as_bytes()), None);
+        output.push_str(state);
+        let read = Said::read(output.as_bytes()).expect("a complete report");
         assert!(!read.connected);
         assert_eq!(read.trouble, r#"no {"device"}"#);
         let paths = read

@@ -1,9 +1,9 @@
-//! The body that creates the switch of one network on one node.
+//! Builds the create body for a switch container.
 //!
-//! It may change the network of its container, and nothing else: no other rights, no files of the host, little memory.
+//! A switch may configure its container's network. It has no other privileges, no host mounts and little memory.
 //!
-//! **Invariant**: a switch that restarts needs no manager. It begins with the configuration in the body, or with a later one
-//! that it kept in its own file system, which is writable for that reason alone.
+//! **Invariant**: a switch restarts without a manager. It uses the configuration in the body, or a later one saved in
+//! its file system, which is writable only for that purpose.
 
 use std::net::Ipv4Addr;
 
@@ -12,11 +12,11 @@ use flotilla_switch::configuration::VARIABLE;
 use flotilla_switch::{Configuration, Resolution, resolv_conf};
 use serde_json::{Value, json};
 
-/// The engine's network that a switch has to join before it starts if its own network is internal.
-/// Through it, it reaches other hosts, and the name servers of its own.
+/// The engine network that the switch of an internal network joins before it starts, to reach other hosts and its
+/// host's name servers.
 pub const UPLINK: &str = "bridge";
 
-/// The largest configuration that fits into a variable: Linux takes 128 KiB.
+/// Maximum size of a configuration in an environment variable. Linux allows 128 KiB.
 const VARIABLE_BYTES: usize = 120 * 1024;
 const MEMORY_BYTES: u64 = 64 << 20;
 const PROCESSES: u64 = 64;
@@ -28,16 +28,16 @@ pub struct Switch<'a> {
     pub image: &'a str,
     /// The engine's name of the network.
     pub network: &'a str,
-    /// The network's id in the cluster.
+    /// The network's ID in the cluster.
     pub id: &'a str,
-    /// The cluster's id.
+    /// The cluster's ID.
     pub cluster: &'a str,
-    /// The first configuration.
+    /// The initial configuration.
     pub configuration: &'a Configuration,
 }
 
 impl Switch<'_> {
-    /// The body for `POST /containers/create`.
+    /// Returns the body for `POST /containers/create`.
     pub fn body(&self) -> Value {
         let address = self.configuration.block.switch();
         let mac = hardware_address(address);
@@ -45,9 +45,9 @@ impl Switch<'_> {
             "Image": self.image,
             "Env": [format!("{VARIABLE}={}", self.first_configuration())],
             "Labels": {labels::SWITCH: self.id, labels::SWITCH_IMAGE: self.image, labels::CLUSTER: self.cluster},
-            // Engines before API 1.44 have it here, and later ones with the network.
+            // Engines before API 1.44 read it here, later ones from the endpoint.
             "MacAddress": &mac,
-            // Managers attach to it, one after the other.
+            // Successive managers attach to stdin.
             "OpenStdin": true,
             "StdinOnce": false,
             "HostConfig": {
@@ -56,10 +56,10 @@ impl Switch<'_> {
                 // Engines with user namespaces would keep it out of the host's network otherwise.
                 "UsernsMode": "host",
                 "CapDrop": ["ALL"],
-                // The last one lets it write into its own file system, which belongs to somebody else on such engines.
+                // DAC_OVERRIDE lets it write to its root file system, which another user owns on such engines.
                 "CapAdd": ["NET_ADMIN", "NET_BIND_SERVICE", "DAC_OVERRIDE"],
                 "SecurityOpt": ["no-new-privileges"],
-                // It passes frames on by rules of its own, and never as a router.
+                // The switch forwards frames by its own rules and must not act as a router.
                 "Sysctls": {"net.ipv4.ip_forward": "0"},
                 "Memory": MEMORY_BYTES,
                 "PidsLimit": PROCESSES,
@@ -71,10 +71,10 @@ impl Switch<'_> {
         })
     }
 
-    /// The configuration as text. Without names if there are too many; a manager sends them once the switch runs.
+    /// Serialises the configuration. Omits the names if they do not fit; a manager sends them once the switch runs.
     fn first_configuration(&self) -> String {
         let text = |configuration| {
-            serde_json::to_string(configuration).expect("a configuration has no maps and no errors")
+            serde_json::to_string(configuration).expect("a configuration always serialises")
         };
         let whole = text(self.configuration);
         if whole.len() <= VARIABLE_BYTES {
@@ -88,7 +88,8 @@ impl Switch<'_> {
     }
 }
 
-/// The body of the container that writes name servers into the `resolv.conf` of the running container `target`, and exits.
+/// Returns the body of the container that writes name servers into the `resolv.conf` of the running container `target`,
+/// and exits.
 pub fn redirect_body(image: &str, cluster: &str, target: &str, servers: &[Ipv4Addr]) -> Value {
     let mut command = vec![resolv_conf::COMMAND.to_owned()];
     command.extend(servers.iter().map(Ipv4Addr::to_string));
@@ -110,7 +111,7 @@ pub fn redirect_body(image: &str, cluster: &str, target: &str, servers: &[Ipv4Ad
     })
 }
 
-/// The hardware address of a switch. Containers remember it, so it has to be the same after a restart.
+/// Returns a switch's MAC address. Containers cache it, so it must be stable across restarts.
 fn hardware_address(address: Ipv4Addr) -> String {
     let [a, b, c, d] = address.octets();
     format!("02:42:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_switch_has_its_address_and_few_rights() {
+    fn switch_has_a_fixed_address_and_minimal_privileges() {
         let body = body(&configuration());
         for (path, expected) in [
             (

@@ -1,4 +1,4 @@
-//! Decides what a container of the cluster needs now.
+//! Reconciles managed containers with their placements.
 
 use std::collections::BTreeMap;
 
@@ -13,19 +13,19 @@ use flotilla_state::{
     Cause, Cluster, Command, Keep, MOVES, NewVolume, Reservation, Tombstone, is_number_free,
 };
 
-use super::{Action, FORMER_AGAIN, Job, Progress, restart};
+use super::{Action, Job, PREDECESSOR_POLL_INTERVAL, Progress, restart};
 use crate::scheduler::exposed_claim;
 use crate::view::{View, is_anonymous};
 
-/// The actions for all placements on a node.
+/// Returns the actions for all placements on a node.
 pub(super) fn all_on(view: &View<'_>, progress: &Progress<'_>, node: NodeId) -> Vec<Action> {
-    let promised = view.cluster.placements_on(node);
-    promised
+    let committed = view.cluster.placements_on(node);
+    committed
         .flat_map(|placement| request(view, progress, placement.request))
         .collect()
 }
 
-/// The actions for a create: for its reservation, or for a container that appeared after the create was given up.
+/// Reconciles a create request: its reservation, or a container that appeared after the create was abandoned.
 pub(super) fn request(view: &View<'_>, progress: &Progress<'_>, request: RequestId) -> Vec<Action> {
     if (progress.is_busy)(request) {
         return Vec::new();
@@ -36,7 +36,7 @@ pub(super) fn request(view: &View<'_>, progress: &Progress<'_>, request: Request
             return container(view, progress, id);
         }
         (Some(placement), _) => &placement.name,
-        (None, Some(stone)) => &stone.name,
+        (None, Some(tombstone)) => &tombstone.name,
         (None, None) => return Vec::new(),
     };
     let made = view.inventory.named(name);
@@ -45,17 +45,19 @@ pub(super) fn request(view: &View<'_>, progress: &Progress<'_>, request: Request
         return seen(view, progress, made);
     }
     match placement {
-        Some(placement) if view.is_in_sight(placement.node) => vec![unmade(view, placement)],
+        Some(placement) if view.is_in_sight(placement.node) => {
+            vec![without_container(view, placement)]
+        }
         Some(_) => Vec::new(),
         None => next_holder(view, progress, name),
     }
 }
 
-/// The action for a reservation that no manager works on any more. If a container still appears, the tombstone identifies it.
-fn unmade(view: &View<'_>, placement: &Placement) -> Action {
+/// Handles a reservation with no create in progress. If a container still appears, the tombstone identifies it.
+fn without_container(view: &View<'_>, placement: &Placement) -> Action {
     let (node, request) = (placement.node, placement.request);
     match placement.is_made_by_cluster() {
-        _ if has_to_wait(view, placement) => Action::LookAgain(FORMER_AGAIN),
+        _ if has_to_wait(view, placement) => Action::LookAgain(PREDECESSOR_POLL_INTERVAL),
         true => Action::Run(node, Job::MakeAnew(request)),
         false => Action::Commit(Command::Release { request }),
     }
@@ -65,7 +67,7 @@ fn has_to_wait(view: &View<'_>, placement: &Placement) -> bool {
     view.waits_for_former(placement) || view.cluster.volumes_leave(placement).is_some()
 }
 
-/// The actions for a container without a record, which could not be adopted as long as another one had its name.
+/// Reconciles an unrecorded container that could not be adopted while its name was taken.
 fn next_holder(view: &View<'_>, progress: &Progress<'_>, name: &str) -> Vec<Action> {
     let named = view.inventory.named(name);
     let is_unknown = |request| !has_record(view, request);
@@ -77,7 +79,7 @@ fn has_record(view: &View<'_>, request: RequestId) -> bool {
     view.cluster.placement(request).is_some() || view.cluster.tombstone(request).is_some()
 }
 
-/// The actions for a container that has a placement or that a node reports.
+/// Returns the actions for a container that has a placement or that a node reports.
 pub(super) fn container(view: &View<'_>, progress: &Progress<'_>, id: ContainerId) -> Vec<Action> {
     if let Some(container) = view.inventory.get(&id) {
         return seen(view, progress, container);
@@ -105,10 +107,10 @@ fn seen(view: &View<'_>, progress: &Progress<'_>, container: &Container) -> Vec<
     };
     let Some(placement) = view.cluster.placement(request) else {
         return match view.cluster.tombstone(request) {
-            // The inventory may be outdated, and the engine cannot be asked.
+            // The inventory may be stale, and the engine is unreachable.
             Some(_) if !view.is_up(container.host.id) && view.is_removed(container) => Vec::new(),
-            Some(tombstone) => late(container, tombstone),
-            None => found(view, container, request),
+            Some(tombstone) => with_tombstone(container, tombstone),
+            None => without_record(view, container, request),
         };
     };
     match placement.container {
@@ -125,7 +127,7 @@ fn seen(view: &View<'_>, progress: &Progress<'_>, container: &Container) -> Vec<
     }
 }
 
-/// The actions for a container that is bound to its placement.
+/// Returns the actions for a container that is bound to its placement.
 fn bound(
     view: &View<'_>,
     progress: &Progress<'_>,
@@ -143,7 +145,7 @@ fn bound(
     if let Some(command) = failed_connect(view, progress, container, placement) {
         return vec![Action::Commit(command)];
     }
-    // It keeps what it needs to run again, here or with its volumes.
+    // It keeps its reservation so that it can restart, here or on its volumes' new node.
     if has_ended(container) && view.cluster.waits_for_volumes(placement.request).is_some() {
         return Vec::new();
     }
@@ -160,8 +162,8 @@ fn bound(
     action.into_iter().collect()
 }
 
-/// Releases the network of a failed connect if the cluster keeps failing to start the container. Otherwise [`joined`] does that after
-/// the start: a delayed connect to a copy that was removed meanwhile would prevent it.
+/// Releases the network of a failed connect if the cluster keeps failing to start the container. Otherwise [`joined`]
+/// does that after the start: a delayed connect to a copy that was removed meanwhile would prevent it.
 fn failed_connect(
     view: &View<'_>,
     progress: &Progress<'_>,
@@ -214,8 +216,8 @@ fn runs_unreserved(
     ))
 }
 
-/// A container that has reserved one of this placement's ports, has never run, and is not about to be started. Tasks do not count: one
-/// that waits for its restart delay would never start without its reservation.
+/// Returns a container that has reserved one of this placement's ports, has never run, and is not about to be started.
+/// Tasks do not count: one that waits for its restart delay would never start without its reservation.
 fn idle_port_holder<'a>(
     view: &View<'a>,
     progress: &Progress<'_>,
@@ -239,7 +241,7 @@ fn idle_port_holder<'a>(
     idle.map(AsRef::as_ref)
 }
 
-/// The next step for a container as its node has listed it.
+/// Returns the next action for a container that its node has listed.
 fn listed(view: &View<'_>, container: &Container, placement: &Placement) -> Option<Action> {
     renamed(view, container, placement)
         .or_else(|| first_start(view, container, placement))
@@ -247,11 +249,11 @@ fn listed(view: &View<'_>, container: &Container, placement: &Placement) -> Opti
         .or_else(|| recipe(view, placement))
 }
 
-/// Starts a container that the cluster has made.
+/// Starts a container that the cluster created.
 fn first_start(view: &View<'_>, container: &Container, placement: &Placement) -> Option<Action> {
     let is_due = container.state == RunState::Created && placement.is_meant_to_run();
     is_due.then(|| match view.must_not_start(placement) {
-        true => Action::LookAgain(FORMER_AGAIN),
+        true => Action::LookAgain(PREDECESSOR_POLL_INTERVAL),
         // From here on the replacement may run, so the move must not be cancelled.
         false if placement.original.is_some() => Action::Commit(Command::ConfirmMove {
             request: placement.request,
@@ -260,7 +262,7 @@ fn first_start(view: &View<'_>, container: &Container, placement: &Placement) ->
     })
 }
 
-/// Records what has become of a container since its create.
+/// Records changes to a container since its creation.
 fn changed(view: &View<'_>, container: &Container, placement: &Placement) -> Option<Command> {
     // A node that is down may still carry out its last requests. Its containers' networks are checked once it is back.
     let is_up = view.is_up(placement.node);
@@ -269,7 +271,7 @@ fn changed(view: &View<'_>, container: &Container, placement: &Placement) -> Opt
         .or_else(|| is_up.then(|| joined(view, container, placement))?)
 }
 
-/// Asks the engine how a container is made, so that it can move.
+/// Fetches a missing create spec from the engine, so that the container can be rescheduled.
 fn recipe(view: &View<'_>, placement: &Placement) -> Option<Action> {
     let can_move = view.cluster.feature_level() >= MOVES;
     let is_due = can_move && view.is_up(placement.node) && placement.lacks_recipe();
@@ -282,9 +284,9 @@ fn may_join(view: &View<'_>, id: NetworkId, node: NodeId) -> bool {
     network.is_some_and(|network| network.node().is_none_or(|bound| bound == node))
 }
 
-/// Removes a container whose create was given up, if it is certain to be that one. Labels alone prove nothing,
-/// because `docker commit` copies them into images. Any other container with these labels is unmanaged and stays.
-fn late(container: &Container, tombstone: &Tombstone) -> Vec<Action> {
+/// Removes the container of an abandoned create, if it is positively identified. Labels are not enough, because `docker
+/// commit` copies them into images. Other containers with these labels are marked unmanaged.
+fn with_tombstone(container: &Container, tombstone: &Tombstone) -> Vec<Action> {
     match tombstone.cause {
         // The deferred job removes the container.
         Cause::RemovalDeferred if tombstone.container == Some(container.id) => Vec::new(),
@@ -301,9 +303,10 @@ fn late(container: &Container, tombstone: &Tombstone) -> Vec<Action> {
     }
 }
 
-/// Returns true if the container belongs to the create that was given up and has never been started.
+/// Returns true if the container belongs to the abandoned create and has never been started.
 pub fn is_late_create(container: &Container, tombstone: &Tombstone) -> bool {
-    // The create of a former leader may come after the task's end. No client takes such a name, which has the task's id in it.
+    // A former leader's create may arrive after the task has ended. The name contains the task ID, so it is not a
+    // client's container.
     let is_second_of_task = || {
         tombstone.container != Some(container.id) && container.label(labels::SERVICE_ID).is_some()
     };
@@ -313,8 +316,8 @@ pub fn is_late_create(container: &Container, tombstone: &Tombstone) -> bool {
         && has_node_and_name(container, tombstone)
 }
 
-/// Returns true if the container was removed or rescheduled before its binding was committed, so that a deferred job has to remove
-/// it. It may be running, because a start does not wait for the binding.
+/// Returns true if the container was removed or rescheduled before its binding was committed, so that a deferred job
+/// has to remove it. It may be running, because a start does not wait for the binding.
 pub fn is_removed_unbound(container: &Container, tombstone: &Tombstone) -> bool {
     tombstone.cause == Cause::RemovalDeferred
         && tombstone.container.is_none()
@@ -339,8 +342,8 @@ pub fn is_made_for(container: &Container, placement: &Placement) -> bool {
         && container.names.iter().any(|name| **name == *placement.name)
 }
 
-/// The placement of a replacement that is not bound yet. It may still be discarded: its image has to be compared with the
-/// original's, because the tag may have moved during the create.
+/// Returns the placement of a replacement that is not bound yet. It may still be discarded: its image has to be
+/// compared with the original's, because the tag may have moved during the create.
 pub fn unchecked_replacement<'a>(
     cluster: &'a Cluster,
     container: &Container,
@@ -354,7 +357,7 @@ pub fn unchecked_replacement<'a>(
     is_unchecked.then_some(placement)
 }
 
-/// Records what must be known of a container that runs and may move, since a lost node cannot be asked.
+/// Records the start of a reschedulable container, because a lost node cannot be queried later.
 fn started(container: &Container, placement: &Placement) -> Option<Command> {
     record_of_start(container, placement).filter(|_| container.state.is_up())
 }
@@ -370,15 +373,17 @@ fn record_of_start(container: &Container, placement: &Placement) -> Option<Comma
     })
 }
 
-/// The command to commit before a successful start is acknowledged, so that a replacement of the container would be started too.
-/// If the node is out of sight, the engine's response counts instead of the observation.
+/// Returns the command to commit before a successful start is acknowledged, so that a replacement of the container
+/// would be started too. If the node is unreachable or unlisted, the engine's response counts instead of the
+/// observation.
 pub fn after_start(view: &View<'_>, seen: &Container, placement: &Placement) -> Option<Command> {
     let may_run = seen.state.is_up() || !view.is_in_sight(placement.node);
     record_of_start(seen, placement).filter(|_| may_run && !placement.if_lost.was_started)
 }
 
-/// The command to commit before a successful stop is acknowledged, so that the cluster starts neither the container nor a
-/// replacement. If the node is out of sight, the engine's response counts instead of the observation.
+/// Returns the command to commit before a successful stop is acknowledged, so that the cluster starts neither the
+/// container nor a replacement. If the node is unreachable or unlisted, the engine's response counts instead of the
+/// observation.
 pub fn after_stop(view: &View<'_>, seen: &Container, placement: &Placement) -> Option<Command> {
     let runs_again = seen.state.is_up() && view.is_in_sight(placement.node);
     let is_due = placement.is_meant_to_run() && !placement.is_of_task() && !runs_again;
@@ -388,11 +393,11 @@ pub fn after_stop(view: &View<'_>, seen: &Container, placement: &Placement) -> O
     })
 }
 
-/// Takes over CPU and memory limits that were changed on the node itself. An amount that the container does not state
-/// stays as it was, since it may be a default.
+/// Records CPU and memory limits that were changed directly on the engine. An unset limit keeps its reserved value,
+/// which may be a default.
 fn updated(container: &Container, placement: &Placement) -> Option<Command> {
     if placement.is_of_task() {
-        // It holds what its service reserves. The container only shows its limits.
+        // A task holds its service's reservations, but the container reports only limits.
         return None;
     }
     let details = container.details.as_ref();
@@ -423,8 +428,7 @@ pub fn end_of_rename(container: &Container, placement: &Placement) -> Option<Com
     Some(Command::EndRename { request, keep })
 }
 
-/// Takes over a new name that was set on the node itself, or whose change was not committed. If another container has
-/// the name, the rename is reverted.
+/// Records a rename that was made directly on the engine or never committed. Reverts it if the name is taken.
 fn renamed(view: &View<'_>, container: &Container, placement: &Placement) -> Option<Action> {
     let request = placement.request;
     if let Some(end) = end_of_rename(container, placement) {
@@ -444,8 +448,8 @@ fn renamed(view: &View<'_>, container: &Container, placement: &Placement) -> Opt
     })
 }
 
-/// Updates the placement's networks from those that the container was seen in. Disconnects the container from a former network
-/// that it cannot join again.
+/// Updates the placement's networks from those that the container was seen in. Disconnects the container from a former
+/// network that it cannot join again.
 fn joined(view: &View<'_>, container: &Container, placement: &Placement) -> Option<Command> {
     let request = placement.request;
     let is_known =
@@ -470,8 +474,8 @@ fn joined(view: &View<'_>, container: &Container, placement: &Placement) -> Opti
     if let Some(network) = container.networks.iter().find(is_stale).copied() {
         return Some(Command::LeaveNetworkLater { request, network });
     }
-    let mut promised = placement.networks.iter();
-    let left = promised.find(|id| !container.networks.contains(id));
+    let mut committed = placement.networks.iter();
+    let left = committed.find(|id| !container.networks.contains(id));
     left.map(|network| Command::LeaveNetwork {
         request,
         network: *network,
@@ -480,7 +484,7 @@ fn joined(view: &View<'_>, container: &Container, placement: &Placement) -> Opti
 
 /// Handles a container that carries the cluster's labels but has no record. Either the log was lost, or the
 /// container's node was down. If its resources are not known yet, it waits for a later call.
-fn found(view: &View<'_>, container: &Container, request: RequestId) -> Vec<Action> {
+fn without_record(view: &View<'_>, container: &Container, request: RequestId) -> Vec<Action> {
     let id = container.id;
     let name = container.name();
     // The container comes from an image that was committed from a task.
@@ -491,10 +495,10 @@ fn found(view: &View<'_>, container: &Container, request: RequestId) -> Vec<Acti
     {
         return vec![Action::MarkUnmanaged(id)];
     }
-    if let Some(command) = network_brought(view, container) {
+    if let Some(command) = adopt_network(view, container) {
         return vec![Action::Commit(command)];
     }
-    // Its node stops it before it takes work.
+    // It is stopped before its node becomes ready.
     if view.is_leftover_task(container) {
         return Vec::new();
     }
@@ -502,8 +506,8 @@ fn found(view: &View<'_>, container: &Container, request: RequestId) -> Vec<Acti
         let adopted = adoption(view, container, request);
         return adopted.into_iter().map(Action::Commit).collect();
     };
-    // The log was lost in part, and the name's next holder is here. Once the engine confirms that the container of before is
-    // gone, `request` looks at this one again.
+    // Part of the log was lost, and this container has reused the name. `request` reconciles it again once the engine
+    // confirms that the recorded one is gone.
     if view.is_gone(holder) {
         return Vec::new();
     }
@@ -530,7 +534,7 @@ fn found(view: &View<'_>, container: &Container, request: RequestId) -> Vec<Acti
 fn adoption(view: &View<'_>, container: &Container, request: RequestId) -> Option<Command> {
     let details = container.details.as_ref()?;
     let node = container.host.id;
-    let new_volumes = volumes_brought(view, container);
+    let new_volumes = volumes_to_adopt(view, container);
     let networks = container.networks.iter().copied();
     Some(Command::Adopt {
         reservation: Reservation {
@@ -556,8 +560,8 @@ fn adoption(view: &View<'_>, container: &Container, request: RequestId) -> Optio
     })
 }
 
-/// The named volumes of a container on a new node, except those that are on other nodes.
-fn volumes_brought(view: &View<'_>, container: &Container) -> Vec<NewVolume> {
+/// Returns the named volumes of a container on a new node, except those that are on other nodes.
+fn volumes_to_adopt(view: &View<'_>, container: &Container) -> Vec<NewVolume> {
     let Some(node) = view.inventory.node(container.host.id) else {
         return Vec::new();
     };
@@ -572,9 +576,9 @@ fn volumes_brought(view: &View<'_>, container: &Container) -> Vec<NewVolume> {
     specs.map(|spec| NewVolume { spec, made: true }).collect()
 }
 
-/// The addresses of a network that crosses hosts, with the numbers by which nodes have made their parts.
+/// Returns the overlay with the node numbers recovered from the existing bridges.
 fn with_all_numbers(view: &View<'_>, id: NetworkId, mut overlay: Overlay) -> Overlay {
-    // The node that wrote this may have had another id then.
+    // The node that wrote this may have had another ID then.
     overlay.numbers.clear();
     overlay.former.clear();
     for node in view.inventory.nodes() {
@@ -588,8 +592,8 @@ fn with_all_numbers(view: &View<'_>, id: NetworkId, mut overlay: Overlay) -> Ove
     overlay
 }
 
-/// Gives a node that came back its earlier number in a network, so that what runs there keeps its addresses.
-fn number_brought(record: &Network, own: &OwnNetwork, node: NodeId) -> Option<Command> {
+/// Restores a returning node's number in a network, so that its containers keep their addresses.
+fn restore_node_number(record: &Network, own: &OwnNetwork, node: NodeId) -> Option<Command> {
     let (overlay, number) = (record.overlay.as_ref()?, own.number()?);
     is_number_free(overlay, node, number).then(|| Command::AddNetwork {
         network: record.id,
@@ -604,10 +608,10 @@ fn number_brought(record: &Network, own: &OwnNetwork, node: NodeId) -> Option<Co
     })
 }
 
-/// Adopts a network that one of the cluster's containers joins but that has no record. Either the log was lost, or
-/// the network was removed while the node was down. If another network has its name, that one is removed if nothing
-/// joins it. Otherwise it stays. Of a network that has a record and crosses hosts, the container's node brings its number.
-pub(super) fn network_brought(view: &View<'_>, container: &Container) -> Option<Command> {
+/// Adopts an unrecorded network that a managed container uses: the log was lost, or the network was removed while the
+/// node was down. Another network with the same name is removed only if it is unused. For a recorded overlay network,
+/// restores the node's number instead.
+pub(super) fn adopt_network(view: &View<'_>, container: &Container) -> Option<Command> {
     let listed = &view.inventory.node(container.host.id)?.networks.items;
     let mut networks = listed
         .iter()
@@ -618,7 +622,7 @@ pub(super) fn network_brought(view: &View<'_>, container: &Container) -> Option<
             return None;
         }
         if let Some(record) = view.cluster.network(own.id) {
-            return number_brought(record, &own, container.host.id);
+            return restore_node_number(record, &own, container.host.id);
         }
         if let Some(other) = view.cluster.network_named(Realm::DEFAULT, &own.name) {
             let is_unused = other.node().is_none()

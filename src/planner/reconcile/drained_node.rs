@@ -1,6 +1,6 @@
 //! Decides which containers leave a drained node, and when they stop there.
 //!
-//! **Invariant**: a container runs on until the one that takes its place runs, unless they share a volume.
+//! **Invariant**: a container keeps running until its replacement runs, unless they share a volume.
 
 use std::time::Duration;
 
@@ -11,35 +11,35 @@ use flotilla_state::{DeferredJob, MoveReason};
 use super::Action;
 use crate::view::View;
 
-/// The time after which a node is looked at again whose containers wait for those that take their places.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+/// Requeue interval for a node whose containers are waiting for their replacements.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) fn moving(view: &View<'_>, node: NodeId) -> Vec<Action> {
-    let mut there = view.cluster.placements_on(node);
+    let mut on_node = view.cluster.placements_on(node);
     let mut actions = Vec::new();
-    if view.cluster.is_drained(node) && there.any(|placement| placement.moves(OnNodeLoss::Move)) {
+    if view.cluster.is_drained(node) && on_node.any(|placement| placement.moves(OnNodeLoss::Move)) {
         actions.push(Action::MoveAway(node, MoveReason::Planned));
     }
     let mut jobs = view.cluster.deferred_on(node);
-    if jobs.any(|job| must_run_on(view, node, job)) {
-        actions.push(Action::LookAgain(LOOK_AGAIN));
+    if jobs.any(|job| must_keep_running(view, node, job)) {
+        actions.push(Action::LookAgain(POLL_INTERVAL));
     }
     actions
 }
 
 /// Returns true if the job would remove a container whose replacement does not run yet.
-pub(super) fn must_run_on(view: &View<'_>, node: NodeId, job: &DeferredJob) -> bool {
+pub(super) fn must_keep_running(view: &View<'_>, node: NodeId, job: &DeferredJob) -> bool {
     let DeferredJob::RemoveContainer { request } = job else {
         return false;
     };
-    // What a node brings back that was lost has been replaced long ago.
-    let was_there = view.cluster.is_ready(node);
+    // Containers on a node that returns from a loss were replaced long ago.
+    let is_ready = view.cluster.is_ready(node);
     let replaced = view.cluster.tombstone(*request);
-    let replaced = replaced.and_then(|stone| stone.container);
+    let replaced = replaced.and_then(|tombstone| tombstone.container);
     let new = replaced.and_then(|old| view.cluster.replacement_of(old));
     let seen = replaced.and_then(|old| view.inventory.get(&old));
     let never_ran = seen.is_some_and(|seen| seen.state == RunState::Created);
-    was_there
+    is_ready
         && !never_ran
         && new
             .is_some_and(|new| new.is_meant_to_run() && !view.leaves_first(new) && !view.runs(new))

@@ -13,7 +13,7 @@ pub struct StaleTag {
     pub node: NodeId,
     /// The tag: `busybox:latest`.
     pub tag: String,
-    /// The former image, by its id on the node.
+    /// The former image, by its ID on the node.
     pub former: String,
 }
 
@@ -35,8 +35,8 @@ fn is_due(view: &View<'_>, stale: &StaleTag) -> bool {
     if there != Some(&stale.former) {
         return true;
     }
-    let meant = view.image(&stale.tag);
-    meant.is_some_and(|meant| !meant.ids.contains(&stale.former))
+    let resolved = view.image(&stale.tag);
+    resolved.is_some_and(|resolved| !resolved.ids.contains(&stale.former))
 }
 
 /// Returns true if the deferred removal of an image is obsolete, because the cluster has the image again.

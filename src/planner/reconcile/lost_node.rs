@@ -11,10 +11,10 @@ use crate::view::View;
 pub(super) fn moving(view: &View<'_>, node: NodeId) -> Vec<Action> {
     let setting = view.policy().on_node_loss;
     let mut placements = view.cluster.placements_on(node);
-    let rest = view.lost_in(node);
-    match rest.filter(|_| placements.any(|placement| placement.moves(setting))) {
+    let remaining = view.lost_in(node);
+    match remaining.filter(|_| placements.any(|placement| placement.moves(setting))) {
         None => Vec::new(),
         Some(Duration::ZERO) => vec![Action::MoveAway(node, MoveReason::Lost)],
-        Some(rest) => vec![Action::LookAgain(rest)],
+        Some(remaining) => vec![Action::LookAgain(remaining)],
     }
 }

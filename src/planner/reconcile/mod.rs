@@ -1,12 +1,11 @@
-//! Decides what has to be done now. One pure function per kind of object compares the reservations with the
-//! observations.
+//! Level-triggered reconciliation: one pure function per object kind compares committed and observed state.
 //!
-//! A [`Key`] names an object to check, and an [`Action`] is the result. Keys come from changes of the state, changes
-//! of the inventory and timers. At the start of a leader's term, all objects are checked. So nothing is lost if an
-//! event is missed: the next check finds the same. [`control`](flotilla_control) carries out the actions.
+//! A [`Key`] identifies an object to reconcile, and the result is a list of [`Action`]s for `flotilla-control` to
+//! execute. Keys come from state changes, inventory changes and timers. A new leader reconciles every object. A missed
+//! event is harmless, because the next pass finds the same difference.
 //!
-//! **Invariant**: nothing here awaits, reads a clock or changes anything. An object whose actions are all done has no
-//! further ones.
+//! **Invariant**: nothing here awaits, reads a clock or mutates state. Once an object's actions are done, it yields no
+//! more.
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
@@ -49,8 +48,8 @@ pub use service::failed_task;
 pub use stray_volume::{StrayVerdict, has_lasting_user, replaced_stray, stray_verdict};
 pub use volume::{is_volume_recorded_on, missing_volumes};
 
-/// The time after which a container is looked at again that waits for the one that it replaces.
-const FORMER_AGAIN: Duration = Duration::from_millis(200);
+/// Requeue interval for a container that is waiting for its predecessor.
+const PREDECESSOR_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The next step for an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,15 +61,15 @@ pub enum Action {
     Run(NodeId, Job),
     /// Treat the container as unmanaged. It carries the cluster's labels but is not the cluster's.
     MarkUnmanaged(ContainerId),
-    /// Update what the inventory shows of the container.
+    /// Reclassify the container in the inventory.
     ShowAgain(ContainerId),
-    /// Ask the container's engine how it is made.
+    /// Fetch the container's create spec from its engine.
     ReadRecipe(RequestId),
     /// Move containers off a node.
     MoveAway(NodeId, MoveReason),
     /// Find nodes for tasks of a service.
     PlaceTasks(ServiceId, Vec<TaskId>),
-    /// Check the object again after this time.
+    /// Reconcile the object again after this delay.
     LookAgain(Duration),
 }
 
@@ -84,34 +83,35 @@ impl Action {
     }
 }
 
-/// Work for an engine that no client waits for. Every job is safe to repeat.
+/// Background work on an engine. Every job is idempotent.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Job {
     /// Runs a job that was deferred until the node is back.
     Deferred(DeferredJob),
-    /// Checks whether a container is gone that has a placement and is not listed.
+    /// Checks whether a placed container that its node does not list is gone.
     ConfirmContainer(ContainerId),
-    /// Makes a container anew whose node was lost.
+    /// Recreates a container whose node was lost.
     MakeAnew(RequestId),
     /// Binds a replacement whose create was interrupted, or discards it if it has the wrong image.
     CheckReplacement(ContainerId),
-    /// Starts a container that was made anew.
+    /// Starts a recreated container.
     Start(ContainerId),
-    /// Starts a container again that has ended, and that its engine must not restart. Stops it again if a client has stopped it
-    /// meanwhile.
+    /// Restarts an exited container whose restart policy the cluster enforces. Stops it again if a client stopped it in
+    /// the meantime.
     Restart {
         /// The container.
         container: ContainerId,
         /// The run that has ended.
         run: u32,
     },
-    /// Removes an orphaned container, whose create was given up or whose task is over, unless someone has started it.
+    /// Removes the container of an abandoned create or a finished task, unless it has been started.
     RemoveOrphan(ContainerId),
     /// Gives a container its former name back, because another container has the new one.
     RevertRename(ContainerId),
-    /// Stops a container that its engine has started in a network that was removed or is on another node, or with the port of a replacement.
+    /// Stops a container that its engine has started in a network that was removed or is on another node, or with the
+    /// port of a replacement.
     RevertStart(ContainerId),
-    /// Renames a superseded container to a name that says so.
+    /// Renames a container to mark it as superseded.
     NameSuperseded(ContainerId),
     /// Stops a superseded container.
     StopSuperseded(ContainerId),
@@ -119,33 +119,33 @@ pub enum Job {
     CheckReplaced(RequestId),
     /// Removes the node's copy of a cluster network that the node does not need.
     RemoveNetwork(NetworkId),
-    /// Makes what is missing of the node's part of a network that crosses hosts.
+    /// Creates the node's missing bridge or switch for an overlay network.
     CompletePart(NetworkId),
     /// Replaces this switch of an overlay network by one with this manager's program.
     ReplaceSwitch(NetworkId, ContainerId),
-    /// Removes the image of switches from a node that has no network across hosts.
+    /// Removes the switch image from a node without overlay networks.
     RemoveSwitchImage,
     /// Checks which volumes were removed on the engine itself.
     ConfirmVolumes,
     /// Removes a volume that the engine created for an abandoned create, unless it may hold data.
     RemoveStrayVolume(String),
-    /// Keeps such a volume for good, if the engine still has it.
+    /// Keeps a stray volume permanently, if the engine still has it.
     KeepStrayVolume(String),
     /// Removes a tag from its former image.
     Untag(StaleTag),
-    /// Stops the container of a task that is to run no longer.
+    /// Stops the container of a task that should no longer run.
     StopTask(ContainerId),
-    /// Removes the container of a task whose record goes.
+    /// Removes the container of a task that is being deleted.
     RemoveTask(ContainerId),
-    /// Removes what is left of the secrets and configs of a task.
+    /// Removes a task's leftover secrets and configs.
     RemoveFiles(TaskId),
-    /// Copies the volumes of a move to their new node, or has their containers run again where they were.
+    /// Copies volumes to their new node, or restarts their containers on the source node.
     MoveVolumes(RequestId),
 }
 
 impl Job {
-    /// Returns true if the job removes or reverts what the state does not account for. To a leader that has been replaced without
-    /// knowing it, the work of the next one looks like that.
+    /// Returns true if the job removes or reverts something that the state does not record. A deposed leader could undo
+    /// its successor's work with such a job.
     pub const fn may_undo_next_leader(&self) -> bool {
         matches!(
             self,
@@ -160,13 +160,13 @@ impl Job {
     }
 }
 
-/// The leader's current work, which no view shows.
+/// The leader's work in progress, which is not part of the [`View`].
 pub struct Progress<'a> {
     /// Returns true while the leader works on a create or its container. Other actions wait until it is done.
     pub is_busy: &'a dyn Fn(RequestId) -> bool,
     /// Returns true if a job has been tried since the node came back.
     pub was_tried: &'a dyn Fn(NodeId, &Job) -> bool,
-    /// Returns true if no node had room for a task when it was last tried.
+    /// Returns true if the last attempt to place the task found no capacity.
     pub lacks_room: &'a dyn Fn(ServiceId, TaskId) -> bool,
     /// Superseded containers that clients have started to look at their data.
     pub in_use: &'a BTreeSet<ContainerId>,
@@ -174,8 +174,7 @@ pub struct Progress<'a> {
     pub stale_tags: &'a BTreeSet<StaleTag>,
 }
 
-/// Decides the actions for one object. Leaves out jobs for nodes that do not answer. Their objects are checked again
-/// once they do.
+/// Returns the actions for one object. Omits jobs for unreachable nodes, whose objects are reconciled when they return.
 pub fn reconcile(view: &View<'_>, progress: &Progress<'_>, key: Key) -> Vec<Action> {
     let mut actions = match key {
         Key::Node(node) => node::node(view, progress, node),
@@ -189,33 +188,33 @@ pub fn reconcile(view: &View<'_>, progress: &Progress<'_>, key: Key) -> Vec<Acti
     actions
 }
 
-/// All objects. They are checked at the start of a term and regularly after that.
+/// Returns the keys of all objects, for the full pass at the start of a term and at regular intervals.
 pub fn all_keys(view: &View<'_>) -> BTreeSet<Key> {
     let nodes = view.cluster.nodes().map(|node| Key::Node(node.id));
-    let promised = view.cluster.placements().map(|placement| {
+    let committed = view.cluster.placements().map(|placement| {
         let container = placement.container.map(Key::Container);
         container.unwrap_or(Key::Request(placement.request))
     });
-    let ours = view
+    let managed = view
         .inventory
         .containers()
         .filter(|one| one.request.is_some());
-    let seen = ours.map(|container| Key::Container(container.id));
-    let crossing = view.cluster.networks().filter(|one| one.crosses_hosts());
-    let crossing = crossing.map(|network| Key::Network(network.id));
+    let seen = managed.map(|container| Key::Container(container.id));
+    let overlays = view.cluster.networks().filter(|one| one.crosses_hosts());
+    let overlays = overlays.map(|network| Key::Network(network.id));
     let services = view.cluster.services().map(|service| service.id);
     // Tasks of services that are gone may still have containers.
     let services = services.chain(view.cluster.tasks().map(|task| task.service));
     let services = services.map(Key::Service);
     nodes
-        .chain(promised)
+        .chain(committed)
         .chain(seen)
-        .chain(crossing)
+        .chain(overlays)
         .chain(services)
         .collect()
 }
 
-/// The services whose tasks may have something to do after changes of these objects.
+/// Returns the services that changes to these objects may affect.
 pub fn services_of(cluster: &Cluster, keys: &BTreeSet<Key>) -> BTreeSet<Key> {
     let owner = |request| service_of(cluster.placement(request)?);
     let mut services = BTreeSet::new();
@@ -243,7 +242,7 @@ fn service_of(placement: &Placement) -> Option<ServiceId> {
     }
 }
 
-/// The objects whose records have changed. Takes time in proportion to the changes.
+/// Returns the objects whose records have changed. Takes time in proportion to the changes.
 pub fn changed_keys(before: &Cluster, now: &Cluster) -> BTreeSet<Key> {
     let mut keys: BTreeSet<_> = now
         .nodes_to_look_at(before)
@@ -259,8 +258,8 @@ pub fn changed_keys(before: &Cluster, now: &Cluster) -> BTreeSet<Key> {
         keys.insert(Key::Request(placement.request));
         keys.extend(placement.container.map(Key::Container));
     }
-    let crossing = now.crossing_networks_changed_since(before);
-    keys.extend(crossing.into_iter().map(Key::Network));
+    let overlays = now.crossing_networks_changed_since(before);
+    keys.extend(overlays.into_iter().map(Key::Network));
     let services = now.services_changed_since(before);
     keys.extend(services.into_iter().map(Key::Service));
     keys

@@ -1,4 +1,4 @@
-//! Finds networks of the cluster that a node has and no longer needs, and parts of networks that it needs and lacks.
+//! Removes cluster networks that a node no longer needs, and creates missing overlay bridges and switches.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use super::{Action, Job};
 use crate::view::View;
 
-/// Removes such networks from a node.
+/// Removes orphaned networks from a node.
 pub(super) fn orphans(view: &View<'_>, node: NodeId) -> Vec<Action> {
     let Some(seen) = view.inventory.node(node) else {
         return Vec::new();
@@ -23,7 +23,7 @@ pub(super) fn orphans(view: &View<'_>, node: NodeId) -> Vec<Action> {
     jobs.map(|job| Action::Run(node, job)).collect()
 }
 
-/// Returns true if the node has the image of switches, and no part of a network that crosses hosts, not even another cluster's.
+/// Returns true if the node has the switch image but no overlay bridge or switch, not even another cluster's.
 pub fn is_switch_image_unused(view: &View<'_>, node: NodeId) -> bool {
     let is_bridge = |network: &RawValue| {
         let network = json_view::View::parse(network.get().as_bytes());
@@ -36,7 +36,7 @@ pub fn is_switch_image_unused(view: &View<'_>, node: NodeId) -> bool {
     })
 }
 
-/// The networks that the node does not need and of which it has a switch without a bridge.
+/// Returns the networks that the node does not need and of which it has a switch without a bridge.
 fn lone_switches(view: &View<'_>, node: NodeId) -> impl Iterator<Item = NetworkId> {
     let here = view.inventory.node(node).map(|seen| &seen.info.networks);
     let switches = view.inventory.switches.on(node);
@@ -58,8 +58,8 @@ pub(super) fn parts(view: &View<'_>, id: NetworkId) -> Vec<Action> {
     actions
 }
 
-/// Replaces the first switch that runs another program than this manager's. One node at a time loses the network for a moment, and a
-/// new switch that does not run holds up the rest.
+/// Replaces the first switch whose executable differs from this manager's. Only one node at a time is briefly
+/// disconnected, and a new switch that fails to run halts the upgrade.
 fn next_switch_upgrade(view: &View<'_>, id: NetworkId) -> Option<Action> {
     let mut next = None;
     let nodes = view.overlay_nodes(view.cluster.network(id)?).into_iter();
@@ -78,7 +78,7 @@ fn next_switch_upgrade(view: &View<'_>, id: NetworkId) -> Option<Action> {
     next.filter(|_| view.knows_members(id))
 }
 
-/// Completes the parts of a network that crosses hosts, on all nodes that have containers of it.
+/// Creates missing bridges and switches on all nodes that have containers in the overlay network.
 fn missing_parts(view: &View<'_>, id: NetworkId) -> Vec<Action> {
     let Some(network) = view.cluster.network(id) else {
         return Vec::new();
@@ -102,11 +102,11 @@ pub fn is_orphaned(view: &View<'_>, node: NodeId, own: &OwnNetwork, name_is_need
     let is_needed = network.is_some_and(|network| view.is_network_needed_on(network, node));
     let joined = view.inventory.joined(&node, own.id);
     let needs_it = |container: &Arc<Container>| {
-        let is_promised = |request| view.cluster.placement(request).is_some();
-        // A container that will be adopted brings the network with it.
+        let is_committed = |request| view.cluster.placement(request).is_some();
+        // Adopting a container also adopts its network.
         let comes_back = container
             .request
-            .is_some_and(|request| !is_promised(request));
+            .is_some_and(|request| !is_committed(request));
         let is_kept = container.superseded.is_some() && !name_is_needed;
         // A container that was created before the network refers to it by name only. It cannot join it on another node.
         let is_excluded = network.is_some_and(|it| it.node().is_some_and(|bound| bound != node))
@@ -114,12 +114,12 @@ pub fn is_orphaned(view: &View<'_>, node: NodeId, own: &OwnNetwork, name_is_need
                 .cluster
                 .placement_of(container.id)
                 .is_some_and(|placement| !placement.networks.contains(&own.id));
-        // A stopped container may still join a network that is gone for ever.
+        // A stopped container may still refer to a deleted network.
         (network.is_some() && !is_excluded) || container.state.is_up() || is_kept || comes_back
     };
     let is_joined = joined.iter().any(needs_it);
-    // Three cases must wait. Until the node has listed its containers, nobody knows which of them join. Containers of
-    // a new node may bring the network back. Containers with a deferred removal still join.
+    // Wait in three cases: an unlisted node's members are unknown, a new node's containers may cause the network to be
+    // adopted, and containers with a deferred removal are still attached.
     let is_listed = view.is_listed(node);
     let was_ready = view.cluster.node(node).is_some_and(|node| node.was_ready);
     let nothing_is_due = view.cluster.deferred_removals_on(node).next().is_none();

@@ -1,4 +1,4 @@
-//! Decides what a node needs now: its status, its deferred jobs, and the removal of things that nothing needs.
+//! Reconciles a node: its status, its deferred jobs and garbage collection.
 
 use flotilla_model::inventory::{Container, Facts, Liveness};
 use flotilla_model::{ApiRange, EngineFacts, Node, NodeId, Platform, Policy};
@@ -61,16 +61,16 @@ pub(super) fn node(view: &View<'_>, progress: &Progress<'_>, id: NodeId) -> Vec<
         actions.extend(network::orphans(view, id));
         actions.extend(volume::confirmation(view, id));
         actions.extend(stray_volume::actions(view, known));
-        actions.extend(task_files::left(view, id));
+        actions.extend(task_files::leftovers(view, id));
         actions.extend(image::untagging(view, progress, id));
     }
     actions
 }
 
-/// The jobs that must run before the node gets new work.
+/// Returns the jobs that must run before the node gets new work.
 fn due(view: &View<'_>, id: NodeId) -> Vec<Action> {
     let mut actions = superseded::naming(view, id);
-    // An engine refuses to remove a volume or an image that a container uses, and is not asked again.
+    // An engine refuses to remove a volume or image that is in use, and the removal is not retried.
     let mut jobs = view.cluster.deferred_on(id);
     let has_containers = view.cluster.deferred_removals_on(id).next().is_some()
         || jobs.any(|job| *job == DeferredJob::RemoveHelpers);
@@ -83,7 +83,8 @@ fn due(view: &View<'_>, id: NodeId) -> Vec<Action> {
         | DeferredJob::RemoveHelpers => false,
     };
     let jobs = view.cluster.deferred_on(id);
-    let jobs = jobs.filter(|job| !must_wait(job) && !drained_node::must_run_on(view, id, job));
+    let jobs =
+        jobs.filter(|job| !must_wait(job) && !drained_node::must_keep_running(view, id, job));
     for job in jobs {
         actions.push(
             if image::is_obsolete(view, id, job) || volume::is_obsolete(view, id, job) {
@@ -97,7 +98,7 @@ fn due(view: &View<'_>, id: NodeId) -> Vec<Action> {
     actions
 }
 
-/// The next job for the container of a former task.
+/// Returns the next job for the container of a former task.
 fn cleanup(leftover: &Container) -> Job {
     match (leftover.superseded.is_some(), leftover.state.is_up()) {
         (true, _) => Job::StopSuperseded(leftover.id),
@@ -106,7 +107,7 @@ fn cleanup(leftover: &Container) -> Job {
     }
 }
 
-/// Asks about the containers that the node should have and does not list.
+/// Checks the containers that are placed on the node but missing from its list.
 fn unconfirmed(view: &View<'_>, id: NodeId) -> impl Iterator<Item = Action> {
     let placements = view.cluster.placements_on(id);
     let gone = placements.filter(|one| view.is_gone(one));
@@ -125,7 +126,7 @@ fn new_facts(view: &View<'_>, known: &Node, facts: &Facts) -> Option<Action> {
     is_new.then_some(Action::Commit(Command::ReportNode { node, engine }))
 }
 
-/// The part of an engine's report that the state keeps.
+/// Returns the part of an engine's report that the state keeps.
 pub fn engine_facts(facts: &Facts, policy: &Policy) -> EngineFacts {
     let allocatable = policy.allocatable(facts.capacity);
     EngineFacts {

@@ -1,4 +1,4 @@
-//! Decides what becomes of containers that were rescheduled and still exist on their former node.
+//! Handles rescheduled containers that still exist on their former node.
 //!
 //! **Invariant**: a move is cancelled for all containers that moved together, or for none.
 
@@ -11,8 +11,8 @@ use flotilla_state::Command;
 use super::{Action, Job};
 use crate::view::View;
 
-/// Limit for the time until the next check of a node that keeps containers.
-const LONGEST_WAIT: Duration = Duration::from_mins(1);
+/// Maximum requeue delay for a node that retains replaced containers.
+const MAX_REQUEUE_DELAY: Duration = Duration::from_mins(1);
 
 /// Cancels the moves off a node that has returned, if no replacement may have started and the originals are intact.
 pub(super) fn cancellations(view: &View<'_>, node: NodeId) -> Vec<Action> {
@@ -43,13 +43,13 @@ pub(super) fn retention(view: &View<'_>, node: NodeId) -> Vec<Action> {
     let mut actions = Vec::new();
     let mut waits = Vec::new();
     for record in view.cluster.replaced_on(node) {
-        let Some(rest) = view.expires_in(record) else {
+        let Some(remaining) = view.expires_in(record) else {
             continue;
         };
         let seen = view.inventory.get(&record.container);
-        match rest.is_zero() || seen.is_none_or(|seen| !seen.networks.is_empty()) {
+        match remaining.is_zero() || seen.is_none_or(|seen| !seen.networks.is_empty()) {
             true => actions.push(Action::Run(node, Job::CheckReplaced(record.request))),
-            false => waits.push(rest.min(LONGEST_WAIT)),
+            false => waits.push(remaining.min(MAX_REQUEUE_DELAY)),
         }
     }
     actions.extend(waits.into_iter().min().map(Action::LookAgain));

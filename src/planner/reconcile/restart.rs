@@ -1,12 +1,13 @@
-//! Decides when the cluster starts a container again that has ended, and that must not run twice: its engine never does.
+//! Restarts exclusive containers, which their engines never restart.
 //!
-//! | the container | the state | follows |
+//! | container | committed state | action |
 //! | --- | --- | --- |
-//! | has ended | nothing yet | commit: it is to start after a pause |
-//! | has ended | the pause is over | its engine starts it |
-//! | runs | it waits for its start | commit: it runs again |
+//! | exited | no restart pending | commit a restart delay |
+//! | exited | the delay has elapsed | start the container |
+//! | running | restart pending | commit the restart |
 //!
-//! **Invariant**: it is started only where it is, and only if no other engine may run a former one, or a later one.
+//! **Invariant**: a container restarts only in place, and only if no other engine may be running a predecessor or
+//! successor.
 
 use flotilla_model::Placement;
 use flotilla_model::inventory::Container;
@@ -15,14 +16,14 @@ use flotilla_state::{Command, RestartStep};
 use super::{Action, Job};
 use crate::view::View;
 
-/// The next steps for a container that has ended and holds its resources. `None` if it does not start again. There are none
-/// until its node is listed: what is known of it may be old.
+/// Returns the actions for an exited container that still holds resources, or `None` if it will not restart. The list
+/// is empty until the node is listed, because the observation may be stale.
 pub(super) fn of_ended(
     view: &View<'_>,
     container: &Container,
     placement: &Placement,
 ) -> Option<Vec<Action>> {
-    // Without an exit code, its engine has lost it with its host.
+    // There is no exit code if the container died with its host.
     if !placement.starts_again(container.exit_code().unwrap_or(1)) {
         return None;
     }
@@ -30,13 +31,15 @@ pub(super) fn of_ended(
         _ if !view.is_in_sight(placement.node) => return Some(Vec::new()),
         None => step(placement, RestartStep::Ended),
         Some(left) if !left.is_zero() => Action::LookAgain(left),
-        Some(_) if view.must_not_start(placement) => Action::LookAgain(super::FORMER_AGAIN),
+        Some(_) if view.must_not_start(placement) => {
+            Action::LookAgain(super::PREDECESSOR_POLL_INTERVAL)
+        }
         Some(_) => start(container, placement),
     };
     Some(vec![action])
 }
 
-/// The next step for a container that runs and waited for that.
+/// Returns the action for a running container with a pending restart.
 pub(super) fn of_started(
     view: &View<'_>,
     container: &Container,
@@ -45,7 +48,7 @@ pub(super) fn of_started(
     placement.restarts.due?;
     let is_seen = container.state.is_up() && view.is_in_sight(placement.node);
     is_seen.then(|| match placement.restarts.is_stopped {
-        // A client has stopped it while its engine started it. The job sees to that.
+        // A client stopped it during the restart. The job stops it again.
         true => start(container, placement),
         false => step(placement, RestartStep::RunsAgain),
     })

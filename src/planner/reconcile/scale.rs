@@ -1,34 +1,34 @@
-//! The rule of autoscaling. A service grows to what the last 15 seconds needed. It shrinks to what would have been enough at
-//! every moment of the last 5 minutes.
+//! The autoscaling algorithm. A service scales up to the demand of the last 15 seconds, and down to the peak demand of
+//! the last 5 minutes.
 //!
-//! This file uses the standard library alone, because `tests/scaling` compiles it by itself.
+//! This file uses only the standard library, because `tests/scaling` compiles it on its own.
 //!
-//! **Invariant**: the need is the total load over the target of one replica, so replicas that start do not change it.
+//! **Invariant**: demand is the total load divided by the per-replica target, so starting replicas do not change it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The pause between two samples.
+/// The sampling interval.
 pub const TICK: Duration = Duration::from_secs(5);
-/// The number of samples whose mean is the present need.
+/// The number of samples averaged for the current demand.
 const RECENT: usize = 3;
-/// Two samples above this part of the target are a jump: the mean lags behind, so the latest one counts.
+/// Two samples above this multiple of the target indicate a jump. The mean lags, so the latest sample is used.
 const JUMP: f64 = 1.2;
-/// Replicas are enough up to this part of their target.
+/// A service scales up above this multiple of the target.
 const HIGH: f64 = 1.1;
-/// A service shrinks once they have stayed below this part.
+/// A service scales down once it has stayed below this multiple of the target.
 const LOW: f64 = 0.89;
-/// Most replicas that one decision adds. Each of them has to be planned.
+/// Maximum number of replicas added per decision. Each needs a trial placement.
 const STEP: u64 = 50;
 
 /// The limits that a service's labels set.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// The fewest replicas.
+    /// The minimum replica count.
     pub min: u64,
-    /// The most replicas.
+    /// The maximum replica count.
     pub max: u64,
-    /// The time for which a peak is remembered.
+    /// The stabilisation window: how long a peak is remembered.
     pub calm: Duration,
 }
 
@@ -37,43 +37,43 @@ pub struct Limits {
 pub struct Sample {
     /// The load, in replicas.
     pub needed: f64,
-    /// False if a replica or a manager gave no figures.
+    /// False if a replica or a manager reported no metrics.
     pub is_complete: bool,
 }
 
 /// The reason for a number of replicas.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Why {
-    /// The last 15 seconds needed this many.
+    /// The demand of the last 15 seconds.
     Recent(f64),
-    /// They needed this many, which may have been one short burst.
+    /// The recent demand, which may be a single short burst.
     Burst(f64),
-    /// The highest need of the calm time was this.
+    /// The peak demand in the stabilisation window.
     Peak(f64),
-    /// Fewer would do for this peak, but they are not worth a change yet.
+    /// This peak needs fewer replicas, but does not justify a change yet.
     Near(f64),
-    /// The load has not been watched for the whole calm time.
+    /// The load has not been observed for a full stabilisation window.
     Unwatched,
-    /// Figures are missing.
+    /// Metrics are missing.
     Unmeasured,
-    /// An update is under way.
+    /// An update is in progress.
     Updating,
 }
 
-/// The recent load of one service. Times count from any fixed moment.
+/// The recent load of one service. Times are relative to an arbitrary epoch.
 #[derive(Debug, Clone)]
 pub struct Demand {
     limits: Limits,
     now: Duration,
     /// The samples of the last 30 seconds. The latest is first.
     recent: VecDeque<Sample>,
-    /// The needs that no later one has reached, with their times. The first is the highest.
+    /// Timestamped peaks that no later demand has reached, highest first.
     peaks: VecDeque<(Duration, f64)>,
     held_until: Duration,
 }
 
 impl Demand {
-    /// Begins to watch a service. Its past is unknown, so it does not shrink for the calm time.
+    /// Starts tracking a service. Its past load is unknown, so it does not scale down for one stabilisation window.
     pub fn new(limits: Limits, now: Duration) -> Self {
         Self {
             limits,
@@ -84,7 +84,7 @@ impl Demand {
         }
     }
 
-    /// Adds a sample. One with missing figures counts as no less than the one before it.
+    /// Adds a sample. An incomplete sample counts as at least the previous one.
     pub fn record(&mut self, now: Duration, mut sample: Sample) {
         if let Some(last) = self.recent.front().filter(|_| !sample.is_complete) {
             sample.needed = sample.needed.max(last.needed);
@@ -99,7 +99,7 @@ impl Demand {
         self.peaks.push_back((now.saturating_sub(TICK), needed));
     }
 
-    /// Notes that somebody else has changed the number. More holds for the calm time, and less forgets the past.
+    /// Records a manual change. An increase holds for one stabilisation window; a decrease clears the history.
     pub fn overrule(&mut self, now: Duration, from: u64, to: u64) {
         if to > from {
             self.held_until = now + self.limits.calm;
@@ -108,12 +108,12 @@ impl Demand {
         }
     }
 
-    /// The need of the last 15 seconds, in replicas.
+    /// Returns the demand of the last 15 seconds, in replicas.
     pub fn needed(&self) -> f64 {
         self.mean(0)
     }
 
-    /// The number that a service with this many replicas should have.
+    /// Returns the desired replica count, given the current one.
     pub fn decide(&self, replicas: u64, is_updating: bool) -> (u64, Why) {
         let (wanted, why) = match self.needed() > replicas as f64 * HIGH {
             true => self.grow(replicas),
@@ -126,14 +126,15 @@ impl Demand {
         self.recent.front().map_or(0.0, |one| one.needed)
     }
 
-    /// The mean of 15 seconds, without so many of the latest samples.
+    /// Returns a 15-second mean that excludes the latest `skipped` samples.
     fn mean(&self, skipped: usize) -> f64 {
         let samples = self.recent.iter().skip(skipped).take(RECENT);
         let count = samples.len().max(1) as f64;
         samples.fold(0.0, |sum, one| sum + one.needed) / count
     }
 
-    /// Waits for a second high sample. The first one has only a part of a step, so it would lead to two changes.
+    /// Scales up after a second high sample. The first covers only part of a step, so acting on it would cause two
+    /// changes.
     fn grow(&self, replicas: u64) -> (u64, Why) {
         let before = self.recent.get(1).filter(|one| one.is_complete);
         let lasting = before.map_or(self.latest(), |one| one.needed.min(self.latest()));
@@ -166,7 +167,8 @@ impl Demand {
         }
     }
 
-    /// Returns true if the peak is about to give way to a much lower one. Waiting for that makes one change instead of three.
+    /// Returns true if the peak is about to expire and the next is much lower. Waiting causes one change instead of
+    /// three.
     fn will_fall(&self, peak: f64) -> bool {
         let soon = self.now + TICK * RECENT as u32;
         let next = self
@@ -177,7 +179,7 @@ impl Demand {
     }
 }
 
-/// The replicas for a peak. It is rounded to the nearest number, if that carries it without growing again.
+/// Returns the replica count for a peak, rounded to the nearest integer unless that would trigger a scale-up.
 fn enough_for(peak: f64) -> u64 {
     peak.round().max((peak / HIGH).ceil()) as u64
 }
@@ -185,16 +187,16 @@ fn enough_for(peak: f64) -> u64 {
 /// A service that wants more replicas.
 #[derive(Debug, Clone)]
 pub struct Share<E> {
-    /// The replicas that it has got so far.
+    /// The replicas granted so far.
     pub granted: u64,
-    /// The replicas that it wants.
+    /// The desired replica count.
     pub wanted: u64,
     /// The reason why it gets no more.
     pub obstacle: Option<E>,
 }
 
-/// Hands out replicas one by one, each to the service that has the smallest part of its wish. `add` takes the room for one
-/// replica of the service with that index.
+/// Grants replicas one at a time, each to the service with the smallest fraction of its desired count. `add` reserves
+/// capacity for one replica of the service at that index.
 pub fn share<E>(all: &mut [Share<E>], mut add: impl FnMut(usize) -> Result<(), E>) {
     while let Some((index, next)) = (all.iter_mut().enumerate())
         .filter(|(_, one)| one.granted < one.wanted && one.obstacle.is_none())

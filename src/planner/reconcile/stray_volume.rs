@@ -11,7 +11,7 @@ use serde::Deserialize;
 use super::{Action, Job, is_late_create};
 use crate::view::View;
 
-/// How long an engine that is up may still process a request that the manager has given up on.
+/// How long an engine that is up may still process a request that the manager has abandoned.
 const WATCH_PERIOD: SignedDuration = SignedDuration::from_mins(10);
 
 /// What to do with a stray volume, according to its engine.
@@ -27,7 +27,7 @@ pub enum StrayVerdict {
     Gone,
 }
 
-/// The actions for the watched volumes of a ready node.
+/// Returns the actions for the watched volumes of a ready node.
 pub(super) fn actions(view: &View<'_>, node: &Node) -> Vec<Action> {
     let watched = view.cluster.watched_volumes_on(node.id);
     watched
@@ -69,8 +69,8 @@ pub fn has_lasting_user(view: &View<'_>, node: NodeId, name: &str) -> bool {
     users.iter().any(|user| !is_being_removed(view, user))
 }
 
-/// The spec of a volume that a user has created where the node may have had a stray of that name. An earlier leader's request to
-/// remove the stray may still be on its way to the engine, and would remove this volume instead.
+/// Returns the spec of a volume that a user has created where the node may have had a stray of that name. An earlier
+/// leader's request to remove the stray may still be on its way to the engine, and would remove this volume instead.
 pub fn replaced_stray<'a>(
     cluster: &'a Cluster,
     node: NodeId,
@@ -117,8 +117,8 @@ struct Usage {
     ref_count: i64,
 }
 
-/// Judges a stray volume by the engine's response to `GET /system/df`. `reserved` is the time at which the abandoned create
-/// reserved it.
+/// Judges a stray volume by the engine's response to `GET /system/df`. `reserved` is the time at which the abandoned
+/// create reserved it.
 pub fn stray_verdict(disk_usage: &[u8], name: &str, reserved: Timestamp) -> StrayVerdict {
     let Ok(usage) = serde_json::from_slice::<DiskUsage>(disk_usage) else {
         return StrayVerdict::Keep;

@@ -1,8 +1,8 @@
-//! Handles superseded containers and volumes. The cluster replaced or removed them while their node was down, and the
-//! node brought them back. Nobody must take them for the current ones.
+//! Handles superseded containers and volumes: those that reappear with a node after the cluster replaced or removed
+//! them. They must not be mistaken for the current ones.
 //!
-//! The engine renames such a container to `NAME.superseded`, so every later manager recognises it. The container is
-//! stopped and shows none of the cluster's labels. If a user renames it, it belongs to the cluster again.
+//! A superseded container is renamed to `NAME.superseded`, so that any later manager recognises it. It is stopped, and
+//! its cluster labels are hidden. If a user renames it, it becomes managed again.
 //!
 //! **Invariant**: nothing here removes or starts a container.
 
@@ -15,8 +15,7 @@ use flotilla_state::{Cause, Command};
 use super::{Action, Job, Progress};
 use crate::view::{View, is_anonymous};
 
-/// Records superseded containers in the state, then has the engine rename them. After that, the name alone identifies
-/// them.
+/// Records superseded containers in the state, then renames them. After that, the name alone identifies them.
 pub(super) fn naming(view: &View<'_>, node: NodeId) -> Vec<Action> {
     let mut actions = Vec::new();
     for container in view.inventory.superseded_on(&node) {
@@ -24,8 +23,8 @@ pub(super) fn naming(view: &View<'_>, node: NodeId) -> Vec<Action> {
             continue;
         };
         let request = superseded.request;
-        let stone = view.cluster.tombstone(request);
-        let is_noted = stone.is_some_and(|stone| stone.cause == Cause::Superseded);
+        let tombstone = view.cluster.tombstone(request);
+        let is_noted = tombstone.is_some_and(|tombstone| tombstone.cause == Cause::Superseded);
         match (superseded.is_renamed, is_noted) {
             (false, false) => actions.push(Action::Commit(Command::Supersede {
                 request,
@@ -60,8 +59,8 @@ pub(super) fn stopping(view: &View<'_>, progress: &Progress<'_>, node: NodeId) -
         .collect()
 }
 
-/// The node's volumes that share a name with the cluster's volumes and are not the same. The node brought them
-/// although their records name another node, or only superseded containers mount them.
+/// Returns the node's volumes that only share a name with a cluster volume: the node joined with them although they are
+/// recorded elsewhere, or only superseded containers mount them.
 fn left_behind(view: &View<'_>, node: NodeId) -> BTreeSet<String> {
     let (cluster, inventory) = (view.cluster, view.inventory);
     let record = |name: &str| cluster.volume(Realm::DEFAULT, name);

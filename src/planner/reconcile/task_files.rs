@@ -1,4 +1,4 @@
-//! Finds what is left of the secrets and configs of tasks. Usually they go with their containers.
+//! Cleans up leftover secrets and configs of tasks. They are normally removed with the container.
 
 use std::collections::BTreeSet;
 
@@ -8,23 +8,24 @@ use super::{Action, Job};
 use crate::view::View;
 
 /// Removes the volumes of tasks that have no container on the node.
-pub(super) fn left(view: &View<'_>, node: NodeId) -> Vec<Action> {
+pub(super) fn leftovers(view: &View<'_>, node: NodeId) -> Vec<Action> {
     let seen = view.inventory.node(node);
-    let ours = seen.into_iter().flat_map(|seen| &seen.volumes.with_files);
-    let mut ours = ours
+    let managed = seen.into_iter().flat_map(|seen| &seen.volumes.with_files);
+    let mut managed = managed
         .filter(|(_, cluster)| *cluster == view.settings.cluster)
         .map(|(task, _)| *task)
         .peekable();
-    if ours.peek().is_none() {
+    if managed.peek().is_none() {
         return Vec::new();
     }
-    let there = view.cluster.placements_on(node);
-    let there = there.filter_map(|placement| match &placement.owner {
+    let on_node = view.cluster.placements_on(node);
+    let on_node = on_node.filter_map(|placement| match &placement.owner {
         Owner::Task { task, .. } => Some(*task),
         Owner::Plain => None,
     });
-    let there: BTreeSet<_> = there.collect();
-    ours.filter(|task| !there.contains(task))
+    let on_node: BTreeSet<_> = on_node.collect();
+    managed
+        .filter(|task| !on_node.contains(task))
         .map(|task| Action::Run(node, Job::RemoveFiles(task)))
         .collect()
 }

@@ -1,4 +1,4 @@
-//! Tables of the actions that follow from reservations and observations, object by object.
+//! Tests the actions for each kind of object, given committed and observed state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -158,7 +158,7 @@ impl World {
 
     /// Lists container `number` on node 1 with this name, state and networks.
     fn lists(&mut self, number: u8, name: &str, state: &str, networks: &[u8]) {
-        let info = &self.inventory.node(node(1)).expect("there").info;
+        let info = &self.inventory.node(node(1)).expect("exists").info;
         let mut joined = serde_json::Map::new();
         for number in networks {
             info.networks.made(OwnNetwork {
@@ -179,7 +179,7 @@ impl World {
             "Status": "",
             "NetworkSettings": {"Networks": joined},
         });
-        let mut seen = Container::read(item.to_string().as_bytes(), info).expect("reads");
+        let mut seen = Container::read(item.to_string().as_bytes(), info).expect("parses");
         seen.details = Some(Details::default());
         self.inventory.put(Arc::new(seen));
     }
@@ -195,7 +195,7 @@ impl World {
                 "com.flotilla.network.spec": spec,
             },
         }]);
-        let listed = Networks::read(body.to_string().as_bytes(), CLUSTER).expect("reads");
+        let listed = Networks::read(body.to_string().as_bytes(), CLUSTER).expect("parses");
         self.sees(1, |node| node.networks = Arc::new(listed.0));
     }
 
@@ -216,8 +216,8 @@ impl World {
         reconcile(&view, &progress, key)
     }
 
-    /// The commands and jobs that follow, by name.
-    fn follows(&self, key: Key) -> String {
+    /// Returns the names of the resulting commands and jobs.
+    fn action_names(&self, key: Key) -> String {
         let actions = self.actions(key);
         let actions = actions.iter().map(|action| match action {
             Action::Commit(command) => format!("{command:?}"),
@@ -229,14 +229,14 @@ impl World {
             | Action::PlaceTasks(..)
             | Action::LookAgain(_) => format!("{action:?}"),
         });
-        let name = |said: String| {
-            let end = said.find(|c: char| !c.is_alphanumeric());
-            said[..end.unwrap_or(said.len())].to_owned()
+        let name = |text: String| {
+            let end = text.find(|c: char| !c.is_alphanumeric());
+            text[..end.unwrap_or(text.len())].to_owned()
         };
         actions.map(name).collect::<Vec<_>>().join(" ")
     }
 
-    /// Commits the commands that follow until there are none left.
+    /// Commits the resulting commands until none are left.
     fn settle(&mut self, key: Key) {
         for _ in 0..9 {
             let mut commits = self.actions(key);
@@ -250,27 +250,27 @@ impl World {
                 }
             }
         }
-        panic!("{key:?} does not come to rest: {}", self.follows(key));
+        panic!("{key:?} did not converge: {}", self.action_names(key));
     }
 }
 
 #[test]
-fn a_container_is_promised_what_it_is_seen_to_be() {
+fn placement_follows_the_observed_container() {
     let mut world = World::new();
     let key = Key::Container(container(1));
     world.reserve(1, "web", &[]);
     // No manager works on the create any more, and no container appeared.
-    assert_eq!(world.follows(Key::Request(request(1))), "Release");
+    assert_eq!(world.action_names(Key::Request(request(1))), "Release");
     world.busy.insert(request(1));
-    assert_eq!(world.follows(Key::Request(request(1))), "");
+    assert_eq!(world.action_names(Key::Request(request(1))), "");
     world.lists(1, "web", "created", &[]);
-    assert_eq!(world.follows(key), "");
+    assert_eq!(world.action_names(key), "");
     world.busy.clear();
     let check = |world: &mut World, name: &str, state: &str, expected: &str| {
         world.lists(1, name, state, &[]);
-        assert_eq!(world.follows(key), expected, "{name} {state}");
+        assert_eq!(world.action_names(key), expected, "{name} {state}");
         world.settle(key);
-        assert_eq!(world.follows(Key::Request(request(1))), "");
+        assert_eq!(world.action_names(Key::Request(request(1))), "");
     };
     check(&mut world, "web", "created", "Bind");
     check(&mut world, "web", "running", "");
@@ -279,26 +279,26 @@ fn a_container_is_promised_what_it_is_seen_to_be() {
     check(&mut world, "web", "restarting", "AcquireResources");
     check(&mut world, "new", "running", "BeginRename");
     world.inventory.remove(&container(1));
-    assert_eq!(world.follows(key), "ConfirmContainer");
+    assert_eq!(world.action_names(key), "ConfirmContainer");
     world.inventory.note_destroyed(container(1));
-    assert_eq!(world.follows(key), "Remove");
+    assert_eq!(world.action_names(key), "Remove");
 }
 
 #[test]
-fn the_engine_is_asked_how_a_container_is_made_if_its_recipe_does_not_say() {
+fn missing_or_stale_create_spec_is_fetched() {
     let mut world = World::new();
     let key = Key::Container(container(1));
     world.apply(Command::RaiseFeatureLevel { level: MOVES });
     world.has(1, "web", &[]);
-    assert_eq!(world.follows(key), "");
+    assert_eq!(world.action_names(key), "");
     world.apply(Command::SetClaim {
         request: request(1),
         claim: Resources::ZERO,
         observed: false,
     });
-    assert_eq!(world.follows(key), "ReadRecipe");
+    assert_eq!(world.action_names(key), "ReadRecipe");
     world.busy.insert(request(1));
-    assert_eq!(world.follows(key), "");
+    assert_eq!(world.action_names(key), "");
     world.busy.clear();
     world.apply(Command::SetRecipe(NewRecipe {
         request: request(1),
@@ -306,62 +306,68 @@ fn the_engine_is_asked_how_a_container_is_made_if_its_recipe_does_not_say() {
         outdated: world
             .cluster
             .placement(request(1))
-            .expect("there")
+            .expect("exists")
             .recipe_outdated,
         restarts: true,
         asked: None,
         exclusive: None,
     }));
-    assert_eq!(world.follows(key), "Started");
+    assert_eq!(world.action_names(key), "Started");
     world.settle(key);
-    assert_eq!(world.follows(key), "");
-    // What is found without a record has no recipe.
+    assert_eq!(world.action_names(key), "");
+    // An adopted container has no create spec.
     world.lists(2, "db", "running", &[]);
     world.settle(Key::Container(container(2)));
-    assert_eq!(world.follows(Key::Container(container(2))), "ReadRecipe");
+    assert_eq!(
+        world.action_names(Key::Container(container(2))),
+        "ReadRecipe"
+    );
     world.sees(1, |node| node.health.liveness = Liveness::Down);
-    assert_eq!(world.follows(Key::Container(container(2))), "");
+    assert_eq!(world.action_names(Key::Container(container(2))), "");
 }
 
 #[test]
-fn what_must_not_run_twice_is_restarted_by_the_cluster() {
+fn exclusive_container_is_restarted_by_the_cluster() {
     let mut world = World::new();
     let key = Key::Container(container(1));
     world.apply(Command::RaiseFeatureLevel { level: MOVES });
     world.has(1, "web", &[]);
     let step = |world: &mut World, step| {
-        let run = world.cluster.placement(request(1)).expect("there").run;
+        let run = world.cluster.placement(request(1)).expect("exists").run;
         let request = request(1);
         world.apply(Command::Restart { request, run, step });
     };
     step(&mut world, RestartStep::Policy(RestartPolicy::Always));
     world.lists(1, "web", "exited", &[]);
-    assert_eq!(world.follows(key), "Restart");
+    assert_eq!(world.action_names(key), "Restart");
     step(&mut world, RestartStep::Ended);
     // The state is 100 s ahead of the clock.
-    assert_eq!(world.follows(key), "LookAgain");
+    assert_eq!(world.action_names(key), "LookAgain");
     world.now = Timestamp::from_second(101).expect("a time");
-    assert_eq!(world.follows(key), "Restart");
+    assert_eq!(world.action_names(key), "Restart");
     assert!(matches!(world.actions(key)[..], [Action::Run(..)]));
     world.lists(1, "web", "running", &[]);
     assert!(matches!(world.actions(key)[..], [Action::Commit(_)]));
     step(&mut world, RestartStep::RunsAgain);
     step(&mut world, RestartStep::Stopped);
     world.lists(1, "web", "exited", &[]);
-    assert_eq!(world.follows(key), "Exited");
+    assert_eq!(world.action_names(key), "Exited");
 }
 
 #[test]
-fn a_name_that_another_container_has_is_given_back() {
+fn conflicting_rename_is_reverted() {
     let mut world = World::new();
     world.has(1, "web", &[]);
     world.has(2, "db", &[]);
     world.lists(1, "db", "running", &[]);
-    assert_eq!(world.follows(Key::Container(container(1))), "RevertRename");
+    assert_eq!(
+        world.action_names(Key::Container(container(1))),
+        "RevertRename"
+    );
 }
 
 #[test]
-fn what_comes_of_a_create_that_was_given_up_is_removed() {
+fn container_of_an_abandoned_create_is_removed() {
     let mut world = World::new();
     let release = Command::Release {
         request: request(1),
@@ -370,8 +376,8 @@ fn what_comes_of_a_create_that_was_given_up_is_removed() {
     world.apply(release);
     let check = |world: &mut World, name: &str, state: &str, expected: &str| {
         world.lists(1, name, state, &[]);
-        let follows = world.follows(Key::Container(container(1)));
-        assert_eq!(follows, expected, "{name} {state}");
+        let action_names = world.action_names(Key::Container(container(1)));
+        assert_eq!(action_names, expected, "{name} {state}");
     };
     check(&mut world, "web", "created", "RemoveOrphan");
     // A user has started it, or it comes from an image that was committed from it.
@@ -391,20 +397,23 @@ fn a_late_create_is_removed_while_its_removal_is_deferred() {
         request: request(1),
     });
     world.lists(1, "web", "created", &[]);
-    assert_eq!(world.follows(Key::Container(container(1))), "RemoveOrphan");
+    assert_eq!(
+        world.action_names(Key::Container(container(1))),
+        "RemoveOrphan"
+    );
 }
 
 #[test]
-fn a_node_takes_work_once_all_it_has_is_counted() {
+fn node_becomes_ready_once_synced() {
     let key = Key::Node(node(1));
     let mut world = World::new();
-    assert_eq!(world.follows(key), "");
+    assert_eq!(world.action_names(key), "");
     world.inventory.remove_node(node(1));
-    assert_eq!(world.follows(key), "");
+    assert_eq!(world.action_names(key), "");
     world.sees(1, |_| {});
     world.has(1, "web", &[]);
     world.sees(1, |node| node.health.liveness = Liveness::Down);
-    assert_eq!(world.follows(key), "MarkNodeDown");
+    assert_eq!(world.action_names(key), "MarkNodeDown");
     world.settle(key);
     let remove = Command::Remove {
         request: request(1),
@@ -414,17 +423,17 @@ fn a_node_takes_work_once_all_it_has_is_counted() {
         node.health.liveness = Liveness::Ready;
         (node.is_listed, node.usage_known) = (false, false);
     });
-    assert_eq!(world.follows(key), "");
+    assert_eq!(world.action_names(key), "");
     world.sees(1, |node| node.is_listed = true);
     // Deferred jobs come first.
-    assert_eq!(world.follows(key), "Deferred");
+    assert_eq!(world.action_names(key), "Deferred");
     world.sees(1, |node| node.usage_known = true);
-    assert_eq!(world.follows(key), "Deferred");
+    assert_eq!(world.action_names(key), "Deferred");
     let job = DeferredJob::RemoveContainer {
         request: request(1),
     };
     world.tried.push(Job::Deferred(job.clone()));
-    assert_eq!(world.follows(key), "Deferred MarkNodeReady");
+    assert_eq!(world.action_names(key), "Deferred MarkNodeReady");
     // Its engine would refuse to remove what the container uses.
     let name = "data".to_owned();
     world.apply(Command::RemoveVolume {
@@ -432,12 +441,12 @@ fn a_node_takes_work_once_all_it_has_is_counted() {
         on: None,
         due: vec![node(1)],
     });
-    assert_eq!(world.follows(key), "Deferred MarkNodeReady");
+    assert_eq!(world.action_names(key), "Deferred MarkNodeReady");
     world.apply(Command::JobDone { node: node(1), job });
-    assert_eq!(world.follows(key), "Deferred");
+    assert_eq!(world.action_names(key), "Deferred");
     let job = DeferredJob::RemoveVolume { name };
     world.apply(Command::JobDone { node: node(1), job });
-    assert_eq!(world.follows(key), "MarkNodeReady");
+    assert_eq!(world.action_names(key), "MarkNodeReady");
 }
 
 /// `web` was moved off node 1, which answers again. Its replacement is not created yet.
@@ -454,7 +463,7 @@ fn with_returned_node() -> World {
         node: node(1),
         reason,
     });
-    let old = world.cluster.placement(request(1)).expect("there");
+    let old = world.cluster.placement(request(1)).expect("exists");
     let recipe = BlobId::from_bytes([2; 32]);
     let new = Reservation::elsewhere(&world.cluster, old, request(2), node(2), recipe);
     world.apply(Command::Move {
@@ -479,12 +488,12 @@ fn a_move_is_cancelled_only_if_the_original_is_intact() {
         ("web", "running", "CancelMove"),
     ] {
         world.lists(1, name, state, &[]);
-        assert_eq!(world.follows(key), expected, "{name} is {state}");
+        assert_eq!(world.action_names(key), expected, "{name} is {state}");
     }
     world.apply(Command::ConfirmMove {
         request: request(2),
     });
-    assert_eq!(world.follows(key), "Deferred");
+    assert_eq!(world.action_names(key), "Deferred");
 }
 
 #[test]
@@ -501,10 +510,10 @@ fn a_replaced_container_is_checked_when_it_expires_or_disappears() {
     world.lists(1, "web.superseded", "exited", &[]);
     for (age, expected) in [(86_400, "CheckReplaced"), (86_399, "LookAgain")] {
         world.now = Timestamp::from_second(100 + age).expect("a time");
-        assert_eq!(world.follows(key), expected, "after {age} s");
+        assert_eq!(world.action_names(key), expected, "after {age} s");
     }
     world.inventory.remove(&container(1));
-    assert_eq!(world.follows(key), "CheckReplaced");
+    assert_eq!(world.action_names(key), "CheckReplaced");
 }
 
 /// Two networks: `n1` is bound to node 1, and `n2` is unbound.
@@ -534,14 +543,14 @@ fn a_container_joins_the_networks_that_it_is_seen_in() {
     world.has(1, "web", &[1]);
     let check = |world: &mut World, seen: &[u8], expected: &str| {
         world.lists(1, "web", "running", seen);
-        let follows = world.follows(Key::Container(container(1)));
-        assert_eq!(follows, expected, "{seen:?}");
+        let action_names = world.action_names(Key::Container(container(1)));
+        assert_eq!(action_names, expected, "{seen:?}");
     };
     check(&mut world, &[1], "");
     check(&mut world, &[], "LeaveNetwork");
     check(&mut world, &[1, 2], "JoinNetwork");
     world.apply(Command::LeaveNetworkLater { request, network });
-    // The engine has not been told yet.
+    // The disconnect has not reached the engine yet.
     check(&mut world, &[1], "");
     check(&mut world, &[1, 2], "JoinNetwork");
     check(&mut world, &[], "");
@@ -563,8 +572,8 @@ fn a_late_connect_to_a_removed_network_is_undone() {
     world.apply(Command::RemoveNetwork { network, at_rest });
     let disconnects = |world: &mut World, seen: &[u8]| {
         world.lists(1, "web", "running", seen);
-        let follows = world.follows(Key::Container(container(1)));
-        follows == "LeaveNetworkLater"
+        let action_names = world.action_names(Key::Container(container(1)));
+        action_names == "LeaveNetworkLater"
     };
     assert!(disconnects(&mut world, &[2]));
     // The container has never left this network, whose record may have been lost.
@@ -584,8 +593,8 @@ fn a_late_start_in_a_removed_network_is_reverted() {
     world.apply(Command::RemoveNetwork { network, at_rest });
     let stops = |world: &mut World, state: &str, seen: &[u8]| {
         world.lists(1, "web", state, seen);
-        let follows = world.follows(Key::Container(container(1)));
-        follows.contains("RevertStart")
+        let action_names = world.action_names(Key::Container(container(1)));
+        action_names.contains("RevertStart")
     };
     assert!(stops(&mut world, "running", &[2]));
     assert!(!stops(&mut world, "exited", &[2]));
@@ -605,15 +614,15 @@ fn only_an_adopted_container_keeps_a_network_that_was_removed_earlier() {
     assert!(world.cluster.placement(request(2)).is_some());
     world.lists(1, "web", "running", &[2]);
     let stops = |number| {
-        let follows = world.follows(Key::Container(container(number)));
-        follows.contains("RevertStart")
+        let action_names = world.action_names(Key::Container(container(number)));
+        action_names.contains("RevertStart")
     };
     assert!(stops(1));
     assert!(!stops(2));
 }
 
 #[test]
-fn a_node_loses_the_networks_that_nothing_needs_there() {
+fn unused_networks_are_orphaned() {
     let mut world = with_networks();
     let check = |world: &World, number: u8, expected: bool| {
         let own = OwnNetwork {
@@ -636,7 +645,7 @@ fn a_node_loses_the_networks_that_nothing_needs_there() {
     check(&world, 3, true);
     world.has(1, "web", &[2]);
     check(&world, 2, false);
-    // A stopped container may still join a network that is gone for ever.
+    // A stopped container may still refer to a deleted network.
     world.lists(1, "web", "exited", &[3]);
     check(&world, 3, true);
     world.lists(1, "web", "running", &[3]);
@@ -648,7 +657,7 @@ fn a_node_loses_the_networks_that_nothing_needs_there() {
 }
 
 #[test]
-fn a_network_comes_back_with_its_containers() {
+fn network_is_adopted_with_its_containers() {
     let mut world = World::new();
     world.lists(1, "web", "running", &[7]);
     let brings = |world: &mut World, spec: &str| {
@@ -659,8 +668,8 @@ fn a_network_comes_back_with_its_containers() {
             settings: &world.settings,
             now: Timestamp::UNIX_EPOCH,
         };
-        let seen = world.inventory.get(&container(1)).expect("there");
-        container::network_brought(&view, seen)
+        let seen = world.inventory.get(&container(1)).expect("exists");
+        container::adopt_network(&view, seen)
     };
     let spec = r#"{"Name":"n7","Labels":{"com.docker.compose.project":"shop"}}"#;
     let back = brings(&mut world, spec);
@@ -707,7 +716,7 @@ fn a_node_that_comes_back_keeps_its_addresses() {
             former: Vec::new(),
         }
     };
-    // Node 1 made its part when it had another id.
+    // Node 1 created its bridge under a different node ID.
     let made = serde_json::to_string(&overlay(&[(7, 3)])).expect("JSON");
     let body = json!([{
         "Name": "n7",
@@ -720,7 +729,7 @@ fn a_node_that_comes_back_keeps_its_addresses() {
         },
     }]);
     world.lists(1, "web", "running", &[7]);
-    let (listed, own) = Networks::read(body.to_string().as_bytes(), CLUSTER).expect("reads");
+    let (listed, own) = Networks::read(body.to_string().as_bytes(), CLUSTER).expect("parses");
     world.sees(1, |node| {
         node.info.networks.listed(own);
         node.networks = Arc::new(listed);
@@ -732,8 +741,8 @@ fn a_node_that_comes_back_keeps_its_addresses() {
             settings: &world.settings,
             now: Timestamp::UNIX_EPOCH,
         };
-        let seen = world.inventory.get(&container(1)).expect("there");
-        container::network_brought(&view, seen)
+        let seen = world.inventory.get(&container(1)).expect("exists");
+        container::adopt_network(&view, seen)
     };
     let add = |numbers: &[(u8, u32)]| Command::AddNetwork {
         network: network(7),
@@ -743,7 +752,7 @@ fn a_node_that_comes_back_keeps_its_addresses() {
         node: None,
         overlay: Some(overlay(numbers)),
     };
-    // The log was lost: the network comes back with the number that its part was made for.
+    // The log was lost: the network is adopted with the node number of the existing bridge.
     assert_eq!(brought(&world), Some(add(&[(1, 3)])));
     // The network is there, and the node has no number in it.
     world.apply(add(&[]));
@@ -753,7 +762,7 @@ fn a_node_that_comes_back_keeps_its_addresses() {
 }
 
 #[test]
-fn volumes_that_an_engine_lost_are_asked_for() {
+fn missing_volumes_are_confirmed_with_the_engine() {
     let mut world = World::new();
     let key = Key::Node(node(1));
     world.apply(Command::AddVolume {
@@ -761,12 +770,12 @@ fn volumes_that_an_engine_lost_are_asked_for() {
         on: Some(node(1)),
         made: true,
     });
-    assert_eq!(world.follows(key), "ConfirmVolumes");
+    assert_eq!(world.action_names(key), "ConfirmVolumes");
     let body =
         json!({"Volumes": [{"Name": "data", "Driver": "local", "Labels": null, "Options": null}]});
-    let listed = Volumes::read(body.to_string().as_bytes()).expect("reads");
+    let listed = Volumes::read(body.to_string().as_bytes()).expect("parses");
     world.sees(1, |node| node.volumes = Arc::new(listed));
-    assert_eq!(world.follows(key), "");
+    assert_eq!(world.action_names(key), "");
 }
 
 #[test]
@@ -792,9 +801,9 @@ fn a_stray_volume_is_removed_until_its_watch_expires() {
     }));
     let list = |world: &mut World, driver: &str, options: serde_json::Value| {
         let body = json!({"Volumes": [{"Name": "data", "Driver": driver, "Options": options}]});
-        let listed = Volumes::read(body.to_string().as_bytes()).expect("reads");
+        let listed = Volumes::read(body.to_string().as_bytes()).expect("parses");
         world.sees(1, |node| node.volumes = Arc::new(listed));
-        world.follows(key)
+        world.action_names(key)
     };
     assert_eq!(list(&mut world, "local", json!(null)), "");
     let request = request(1);
@@ -804,9 +813,9 @@ fn a_stray_volume_is_removed_until_its_watch_expires() {
     assert_eq!(list(&mut world, "local", bind), "KeepStrayVolume");
     assert_eq!(list(&mut world, "local", json!({})), "RemoveStrayVolume");
     world.sees(1, |node| node.volumes = Arc::default());
-    assert_eq!(world.follows(key), "");
+    assert_eq!(world.action_names(key), "");
     world.now = Timestamp::from_second(700).expect("a time");
-    assert_eq!(world.follows(key), "UnwatchVolume");
+    assert_eq!(world.action_names(key), "UnwatchVolume");
     world.settle(key);
 }
 
@@ -821,30 +830,30 @@ fn secrets_that_a_task_has_left_are_removed() {
             "Labels": {"com.flotilla.cluster": cluster},
         });
         let body = json!({"Volumes": [volume]}).to_string();
-        let listed = Volumes::read(body.as_bytes()).expect("reads");
+        let listed = Volumes::read(body.as_bytes()).expect("parses");
         assert!(listed.items.is_empty());
         world.sees(1, |node| node.volumes = Arc::new(listed));
     };
     lists(&mut world, ClusterId::from_bytes([0x77; 16]));
-    assert_eq!(world.follows(key), "");
+    assert_eq!(world.action_names(key), "");
     lists(&mut world, CLUSTER);
-    assert_eq!(world.follows(key), "RemoveFiles");
+    assert_eq!(world.action_names(key), "RemoveFiles");
 }
 
 #[test]
-fn a_name_goes_to_the_container_that_was_made_since_the_backup() {
+fn container_created_after_the_backup_gets_the_name() {
     let mut world = World::new();
     world.has(1, "web", &[]);
     world.inventory.remove(&container(1));
     world.lists(2, "web", "running", &[]);
     let (old, new) = (container(1), container(2));
-    assert_eq!(world.follows(Key::Container(new)), "");
-    assert_eq!(world.follows(Key::Container(old)), "ConfirmContainer");
+    assert_eq!(world.action_names(Key::Container(new)), "");
+    assert_eq!(world.action_names(Key::Container(old)), "ConfirmContainer");
     world.apply(Command::Remove {
         request: request(1),
     });
-    assert_eq!(world.follows(Key::Request(request(1))), "Adopt");
+    assert_eq!(world.action_names(Key::Request(request(1))), "Adopt");
     world.settle(Key::Request(request(1)));
     let holder = world.cluster.placement_named(Realm::DEFAULT, "web");
-    assert_eq!(holder.expect("there").container, Some(new));
+    assert_eq!(holder.expect("exists").container, Some(new));
 }

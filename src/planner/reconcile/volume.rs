@@ -6,14 +6,14 @@ use flotilla_state::{Cluster, DeferredJob};
 use super::{Action, Job};
 use crate::view::View;
 
-/// Asks the engine about volumes that its list lacks. The list may be older than the latest commands.
+/// Checks volumes that are missing from the node's list, which may predate the latest commands.
 pub(super) fn confirmation(view: &View<'_>, node: NodeId) -> Option<Action> {
     let seen = view.inventory.node(node)?;
     let missing = missing_volumes(view.cluster, node, |name| seen.volumes.has(name));
     (!missing.is_empty()).then_some(Action::Run(node, Job::ConfirmVolumes))
 }
 
-/// The volumes that should be on the node, that no placement mounts, and that the node does not have.
+/// Returns the volumes that should be on the node, that no placement mounts, and that the node does not have.
 pub fn missing_volumes(cluster: &Cluster, node: NodeId, has: impl Fn(&str) -> bool) -> Vec<String> {
     let is_gone = |volume: &Volume| {
         let name = &volume.spec.name;

@@ -1,6 +1,6 @@
-//! Decides what a volume move needs now.
+//! Reconciles volume moves.
 //!
-//! **Invariant**: a former copy is removed only once the new one is old enough to be on its host's disk.
+//! **Invariant**: the source copy is removed only after the new copy has had time to reach the disk.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use flotilla_state::DeferredJob;
 use super::{Action, Job};
 use crate::view::View;
 
-/// The actions for the volumes that leave a node, or have left it.
+/// Returns the actions for the volumes that leave a node, or have left it.
 pub(super) fn leaving(view: &View<'_>, node: NodeId) -> Vec<Action> {
     let open = view.cluster.volume_moves().filter(|one| one.is_open());
     let open = open.filter(|one| one.from == node);
@@ -18,8 +18,8 @@ pub(super) fn leaving(view: &View<'_>, node: NodeId) -> Vec<Action> {
         .map(|one| Action::Run(node, Job::MoveVolumes(one.id)))
         .collect();
     let due = view.cluster.deferred_volumes_on(node);
-    let rest = due.filter_map(|name| kept_for(view, node, name)).min();
-    actions.extend(rest.map(Action::LookAgain));
+    let remaining = due.filter_map(|name| kept_for(view, node, name)).min();
+    actions.extend(remaining.map(Action::LookAgain));
     actions
 }
 
@@ -30,6 +30,6 @@ pub(super) fn is_kept(view: &View<'_>, node: NodeId, job: &DeferredJob) -> bool 
 
 fn kept_for(view: &View<'_>, node: NodeId, name: &str) -> Option<Duration> {
     let until = view.cluster.former_copy_kept_until(node, name)?;
-    let rest = Duration::try_from(until.duration_since(view.now)).ok();
-    rest.filter(|rest| !rest.is_zero())
+    let remaining = Duration::try_from(until.duration_since(view.now)).ok();
+    remaining.filter(|remaining| !remaining.is_zero())
 }

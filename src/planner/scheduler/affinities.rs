@@ -1,9 +1,9 @@
-//! Finds the nodes of the containers and images that affinities mean.
+//! Resolves affinities to the nodes with matching containers or images.
 //!
-//! Complete names, ids and labels are looked up in indexes. Patterns are compared with everything. A container that
-//! is about to be created counts too, so that creates at the same time keep apart just like creates in a row.
+//! Exact names, IDs and labels use indexes; patterns need a scan. Pending containers count too, so that anti-affinity
+//! also holds for concurrent creates.
 //!
-//! **Invariant**: a container counts from its reservation on. It counts as pending until the inventory lists it.
+//! **Invariant**: a container counts from the time of its reservation. It is pending until the inventory lists it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl PendingContainers {
         self.0.remove(&request);
     }
 
-    /// The nodes of a Compose project's pending containers that are in their hosts' networks.
+    /// Returns the nodes of a Compose project's pending containers that are in their hosts' networks.
     pub(crate) fn in_host_network(&self, project: &str) -> Vec<NodeId> {
         let is_of_project = |(key, value): &(String, String)| key == GROUP && value == project;
         let all = self.0.values().filter(|one| one.is_in_host_network);
@@ -52,11 +52,11 @@ impl PendingContainers {
         all.map(|one| one.node).collect()
     }
 
-    /// The nodes of pending containers that the affinity matches.
+    /// Returns the nodes of pending containers that the affinity matches.
     fn nodes(&self, affinity: &Affinity) -> BTreeSet<NodeId> {
         let all = self.0.values();
-        let meant = all.filter(|pending| pending.is_meant_by(affinity));
-        meant.map(|pending| pending.node).collect()
+        let matching = all.filter(|pending| pending.matches_affinity(affinity));
+        matching.map(|pending| pending.node).collect()
     }
 }
 
@@ -76,7 +76,7 @@ impl PendingContainer {
     }
 
     /// Returns true if the affinity matches this container or its image.
-    pub(crate) fn is_meant_by(&self, affinity: &Affinity) -> bool {
+    pub(crate) fn matches_affinity(&self, affinity: &Affinity) -> bool {
         let mut labels = self.labels.iter();
         match affinity.subject() {
             Subject::Container => affinity.names(&self.name),
@@ -90,8 +90,8 @@ impl PendingContainer {
 }
 
 impl View<'_> {
-    /// The affinities, each with the nodes that have a match. The container that the new one replaces does not count
-    /// for affinities that keep containers apart.
+    /// Returns the affinities, each with the nodes that have a match. The container that the new one replaces does not
+    /// count for affinities that keep containers apart.
     pub(crate) fn near(
         &self,
         affinities: &[Affinity],
@@ -99,8 +99,8 @@ impl View<'_> {
         replaced: Option<&Placement>,
     ) -> Vec<Near> {
         let read = |affinity: &Affinity| {
-            let besides = replaced.filter(|_| affinity.is_negated());
-            let mut nodes = self.nodes_with(affinity, besides);
+            let excluded = replaced.filter(|_| affinity.is_negated());
+            let mut nodes = self.nodes_with(affinity, excluded);
             nodes.extend(pending.nodes(affinity));
             Near {
                 text: affinity.to_string(),
@@ -112,52 +112,52 @@ impl View<'_> {
         affinities.iter().map(read).collect()
     }
 
-    fn nodes_with(&self, affinity: &Affinity, besides: Option<&Placement>) -> BTreeSet<NodeId> {
-        let (promised, mut containers) = match affinity.subject() {
-            Subject::Container => self.containers_called(affinity),
+    fn nodes_with(&self, affinity: &Affinity, excluded: Option<&Placement>) -> BTreeSet<NodeId> {
+        let (committed, mut containers) = match affinity.subject() {
+            Subject::Container => self.containers_named(affinity),
             Subject::Image => return self.with_image(affinity),
             Subject::HasLabel(key) => (None, self.inventory.labelled(key, None)),
             Subject::Label(key) => (None, self.labelled(key, affinity)),
         };
-        if let Some(besides) = besides {
-            containers.retain(|container| besides.container != Some(container.id));
+        if let Some(excluded) = excluded {
+            containers.retain(|container| excluded.container != Some(container.id));
         }
-        let is_besides =
-            |promised: &Placement| besides.is_some_and(|one| one.request == promised.request);
-        let promised = promised.filter(|promised| !is_besides(promised));
-        let promised = promised.map(|promised| promised.node);
+        let is_excluded =
+            |committed: &Placement| excluded.is_some_and(|one| one.request == committed.request);
+        let committed = committed.filter(|committed| !is_excluded(committed));
+        let committed = committed.map(|committed| committed.node);
         let seen = containers.iter().map(|container| container.host.id);
-        promised.into_iter().chain(seen).collect()
+        committed.into_iter().chain(seen).collect()
     }
 
-    /// The placement and the observed containers with the name.
-    fn containers_called(
+    /// Returns the placement and the observed containers with the name.
+    fn containers_named(
         &self,
         affinity: &Affinity,
     ) -> (Option<Arc<Placement>>, Vec<Arc<Container>>) {
         let Some(name) = affinity.exact() else {
-            let is_meant = |container: &Arc<Container>| {
+            let is_match = |container: &Arc<Container>| {
                 let mut names = container.names.iter();
                 names.any(|name| affinity.names(name)) || affinity.names(&container.id.to_string())
             };
             let mut all = self.inventory.list(false);
-            all.retain(is_meant);
+            all.retain(is_match);
             return (None, all);
         };
-        let promised = self.cluster.placement_named(Realm::DEFAULT, name).cloned();
+        let committed = self.cluster.placement_named(Realm::DEFAULT, name).cloned();
         let seen = match self.inventory.find(name) {
             Found::One(container) => vec![container],
             Found::SameName(containers) => containers,
             Found::None | Found::SamePrefix => Vec::new(),
         };
-        (promised, seen)
+        (committed, seen)
     }
 
     fn labelled(&self, key: &str, affinity: &Affinity) -> Vec<Arc<Container>> {
         if let Some(value) = affinity.exact() {
             return self.inventory.labelled(key, Some(value));
         }
-        let is_meant = |container: &Arc<Container>| {
+        let is_match = |container: &Arc<Container>| {
             let mut item = Vec::new();
             container.render(&mut item, ApiVersion::MAX, "", "");
             let head = Head::parse(&item);
@@ -165,7 +165,7 @@ impl View<'_> {
             value.is_some_and(|value| affinity.names(value))
         };
         let mut all = self.inventory.labelled(key, None);
-        all.retain(is_meant);
+        all.retain(is_match);
         all
     }
 
@@ -186,7 +186,7 @@ impl View<'_> {
     }
 }
 
-/// The names of an image: as written, and without its tag.
+/// Returns the names of an image: as written, and without its tag.
 fn image_names(reference: &str) -> impl Iterator<Item = &str> {
     let repository = reference
         .rsplit_once(':')
@@ -210,10 +210,10 @@ mod tests {
     }
 
     #[test]
-    fn a_container_is_meant_before_it_is_made() {
+    fn affinities_match_pending_containers() {
         let check = |text: &str, expected: bool| {
             let affinity = Affinity::parse(text).expect(text);
-            assert_eq!(pending().is_meant_by(&affinity), expected, "{text}");
+            assert_eq!(pending().matches_affinity(&affinity), expected, "{text}");
         };
         check("container==web1", true);
         check("container!=web*", true);

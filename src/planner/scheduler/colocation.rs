@@ -21,9 +21,9 @@ use super::{Pin, Scheduler};
 use crate::view::{Joins, View};
 
 /// Lifetime of a lookup. Clients pull images between the lookup and the first create.
-const REMEMBERED: SignedDuration = SignedDuration::from_secs(600);
-/// Limit for the number of remembered lookups.
-const MOST: usize = 4096;
+const LOOKUP_TTL: SignedDuration = SignedDuration::from_secs(600);
+/// Maximum number of remembered lookups.
+const MAX_LOOKUPS: usize = 4096;
 /// The label with which Compose numbers the replicas of a service.
 const REPLICA_NUMBER: &str = "com.docker.compose.container-number";
 
@@ -60,15 +60,15 @@ impl ProjectHints {
     }
 
     fn note(&mut self, now: Timestamp, group: &str, shared: Shared) {
-        if self.0.len() >= MOST {
+        if self.0.len() >= MAX_LOOKUPS {
             self.0.retain(|_, noted| is_fresh(now, *noted));
         }
-        if self.0.len() < MOST {
+        if self.0.len() < MAX_LOOKUPS {
             self.0.insert((group.to_owned(), shared), now);
         }
     }
 
-    /// The networks and volumes that a project looked up.
+    /// Returns the networks and volumes that a project looked up.
     fn of(&self, now: Timestamp, group: &str) -> BTreeSet<Shared> {
         let first = (
             group.to_owned(),
@@ -79,14 +79,14 @@ impl ProjectHints {
         fresh.map(|((_, shared), _)| shared.clone()).collect()
     }
 
-    /// The projects that looked up the same network or volume.
+    /// Returns the projects that looked up the same network or volume.
     fn sharers(&self, shared: &Shared) -> BTreeSet<String> {
         let same = self.0.keys().filter(|(_, other)| other == shared);
         same.map(|(group, _)| group.clone()).collect()
     }
 
-    /// The nodes of the networks and volumes that a project shares with others. If those have no node yet, the nodes
-    /// of the other projects that share them.
+    /// Returns the nodes of the networks and volumes that a project shares with others. If those have no node yet, the
+    /// nodes of the other projects that share them.
     fn nodes(&self, view: &View<'_>, group: &str) -> BTreeSet<NodeId> {
         let all = self.of(view.now, group);
         let nodes: BTreeSet<_> = all
@@ -105,7 +105,7 @@ impl ProjectHints {
 }
 
 fn is_fresh(now: Timestamp, noted: Timestamp) -> bool {
-    now.duration_since(noted) < REMEMBERED
+    now.duration_since(noted) < LOOKUP_TTL
 }
 
 fn node_of(view: &View<'_>, shared: &Shared) -> Option<NodeId> {
@@ -119,9 +119,9 @@ fn node_of(view: &View<'_>, shared: &Shared) -> Option<NodeId> {
 }
 
 impl Scheduler {
-    /// Suggests nodes for a container that joins an unbound network, or that is in its host's network: first those of its
-    /// group's networks, then those of the group's volumes, then those of what the group shares with others, then those of
-    /// the group's containers in their hosts' networks. A later container may join several of these networks.
+    /// Suggests nodes for a container that joins an unbound network, or that is in its host's network: first those of
+    /// its group's networks, then those of the group's volumes, then those of what the group shares with others, then
+    /// those of the group's containers in their hosts' networks. A later container may join several of these networks.
     pub(super) fn colocation_hint(
         &self,
         view: &View<'_>,
@@ -181,8 +181,8 @@ fn is_in_host_network(container: &Container) -> bool {
     mode.is_some_and(|mode| mode == "host")
 }
 
-/// Returns true for the first replica of a Compose service with `network_mode: host`, which reaches the rest of its project at
-/// `localhost`. Further replicas would compete for the same ports there.
+/// Returns true for the first replica of a Compose service with `network_mode: host`, which reaches the rest of its
+/// project at `localhost`. Further replicas would compete for the same ports there.
 fn follows_project_from_host_network(wanted: &Create<'_>) -> bool {
     let mut labels = wanted.labels.iter();
     let number = labels.find(|(key, _)| key == REPLICA_NUMBER);
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_project_is_known_by_what_it_looked_for() {
+    fn lookups_are_recorded_per_project() {
         let mut hints = ProjectHints::default();
         let at = |seconds| Timestamp::from_second(seconds).expect("a time");
         let network = |number| Shared::Network(NetworkId::from_bytes([number; 32]));

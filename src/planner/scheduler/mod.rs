@@ -1,9 +1,16 @@
-//! Chooses the node for a container. If no node fits, explains why for each.
+//! Chooses the node for a container, or explains why each node does not fit.
 //!
-//! Each filter and each strategy has a file of its own. A refusal names every node with the first filter that it
-//! failed.
+//! | module | subject |
+//! | --- | --- |
+//! | `placement` | the entry point for a create |
+//! | `filters`, `strategies` | excluding nodes, and ranking the rest |
+//! | `nodes`, `ports` | capacity and host ports |
+//! | `tasks` | rules for service tasks |
+//! | `headroom` | the N+1 check |
+//! | `rescheduling`, `rebalance` | moves after a node loss, a drain or an imbalance |
+//! | `explain` | refusals and dry runs |
 //!
-//! **Invariant**: the answer follows from the arguments alone.
+//! **Invariant**: the result depends only on the arguments.
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
@@ -97,12 +104,11 @@ pub fn place(request: &Request, candidates: &[Candidate]) -> Result<Chosen, Refu
     }
 }
 
-/// The order of fitting nodes; the greatest is the best. Nodes that answered their last probe and were not lost
-/// lately come first, then nodes
-/// that meet more soft wishes, then the strategy's rank decides.
-type Place = (Reverse<bool>, Reverse<usize>, strategies::Rank);
+/// The sort key of fitting nodes; the greatest wins. Nodes that are neither suspect nor flapping come first, then those
+/// that meet more preferences. The strategy breaks ties.
+type Score = (Reverse<bool>, Reverse<usize>, strategies::Rank);
 
-fn standing(request: &Request, candidate: &Candidate) -> Place {
+fn standing(request: &Request, candidate: &Candidate) -> Score {
     (
         Reverse(candidate.is_doubtful()),
         Reverse(broken(request, candidate)),
@@ -110,7 +116,7 @@ fn standing(request: &Request, candidate: &Candidate) -> Place {
     )
 }
 
-/// The number of soft wishes that a node does not meet.
+/// Returns the number of preferences that a node does not meet.
 fn broken(request: &Request, candidate: &Candidate) -> usize {
     filters::constraints::broken(request, candidate) + filters::affinity::broken(request, candidate)
 }
@@ -130,8 +136,8 @@ fn passes(request: &Request, candidate: &Candidate, sources: &Sources<'_>) -> bo
         && filters::image::passes(request, candidate, sources)
 }
 
-/// The first filter that a node fails. The platform comes first, since it never changes. The image comes last: a
-/// client can pull a missing image, but that helps only if nothing else is in the way.
+/// Returns the first filter that a node fails. The platform comes first, since it never changes. The image comes last,
+/// since a pull helps only if all other filters pass.
 fn reason(request: &Request, candidate: &Candidate, sources: &Sources<'_>) -> Option<Reason> {
     filters::platform::reason(request, candidate)
         .or_else(|| filters::ready::reason(candidate))
@@ -146,7 +152,7 @@ fn reason(request: &Request, candidate: &Candidate, sources: &Sources<'_>) -> Op
         .or_else(|| filters::image::reason(request, candidate, sources))
 }
 
-/// The nodes that do not fit, by name, each with the reason.
+/// Returns the nodes that do not fit, by name, each with the reason.
 fn incompatible(
     request: &Request,
     candidates: &[Candidate],

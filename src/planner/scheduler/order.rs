@@ -1,4 +1,4 @@
-//! The order for a new container.
+//! The input for creating a container.
 
 use api_compat::ApiVersion;
 use api_compat::create::Create;
@@ -22,7 +22,7 @@ pub struct CreateOrder<'a> {
     pub strategy: Option<Strategy>,
     /// Fields of the request that older engines do not know.
     pub features: Vec<Feature>,
-    /// Further ties to certain nodes.
+    /// Additional node restrictions.
     pub pins: Vec<Pin>,
     /// The body for the engine. The manager's own additions are still missing.
     pub body: &'a [u8],
@@ -32,9 +32,9 @@ pub struct CreateOrder<'a> {
     pub query: Query,
     /// The client's API version.
     pub version: ApiVersion,
-    /// The caller who asked.
+    /// The client that sent the request.
     pub caller: Caller,
-    /// The id of the request.
+    /// The ID of the request.
     pub request: RequestId,
     /// True if an earlier leader may have begun to create the container.
     pub is_repeated: bool,

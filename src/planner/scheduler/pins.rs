@@ -1,7 +1,7 @@
-//! Pins: ties between a container and the nodes that have what it needs, such as containers, networks, volumes,
-//! addresses and projects.
+//! Pins restrict a container to the nodes that have its dependencies: containers, networks, volumes, addresses and
+//! projects.
 //!
-//! **Invariant**: a missing object is no pin. The engine refuses it with its own message.
+//! **Invariant**: a missing object yields no pin. The engine rejects the create with its own message.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -20,7 +20,7 @@ use super::{Pin, Unplaceable};
 use crate::view::{Joins, ProjectHome, View, project_of};
 
 impl View<'_> {
-    /// All pins of a new container.
+    /// Returns all pins of a new container.
     pub(super) fn pins(&self, wanted: &Create<'_>, joins: &Joins) -> Result<Vec<Pin>, Unplaceable> {
         let mut pins = self.network_pins(joins);
         for need in &wanted.needs {
@@ -41,7 +41,7 @@ impl View<'_> {
         Ok(pins)
     }
 
-    /// The pins from the cluster's networks that a container joins.
+    /// Returns the pins from the cluster's networks that a container joins.
     pub(super) fn network_pins(&self, joins: &Joins) -> Vec<Pin> {
         let networks = joins.ids().into_iter();
         let networks = networks.filter_map(|id| self.cluster.network(id));
@@ -53,15 +53,15 @@ impl View<'_> {
                 why: format!("network {name}, which is on {}", self.node_name(node)),
             })
         });
-        pins.chain(self.crossing_pins(joins)).collect()
+        pins.chain(self.overlay_pins(joins)).collect()
     }
 
-    /// Excludes the nodes that cannot take part in networks that cross hosts.
-    fn crossing_pins(&self, joins: &Joins) -> Vec<Pin> {
+    /// Excludes the nodes that cannot join overlay networks.
+    fn overlay_pins(&self, joins: &Joins) -> Vec<Pin> {
         let networks = joins.ids().into_iter();
         let networks = networks.filter_map(|id| self.cluster.network(id));
-        let crossing = networks.filter(|network| network.crosses_hosts());
-        let pins = crossing.flat_map(|network| {
+        let overlays = networks.filter(|network| network.crosses_hosts());
+        let pins = overlays.flat_map(|network| {
             let obstacles = self.overlay_obstacles(network).into_iter();
             obstacles.map(|(why, unable)| {
                 let nodes = self.inventory.nodes().map(|node| node.info.id);
@@ -74,7 +74,7 @@ impl View<'_> {
         pins.collect()
     }
 
-    /// The pin from a network that was made on engines themselves.
+    /// Returns the pin for an unmanaged network.
     pub(super) fn unmanaged_network_pin(&self, network: &str) -> Option<Pin> {
         if let Some((node, name)) = self.network_of_node(network) {
             return Some(Pin {
@@ -91,15 +91,17 @@ impl View<'_> {
         is_tied.then(|| pin_to(&holders, format!("network {network}")))
     }
 
-    /// The pins from host addresses: only the machine with the address can listen on it. Every host has loopback
-    /// addresses, so they are no pin. An address that no node is known to have is no pin either.
+    /// Returns the pins for host addresses, since only the machine with an address can bind it. Loopback and unknown
+    /// addresses yield no pin.
     fn address_pins(&self, wanted: &Create<'_>) -> Vec<Pin> {
         if !publishes(wanted) {
             return Vec::new();
         }
-        let asked: BTreeSet<_> = wanted.host_ports.iter().filter_map(address).collect();
-        let asked = asked.into_iter().filter(|address| !address.is_loopback());
-        let pins = asked.filter_map(|address| {
+        let requested: BTreeSet<_> = wanted.host_ports.iter().filter_map(address).collect();
+        let requested = requested
+            .into_iter()
+            .filter(|address| !address.is_loopback());
+        let pins = requested.filter_map(|address| {
             let holders = self.holders(|node| node.info.has(address));
             (!holders.is_empty()).then(|| pin_to(&holders, format!("address {address}")))
         });
@@ -112,7 +114,7 @@ impl View<'_> {
         holders
     }
 
-    /// The container that a create refers to, if it exists.
+    /// Returns the container that a create refers to, if it exists.
     pub(super) fn needed(&self, reference: &str) -> Result<Option<Arc<Container>>, Ambiguous> {
         if let Some(moved) = self.moved(reference) {
             let now = moved.container.and_then(|id| self.inventory.get(&id));
@@ -121,8 +123,9 @@ impl View<'_> {
         self.inventory.find(reference).sole(reference)
     }
 
-    /// The container that had this id before its node was lost. Names come first: `cafe` may be one. A superseded container that
-    /// still has the id does not, because the stored create spec of a sidecar names the container that it needs by that id.
+    /// Resolves a former container ID to the rescheduled placement. Names take precedence, since `cafe` may be one. A
+    /// superseded container that still has the ID does not, because a sidecar's create spec refers to its dependency by
+    /// that ID.
     pub fn moved(&self, reference: &str) -> Option<&Arc<Placement>> {
         let name = reference.trim_start_matches('/');
         let is_name = self.cluster.placement_named(Realm::DEFAULT, name).is_some()
@@ -130,15 +133,15 @@ impl View<'_> {
         (!is_name).then(|| self.cluster.placement_that_had(name))?
     }
 
-    /// The name or id that the engine of `node` knows for a container, where it does not know the client's own reference:
-    /// `node/name`, or the id of an earlier container whose node was lost.
+    /// Returns the name or ID that the engine of `node` knows for a container, where it does not know the client's own
+    /// reference: `node/name`, or the ID of an earlier container whose node was lost.
     pub fn needed_on(&self, node: NodeId, reference: &str) -> Option<String> {
         if let Some(moved) = self.moved(reference) {
             return moved.container.map(|container| container.to_string());
         }
         let (node_name, name) = reference.trim_start_matches('/').split_once('/')?;
         match self.inventory.find(reference) {
-            // A prefix that is not the node's name belongs to a name that a link gives.
+            // A prefix other than the node's name is part of a link alias.
             Found::One(container) if container.host.id == node => {
                 let is_named = container.host.is(node_name);
                 is_named.then(|| name.to_owned())
@@ -147,23 +150,23 @@ impl View<'_> {
         }
     }
 
-    /// A command to suggest if the containers that the new one needs are on different nodes.
-    pub(super) fn way_together(&self, wanted: &Create<'_>) -> Option<String> {
+    /// Returns a command to suggest if the containers that the new one needs are on different nodes.
+    pub(super) fn colocation_advice(&self, wanted: &Create<'_>) -> Option<String> {
         let needs = wanted.needs.iter().filter_map(|need| {
             let container = self.needed(&need.container).ok()??;
-            Some(Needed {
+            Some(Dependency {
                 name: container.name(),
                 node: container.host.id,
                 has_data: need.kind == NeedKind::VolumesFrom,
             })
         });
         let needs: Vec<_> = needs.collect();
-        let besides = Create {
+        let other_pins = Create {
             needs: Vec::new(),
             ..wanted.clone()
         };
-        let besides = self.pins(&besides, &self.joins(wanted)).ok()?;
-        let (node, again) = to_make_again(&needs, &besides)?;
+        let other_pins = self.pins(&other_pins, &self.joins(wanted)).ok()?;
+        let (node, again) = to_recreate(&needs, &other_pins)?;
         let node = self.inventory.node(node).filter(|node| node.is_up())?;
         Some(format!(
             "to have them on one node make {} again there: docker run --name {} -e constraint:node=={} ...",
@@ -173,7 +176,7 @@ impl View<'_> {
         ))
     }
 
-    /// The pin from the container's Compose project.
+    /// Returns the pin from the container's Compose project.
     fn project_pin(&self, wanted: &Create<'_>) -> Result<Option<Pin>, Unplaceable> {
         let Some(project) = project_of(wanted) else {
             return Ok(None);
@@ -227,8 +230,8 @@ impl View<'_> {
         })
     }
 
-    /// Excludes the nodes that have not removed an earlier volume of this name yet, because their engines would mount it with
-    /// its data.
+    /// Excludes the nodes that have not removed an earlier volume of this name yet, because their engines would mount
+    /// it with its data.
     fn not_being_removed(&self, name: &str) -> Option<Pin> {
         if !self.cluster.has_deferred() {
             return None;
@@ -265,8 +268,8 @@ impl View<'_> {
         Ok(self.driver_pin(&spec))
     }
 
-    /// The pin from a volume plugin that only some nodes have. If no node has it, there is no pin: the engine's own
-    /// message is the best.
+    /// Returns the pin from a volume plugin that only some nodes have. If no node has it, there is no pin: the engine's
+    /// own message is the best.
     fn driver_pin(&self, spec: &VolumeSpec) -> Option<Pin> {
         if spec.driver == LOCAL_DRIVER {
             return None;
@@ -284,7 +287,7 @@ impl View<'_> {
         })
     }
 
-    /// The specifications of volumes that are mounted for the first time: as the node has them, or else as the
+    /// Returns the specifications of volumes that are mounted for the first time: as the node has them, or else as the
     /// request describes them.
     pub fn new_volumes(&self, wanted: &Create<'_>, node: NodeId) -> Vec<NewVolume> {
         let is_new = |volume: &&Mounted<'_>| {
@@ -325,7 +328,8 @@ pub fn is_made_before(volume: &Volume) -> bool {
     volume.origin == VolumeOrigin::Asked || volume.spec.kind() != VolumeKind::OneNode
 }
 
-/// The pin from a volume without a record. Fails if several nodes have such a volume, since the data may differ.
+/// Returns the pin from a volume without a record. Fails if several nodes have such a volume, since the data may
+/// differ.
 fn held_by(
     name: &str,
     holders: &[&Arc<Node>],
@@ -363,21 +367,21 @@ fn spec_of(mounted: &Mounted<'_>) -> VolumeSpec {
 }
 
 /// A container that another one depends on.
-struct Needed {
+struct Dependency {
     name: String,
     node: NodeId,
     /// The other container needs its volumes, which would not move along.
     has_data: bool,
 }
 
-/// The containers to create again, and the node for them, so that all dependencies are on one node. `None` if that
-/// would not help or is not needed.
-fn to_make_again<'a>(needs: &'a [Needed], besides: &[Pin]) -> Option<(NodeId, Vec<&'a str>)> {
-    let nodes = besides.iter().flat_map(|pin| pin.nodes.iter().copied());
+/// Returns the containers to create again, and the node for them, so that all dependencies are on one node. Returns
+/// `None` if that would not help or is not needed.
+fn to_recreate<'a>(needs: &'a [Dependency], other_pins: &[Pin]) -> Option<(NodeId, Vec<&'a str>)> {
+    let nodes = other_pins.iter().flat_map(|pin| pin.nodes.iter().copied());
     let nodes = needs.iter().map(|needed| needed.node).chain(nodes);
     let stay = |node: NodeId| needs.iter().filter(move |needed| needed.node == node);
     let best = nodes
-        .filter(|node| besides.iter().all(|pin| pin.nodes.contains(node)))
+        .filter(|node| other_pins.iter().all(|pin| pin.nodes.contains(node)))
         .max_by_key(|node| {
             let with_data = stay(*node).filter(|needed| needed.has_data);
             (with_data.count(), stay(*node).count(), Reverse(*node))
@@ -392,12 +396,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn containers_that_are_apart_can_be_made_again_together() {
+    fn advice_gathers_dependencies_on_one_node() {
         let node = |number: u8| NodeId::from_bytes([number; 16]);
-        // `web1` is on node 1. `db2+` is on node 2 and has volumes that are needed. `besides` are the nodes of other
+        // `web1` is on node 1. `db2+` is on node 2 and has volumes that are needed. `other_pins` are the nodes of other
         // pins.
-        let check = |needs: &str, besides: &[u8], expected: &str| {
-            let needed = |text: &str| Needed {
+        let check = |needs: &str, other_pins: &[u8], expected: &str| {
+            let needed = |text: &str| Dependency {
                 name: text.trim_end_matches('+').to_owned(),
                 node: node(text.as_bytes()[text.trim_end_matches('+').len() - 1] - b'0'),
                 has_data: text.ends_with('+'),
@@ -407,10 +411,10 @@ mod tests {
                 nodes: BTreeSet::from([node(*number)]),
                 why: String::new(),
             };
-            let besides: Vec<_> = besides.iter().map(pin).collect();
-            let said = to_make_again(&needs, &besides)
+            let other_pins: Vec<_> = other_pins.iter().map(pin).collect();
+            let actual = to_recreate(&needs, &other_pins)
                 .map(|(on, again)| format!("{} on {}", again.join(" "), on.as_bytes()[0]));
-            assert_eq!(said.unwrap_or_default(), expected);
+            assert_eq!(actual.unwrap_or_default(), expected);
         };
         check("web1 db2", &[], "db2 on 1");
         check("web1 db2+", &[], "web1 on 2");

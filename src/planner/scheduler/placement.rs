@@ -1,6 +1,6 @@
-//! Chooses the node for a create. If no node fits, drops one wish after the other.
+//! Chooses the node for a create. If none fits, relaxes the request step by step.
 //!
-//! **Invariant**: the answer follows from the view, the scheduler's own state and the random input.
+//! **Invariant**: the result depends only on the view, the scheduler's state and the random input.
 
 use std::collections::BTreeSet;
 
@@ -17,13 +17,13 @@ use flotilla_state::{MOVES, Reservation};
 use super::affinities::PendingContainers;
 use super::colocation::ProjectHints;
 use super::explain::recent_decisions::RecentDecisions;
-use super::explain::report::told;
+use super::explain::report::to_report;
 use super::nodes::cache::NodeCache;
 use super::ports::host::{Number, Random, port_claims, waiting};
 use super::{CreateOrder, Pin, Refusal, Request, Survival, explain};
 use crate::view::{Image, Joins, View};
 
-/// The scheduler's state between decisions. All of it follows from views or is a hint.
+/// The scheduler's state between decisions. It holds only caches and hints.
 #[derive(Debug, Default)]
 pub struct Scheduler {
     /// The cache of nodes.
@@ -34,7 +34,7 @@ pub struct Scheduler {
     pub hints: ProjectHints,
     /// The plans for the loss of each node.
     pub survival: Survival,
-    /// The latest decisions, in words.
+    /// Explanations of the latest decisions.
     pub recent: RecentDecisions,
 }
 
@@ -54,7 +54,7 @@ pub struct Choice {
 }
 
 impl Choice {
-    /// The reservation to commit for a container with this request id and name. `recipe` is its stored create request.
+    /// Returns the reservation to commit for this request ID and name, with the stored create spec.
     pub fn reservation(
         &self,
         view: &View<'_>,
@@ -81,7 +81,7 @@ impl Choice {
         }
     }
 
-    /// The ports that the container may listen on in its host's network.
+    /// Returns the ports that the container may listen on in its host's network.
     pub fn exposed(&self) -> Box<[PublishedPort]> {
         let claims = self.ports.iter();
         let exposed = claims.filter(|claim| claim.origin == PortOrigin::Exposed);
@@ -89,10 +89,10 @@ impl Choice {
     }
 }
 
-/// What the order says of the loss of the container's node. Managers of older versions could not follow.
+/// Returns the order's rescheduling policy, as far as the oldest manager supports it.
 fn if_lost(view: &View<'_>, order: &CreateOrder<'_>) -> IfLost {
     match view.cluster.feature_level() < MOVES {
-        // Nobody may ignore this one, so the commit is refused.
+        // Exclusivity must not be ignored, so keep it and let the commit fail.
         true => IfLost {
             exclusive: order.wanted.exclusive,
             ..IfLost::default()
@@ -101,7 +101,7 @@ fn if_lost(view: &View<'_>, order: &CreateOrder<'_>) -> IfLost {
     }
 }
 
-/// What a create says of the loss of the container's node.
+/// Returns the rescheduling policy of a create request.
 pub fn wishes_if_lost(wanted: &Create<'_>, policies: &Policies) -> IfLost {
     let asked = |moves| match moves {
         true => OnNodeLoss::Move,
@@ -149,14 +149,14 @@ impl Scheduler {
         self.nodes.refresh(view, observed);
     }
 
-    /// Chooses a node for the order, except those in `not_on`. Remembers the decision under `named`. `image` is the
-    /// image that the order's reference means.
+    /// Chooses a node that is not in `excluded_nodes`, and records the decision under `named`. `image` is the order's
+    /// resolved image.
     pub fn place(
         &mut self,
         view: &View<'_>,
         order: &CreateOrder<'_>,
         image: Option<&Image>,
-        not_on: &BTreeSet<NodeId>,
+        excluded_nodes: &BTreeSet<NodeId>,
         named: Option<(RequestId, &str)>,
         random: &Random<'_>,
     ) -> Result<Choice, Unplaceable> {
@@ -168,7 +168,7 @@ impl Scheduler {
         let nodes = self
             .nodes
             .for_request(view, &request, image, replaced.as_deref());
-        let nodes = nodes.without(not_on);
+        let nodes = nodes.without(excluded_nodes);
         let mut refusal = None;
         let mut foreign = None;
         for request in relax(request, colocation) {
@@ -176,7 +176,7 @@ impl Scheduler {
             if let Some((id, name)) = named {
                 let relaxed = refusal.as_ref().filter(|_| request.ports.is_empty());
                 let decision = explain(outcome.clone(), &request, nodes.nodes());
-                let decision = told(order, name, &request, &decision, relaxed, view.now);
+                let decision = to_report(order, name, &request, &decision, relaxed, view.now);
                 self.recent.keep(id, decision);
             }
             match outcome {
@@ -210,7 +210,7 @@ impl Scheduler {
             Some(Refusal::NoImage { image }) => Unplaceable::NoImage {
                 image: with_tag(image),
             },
-            Some(refusal) => match view.way_together(order.wanted) {
+            Some(refusal) => match view.colocation_advice(order.wanted) {
                 Some(advice) => Unplaceable::Apart { refusal, advice },
                 None => Unplaceable::NoNode(refusal),
             },
@@ -249,13 +249,13 @@ impl Scheduler {
     }
 }
 
-/// The request, followed by relaxed versions to try if no node fits: without host ports, without the colocation hint,
-/// on any platform.
+/// Returns the request, followed by relaxed versions to try if no node fits: without host ports, without the colocation
+/// hint, on any platform.
 ///
-/// An engine creates a container whose port is taken, and refuses only to start it. Compose relies on that: it
-/// creates the new container before it stops the old one. So a taken port moves a container to another node if
-/// possible, but does not forbid the create. Likewise, an engine runs programs of other platforms if its kernel has
-/// an interpreter for them.
+/// An engine creates a container whose port is taken, and refuses only to start it. Compose relies on that: it creates
+/// the new container before it stops the old one. So a taken port moves a container to another node if possible, but
+/// does not forbid the create. Likewise, an engine runs programs of other platforms if its kernel has an interpreter
+/// for them.
 pub(super) fn relax(request: Request, colocation: Option<Pin>) -> Vec<Request> {
     let any_platform = request.platform.is_some().then(|| Request {
         platform: None,
@@ -280,7 +280,7 @@ pub(super) fn relax(request: Request, colocation: Option<Pin>) -> Vec<Request> {
     asked
 }
 
-/// The image's name as an engine writes it when it does not have the image: `busybox:latest`.
+/// Returns the image's name as an engine writes it when it does not have the image: `busybox:latest`.
 fn with_tag(image: String) -> String {
     match ImageRef::parse(&image) {
         Ok(reference) => reference.or_latest().familiar(),
@@ -294,10 +294,10 @@ mod tests {
 
     /// The letters say what each try includes: `g`roup, `p`latform, p`o`rts.
     #[test]
-    fn wishes_are_given_up_one_by_one() {
+    fn request_is_relaxed_step_by_step() {
         let port = PublishedPort::on_all("tcp", 80).expect("a port");
-        let check = |wishes: &str, expected: &str| {
-            let has = |wish| wishes.contains(wish);
+        let check = |flags: &str, expected: &str| {
+            let has = |flag| flags.contains(flag);
             let request = Request {
                 platform: has('p').then(|| Platform::asked("linux/arm64").expect("one")),
                 ports: has('o').then_some(port).into_iter().collect(),
@@ -314,11 +314,11 @@ mod tests {
                     (!request.ports.is_empty(), 'o'),
                 ]
                 .iter()
-                .filter_map(|(is_asked, mark)| is_asked.then_some(*mark))
+                .filter_map(|(is_requested, mark)| is_requested.then_some(*mark))
                 .collect::<String>()
             };
             let tries: Vec<_> = relax(request, colocation).iter().map(marks).collect();
-            assert_eq!(tries.join(" "), expected, "{wishes}");
+            assert_eq!(tries.join(" "), expected, "{flags}");
         };
         check("", "");
         check("o", "o ");

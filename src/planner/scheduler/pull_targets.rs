@@ -8,9 +8,9 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use flotilla_model::{Availability, NodeId, Platform};
 
 /// The largest number of nodes that all get an image. In larger clusters, many nodes would never use it.
-const ALL_UP_TO: usize = 16;
+const SMALL_CLUSTER_NODES: usize = 16;
 /// The number of nodes that get an image in larger clusters. Two of them can be lost.
-const ELSE: usize = 3;
+const LARGE_CLUSTER_COPIES: usize = 3;
 
 /// The number of nodes that get an image before a container there needs it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -35,9 +35,9 @@ pub struct Receiver {
     pub platform: Option<Platform>,
 }
 
-/// The nodes of `all` that get the image called `name`, in the order of `all`. `platforms` are the image's platforms,
-/// if known. Nodes that take no work get none, unless there are no others. The same holds for nodes of another
-/// platform: if there are no others, an engine reports the error.
+/// Returns the nodes that receive the image `name`, in the order of `all`. `platforms` lists the image's platforms, if
+/// known. Inactive nodes and nodes of other platforms are used only if there are no others; the engine then reports a
+/// platform mismatch.
 pub fn receivers(
     pull_to: PullTo,
     name: &str,
@@ -50,13 +50,13 @@ pub fn receivers(
     };
     let is_active = |receiver: &&Receiver| receiver.availability == Availability::Active;
     let mut fit: Vec<&Receiver> = all.iter().collect();
-    for wish in [&runs_it as &dyn Fn(&&Receiver) -> bool, &is_active] {
-        if fit.iter().any(wish) {
-            fit.retain(wish);
+    for preference in [&runs_it as &dyn Fn(&&Receiver) -> bool, &is_active] {
+        if fit.iter().any(preference) {
+            fit.retain(preference);
         }
     }
     let count = match pull_to {
-        PullTo::Auto if fit.len() > ALL_UP_TO => ELSE,
+        PullTo::Auto if fit.len() > SMALL_CLUSTER_NODES => LARGE_CLUSTER_COPIES,
         PullTo::Auto | PullTo::All => fit.len(),
         PullTo::Nodes(count) => count,
     };
@@ -78,7 +78,7 @@ mod tests {
     /// One word per node. Nodes are active unless marked `p` (paused), and amd64 unless marked `r` (arm64).
     fn nodes(marks: &str) -> Vec<Receiver> {
         let read = |(number, marks): (usize, &str)| Receiver {
-            node: NodeId::from_bytes([u8::try_from(number).expect("few"); 16]),
+            node: NodeId::from_bytes([u8::try_from(number).expect("a small number"); 16]),
             availability: if marks.contains('p') {
                 Availability::Pause
             } else {
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_can_use_an_image_get_it() {
+    fn image_goes_to_nodes_that_can_run_it() {
         let check = |marks: &str, platforms: &[&str], expected: &[u8]| {
             let found = chosen(PullTo::Auto, platforms, &nodes(marks));
             assert_eq!(found, expected, "{marks} {platforms:?}");
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_pool_gets_an_image_a_few_times() {
+    fn large_cluster_gets_few_copies() {
         let sixteen = nodes(&"x ".repeat(16));
         let seventeen = nodes(&"x ".repeat(17));
         let check = |pull_to, all: &[Receiver], count: usize| {

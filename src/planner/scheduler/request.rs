@@ -7,7 +7,7 @@ use api_compat::features::Feature;
 use flotilla_model::generic::Wishes;
 use flotilla_model::{NodeId, Platform, PublishedPort, Resources, Strategy};
 
-/// The needs of a container.
+/// The requirements of a container.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Request {
     /// The CPU and memory that the container needs.
@@ -20,11 +20,11 @@ pub struct Request {
     pub image: String,
     /// A node without the image is allowed if another node has the image.
     pub bring_image: bool,
-    /// The platform that the user asked for.
+    /// The platform that the user requested.
     pub platform: Option<Platform>,
     /// The user's constraints. All hard ones must hold.
     pub constraints: Vec<Constraint>,
-    /// Ties to certain nodes. All must hold.
+    /// Node restrictions. All must hold.
     pub pins: Vec<Pin>,
     /// The user's affinities. All hard ones must hold.
     pub affinities: Vec<Near>,
@@ -49,7 +49,7 @@ pub struct Near {
     pub nodes: BTreeSet<NodeId>,
 }
 
-/// A tie to the nodes that have something which the container depends on.
+/// Restricts a container to the nodes that have one of its dependencies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pin {
     /// The allowed nodes.

@@ -17,7 +17,7 @@ use crate::scheduler::CreateOrder;
 use crate::view::View;
 
 impl View<'_> {
-    /// The placement that the new container replaces.
+    /// Returns the placement that the new container replaces.
     pub fn replaced(&self, order: &CreateOrder<'_>) -> Option<Arc<Placement>> {
         let is_successor = |(key, _): &(_, _)| *key == labels::COMPOSE_REPLACE;
         let mut labels = order.wanted.labels.iter();
@@ -29,7 +29,7 @@ impl View<'_> {
     }
 }
 
-/// The short id in the temporary name that Compose gives a successor: `0123456789ab_project-web-1`.
+/// Returns the short ID in the temporary name that Compose gives a successor: `0123456789ab_project-web-1`.
 fn predecessor_in(name: &str) -> Option<&str> {
     let (prefix, _) = name.split_once('_')?;
     let is_short_id = prefix.len() == 12 && prefix.bytes().all(|b| b.is_ascii_hexdigit());

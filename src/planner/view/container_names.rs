@@ -11,14 +11,15 @@ use flotilla_state::Cause;
 use super::View;
 
 impl View<'_> {
-    /// The containers that are listed with a name that they do not have in the state.
+    /// Returns the containers that are listed with a name that they do not have in the state.
     pub fn former_holders(&self, name: &str) -> Vec<Arc<Container>> {
         let mut named = self.inventory.named(name);
         named.retain(|container| self.is_former_holder(container, name));
         named
     }
 
-    /// Returns true if a container is listed with this name, while the state says that it was removed or has another name.
+    /// Returns true if a container is listed with this name, while the state says that it was removed or has another
+    /// name.
     pub fn is_former_holder(&self, container: &Container, name: &str) -> bool {
         is_listed_as(container, name)
             && match self.placement_of(container) {
@@ -27,7 +28,8 @@ impl View<'_> {
             }
     }
 
-    /// Returns true if the state says that a container was removed, or that nothing replaces it and its removal is deferred.
+    /// Returns true if the state says that a container was removed, or that nothing replaces it and its removal is
+    /// deferred.
     pub fn is_removed(&self, container: &Container) -> bool {
         let tombstone = container.request.and_then(|id| self.cluster.tombstone(id));
         tombstone.is_some_and(|tombstone| match tombstone.cause {
@@ -40,8 +42,8 @@ impl View<'_> {
         })
     }
 
-    /// The placement that a name or ID refers to, if the inventory lacks its container or lists it under another name. That
-    /// includes a create or rename in progress, which another manager may have observed already.
+    /// Returns the placement that a name or ID refers to, if the inventory lacks its container or lists it under
+    /// another name. That includes a create or rename in progress, which another manager may have observed already.
     pub fn unobserved_holder(&self, reference: &str) -> Option<Arc<Placement>> {
         let placement = self.recorded(reference)?;
         let name = reference.rsplit('/').next().unwrap_or(reference);
@@ -61,8 +63,8 @@ impl View<'_> {
         is_unobserved.then_some(placement)
     }
 
-    /// Returns true if a node's engine may still use a name for a container, other than `except`, that has lost it in the cluster.
-    /// The job that removes or renames that container has not finished.
+    /// Returns true if a node's engine may still use a name for a container, other than `except`, that has lost it in
+    /// the cluster. The job that removes or renames that container has not finished.
     pub fn is_name_retained(&self, node: NodeId, name: &str, except: Option<ContainerId>) -> bool {
         let is_other = |id: Option<ContainerId>| except.is_none() || id != except;
         let mut removals = self.cluster.deferred_removals_on(node);

@@ -11,23 +11,23 @@ use super::View;
 const SHORT_ID_LENGTH: usize = 12;
 
 impl View<'_> {
-    /// The container's placement. A container that only carries copies of another one's labels has none.
+    /// Returns the container's placement. A container that only carries copies of another one's labels has none.
     pub fn placement_of(&self, container: &Container) -> Option<&Arc<Placement>> {
         let placement = self.cluster.placement(container.request?)?;
         (placement.container == Some(container.id)).then_some(placement)
     }
 
-    /// The CPU and memory that the container needs.
+    /// Returns the CPU and memory that the container needs.
     pub fn claim_of(&self, container: &Container) -> Resources {
         let placement = container
             .request
             .and_then(|request| self.cluster.placement(request));
-        let promised = placement.map(|placement| placement.claim);
+        let committed = placement.map(|placement| placement.claim);
         let stated = container.details.as_ref().map(|details| details.claim);
-        promised.or(stated).unwrap_or(Resources::ZERO)
+        committed.or(stated).unwrap_or(Resources::ZERO)
     }
 
-    /// Returns true if the placement's container is gone: its node answers and does not list it.
+    /// Returns true if the placement's node is reachable and does not list its container.
     pub fn is_gone(&self, placement: &Placement) -> bool {
         let Some(container) = placement.container else {
             return false;
@@ -35,7 +35,7 @@ impl View<'_> {
         self.is_in_sight(placement.node) && self.inventory.get(&container).is_none()
     }
 
-    /// The host ports whose numbers the cluster chose for a container.
+    /// Returns the host ports whose numbers the cluster chose for a container.
     pub fn chosen_ports(&self, container: &Container) -> Vec<PublishedPort> {
         let placement = container
             .request
@@ -45,7 +45,7 @@ impl View<'_> {
         chosen.map(|claim| claim.port).collect()
     }
 
-    /// Messages about the container's host ports that another container on its node holds.
+    /// Returns messages about the container's host ports that another container on its node holds.
     pub fn ports_in_the_way(&self, container: &Container) -> Vec<String> {
         let Some(placement) = container
             .request
@@ -54,14 +54,14 @@ impl View<'_> {
             return Vec::new();
         };
         let holder = |port: &PublishedPort| {
-            let promised = self.cluster.ports().holder_on(placement.node, port);
-            let promised = promised.and_then(|hold| self.cluster.placement(hold.request));
-            let promised = promised.filter(|holder| holder.request != placement.request);
+            let committed = self.cluster.ports().holder_on(placement.node, port);
+            let committed = committed.and_then(|hold| self.cluster.placement(hold.request));
+            let committed = committed.filter(|holder| holder.request != placement.request);
             let in_use = || {
                 let user = self.inventory.publisher(&placement.node, port)?;
                 (user.id != container.id).then(|| user.name())
             };
-            promised.map(|holder| holder.name.clone()).or_else(in_use)
+            committed.map(|holder| holder.name.clone()).or_else(in_use)
         };
         let claims = placement.ports.iter().map(|claim| &claim.port);
         claims
@@ -70,7 +70,7 @@ impl View<'_> {
     }
 
     /// Finds a placement whose container the manager has not seen: its node went down before it listed the container,
-    /// or has been down since the manager started. `reference` is a name, `node/name`, an id or a prefix of one.
+    /// or has been down since the manager started. `reference` is a name, `node/name`, an ID or a prefix of one.
     pub fn last_known(&self, reference: &str) -> Option<(Arc<Node>, Arc<Placement>)> {
         let placement = self.recorded(reference)?;
         let there = self.inventory.node(placement.node)?;
@@ -80,7 +80,8 @@ impl View<'_> {
         (is_unseen && is_silent).then(|| (Arc::clone(there), placement))
     }
 
-    /// The node of a container, if this manager has not met that node yet: it has just started, or learned of the node.
+    /// Returns the container's node if it is not in the inventory yet, because this manager has just started or just
+    /// learned of it.
     pub fn node_not_met(&self, reference: &str) -> Option<&str> {
         let node = self.recorded(reference)?.node;
         let is_met = self.inventory.node(node).is_some();
@@ -88,7 +89,8 @@ impl View<'_> {
         Some(known.name.as_str())
     }
 
-    /// A node that is about to list its containers, if an unknown ID may belong to an unbound reservation on it.
+    /// Returns a node that is about to list its containers, if an unknown ID may belong to an unbound reservation on
+    /// it.
     pub fn node_with_unknown_ids(&self, reference: &str) -> Option<&str> {
         if reference.len() < SHORT_ID_LENGTH || !reference.bytes().all(|it| it.is_ascii_hexdigit())
         {
@@ -102,7 +104,7 @@ impl View<'_> {
         Some(self.cluster.node(unlisted.node)?.name.as_str())
     }
 
-    /// Finds the placement that a name, `node/name`, an id or a prefix of one means.
+    /// Resolves a name, `node/name`, ID or ID prefix to a placement.
     pub fn recorded(&self, reference: &str) -> Option<Arc<Placement>> {
         let bare = reference.strip_prefix('/').unwrap_or(reference);
         let (node, name) = match bare.split_once('/') {

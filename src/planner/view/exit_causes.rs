@@ -1,8 +1,8 @@
 //! Decides whether a container exited by itself, or was stopped because its engine shut down.
 //!
-//! An engine that shuts down stops its containers, and many programs exit with 0 on SIGTERM. The engine records no reason, but
-//! its timestamps show whether it has restarted since the container last started. A leader that sees an exit commits it at once,
-//! so the question only arises for exits that it finds after the restart.
+//! An engine that shuts down stops its containers, and many programs exit with 0 on SIGTERM. The engine records no
+//! reason, but its timestamps show whether it has restarted since the container last started. A leader that sees an
+//! exit commits it at once, so the question only arises for exits that it finds after the restart.
 //!
 //! **Invariant**: only times from the engine's own clock are compared, and no event is needed.
 
@@ -28,8 +28,8 @@ pub enum ExitCause {
 }
 
 impl View<'_> {
-    /// Why a container that does not run has exited. If an exit before a restart of the engine cannot be shown to be the
-    /// container's own, it counts as a shutdown: running work twice is better than dropping it.
+    /// Returns why a container that does not run has exited. If an exit before a restart of the engine cannot be shown
+    /// to be the container's own, it counts as a shutdown: running work twice is better than dropping it.
     pub fn exit_cause(&self, container: &Container) -> ExitCause {
         let Some(node) = self.inventory.node(container.host.id) else {
             return ExitCause::Unknown;
@@ -88,12 +88,12 @@ mod tests {
     /// The seconds of a container's start and exit, its exit code, and its stop timeout.
     type Run = (i64, i64, i32, Option<u32>);
 
-    /// The cause for the first of these containers, on an engine that started at second 1000.
+    /// Returns the cause for the first of these containers, on an engine that started at second 1000.
     fn cause(runs: &[Run], change: impl FnOnce(&mut Node)) -> ExitCause {
         let mut world = World::new(1);
         let bridge = json!([{"Name": "bridge", "Id": "b", "Created": "1970-01-01T00:16:40Z"}]);
         world.lists_networks(1, &bridge);
-        let mut seen = Node::clone(world.inventory.node(node(1)).expect("there"));
+        let mut seen = Node::clone(world.inventory.node(node(1)).expect("exists"));
         seen.is_inspected = true;
         change(&mut seen);
         for (number, (started, finished, code, stop_timeout)) in (1..).zip(runs.iter().copied()) {
@@ -105,7 +105,7 @@ mod tests {
                 "Status": format!("Exited ({code}) 1 second ago"),
             });
             let read = Container::read(item.to_string().as_bytes(), &seen.info);
-            let mut container = read.expect("reads");
+            let mut container = read.expect("parses");
             container.since = Since {
                 started: Some(started * SECOND),
                 finished: Some(finished * SECOND),
@@ -118,7 +118,7 @@ mod tests {
         }
         world.inventory.put_node(Arc::new(seen));
         let first = ContainerId::from_bytes([1; 32]);
-        world.view(|view| view.exit_cause(view.inventory.get(&first).expect("there")))
+        world.view(|view| view.exit_cause(view.inventory.get(&first).expect("exists")))
     }
 
     #[test]

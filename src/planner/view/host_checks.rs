@@ -1,4 +1,5 @@
-//! Chooses what to check on a node whose engine does not answer: the ports of its containers, and the switches of its peers.
+//! Chooses what to check on a node whose engine does not respond: the ports of its containers, and the switches of its
+//! peers.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -9,14 +10,14 @@ use super::View;
 
 /// The number of ports that are checked for one container.
 const PORTS_PER_CONTAINER: usize = 3;
-/// The number of other nodes' switches that are asked about a node.
+/// Maximum number of peer switches to query about a node.
 const WITNESSES: usize = 3;
 
 /// A published TCP port: the address that it is bound to, if not all, and its number.
 pub type CheckedPort = (Option<IpAddr>, u16);
 
 impl View<'_> {
-    /// The containers that should be running on the node and publish TCP ports, each with some of those ports.
+    /// Returns the containers that should be running on the node and publish TCP ports, each with some of those ports.
     pub fn ports_to_check(&self, node: NodeId) -> Vec<(RequestId, Vec<CheckedPort>)> {
         let running = self.cluster.placements_on(node);
         let running = running.filter(|placement| placement.holds_resources);
@@ -24,8 +25,8 @@ impl View<'_> {
         checks.filter(|(_, ports)| !ports.is_empty()).collect()
     }
 
-    /// The state knows the ports that the cluster reserved, also after a restart. Only the inventory knows those that an engine
-    /// chose.
+    /// The state knows the ports that the cluster reserved, also after a restart. Only the inventory knows those that
+    /// an engine chose.
     fn tcp_ports(&self, placement: &Placement) -> Vec<CheckedPort> {
         let claims = placement.ports.iter();
         let claims = claims.filter(|claim| claim.origin != PortOrigin::Waiting);
@@ -44,7 +45,7 @@ impl View<'_> {
         ports.into_iter().take(PORTS_PER_CONTAINER).collect()
     }
 
-    /// Switches on reachable nodes that exchange probes with a switch of this node.
+    /// Returns switches on reachable nodes that exchange probes with a switch of this node.
     pub fn witnesses(&self, node: NodeId) -> Vec<(NodeId, ContainerId)> {
         let switches = &self.inventory.switches;
         let networks = switches.on(node).filter_map(|switch| switch.switch_of);
@@ -52,10 +53,10 @@ impl View<'_> {
             let peers = self.cluster.network_nodes(network);
             peers.filter_map(move |peer| Some((peer, switches.of(peer, network)?)))
         });
-        let mut asked = BTreeSet::new();
+        let mut queried = BTreeSet::new();
         peers
             .filter(|(peer, switch)| *peer != node && self.is_up(*peer) && switch.state.is_up())
-            .filter(|(peer, _)| asked.insert(*peer))
+            .filter(|(peer, _)| queried.insert(*peer))
             .map(|(peer, switch)| (peer, switch.id))
             .take(WITNESSES)
             .collect()

@@ -1,6 +1,6 @@
 //! Resolves an image reference to one image for the whole cluster, and to the nodes that have it.
 //!
-//! The result follows from the tags that the cluster has changed and from the images on ready nodes (`state::meant`).
+//! The result depends on the committed tags and on the images of ready nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,24 +14,24 @@ use jiff::SignedDuration;
 
 use super::{View, project_of};
 
-/// The image that a reference means in the cluster.
+/// A resolved image reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Image {
-    /// The id that users see.
+    /// The ID that users see.
     pub id: String,
-    /// All ids of the image, including those from other kinds of image stores.
+    /// All IDs of the image, including those from other kinds of image stores.
     pub ids: Vec<String>,
     /// The full tag if the reference is one: `busybox:latest`.
     pub tag: Option<String>,
-    /// The nodes that are up and have the image. Nodes where it has the shown id, and where the reference means it,
+    /// The reachable nodes that have the image. Those where it has the displayed ID and the reference resolves to it
     /// come first. Never empty.
     pub holders: Vec<NodeId>,
-    /// The time of its build, in seconds since 1970.
+    /// The build time, in Unix seconds.
     pub created: i64,
 }
 
 impl Image {
-    /// The image's id on a node with these images.
+    /// Returns the image's ID on a node with these images.
     pub fn id_on(&self, images: &Images) -> Option<String> {
         let has = |id: &&String| images.with_id(id).is_some();
         self.ids.iter().find(has).cloned()
@@ -49,7 +49,7 @@ impl Image {
 pub enum OriginalImage {
     /// By the name in its create request.
     ByName,
-    /// By this id, because the name resolves to another image or to none.
+    /// By this ID, because the name resolves to another image or to none.
     ById(String),
     /// No node that is up has the image.
     Missing,
@@ -58,10 +58,10 @@ pub enum OriginalImage {
 /// A cache of resolved references. An entry stays valid until a node's images or the tag change. So the cost of a
 /// create does not grow with the cluster.
 #[derive(Debug, Default)]
-pub struct TagCache(BTreeMap<String, Known>);
+pub struct TagCache(BTreeMap<String, CacheEntry>);
 
 #[derive(Debug)]
-struct Known {
+struct CacheEntry {
     /// The tag's record when the reference was resolved.
     tag: Option<Arc<Tag>>,
     /// The inventory's count of image changes at that time.
@@ -70,10 +70,10 @@ struct Known {
 }
 
 impl TagCache {
-    /// Limit for the number of entries. References by id are usually resolved only once.
-    const KEPT: usize = 256;
+    /// Maximum number of entries. References by ID are usually resolved only once.
+    const MAX_ENTRIES: usize = 256;
 
-    /// The image that `reference` means, or `None` if no node that is up has it.
+    /// Resolves `reference`. Returns `None` if no reachable node has the image.
     pub fn image(&mut self, view: &View<'_>, reference: &str) -> Option<Arc<Image>> {
         let changes = view.inventory.image_changes();
         let tag = tag_name(reference);
@@ -83,10 +83,10 @@ impl TagCache {
             return known.image.clone();
         }
         let image = view.image(reference).map(Arc::new);
-        if self.0.len() >= Self::KEPT {
+        if self.0.len() >= Self::MAX_ENTRIES {
             self.0.clear();
         }
-        let known = Known {
+        let known = CacheEntry {
             tag,
             changes,
             image: image.clone(),
@@ -96,29 +96,30 @@ impl TagCache {
     }
 }
 
-/// The time in which every manager lists what another one has built.
-const UNTIL_LISTED: SignedDuration = SignedDuration::from_secs(10);
+/// The time within which every manager observes an image that another one has built.
+const PROPAGATION_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
 impl View<'_> {
-    /// Returns true if the cluster has just pointed the tag at an image that no node is seen to have: another manager has built
-    /// it.
+    /// Returns true if the cluster has just pointed the tag at an image that no node is seen to have: another manager
+    /// has built it.
     pub fn is_tag_ahead(&self, reference: &str) -> bool {
         let tag = tag_name(reference).and_then(|tag| self.cluster.tag(Realm::DEFAULT, &tag));
-        let Some(tag) = tag.filter(|tag| self.now.duration_since(tag.at) < UNTIL_LISTED) else {
+        let Some(tag) = tag.filter(|tag| self.now.duration_since(tag.at) < PROPAGATION_DELAY)
+        else {
             return false;
         };
         let mut nodes = self.inventory.nodes();
         !nodes.any(|node| tag.ids().any(|id| node.images.with_id(id).is_some()))
     }
 
-    /// The image that `reference` means, or `None` if no node that is up has it. Scans all nodes; [`TagCache`] avoids
+    /// Resolves `reference`. Returns `None` if no reachable node has the image. Scans all nodes; [`TagCache`] avoids
     /// that.
     pub fn image(&self, reference: &str) -> Option<Image> {
         let mut nodes: Vec<_> = self.inventory.nodes().filter(|node| node.is_up()).collect();
         nodes.sort_by_key(|node| node.health.liveness != Liveness::Ready);
         let tag = tag_name(reference)
             .filter(|tag| nodes.iter().any(|node| node.images.named(tag).is_some()));
-        // With a single engine, the engine's own answer counts.
+        // A single engine is authoritative.
         let is_pool = !self.is_single();
         let known = match is_pool {
             true => self.image_ids_on(&nodes),
@@ -185,8 +186,8 @@ impl View<'_> {
         }
     }
 
-    /// Returns true if images with this name count as the same although their ids differ. That holds for a digest. It also holds
-    /// for a tag without a record if nodes have different image stores, since their ids cannot be compared.
+    /// Returns true if images with this name count as the same although their IDs differ. That holds for a digest. It
+    /// also holds for a tag without a record if nodes have different image stores, since their IDs cannot be compared.
     pub fn name_identifies_image(&self, name: &str) -> bool {
         tag_name(name).is_none_or(|tag| {
             self.cluster.tag(Realm::DEFAULT, &tag).is_none() && self.has_mixed_image_stores()
@@ -201,7 +202,7 @@ impl View<'_> {
         stores.any(|store| Some(store) != first)
     }
 
-    /// The image that `node/reference` names on a node that is up.
+    /// Returns the image that `node/reference` names on a node that is up.
     pub fn image_of_node(&self, reference: &str) -> Option<Image> {
         let (node, rest) = reference.split_once('/')?;
         let node = self.inventory.node_called(node)?;
@@ -215,7 +216,8 @@ impl View<'_> {
         })
     }
 
-    /// The node to ask about an image, and the name to use there: the client's own if it names the same image there.
+    /// Returns the node to query about an image, and the name to use: the client's reference, if it resolves to the
+    /// same image there.
     pub fn ask_about(&self, image: &Image, reference: &str) -> Option<(NodeId, String)> {
         let node = self.inventory.node(*image.holders.first()?)?;
         let name = match image.is_meant_on(&node.images, reference) {
@@ -225,14 +227,15 @@ impl View<'_> {
         Some((node.info.id, name))
     }
 
-    /// The containers of a node that use the image with this id: those created from it, and those that mount it.
+    /// Returns the containers of a node that use the image with this ID: those created from it, and those that mount
+    /// it.
     pub fn image_users(&self, node: &Node, image: &str) -> Vec<Arc<Container>> {
         let mut users = self.inventory.users_of(&node.info.id, image);
         users.extend(self.mounting_image(node, image));
         users
     }
 
-    /// Returns true if any container of the node uses the image with this id.
+    /// Returns true if any container of the node uses the image with this ID.
     pub fn is_image_used(&self, node: &Node, image: &str) -> bool {
         self.inventory.made_from(&node.info.id, image) > 0
             || self.mounting_image(node, image).next().is_some()
@@ -247,8 +250,8 @@ impl View<'_> {
         all.filter(move |container| container.mounted_images().iter().any(is_it))
     }
 
-    /// The alternate ids of all images. Tags know some, and digests tell others: an image that one engine pulled by a
-    /// digest has that digest as its id in containerd's image store.
+    /// Returns the alternate IDs of all images, from tag records and digests. An image pulled by digest has that digest
+    /// as its ID in containerd's image store.
     pub fn image_ids(&self) -> ImageIds {
         self.image_ids_on(&self.inventory.nodes().collect::<Vec<_>>())
     }
@@ -292,7 +295,7 @@ impl View<'_> {
             || volumes.any(|volume| node.volumes.has(&volume.name))
     }
 
-    /// The id of the node's image with this tag, as long as the cluster has no record of the tag.
+    /// Returns the ID of the node's image with this tag, as long as the cluster has no record of the tag.
     pub fn own_image(&self, tag: &str, node: &Node) -> Option<String> {
         let tag = tag_name(tag)?;
         let is_known = self.cluster.tag(Realm::DEFAULT, &tag).is_some();
@@ -301,7 +304,7 @@ impl View<'_> {
     }
 }
 
-/// The tags that changed between two lists of one engine's images, each with its new image.
+/// Returns the tags that changed between two lists of one engine's images, each with its new image.
 pub fn moved(before: &Images, now: &Images) -> BTreeMap<String, String> {
     let tags = now.all().iter().flat_map(|image| {
         let named = image.tags.iter();
@@ -320,14 +323,14 @@ mod tests {
     use crate::view::testing::{World, images, node};
 
     #[test]
-    fn only_what_moved_has_moved() {
+    fn only_changed_tags_are_reported() {
         let check = |before: &str, now: &str, expected: &str| {
             let moved = moved(&images(before), &images(now));
-            let told: Vec<_> = moved
+            let actual: Vec<_> = moved
                 .iter()
                 .map(|(tag, id)| format!("{}={tag}", id.trim_start_matches("sha256:")))
                 .collect();
-            assert_eq!(told.join(" "), expected);
+            assert_eq!(actual.join(" "), expected);
         };
         check("aa=a:1 bb=b:1", "aa=a:1 cc=b:1", "cc=b:1");
         check("aa=a:1", "aa=a:1 bb=b:1", "bb=b:1");
@@ -335,24 +338,24 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_asked_by_a_name_that_means_the_same_there() {
+    fn node_is_queried_by_a_name_that_resolves_to_the_image() {
         let mut world = World::with_images(&["aa=it:1", "bb=it:1,own:1"]);
         world.points("it:1", "aa");
         let check = |world: &World, reference: &str, expected: Option<(u8, &str)>| {
-            let asked = world.view(|view| {
+            let requested = world.view(|view| {
                 let image = view.image(reference);
                 let image = image.or_else(|| view.image_of_node(reference))?;
                 view.ask_about(&image, reference)
             });
             let expected = expected.map(|(number, name)| (node(number), name.to_owned()));
-            assert_eq!(asked, expected, "{reference}");
+            assert_eq!(requested, expected, "{reference}");
         };
         check(&world, "it:1", Some((1, "it:1")));
         check(&world, "own:1", Some((2, "own:1")));
-        // One node's own image of a name that means another one.
+        // A node's local image, whose name resolves to another image in the cluster.
         check(&world, "host2/it:1", Some((2, "sha256:bb")));
         check(&world, "host2/none", None);
-        // Only a node that calls it otherwise has the image.
+        // The only node with the image has it under another name.
         world.lists_images(1, "");
         world.lists_images(2, "aa=own:1 cc=it:1");
         check(&world, "it:1", Some((2, "sha256:aa")));
@@ -387,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_is_used_by_what_was_created_from_it_or_mounts_it() {
+    fn image_users_include_image_mounts() {
         let mut world = World::with_images(&["aa=it:1 bb=data:1 cc=idle:1"]);
         world.runs(1, 1, "aa", "exited");
         let mounts = json!({
@@ -400,7 +403,7 @@ mod tests {
         world.lists_container(1, &mounts);
         let users = |image: &str| {
             world.view(|view| {
-                let node = view.inventory.node(node(1)).expect("there");
+                let node = view.inventory.node(node(1)).expect("exists");
                 let users = view.image_users(node, image);
                 assert_eq!(view.is_image_used(node, image), !users.is_empty());
                 users.len()

@@ -1,7 +1,8 @@
 //! Services whose networks are all internal.
 //!
-//! An engine publishes no port of a container that has only internal networks. In swarm mode a task with an ingress port
-//! also joins `ingress` and `docker_gwbridge`, which makes the port work and gives it a route out. Here it joins `bridge`.
+//! An engine publishes no port of a container that has only internal networks. In swarm mode a task with an ingress
+//! port also joins `ingress` and `docker_gwbridge`, which makes the port work and gives it a route out. Here it joins
+//! `bridge`.
 //!
 //! **Invariant**: a task without an ingress port joins no network that its service does not name.
 

@@ -1,10 +1,10 @@
 //! Finds the containers of former tasks on a node that joins.
 //!
-//! A node that is removed by force keeps its containers, and the cluster replaces their tasks. If its engine is added again, those
-//! containers still run, and write to the volumes that their replacements are about to mount.
+//! A node that is removed by force keeps its containers, and the cluster replaces their tasks. If its engine is added
+//! again, those containers still run, and write to the volumes that their replacements are about to mount.
 //!
-//! **Invariant**: only a node that has never been ready has leftover tasks. Tasks that are older than the log keep running, since
-//! no service is left that could replace them.
+//! **Invariant**: only a node that has never been ready has leftover tasks. Tasks that are older than the log keep
+//! running, since no service is left that could replace them.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use flotilla_model::inventory::{Container, RunState};
 use super::View;
 
 impl View<'_> {
-    /// The containers of former tasks that a joining node has to stop or remove before it takes work.
+    /// Returns the containers of former tasks that a joining node has to stop or remove before it accepts work.
     pub fn leftover_tasks(&self, node: NodeId) -> Vec<&Arc<Container>> {
         if !self.has_never_been_ready(node) {
             return Vec::new();
@@ -24,8 +24,8 @@ impl View<'_> {
         all.filter(|one| self.is_leftover_task(one)).collect()
     }
 
-    /// Returns true for one of the [leftover tasks](Self::leftover_tasks). If it is superseded or its service is unknown, it counts
-    /// only until it has stopped, and so is kept.
+    /// Returns true for one of the [leftover tasks](Self::leftover_tasks). If it is superseded or its service is
+    /// unknown, it counts only until it has stopped, and so is kept.
     pub fn is_leftover_task(&self, container: &Container) -> bool {
         if !self.has_never_been_ready(container.host.id) {
             return false;
@@ -106,7 +106,7 @@ mod tests {
                 endpoint.parse().expect("an endpoint"),
             );
             let info = Arc::new(NodeInfo::new(node(on), host, None, at, CLUSTER, false));
-            let container = Container::read(item.to_string().as_bytes(), &info).expect("reads");
+            let container = Container::read(item.to_string().as_bytes(), &info).expect("parses");
             let found = world.view(|view| view.is_leftover_task(&container));
             assert_eq!(found, expected, "{item} on node {on}");
         }

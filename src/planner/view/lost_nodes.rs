@@ -20,10 +20,10 @@ use flotilla_model::{Network, NetworkId, NodeId, Placement};
 use super::View;
 
 /// The wait for a check that is in progress. Its result triggers reconciliation sooner.
-const UNTIL_CHECKED: Duration = Duration::from_secs(5);
+const CHECK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 impl View<'_> {
-    /// The time until the node counts as lost: zero if it does. `None` if the node is not down.
+    /// Returns the time until the node counts as lost: zero if it does. Returns `None` if the node is not down.
     pub fn lost_in(&self, id: NodeId) -> Option<Duration> {
         let known = self.cluster.node(id).filter(|node| node.is_down())?;
         let seen = self.inventory.node(id).filter(|node| !node.is_up())?;
@@ -40,7 +40,7 @@ impl View<'_> {
         let evidence = &seen.evidence;
         let is_checked = evidence.host != HostStatus::Unknown && evidence.serving.is_some();
         Some(match rest.is_zero() && !is_checked {
-            true => UNTIL_CHECKED,
+            true => CHECK_POLL_INTERVAL,
             false => rest,
         })
     }
@@ -59,7 +59,7 @@ impl View<'_> {
         self.inventory.outage.remaining(id, grace, self.now)
     }
 
-    /// Returns true if the container's engine does not answer, and the container still accepts connections.
+    /// Returns true if the container's engine does not respond, and the container still accepts connections.
     pub fn still_serves(&self, placement: &Placement) -> bool {
         let known = self.cluster.node(placement.node);
         let seen = self.inventory.node(placement.node);
@@ -69,8 +69,8 @@ impl View<'_> {
             && serving.is_some_and(|serving| serving.contains(&placement.request))
     }
 
-    /// Explains to an operator why containers stay on a node that this manager does not reach. `None` if nothing unusual keeps
-    /// them there.
+    /// Explains to an operator why containers stay on a node that this manager does not reach. Returns `None` if
+    /// nothing unusual keeps them there.
     pub fn why_containers_stay(&self, id: NodeId) -> Option<String> {
         let known = self.cluster.node(id).filter(|node| !node.confirmed_lost)?;
         let seen = self.inventory.node(id).filter(|node| !node.is_up())?;
@@ -101,8 +101,9 @@ impl View<'_> {
         }
     }
 
-    /// Returns true if the node's containers may serve those of other nodes over overlay networks. A down node is dropped from
-    /// them if its host is silent, or once one of its containers is removed or rescheduled and none is known to serve.
+    /// Returns true if the node's containers may serve those of other nodes over overlay networks. A down node is
+    /// dropped from them if its host is silent, or once one of its containers is removed or rescheduled and none is
+    /// known to serve.
     pub fn may_serve(&self, id: NodeId) -> bool {
         let Some(known) = self.cluster.node(id) else {
             return false;
@@ -120,7 +121,8 @@ impl View<'_> {
         seen.evidence.serving_count() > 0 || (may_run && !has_removed())
     }
 
-    /// The overlay networks of a node that is down. Whether it [may serve](Self::may_serve) can change without a commit.
+    /// Returns the overlay networks of a node that is down. Whether it [may serve](Self::may_serve) can change without
+    /// a commit.
     pub fn networks_without(&self, id: NodeId) -> Vec<NetworkId> {
         let is_down = self.cluster.is_down(id);
         let networks = self.cluster.networks().filter(|_| is_down);

@@ -1,10 +1,9 @@
-//! The input of one decision: reservations, observations, settings and the time.
+//! The input of a decision: committed state, observed state, settings and the time.
 //!
-//! The files here answer questions that need both reservations and observations, such as which object a reference
-//! means. There is one file per kind of object. [`scheduler`](crate::scheduler) and [`reconcile`](crate::reconcile)
-//! decide with the answers.
+//! The submodules hold queries that need both committed and observed state, such as resolving a reference, with one
+//! file per subject. [`scheduler`](crate::scheduler) and [`reconcile`](crate::reconcile) build on them.
 //!
-//! **Invariant**: a view is borrowed for one decision and never across an await. Nothing here changes anything.
+//! **Invariant**: a view is read-only, is borrowed for one decision, and is never held across an await.
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
@@ -73,20 +72,20 @@ pub struct View<'a> {
 }
 
 impl View<'_> {
-    /// The node's name for a message, or its id if the node is gone.
+    /// Returns the node's name for a message, or its ID if the node is gone.
     pub fn node_name(&self, id: NodeId) -> String {
         let node = self.cluster.node(id);
         node.map_or_else(|| id.to_string(), |node| node.name.to_string())
     }
 
-    /// The names of nodes for a message: `host1, host2`.
+    /// Returns the names of nodes for a message: `host1, host2`.
     pub fn node_names(&self, ids: impl IntoIterator<Item = NodeId>) -> String {
         let mut names: Vec<_> = ids.into_iter().map(|id| self.node_name(id)).collect();
         names.sort_unstable();
         names.join(", ")
     }
 
-    /// The settings by which the cluster decides.
+    /// Returns the cluster-wide policy.
     pub fn policy(&self) -> Policy {
         self.cluster.policy()
     }
@@ -101,19 +100,19 @@ impl View<'_> {
         self.inventory.node(node).is_some_and(|node| node.is_listed)
     }
 
-    /// Returns true if the inventory shows the containers that the node has now.
+    /// Returns true if the node is reachable and its container list is current.
     pub fn is_in_sight(&self, node: NodeId) -> bool {
         self.is_up(node) && self.is_listed(node)
     }
 
-    /// All nodes: ready ones first, then suspect ones, then those that are down, each sorted by name.
+    /// Returns all nodes: ready ones first, then suspect ones, then those that are down, each sorted by name.
     pub fn nodes_by_health(&self) -> Vec<Arc<Node>> {
         let mut nodes: Vec<_> = self.inventory.nodes_by_name();
         nodes.sort_by_key(|node| node.health.liveness);
         nodes.into_iter().cloned().collect()
     }
 
-    /// Returns true if there is only one node. Its engine's own answers count then.
+    /// Returns true if there is only one node, whose engine is then authoritative.
     pub fn is_single(&self) -> bool {
         self.inventory.nodes().count() == 1
     }

@@ -1,4 +1,4 @@
-//! Answers about containers that are moving to another node while their old one is there.
+//! Queries about containers that are moving while their former node still exists.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ impl View<'_> {
         container.is_some_and(|container| container.state != RunState::Created)
     }
 
-    /// A replacement that is about to be started with a host port that this container publishes too.
+    /// Returns a replacement that is about to be started with a host port that this container publishes too.
     pub fn replacement_needing_port(&self, container: &Container) -> Option<&Arc<Placement>> {
         let own = self.cluster.placement_of(container.id)?;
         let claims = own
@@ -39,8 +39,8 @@ impl View<'_> {
         })
     }
 
-    /// Returns true if the container runs although the cluster would have refused its start, and it cannot stay so: its network
-    /// was removed or is on another node, or it has taken the port of a replacement without a reservation.
+    /// Returns true if the container runs although the cluster would have refused its start, and it cannot stay so: its
+    /// network was removed or is on another node, or it has taken the port of a replacement without a reservation.
     pub fn must_revert_start(&self, container: &Container) -> bool {
         let placement = self.cluster.placement_of(container.id);
         let is_unreserved = placement.is_some_and(|it| !it.holds_resources);
@@ -50,8 +50,8 @@ impl View<'_> {
                 && self.replacement_needing_port(container).is_some())
     }
 
-    /// Returns true if the former container must be gone before this one starts: two would write to the same volume, have the
-    /// same address, must not run at once, or have one name on one engine.
+    /// Returns true if the former container must be gone before this one starts: two would write to the same volume,
+    /// have the same address, must not run at once, or have one name on one engine.
     pub fn leaves_first(&self, new: &Placement) -> bool {
         !new.volumes.is_empty()
             || new.if_lost.exclusive.is_some()
@@ -65,7 +65,7 @@ impl View<'_> {
         former.any(|former| former.host.id == new.node && former.superseded.is_none())
     }
 
-    /// Returns true if a container cannot start unless one runs that only the cluster restarts.
+    /// Returns true if the container cannot start unless an exclusive container is running.
     pub fn needs_exclusive(&self, wanted: &Create<'_>) -> bool {
         let needs = wanted.needs.iter();
         needs
@@ -74,7 +74,7 @@ impl View<'_> {
             .any(|placement| placement.if_lost.exclusive.is_some())
     }
 
-    /// The placement of a needed container. Its client may know it by the ID that it had before a move.
+    /// Returns the placement of a needed container. Its client may know it by the ID that it had before a move.
     fn placement_of_needed(&self, need: &Need<'_>) -> Option<&Arc<Placement>> {
         let current = || match self.inventory.find(&need.container) {
             Found::One(needed) => self.cluster.placement(needed.request?),
@@ -83,23 +83,23 @@ impl View<'_> {
         self.moved(&need.container).or_else(current)
     }
 
-    /// Returns true if its client chose the container's address in a network that crosses hosts.
+    /// Returns true if its client chose the container's address in an overlay network.
     fn keeps_address(&self, placement: &Placement) -> bool {
         let known = placement.container.iter().chain(placement.past.last());
         let mut known = known.filter_map(|id| self.inventory.get(id));
         known.any(|container| container.crossing.iter().any(|its| its.chosen.is_some()))
     }
 
-    /// The node whose engine has not yet said that it has removed a former container, of one that must not run twice. An engine
-    /// that cannot be reached does not say so.
+    /// Returns the node that has not yet confirmed removing a predecessor of this exclusive container. An unreachable
+    /// engine cannot confirm it.
     pub fn node_of_former(&self, new: &Placement) -> Option<NodeId> {
         new.if_lost.exclusive?;
         let mut past = new.past.iter();
         past.find_map(|id| self.cluster.node_to_remove_from(*id))
     }
 
-    /// Returns true while a container may not start: its volumes are on their way to another node; or it must not run twice, and a
-    /// former one may run, or its own node still counts as off, so that the container could leave it at any moment.
+    /// Returns true while the container's volumes are moving. An exclusive container also must not start while a
+    /// predecessor may be running, or while its node is confirmed lost and it could be rescheduled at any moment.
     pub fn must_not_start(&self, placement: &Placement) -> bool {
         let node = self.cluster.node(placement.node);
         let is_off = node.is_some_and(|node| node.confirmed_lost);
@@ -113,10 +113,10 @@ impl View<'_> {
             || self.cluster.volumes_leave(placement).is_some()
     }
 
-    /// The containers that take the places of some on this node, and wait because it may still run those.
+    /// Returns the replacements that are waiting because this node may still run their predecessors.
     pub fn waiting_for_former_on(&self, node: NodeId) -> impl Iterator<Item = &Placement> {
         let due = self.cluster.deferred_removals_on(node);
-        let new = due.filter_map(|stone| self.cluster.replacement_of(stone.container?));
+        let new = due.filter_map(|tombstone| self.cluster.replacement_of(tombstone.container?));
         let new = new.map(AsRef::as_ref);
         new.filter(|new| self.node_of_former(new).is_some())
     }
@@ -132,15 +132,15 @@ impl View<'_> {
             && former.is_some_and(|former| former.state.is_up() && self.is_up(former.host.id))
     }
 
-    /// The placement that requests for this container are about, because it was rescheduled. A superseded container has none,
-    /// and neither has one that a user has taken back.
+    /// Returns the placement that receives requests for this rescheduled container, or `None` if the container is
+    /// superseded or a user has reclaimed it.
     pub fn replacement(&self, container: &Container) -> Option<&Arc<Placement>> {
         self.cluster.tombstone(container.request?)?;
         let replacement = self.cluster.replacement_of(container.id);
         replacement.filter(|_| container.superseded.is_none())
     }
 
-    /// Returns true if another container takes the place of this one, which is not kept.
+    /// Returns true if the container is being replaced and is not retained.
     pub fn is_leaving(&self, container: &Container) -> bool {
         container.superseded.is_none() && self.cluster.replacement_of(container.id).is_some()
     }

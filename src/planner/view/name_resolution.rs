@@ -1,4 +1,5 @@
-//! How the containers of overlay networks resolve names: which switch serves each, and which networks that switch must know.
+//! How the containers of overlay networks resolve names: which switch serves each, and which networks that switch must
+//! know.
 //!
 //! **Invariant**: a switch gets the names of another network only for a container that it resolves for.
 
@@ -25,15 +26,16 @@ pub struct DnsClient {
     pub zones: Vec<NetworkId>,
     /// Its entry in this switch's configuration.
     pub client: Client,
-    /// The name servers that its `resolv.conf` needs, if the engine's do not lead to its resolver.
+    /// The name servers to write to `resolv.conf`, if the engine does not forward to the resolver.
     pub redirect: Option<Vec<Ipv4Addr>>,
 }
 
-/// Whether networks are internal. Finding that out parses their specs.
+/// Caches which networks are internal, to avoid parsing their specs again.
 type Internal = BTreeMap<NetworkId, bool>;
 
 impl View<'_> {
-    /// The running containers of a network. Those that were not inspected yet are left out: their name servers are unknown.
+    /// Returns the running containers of a network. Those that were not inspected yet are left out: their name servers
+    /// are unknown.
     pub fn dns_clients(&self, network: NetworkId) -> Vec<DnsClient> {
         let mut internal = Internal::new();
         let running = self.running_in(network);
@@ -41,7 +43,7 @@ impl View<'_> {
         clients.collect()
     }
 
-    /// The names of a network.
+    /// Returns the DNS zone of a network.
     pub fn zone(&self, id: NetworkId) -> Option<Zone> {
         Some(Zone {
             network: self.cluster.network(id)?.name.clone(),
@@ -50,7 +52,7 @@ impl View<'_> {
         })
     }
 
-    /// The DNS part of the configuration of one switch.
+    /// Returns the DNS part of the configuration of one switch.
     pub(super) fn resolution(&self, network: NetworkId, node: NodeId) -> Resolution {
         let mut clients = self.dns_clients(network);
         clients.retain(|one| one.container.host.id == node);
@@ -86,7 +88,7 @@ impl View<'_> {
         let attached = Attached {
             dns: dns.unwrap_or(&defaults),
             overlays: &attachments,
-            has_way_out: membership.has_unmanaged_network
+            has_egress: membership.has_unmanaged_network
                 || networks.iter().any(|(is_internal, _)| !is_internal),
             has_local_names: membership.has_local_names,
         };
@@ -116,12 +118,12 @@ impl View<'_> {
     }
 }
 
-/// The sort key of a container's networks. As in an engine, a name in several of them resolves in the first.
+/// Returns the sort key of a container's networks. As in an engine, a name in several of them resolves in the first.
 pub fn precedence(is_internal: bool, network: &Network) -> (bool, &str) {
     (is_internal, &network.name)
 }
 
-/// The other networks whose names a switch needs for these clients.
+/// Returns the other networks whose names a switch needs for these clients.
 pub fn other_zones<'a>(clients: impl IntoIterator<Item = &'a DnsClient>) -> BTreeSet<NetworkId> {
     let zones = clients.into_iter().flat_map(|client| &client.zones);
     zones.copied().collect()

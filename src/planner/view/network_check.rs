@@ -1,6 +1,6 @@
-//! What is known about a network that crosses hosts before its switches are asked: which there should be, and which run.
+//! Prepares an overlay network check: lists the expected switches and those that are running.
 //!
-//! **Invariant**: a node that has no containers of the network any more is not among its nodes, as nobody misses it there.
+//! **Invariant**: nodes that no longer have containers in the network are omitted.
 
 use flotilla_model::admin_api::{MemberWithoutNames, NetworkCheck, NetworkNode, SwitchState};
 use flotilla_model::{ContainerId, Network, NodeId};
@@ -11,14 +11,14 @@ use super::overlay::address;
 /// The switches of a network.
 #[derive(Debug, Clone)]
 pub struct Switches {
-    /// Where they should be. The state of a running one is [`SwitchState::Silent`] until it answers.
+    /// The expected switches. A running switch is [`SwitchState::Silent`] until it responds.
     pub check: NetworkCheck,
-    /// Those that can be asked.
+    /// The switches that can be queried.
     pub running: Vec<(NodeId, ContainerId)>,
 }
 
 impl View<'_> {
-    /// The switches of a network. `None` if it does not cross hosts.
+    /// Returns the switches of a network, or `None` if it is not an overlay.
     pub fn switches_of(&self, network: &Network) -> Option<Switches> {
         let overlay = network.overlay.as_ref()?;
         let mut there: Vec<NodeId> = self.overlay_nodes(network).into_iter().collect();
@@ -65,7 +65,7 @@ impl View<'_> {
         })
     }
 
-    /// The names and nodes of containers that do not resolve the names of other hosts.
+    /// Returns the names and nodes of containers that do not resolve the names of other hosts.
     pub fn without_names(&self, containers: &[ContainerId]) -> Vec<MemberWithoutNames> {
         let running = containers.iter().filter_map(|id| self.inventory.get(id));
         let mut without: Vec<_> = running

@@ -18,7 +18,7 @@ use super::View;
 pub struct Joins(pub BTreeMap<String, NetworkId>);
 
 impl Joins {
-    /// The networks' ids, without repetition.
+    /// Returns the networks' IDs, deduplicated.
     pub fn ids(&self) -> BTreeSet<NetworkId> {
         self.0.values().copied().collect()
     }
@@ -30,7 +30,7 @@ impl Joins {
 }
 
 impl View<'_> {
-    /// The cluster's network that `reference` means: an id, a name, `node/name`, or a prefix of an id.
+    /// Resolves an ID, name, `node/name` or ID prefix to a cluster network.
     pub fn network(&self, reference: &str) -> Option<Arc<Network>> {
         let is_node = |text: &str, node: NodeId| {
             let node = self.inventory.node(node);
@@ -40,10 +40,10 @@ impl View<'_> {
             let mut nodes = self.inventory.nodes();
             nodes.any(|node| node.networks.has_unmanaged(reference))
         };
-        meant(self.cluster, reference, is_node, is_unmanaged).cloned()
+        resolve(self.cluster, reference, is_node, is_unmanaged).cloned()
     }
 
-    /// The cluster's networks that a container will join.
+    /// Returns the cluster's networks that a container will join.
     pub fn joins(&self, wanted: &Create<'_>) -> Joins {
         let known = wanted.networks.iter().filter_map(|reference| {
             let network = self.network(reference)?;
@@ -52,26 +52,27 @@ impl View<'_> {
         Joins(known.collect())
     }
 
-    /// The network of a placement that `reference` means. `None` if it means another one, which may have got the name since.
+    /// Resolves `reference` to one of the placement's networks. Returns `None` if it resolves to another, which may
+    /// have reused the name.
     pub fn promised_network(&self, placement: &Placement, reference: &str) -> Option<NetworkId> {
         let id = self.network(reference)?.id;
         placement.networks.contains(&id).then_some(id)
     }
 
-    /// The cluster's networks that a container joins when it is made anew: those of its placement.
+    /// Returns the cluster networks that a recreated container joins: those of its placement.
     pub fn joins_again(&self, wanted: &Create<'_>, placement: &Placement) -> Joins {
-        let promised = wanted.networks.iter().filter_map(|reference| {
+        let committed = wanted.networks.iter().filter_map(|reference| {
             let id = self.promised_network(placement, reference)?;
             Some((reference.to_string(), id))
         });
-        Joins(promised.collect())
+        Joins(committed.collect())
     }
 
-    /// Returns true if a container that runs is not in the network that its create named `reference`: it was disconnected. What
-    /// does not run may name a network that is still to come.
+    /// Returns true if a running container was disconnected from the network that its create spec calls `reference`. A
+    /// stopped container may name a network that does not exist yet.
     pub fn has_left(&self, placement: &Placement, reference: &str) -> bool {
         let there = self.inventory.node(placement.node);
-        // Every engine has networks, so an empty list is one that nobody has read.
+        // Every engine has networks, so an empty list has not been fetched yet.
         let is_known = there.is_some_and(|there| !there.networks.items.is_empty());
         // Without that list, only a recorded disconnect counts. Any other network may be an unmanaged one of that node.
         let is_probable = || {
@@ -92,8 +93,8 @@ impl View<'_> {
             && !is_unmanaged()
     }
 
-    /// Returns true if a running container depends on a network that only its own node can have: this manager has never listed
-    /// the networks of that node, and knows no other network by this reference.
+    /// Returns true if a running container depends on a network that only its own node can have: this manager has never
+    /// listed the networks of that node, and knows no other network by this reference.
     pub fn has_unlisted_network(&self, placement: &Placement, reference: &str) -> bool {
         let there = self.inventory.node(placement.node);
         let mut nodes = self.inventory.nodes();
@@ -112,31 +113,32 @@ impl View<'_> {
         node.networks.has_unmanaged(name).then_some((node, name))
     }
 
-    /// The name that the engine of `node` knows for an unmanaged network. The client called it `node/name`, or named
-    /// `bridge` by the id that it has on some node.
+    /// Returns the name that the engine of `node` knows for an unmanaged network. The client called it `node/name`, or
+    /// named `bridge` by the ID that it has on some node.
     pub fn unmanaged_network_on(&self, node: NodeId, reference: &str) -> Option<Joined> {
         if let Some((there, name)) = self.network_of_node(reference) {
             let is_here = there.info.id == node;
             return is_here.then(|| Joined {
                 name: name.to_owned(),
-                // An engine accepts a name in place of an id.
+                // An engine accepts a name in place of an ID.
                 id: name.to_owned(),
             });
         }
         self.bridge_by_id(reference)
     }
 
-    /// The name `bridge`, if a client gave the id that `bridge` has on some node. Every engine knows that name.
+    /// Returns the name `bridge`, if a client gave the ID that `bridge` has on some node. Every engine knows that name.
     pub fn bridge_by_id(&self, reference: &str) -> Option<Joined> {
         let name = self.inventory.builtin_network(reference)?;
-        // A container cannot join the other built-in networks by id.
+        // A container cannot join the other built-in networks by ID.
         (name == "bridge").then(|| Joined {
             id: name.to_owned(),
             name: name.to_owned(),
         })
     }
 
-    /// The node that a network is bound to, or else the node where unmanaged containers join it. `None` if it crosses hosts.
+    /// Returns the node that a network is bound to, or else the node where unmanaged containers use it. Returns `None`
+    /// for an overlay.
     pub fn node_of_network(&self, network: &Network) -> Option<NodeId> {
         let mut nodes = self.inventory.nodes().map(|node| node.info.id);
         let seen = || nodes.find(|node| self.is_network_on(network, *node));
@@ -146,8 +148,8 @@ impl View<'_> {
         }
     }
 
-    /// Returns true if the network is on this node: it is bound to the node, or it is unbound and unmanaged containers are
-    /// in it there.
+    /// Returns true if the network is on this node: it is bound to the node, or it is unbound and unmanaged containers
+    /// are in it there.
     pub fn is_network_on(&self, network: &Network, node: NodeId) -> bool {
         let joined = || !self.inventory.joined(&node, network.id).is_empty();
         match network.node() {
@@ -156,7 +158,7 @@ impl View<'_> {
         }
     }
 
-    /// The containers that nodes report in a network.
+    /// Returns the containers that nodes report in a network.
     pub fn seen_in(&self, id: NetworkId) -> Vec<Arc<Container>> {
         let nodes = self.inventory.nodes();
         nodes
@@ -170,8 +172,8 @@ impl View<'_> {
         joined.iter().any(|container| container.state.is_up())
     }
 
-    /// The placements that join the network, whether or not nodes report them there. A node that is down may have
-    /// connected them.
+    /// Returns the placements that join the network, whether or not nodes report them there. A node that is down may
+    /// have connected them.
     pub fn promised_in(&self, id: NetworkId) -> Vec<Arc<Placement>> {
         let nodes = self.cluster.network_nodes(id);
         let there = nodes.flat_map(|node| self.cluster.placements_on(node));
@@ -181,11 +183,11 @@ impl View<'_> {
             .collect()
     }
 
-    /// The placements in a network whose containers do not run, and are not about to. An engine removes a network that has only
-    /// such containers. It then refuses to start them.
+    /// Returns the placements in a network whose containers are stopped and not about to start. An engine removes a
+    /// network that has only such containers, and then refuses to start them.
     ///
-    /// An engine that does not answer may have restarted a container, or do so when it is back. `silent` are such nodes that are
-    /// not known to be down.
+    /// An unresponsive engine may have restarted a container, or may do so when it returns. `silent` lists such nodes
+    /// that are not marked down.
     pub fn at_rest_in(&self, id: NetworkId, silent: &BTreeSet<NodeId>) -> BTreeSet<RequestId> {
         let may_restart = |placement: &Placement| {
             placement.if_lost.restarts
@@ -210,7 +212,7 @@ impl View<'_> {
         placement.is_some_and(|placement| is_about_to_start(container, placement))
     }
 
-    /// A network of the placement that the container is not in, and would not join by name when it starts.
+    /// Returns a network of the placement that the container is not in, and would not join by name when it starts.
     pub fn unconnected_network(
         &self,
         container: &Container,
@@ -224,9 +226,9 @@ impl View<'_> {
         reserved.find(|id| !container.networks.contains(id) && !is_named(*id))
     }
 
-    /// A network that was removed or is bound to another node, but that the container's engine still has and would start the
-    /// container in. One that the container is about to be disconnected from does not count. `None` for an unmanaged container,
-    /// unless it is that of a create that was given up.
+    /// Returns a network that was removed or is bound to another node, but that the container's engine still has and
+    /// would start the container in. One that the container is about to be disconnected from does not count. Returns
+    /// `None` for an unmanaged container, unless it is that of a create that was abandoned.
     pub fn stale_network(&self, container: &Container) -> Option<OwnNetwork> {
         let placement = self.placement_of(container);
         let tombstone = self.cluster.tombstone(container.request?);
@@ -247,8 +249,8 @@ impl View<'_> {
         copies.find(|own| is_stale(own) && is_joined(own))
     }
 
-    /// Returns true if the container was started in a network that had been removed or bound to another node. No other network
-    /// without a record counts: that record may have been lost.
+    /// Returns true if the container was started in a network that had been removed or bound to another node. No other
+    /// network without a record counts: that record may have been lost.
     pub fn runs_in_stale_network(&self, container: &Container) -> bool {
         let Some(placement) = self.placement_of(container) else {
             return false;
@@ -287,12 +289,12 @@ impl View<'_> {
             return true;
         }
         let at_rest = self.at_rest_in(id, &BTreeSet::new());
-        let mut promised = self.promised_in(id).into_iter();
-        promised.any(|one| !at_rest.contains(&one.request) && !self.is_gone(&one))
+        let mut committed = self.promised_in(id).into_iter();
+        committed.any(|one| !at_rest.contains(&one.request) && !self.is_gone(&one))
     }
 }
 
-/// Returns true if the container is listed in a network of this name, without an id.
+/// Returns true if the container is listed in a network of this name, without an ID.
 fn lacks_id_of(container: &Container, network: &str) -> bool {
     let mut item = Vec::new();
     container.render(&mut item, ApiVersion::MAX, "", "");
@@ -301,7 +303,8 @@ fn lacks_id_of(container: &Container, network: &str) -> bool {
     endpoint.is_some_and(|endpoint| endpoint.text_of("NetworkID").is_empty())
 }
 
-/// Returns true if a disconnect from the network was recorded. `reference` is a name, `node/name`, or a prefix of an id.
+/// Returns true if a disconnect from the network was recorded. `reference` is a name, `node/name`, or a prefix of an
+/// ID.
 fn was_disconnected(placement: &Placement, reference: &str) -> bool {
     let bare = reference
         .split_once('/')
@@ -312,7 +315,7 @@ fn was_disconnected(placement: &Placement, reference: &str) -> bool {
         || ids.any(|id| id.to_string().starts_with(reference))
 }
 
-/// Returns true if the cluster is going to start a container that does not run: it was made anew, or only the cluster restarts it.
+/// Returns true if the cluster is about to start a stopped container, because it was recreated or is exclusive.
 fn is_about_to_start(container: &Container, placement: &Placement) -> bool {
     match container.state == RunState::Created {
         true => placement.is_meant_to_run(),
@@ -320,15 +323,14 @@ fn is_about_to_start(container: &Container, placement: &Placement) -> bool {
     }
 }
 
-/// The network with this id or name.
+/// Returns the network with this ID or name.
 pub fn called<'a>(cluster: &'a Cluster, reference: &str) -> Option<&'a Arc<Network>> {
     let by_id = reference.parse().ok().and_then(|id| cluster.network(id));
     by_id.or_else(|| cluster.network_named(Realm::DEFAULT, reference))
 }
 
-/// The network that `reference` means. If an engine has an unmanaged network of that name, the reference is not
-/// treated as a prefix of an id.
-fn meant<'a>(
+/// Resolves `reference`. It is not treated as an ID prefix if an engine has an unmanaged network of that name.
+fn resolve<'a>(
     cluster: &'a Cluster,
     reference: &'a str,
     is_node: impl Fn(&str, NodeId) -> bool,
@@ -404,12 +406,12 @@ mod tests {
     }
 
     #[test]
-    fn a_reference_is_an_id_a_name_or_a_beginning() {
+    fn reference_is_an_id_a_name_or_a_prefix() {
         let cluster = cluster();
         let check = |reference: &str, expected: &str| {
             let is_node = |text: &str, at| text == "host1" && at == node(1);
             let is_unmanaged = || reference == "12";
-            let found = meant(&cluster, reference, is_node, is_unmanaged);
+            let found = resolve(&cluster, reference, is_node, is_unmanaged);
             assert_eq!(
                 found.map_or("-", |n| n.name.as_str()),
                 expected,

@@ -1,7 +1,6 @@
-//! Networks that cross hosts: the addresses of a new one, the nodes that can take part, and what each switch has to know.
+//! Overlay network queries: subnet allocation, eligible nodes and switch configurations.
 //!
-//! **Invariant**: a configuration follows from the state and the observations alone, so that all managers tell switches the
-//! same.
+//! **Invariant**: a configuration depends only on committed and observed state, so all managers send the same one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -19,21 +18,21 @@ use crate::overlay::protocol::{Configuration, Device, Member, Mode, Peer, Subnet
 
 /// The UDP port between hosts, for all networks.
 pub const PORT: u16 = 4793;
-/// The largest packet of a container, if its client does not say: between hosts, 50 bytes more must fit into 1500.
+/// The default MTU: 1500 minus 50 bytes of encapsulation.
 pub const DEFAULT_MTU: u32 = 1450;
-/// The length of the subnets that the cluster chooses: 127 nodes with 128 addresses each.
+/// The prefix length of allocated subnets: 127 nodes with 128 addresses each.
 pub const CHOSEN_BITS: u8 = 18;
-/// Network numbers on the wire have 24 bits.
+/// VNIs have 24 bits.
 const VNI_MASK: u32 = 0x00ff_ffff;
 
-/// The addresses that a client asks for.
+/// The addressing that a client requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WantedOverlay {
     /// The subnet. By default the cluster chooses one.
     pub subnet: Option<Subnet>,
-    /// The part of it from which nodes give out addresses. By default the upper half of a chosen subnet.
+    /// The range for dynamic addresses. Defaults to the upper half of a user-specified subnet.
     pub range: Option<Subnet>,
-    /// The largest packet of a container, in bytes.
+    /// The MTU, in bytes.
     pub mtu: u32,
 }
 
@@ -49,8 +48,8 @@ pub struct Located {
 
 /// New networks.
 impl View<'_> {
-    /// The addresses of a new network. `None` if the cluster's pool has none left. `managers` are addresses that no subnet may
-    /// hold.
+    /// Allocates the addressing of a new network, avoiding the addresses in `managers`. Returns `None` if the pool is
+    /// exhausted.
     pub fn new_overlay(
         &self,
         wanted: &WantedOverlay,
@@ -79,13 +78,13 @@ impl View<'_> {
         })
     }
 
-    /// A number on the wire that no network has.
+    /// Returns an unused VNI.
     pub fn free_vni(&self, random: u32) -> Option<u32> {
         let mut numbers = (0..=VNI_MASK).map(|step| random.wrapping_add(step) & VNI_MASK);
         numbers.find(|vni| *vni > 0 && !self.cluster.has_vni(*vni))
     }
 
-    /// The first subnet of the pool that no other network, and no address of a node or manager is in.
+    /// Returns the first subnet in the pool that overlaps no network and contains no node or manager address.
     fn free_subnet(&self, others: &[&Overlay], managers: &[Ipv4Addr]) -> Option<Subnet> {
         let pool = self.policy().overlay_pool;
         let bits = CHOSEN_BITS.max(pool.bits());
@@ -106,7 +105,7 @@ impl View<'_> {
 
 /// Nodes.
 impl View<'_> {
-    /// The reasons why nodes cannot take part in a network, each with these nodes. A reason ends a sentence that names the
+    /// Returns the nodes that cannot join a network, grouped by reason. Each reason completes a sentence that names the
     /// network.
     pub fn overlay_obstacles(&self, network: &Network) -> BTreeMap<String, BTreeSet<NodeId>> {
         let unknown = self.without_address(network);
@@ -119,12 +118,12 @@ impl View<'_> {
         obstacles
     }
 
-    /// The reason why a node cannot take part in a network.
+    /// Returns why a node cannot join a network.
     pub fn overlay_obstacle(&self, network: &Network, node: &Node) -> Option<String> {
         self.obstacle(network, node, self.without_address(network))
     }
 
-    /// A node of the network that others cannot reach.
+    /// Returns a node of the network that others cannot reach.
     fn without_address(&self, network: &Network) -> Option<&Node> {
         let nodes = self.cluster.network_nodes(network.id);
         let mut nodes = nodes.filter_map(|id| self.inventory.node(id));
@@ -165,7 +164,7 @@ impl View<'_> {
         ))
     }
 
-    /// The image of a node's switches, or the reason why there is none.
+    /// Returns the image of a node's switches, or the reason why there is none.
     pub fn switch_image(&self, node: &Node) -> Result<&SwitchImage, String> {
         let (images, architecture) = (&self.settings.switch_images, &*node.facts.arch);
         let image = match architecture {
@@ -191,8 +190,8 @@ impl View<'_> {
         }
     }
 
-    /// The nodes that need a part of an overlay network: those with placements in it, and those on which unmanaged containers
-    /// still run in it.
+    /// Returns the nodes that need a part of an overlay network: those with placements in it, and those on which
+    /// unmanaged containers still run in it.
     pub fn overlay_nodes(&self, network: &Network) -> BTreeSet<NodeId> {
         let mut nodes: BTreeSet<_> = self.cluster.network_nodes(network.id).collect();
         for node in network.overlay.iter().flat_map(|it| it.numbers.keys()) {
@@ -203,7 +202,8 @@ impl View<'_> {
         nodes
     }
 
-    /// Returns true if unmanaged containers run in the node's part of an overlay network, with the addresses that the node has now.
+    /// Returns true if unmanaged containers run in the node's part of an overlay network, with the addresses that the
+    /// node has now.
     fn has_unmanaged_members(&self, network: &Network, node: NodeId) -> bool {
         let is_member = |container: &Arc<Container>| {
             container.state.is_up() && container.request.is_none() && container.superseded.is_none()
@@ -218,7 +218,7 @@ impl View<'_> {
                 .any(is_member)
     }
 
-    /// The node's complete part of a network that crosses hosts: a bridge with the right addresses, and a running switch.
+    /// Returns the node's bridge for an overlay network, if it has the right addresses and a running switch.
     pub fn network_part(&self, network: &Network, node: NodeId) -> Option<OwnNetwork> {
         let own = self.inventory.node(node)?.info.networks.of(network.id)?;
         let switch = self.inventory.switches.of(node, network.id)?;
@@ -226,7 +226,7 @@ impl View<'_> {
     }
 }
 
-/// Returns true if an engine's part of a network gives out the addresses that the node has now.
+/// Returns true if the engine's bridge allocates from the node's current block.
 pub fn has_its_addresses(network: &Network, own: &OwnNetwork, node: NodeId) -> bool {
     let made = own.overlay.as_ref().and_then(|made| {
         let number = own.number()?;
@@ -238,15 +238,15 @@ pub fn has_its_addresses(network: &Network, own: &OwnNetwork, node: NodeId) -> b
 
 /// Switches.
 impl View<'_> {
-    /// The containers that run in a network, on all nodes that may serve others.
+    /// Returns the containers that run in a network, on all nodes that may serve others.
     pub fn located(&self, id: NetworkId) -> Vec<Located> {
         let running = self.running_in(id);
         let located = running.filter_map(|container| self.located_one(&container, id));
         located.collect()
     }
 
-    /// Returns false while a node that is not lost has containers of the network whose addresses or hostnames are unknown: the
-    /// manager has just started, and has not listed and inspected them yet.
+    /// Returns false while a node that is not lost has containers of the network whose addresses or hostnames are
+    /// unknown: the manager has just started, and has not listed and inspected them yet.
     pub fn knows_members(&self, id: NetworkId) -> bool {
         let is_seen = |container| {
             let Some(seen) = self.inventory.get(&container) else {
@@ -262,8 +262,8 @@ impl View<'_> {
             let is_lost = self.cluster.node(node).is_none_or(|node| node.is_down());
             is_listed || is_lost
         };
-        let promised = self.promised_in(id).into_iter();
-        let mut open = promised.filter(|placement| !is_known(placement.node));
+        let committed = self.promised_in(id).into_iter();
+        let mut open = committed.filter(|placement| !is_known(placement.node));
         open.all(|placement| placement.container.is_none_or(is_seen))
     }
 
@@ -272,7 +272,7 @@ impl View<'_> {
         seen.filter(move |one| one.state.is_up() && self.may_serve(one.host.id))
     }
 
-    /// What the switch on a node has to know. `located` are the network's containers.
+    /// Returns the configuration of a node's switch. `located` lists the network's containers.
     pub fn switch_configuration(
         &self,
         network: &Network,
@@ -288,7 +288,7 @@ impl View<'_> {
     }
 
     /// Returns true if a container is in a network that is not internal.
-    fn has_way_out(&self, one: &Located) -> bool {
+    fn has_egress(&self, one: &Located) -> bool {
         let mut networks = one.networks.iter();
         networks.any(|id| {
             let network = self.cluster.network(*id);
@@ -296,10 +296,10 @@ impl View<'_> {
         })
     }
 
-    /// What the switch on a node has to know, without containers and services, which are the same on all nodes.
+    /// Returns the configuration of a node's switch without containers and services, which are the same on all nodes.
     ///
-    /// Its revision is the time of the state's last command. So a switch ignores a manager that leads no more, and heeds one that
-    /// began anew from a backup.
+    /// The revision is the time of the last command, so a switch ignores a deposed leader but accepts one restored from
+    /// a backup.
     pub fn configuration_without_members(
         &self,
         network: &Network,
@@ -317,7 +317,7 @@ impl View<'_> {
                 name: known.name.to_string(),
                 address: address(self.inventory.node(*id)?)?,
                 block: Division::block_of(overlay, *id)?,
-                // What is left on a node that has no containers of the network any more may run elsewhere by now.
+                // Containers left on a node that no longer uses the network may have been rescheduled.
                 down: !self.may_serve(*id) || !is_in_use.contains(id),
             })
         };
@@ -346,7 +346,7 @@ impl View<'_> {
             members: Vec::new(),
             own_servers: addresses(&|one| is_here(one) && one.has_own_servers),
             with_way_out: is_internal(network)
-                .then(|| addresses(&|one| is_here(one) && self.has_way_out(one))),
+                .then(|| addresses(&|one| is_here(one) && self.has_egress(one))),
             service_block: Some(division.services()),
             virtual_addresses: Vec::new(),
             resolution: None,
@@ -354,9 +354,9 @@ impl View<'_> {
     }
 }
 
-/// Addresses that clients choose.
+/// Static addresses.
 impl View<'_> {
-    /// The reason why no container can have this address in a network, whoever has it now.
+    /// Returns why the address is not a valid static address in the network, whether or not it is in use.
     pub fn why_no_address(&self, network: &Network, address: Ipv4Addr) -> Option<String> {
         let overlay = network.overlay.as_ref()?;
         let name = &network.name;
@@ -369,17 +369,17 @@ impl View<'_> {
         if Division::of(overlay).is_some_and(|division| !division.gives_out(address)) {
             return None;
         }
-        let way_out = match overlay.range {
+        let remedy = match overlay.range {
             Some(range) => format!("choose one outside of its range {range}"),
             None => "make the network with a --subnet of /25 or larger, and choose addresses of its lower half"
                 .to_owned(),
         };
         Some(format!(
-            "address {address} of network {name} is one that nodes give out by themselves: {way_out}"
+            "address {address} of network {name} is one that nodes give out by themselves: {remedy}"
         ))
     }
 
-    /// The reason why a container cannot join a network with this address now. Its engine knows the addresses of its own
+    /// Returns why a container cannot join a network with this address now. Its engine knows the addresses of its own
     /// containers only.
     pub fn why_not_at(
         &self,
@@ -404,7 +404,7 @@ impl View<'_> {
         self.why_no_address(network, address).or_else(is_in_use)
     }
 
-    /// The reason why a container cannot start with the addresses and ports that its client chose.
+    /// Returns why a container cannot start with the addresses and ports that its client chose.
     pub fn why_not_started(&self, container: &Container) -> Option<String> {
         let mut memberships = container.crossing.iter();
         let taken = memberships.find_map(|its| {
@@ -428,7 +428,7 @@ impl View<'_> {
     fn located_one(&self, container: &Container, network: NetworkId) -> Option<Located> {
         let mut memberships = container.crossing.iter();
         let membership = memberships.find(|membership| membership.network == network)?;
-        // Engines know a container by the beginning of its id too.
+        // Engines also resolve a container's short ID.
         let short_id = container.id.to_string()[..12].to_owned();
         let given = membership.aliases.iter().map(|alias| alias.to_string());
         let joined_as = self.cluster.placement_of(container.id);
@@ -463,19 +463,19 @@ impl View<'_> {
     }
 }
 
-/// Returns true if containers reach nothing outside through the network.
+/// Returns true if the network has no external connectivity.
 pub fn is_internal(network: &Network) -> bool {
     let spec = json_view::View::parse(network.spec.as_bytes()).ok();
     let internal = spec.and_then(|spec| spec.get_folded("Internal")?.bool());
     internal == Some(true)
 }
 
-/// The names and addresses of a network's containers.
+/// Returns the names and addresses of a network's containers.
 pub fn members(located: &[Located]) -> Vec<Member> {
     located.iter().map(|one| one.member.clone()).collect()
 }
 
-/// The address by which other hosts reach a node's.
+/// Returns the address at which other hosts reach the node.
 pub(super) fn address(node: &Node) -> Option<Ipv4Addr> {
     let info = &node.info;
     let known = [info.address.as_deref(), info.endpoint.published_address()];
@@ -544,7 +544,7 @@ mod tests {
 
     fn configuration(world: &World, number: u8) -> Option<Configuration> {
         world.view(|view| {
-            let record = view.cluster.network(network(1)).expect("there");
+            let record = view.cluster.network(network(1)).expect("exists");
             let located = view.located(record.id);
             view.switch_configuration(record, node(number), &located)
         })
@@ -598,7 +598,7 @@ mod tests {
         check(&world, false);
         world.sees(2, |node| node.health.may_still_run = true);
         check(&world, true);
-        // It may be made anew elsewhere, and runs on here.
+        // It may be recreated elsewhere while it still runs here.
         world.apply(Command::Remove {
             request: RequestId::from_bytes([9; 16]),
         });
@@ -606,7 +606,7 @@ mod tests {
     }
 
     #[test]
-    fn an_internal_network_has_names_from_outside_for_those_that_get_there() {
+    fn internal_network_forwards_dns_only_for_members_with_egress() {
         let with_way_out = |world: &World| {
             let found = configuration(world, 1).expect("a part").with_way_out;
             found.map(|all| format!("{all:?}"))
@@ -624,7 +624,7 @@ mod tests {
     #[test]
     fn a_manager_that_starts_waits_for_the_lists() {
         let mut world = world();
-        let promised = Unlisted {
+        let committed = Unlisted {
             id: ContainerId::from_bytes([8; 32]),
             name: "c2".to_owned(),
             request: RequestId::from_bytes([2; 16]),
@@ -634,18 +634,18 @@ mod tests {
             volumes: Vec::new(),
         };
         world.apply(Command::Bind {
-            request: promised.request,
-            container: promised.id,
+            request: committed.request,
+            container: committed.id,
         });
         let knows = |world: &World| world.view(|view| view.knows_members(network(1)));
         assert!(knows(&world));
         world.sees(2, |node| node.is_listed = false);
         assert!(!knows(&world));
-        let host = Arc::clone(&world.inventory.node(node(2)).expect("there").info);
-        let unlisted = Container::unlisted(&promised, &host).expect("a container");
+        let host = Arc::clone(&world.inventory.node(node(2)).expect("exists").info);
+        let unlisted = Container::unlisted(&committed, &host).expect("a container");
         world.inventory.put(Arc::new(unlisted));
         assert!(!knows(&world));
-        // Nobody waits for a node that is lost.
+        // A lost node is not waited for.
         world.apply(Command::MarkNodeDown {
             node: node(2),
             reason: "lost".to_owned(),
@@ -654,13 +654,13 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_known_by_its_number_whatever_id_its_node_had() {
+    fn bridge_is_matched_by_node_number_not_node_id() {
         let world = world();
         let check = |number: u32, expected: bool| {
             let is_right = world.view(|view| {
-                let record = view.cluster.network(network(1)).expect("there");
-                let part = view.inventory.node(node(1)).expect("there");
-                let mut own = part.info.networks.of(record.id).expect("there");
+                let record = view.cluster.network(network(1)).expect("exists");
+                let part = view.inventory.node(node(1)).expect("exists");
+                let mut own = part.info.networks.of(record.id).expect("exists");
                 let overlay = own.overlay.as_mut().expect("it crosses hosts");
                 overlay.numbers = BTreeMap::from([(node(9), number)]);
                 has_its_addresses(record, &own, node(1))
@@ -672,7 +672,7 @@ mod tests {
     }
 
     #[test]
-    fn each_network_has_addresses_and_a_number_of_its_own() {
+    fn each_network_gets_a_unique_subnet_and_vni() {
         let world = world();
         let managers = [Ipv4Addr::new(10, 128, 70, 1)];
         let check = |subnet: Option<&str>, expected: &str| {
@@ -691,7 +691,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_cannot_take_part_says_why() {
+    fn ineligible_nodes_have_a_reason() {
         let mut world = world();
         let mut check = |info: serde_json::Value, expected: &str| {
             world.sees(3, |node| {
@@ -701,7 +701,7 @@ mod tests {
                 });
             });
             let obstacles = world.view(|view| {
-                let record = view.cluster.network(network(1)).expect("there");
+                let record = view.cluster.network(network(1)).expect("exists");
                 view.overlay_obstacles(record)
             });
             let obstacles = obstacles.into_keys().collect::<Vec<_>>().join(" ");
@@ -724,7 +724,7 @@ mod tests {
             node.facts = Arc::new(facts);
         });
         let why = world.view(|view| {
-            let seen = view.inventory.node(node(3)).expect("there");
+            let seen = view.inventory.node(node(3)).expect("exists");
             view.switch_image(seen).expect_err("another architecture")
         });
         assert!(why.contains("--switch-image"), "{why}");
@@ -735,7 +735,7 @@ mod tests {
         let mut world = world();
         let check = |world: &World, number: u8, address: &str, expected: &str| {
             let why = world.view(|view| {
-                let record = view.cluster.network(network(number)).expect("there");
+                let record = view.cluster.network(network(number)).expect("exists");
                 view.why_no_address(record, address.parse().expect("an address"))
             });
             let why = why.unwrap_or_default();
@@ -758,7 +758,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chosen_address_is_that_of_one_running_container() {
+    fn static_address_is_unique_among_running_containers() {
         let mut world = World::new(2);
         world.apply(Command::RaiseFeatureLevel { level: OVERLAYS });
         let ranged = overlay("10.9.0.0/16", Some("10.9.128.0/17"));

@@ -11,7 +11,7 @@ use super::View;
 const NORMAL_DELAY: SignedDuration = SignedDuration::from_secs(2);
 
 impl View<'_> {
-    /// The reason why a task has no node yet, for the case that the scheduler has no objection.
+    /// Returns why a task has no node yet, for the case that the scheduler has no objection.
     pub fn why_pending(&self, task: &Task) -> Option<String> {
         if !task.is_waiting() || self.now.duration_since(task.created_at) < NORMAL_DELAY {
             return None;

@@ -15,7 +15,7 @@ use flotilla_model::{NodeId, Realm};
 
 use super::View;
 
-/// The place of a project.
+/// The location of a project.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProjectHome {
     /// The project may run on any node, since no engine has unmanaged containers of it.
@@ -27,7 +27,7 @@ pub enum ProjectHome {
 }
 
 impl ProjectHome {
-    /// The project's node, if it has exactly one.
+    /// Returns the project's node, if it has exactly one.
     pub fn node(&self) -> Option<NodeId> {
         match self {
             Self::Node(node) => Some(*node),
@@ -38,7 +38,7 @@ impl ProjectHome {
 
 /// The nodes that have parts of a project.
 #[derive(Debug, Default)]
-struct Traces {
+struct Footprint {
     /// Nodes with unmanaged containers.
     containers: BTreeSet<NodeId>,
     /// Nodes with unmanaged volumes or networks.
@@ -47,24 +47,24 @@ struct Traces {
     cluster: BTreeSet<NodeId>,
 }
 
-/// The nodes whose unmanaged volumes and networks belong to the project, or `None` for all nodes. Projects on other
-/// hosts may have had the same name.
-fn meant(traces: &Traces) -> Option<BTreeSet<NodeId>> {
-    match home(traces) {
+/// Returns the nodes whose unmanaged volumes and networks belong to the project, or `None` for all nodes. Projects on
+/// other hosts may have had the same name.
+fn owning_nodes(footprint: &Footprint) -> Option<BTreeSet<NodeId>> {
+    match home(footprint) {
         ProjectHome::Node(node) => Some(BTreeSet::from([node])),
-        ProjectHome::Anywhere if !traces.cluster.is_empty() => Some(traces.cluster.clone()),
+        ProjectHome::Anywhere if !footprint.cluster.is_empty() => Some(footprint.cluster.clone()),
         ProjectHome::Anywhere | ProjectHome::Several(_) => None,
     }
 }
 
-/// Decides the place of a project. If a host has only volumes and networks while another has containers, the first is
-/// an old remainder. It does not make the project ambiguous.
-fn home(traces: &Traces) -> ProjectHome {
-    let Traces {
+/// Locates a project. If one host has only volumes and networks while another has containers, the former are leftovers
+/// and cause no ambiguity.
+fn home(footprint: &Footprint) -> ProjectHome {
+    let Footprint {
         containers,
         remains,
         cluster,
-    } = traces;
+    } = footprint;
     let nodes = if !containers.is_empty() {
         containers | cluster
     } else if cluster.is_empty() && remains.len() > 1 {
@@ -79,32 +79,32 @@ fn home(traces: &Traces) -> ProjectHome {
 }
 
 impl View<'_> {
-    /// The place of the Compose project with this name.
+    /// Locates the Compose project with this name.
     pub fn project_home(&self, project: &str) -> ProjectHome {
-        home(&self.traces(project))
+        home(&self.footprint(project))
     }
 
-    /// The nodes whose unmanaged volumes and networks belong to the project, or `None` for all nodes.
+    /// Returns the nodes whose unmanaged volumes and networks belong to the project, or `None` for all nodes.
     pub fn project_nodes(&self, project: &str) -> Option<BTreeSet<NodeId>> {
-        meant(&self.traces(project))
+        owning_nodes(&self.footprint(project))
     }
 
-    fn traces(&self, project: &str) -> Traces {
-        let mut traces = Traces::default();
+    fn footprint(&self, project: &str) -> Footprint {
+        let mut footprint = Footprint::default();
         for container in self.inventory.labelled(GROUP, Some(project)) {
             let nodes = match container.request {
-                Some(_) => &mut traces.cluster,
-                None => &mut traces.containers,
+                Some(_) => &mut footprint.cluster,
+                None => &mut footprint.containers,
             };
             nodes.insert(container.host.id);
         }
         let networks = self.cluster.networks_of_group(project);
         let bound = networks.filter_map(|network| network.node());
-        traces.cluster.extend(bound);
+        footprint.cluster.extend(bound);
         for node in self.inventory.nodes() {
             let id = node.info.id;
             if node.networks.has_group(project) {
-                traces.remains.insert(id);
+                footprint.remains.insert(id);
             }
             let volumes = node.volumes.of_group(project);
             for volume in volumes.filter(|name| !self.cluster.is_superseded_volume(id, name)) {
@@ -112,13 +112,13 @@ impl View<'_> {
                 let is_recorded =
                     record.is_some_and(|record| record.residence.nodes().any(|at| at == id));
                 let nodes = match is_recorded {
-                    true => &mut traces.cluster,
-                    false => &mut traces.remains,
+                    true => &mut footprint.cluster,
+                    false => &mut footprint.remains,
                 };
                 nodes.insert(id);
             }
         }
-        traces
+        footprint
     }
 
     /// Chooses among nodes that all have a volume of this name: returns the one that the volume's project is on.
@@ -138,7 +138,7 @@ impl View<'_> {
     }
 }
 
-/// The Compose project of a create.
+/// Returns the Compose project of a create.
 pub fn project_of<'a>(wanted: &'a Create<'_>) -> Option<&'a str> {
     let mut labels = wanted.labels.iter();
     let project = labels.find(|(key, _)| key == GROUP);
@@ -158,26 +158,33 @@ mod tests {
                 .map(|digit| NodeId::from_bytes([digit; 16]))
                 .collect()
         };
-        let told = |nodes: BTreeSet<NodeId>| -> String {
+        let render = |nodes: BTreeSet<NodeId>| -> String {
             let nodes = nodes.iter();
             nodes.map(|node| char::from(node.as_bytes()[0])).collect()
         };
-        let traces = Traces {
+        let footprint = Footprint {
             containers: nodes(containers),
             remains: nodes(remains),
             cluster: nodes(cluster),
         };
-        let found = match home(&traces) {
+        let found = match home(&footprint) {
             ProjectHome::Anywhere => "anywhere".to_owned(),
-            ProjectHome::Node(node) => format!("on {}", told(BTreeSet::from([node]))),
-            ProjectHome::Several(nodes) => format!("several {}", told(nodes)),
+            ProjectHome::Node(node) => format!("on {}", render(BTreeSet::from([node]))),
+            ProjectHome::Several(nodes) => format!("several {}", render(nodes)),
         };
-        let found = (found, meant(&traces).map_or("all".to_owned(), told));
-        assert_eq!(found, (expected.to_owned(), its.to_owned()), "{traces:?}");
+        let found = (
+            found,
+            owning_nodes(&footprint).map_or("all".to_owned(), render),
+        );
+        assert_eq!(
+            found,
+            (expected.to_owned(), its.to_owned()),
+            "{footprint:?}"
+        );
     }
 
     #[test]
-    fn a_project_is_where_engines_had_it() {
+    fn existing_project_stays_on_its_node() {
         check("", "", "", "anywhere", "all");
         // The project continues on its node. Containers that the cluster adds there change nothing.
         check("1", "1", "", "on 1", "1");

@@ -1,7 +1,6 @@
-//! Decides whether this is a time to move containers that could as well stay.
+//! Decides whether the cluster is stable enough for optional moves.
 //!
-//! **Invariant**: a container stays where it is for [`REST`] after it was started or moved, so it never goes back and
-//! forth.
+//! **Invariant**: a container stays on its node for [`COOLDOWN`] after a start or move, which prevents oscillation.
 
 use std::time::Duration;
 
@@ -12,32 +11,32 @@ use jiff::{SignedDuration, Timestamp};
 use super::View;
 
 /// The time for which a container stays after its last start or move.
-const REST: SignedDuration = SignedDuration::from_mins(10);
+const COOLDOWN: SignedDuration = SignedDuration::from_mins(10);
 
 /// The reason why no containers should move now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NotNow {
-    /// The reason, in words for an operator.
+    /// A human-readable reason.
     pub why: String,
-    /// The time until the reason is gone, if it goes by itself.
+    /// The remaining time, if the condition clears by itself.
     pub wait: Option<Duration>,
 }
 
 impl View<'_> {
-    /// The reason why no containers should move now. Each node must have been ready for the time `calm`.
-    pub fn why_not_now(&self, calm: Duration) -> Option<NotNow> {
-        let ever = |why: String| Some(NotNow { why, wait: None });
+    /// Returns why no containers should move now. Every node must have been ready for `quiet_period`.
+    pub fn why_not_now(&self, quiet_period: Duration) -> Option<NotNow> {
+        let indefinitely = |why: String| Some(NotNow { why, wait: None });
         if self.cluster.feature_level() < MOVES {
-            return ever("a manager of an older version would not follow".to_owned());
+            return indefinitely("a manager of an older version would not follow".to_owned());
         }
         let mut nodes: Vec<_> = self.cluster.nodes().collect();
         nodes.sort_by(|one, other| one.name.cmp(&other.name));
         if let Some(node) = nodes.iter().find(|node| !self.is_up(node.id)) {
-            return ever(format!("node {} is down", node.name));
+            return indefinitely(format!("node {} is down", node.name));
         }
         let wait = |since: Timestamp| {
-            let rest = Duration::try_from(self.now.duration_since(since)).unwrap_or_default();
-            calm.saturating_sub(rest)
+            let elapsed = Duration::try_from(self.now.duration_since(since)).unwrap_or_default();
+            quiet_period.saturating_sub(elapsed)
         };
         let fresh = nodes
             .iter()
@@ -46,7 +45,7 @@ impl View<'_> {
             why: format!(
                 "node {} has not been ready for {} yet",
                 node.name,
-                humantime::format_duration(calm)
+                humantime::format_duration(quiet_period)
             ),
             wait: Some(wait(node.since).max(Duration::from_secs(1))),
         })
@@ -58,6 +57,6 @@ impl View<'_> {
         let started = seen.and_then(|container| container.since.started);
         let started = started.and_then(|at| Timestamp::from_nanosecond(at.into()).ok());
         let last = started.map_or(placement.at, |started| started.max(placement.at));
-        self.now.duration_since(last) < REST
+        self.now.duration_since(last) < COOLDOWN
     }
 }

@@ -1,4 +1,4 @@
-//! Questions about containers that were rescheduled and still exist on their former nodes.
+//! Queries about rescheduled containers that still exist on their former nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,12 +10,12 @@ use jiff::Timestamp;
 
 use super::View;
 
-/// The time for which a kept container that gets another name on its engine is renamed back. A rename that was sent before the
-/// move may still arrive.
+/// The time for which a kept container that gets another name on its engine is renamed back. A rename that was sent
+/// before the move may still arrive.
 const LATE_RENAMES: Duration = Duration::from_mins(10);
 
 impl View<'_> {
-    /// The record of a container that is kept after its replacement. `None` if a user has taken it over.
+    /// Returns the record of a container that is kept after its replacement, or `None` if a user has taken it over.
     pub fn kept(&self, container: &Container) -> Option<&Replaced> {
         let request = container.superseded.as_ref()?.request;
         let record = self.cluster.replaced(container.host.id, request);
@@ -28,21 +28,21 @@ impl View<'_> {
         since.is_some_and(|since| self.age(since) < LATE_RENAMES)
     }
 
-    /// The time until a kept container is removed. `None` if it has not been stopped yet.
+    /// Returns the time until a kept container is removed, or `None` if it has not been stopped yet.
     pub fn expires_in(&self, record: &Replaced) -> Option<Duration> {
         let age = self.age(record.since?);
         Some(self.policy().keep_replaced.saturating_sub(age))
     }
 
-    /// The kept containers of a node that mount a volume.
+    /// Returns the kept containers of a node that mount a volume.
     pub fn kept_users(&self, node: NodeId, volume: &str) -> Vec<Arc<Container>> {
         let mut users = self.inventory.mounting(&node, volume);
         users.retain(|user| self.kept(user).is_some());
         users
     }
 
-    /// Returns true if the original of a replacement can take its place: it has its name, runs if the replacement is to run, and
-    /// no other container has its addresses.
+    /// Returns true if the original of a replacement can take its place: it has its name, runs if the replacement is to
+    /// run, and no other container has its addresses.
     pub fn is_original_intact(&self, replacement: &Placement) -> bool {
         let original = replacement.original.as_ref();
         let id = original.and_then(|original| original.placement.container);

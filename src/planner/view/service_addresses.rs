@@ -1,6 +1,6 @@
-//! The addresses of services in networks that cross hosts: where a service has one, and which of its tasks answer there.
+//! The virtual IPs of services in overlay networks, and their backend tasks.
 //!
-//! **Invariant**: a task that is to stop gets no new connections, whether it runs still or not.
+//! **Invariant**: a task that should stop gets no new connections, even while it still runs.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::View;
 use crate::overlay::protocol::VirtualAddress;
 
 impl View<'_> {
-    /// The networks that cross hosts in which a service is to have an address of its own.
+    /// Returns the overlay networks in which a service needs a virtual IP.
     pub fn networks_with_address<'a>(
         &'a self,
         spec: &'a ServiceSpec,
@@ -24,25 +24,25 @@ impl View<'_> {
         joined.filter(|network| network.crosses_hosts() && !network.deleting)
     }
 
-    /// The network that a service joins. Clients give its id or its name.
+    /// Returns the network that a service joins. Clients give its ID or its name.
     fn network_joined(&self, target: &str) -> Option<&Arc<Network>> {
         let id = target.parse().ok();
         let by_id = id.and_then(|id| self.cluster.network(id));
         by_id.or_else(|| self.cluster.network_named(Realm::DEFAULT, target))
     }
 
-    /// The services of a network that have an address of their own there.
+    /// Returns the virtual IPs in a network.
     pub fn virtual_addresses(&self, network: NetworkId) -> Vec<VirtualAddress> {
         let services = self.cluster.services_in(network);
         let addresses = services.map(|(address, service)| VirtualAddress {
             address,
             names: self.names_in(network, service),
-            members: self.taking_connections(network, service),
+            members: self.backend_addresses(network, service),
         });
         addresses.collect()
     }
 
-    /// The names that mean the service in a network: its own, then its aliases there.
+    /// Returns the service's name, followed by its aliases in the network.
     fn names_in(&self, network: NetworkId, service: &Service) -> Vec<String> {
         let mut names = vec![service.name.clone()];
         for joined in &service.spec.networks {
@@ -55,12 +55,13 @@ impl View<'_> {
         names
     }
 
-    /// The addresses of the tasks that take new connections. If there are none, of those whose engine may only restart.
-    fn taking_connections(&self, network: NetworkId, service: &Service) -> Vec<Ipv4Addr> {
+    /// Returns the addresses of the tasks that accept new connections. Falls back to tasks whose engine may only be
+    /// restarting.
+    fn backend_addresses(&self, network: NetworkId, service: &Service) -> Vec<Ipv4Addr> {
         let tasks = self.cluster.tasks_of(service.id);
         let containers = tasks.filter(|task| task.is_live());
         let containers = containers.filter_map(|task| self.container_of_task(task));
-        let able: Vec<_> = containers.filter(|one| self.is_able(one)).collect();
+        let able: Vec<_> = containers.filter(|one| self.can_serve(one)).collect();
         let best = able.iter().filter(|one| self.takes_connections(one));
         let best: Vec<_> = best.copied().collect();
         let chosen = if best.is_empty() { able } else { best };
@@ -68,21 +69,21 @@ impl View<'_> {
         addresses.flatten().collect()
     }
 
-    /// Returns true if new connections may go to a container: it runs, is healthy, and is not a task that is to stop.
+    /// Returns true if the container is running, healthy and not a stopping task.
     pub fn takes_connections(&self, container: &Container) -> bool {
         let node = self.cluster.node(container.host.id);
-        self.is_able(container) && node.is_some_and(|node| !node.is_down())
+        self.can_serve(container) && node.is_some_and(|node| !node.is_down())
     }
 
-    fn is_able(&self, container: &Container) -> bool {
+    fn can_serve(&self, container: &Container) -> bool {
         let placement = self.cluster.placement_of(container.id);
-        let is_leaving = placement.is_some_and(|placement| self.is_to_stop(placement));
+        let is_leaving = placement.is_some_and(|placement| self.is_stopping(placement));
         let may_serve = self.may_serve(container.host.id);
         container.state.is_up() && container.is_healthy() && may_serve && !is_leaving
     }
 
-    /// Returns true if the placement is that of a task which is to stop.
-    fn is_to_stop(&self, placement: &Placement) -> bool {
+    /// Returns true if the placement belongs to a task that should stop.
+    fn is_stopping(&self, placement: &Placement) -> bool {
         let Owner::Task { service, task, .. } = &placement.owner else {
             return false;
         };
@@ -91,7 +92,7 @@ impl View<'_> {
     }
 }
 
-/// The container's address in a network.
+/// Returns the container's address in a network.
 pub fn address_in(network: NetworkId, container: &Container) -> Option<Ipv4Addr> {
     let mut memberships = container.crossing.iter();
     memberships.find(|its| its.network == network)?.address
@@ -148,7 +149,7 @@ mod tests {
 
     impl World {
         fn steps(&mut self, steps: Vec<TaskStep>) {
-            let made = self.cluster.service(web()).expect("there").tasks_made;
+            let made = self.cluster.service(web()).expect("exists").tasks_made;
             self.apply(Command::StepTasks {
                 service: web(),
                 made,
@@ -180,7 +181,7 @@ mod tests {
             task.id
         }
 
-        /// Has a node list its task with this status.
+        /// Lists a node's task with this status.
         fn shows(&mut self, number: u8, status: &str) {
             let id = ContainerId::from_bytes([number; 32]);
             self.lists_container(number, &json!({
@@ -217,7 +218,7 @@ mod tests {
         assert_eq!(shown(&world), "web,www 10.9.0.2 -> 10.9.1.2");
         world.shows(2, "Up 1 second (healthy)");
         assert_eq!(shown(&world), "web,www 10.9.0.2 -> 10.9.1.2 10.9.2.2");
-        // It runs still, and is to stop.
+        // The task is still running but should stop.
         world.steps(vec![TaskStep::Want {
             task: first,
             desired: TaskState::Shutdown,

@@ -1,6 +1,7 @@
 //! Decides whether a service still waits for the services that it depends on.
 //!
-//! **Invariant**: only the first tasks of a spec wait. A restart, or the loss of a node, does not depend on other services.
+//! **Invariant**: only the first tasks of a spec wait. A restart, or the loss of a node, does not depend on other
+//! services.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use flotilla_model::{Service, Slot, Task};
 use super::{Sight, View};
 
 impl View<'_> {
-    /// The reason why the tasks of a service get no nodes yet. `None` if it waits for no other service.
+    /// Returns why the tasks of a service get no nodes yet, or `None` if it waits for no other service.
     pub fn unmet_dependency(&self, service: &Service, spec: &ServiceSpec) -> Option<String> {
         let dependencies = spec.dependencies();
         if dependencies.is_empty() || self.has_had_a_node(service) {
@@ -35,7 +36,7 @@ impl View<'_> {
         })
     }
 
-    /// The step that a dependency has yet to take, as a verb.
+    /// Returns the step that a dependency has yet to take, as a verb.
     fn missing_of(&self, dependency: &Dependency) -> Option<&'static str> {
         let Some(service) = self.cluster.service_named(&dependency.service) else {
             return Some("be created");

@@ -1,6 +1,6 @@
-//! What is seen of the tasks of services: the steps that the state does not keep.
+//! The observed state of tasks, including transitions that are not committed.
 //!
-//! **Invariant**: what a client is told about a task is what the cluster decides by.
+//! **Invariant**: clients see the same task state that the cluster bases its decisions on.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::{Image, View};
 /// Part of the status message of a task that was added to spread its service again.
 const RESPREAD: &str = "moved back to spread the service after a node loss";
 
-/// What is seen of a task's container.
+/// The observed state of a task's container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sight {
     /// The task has no node.
@@ -33,16 +33,16 @@ pub enum Sight {
     Unhealthy,
     /// It has ended, with this exit code if its engine knows it.
     Ended(Option<i32>),
-    /// Somebody has removed it, or its node has left the cluster.
+    /// The container was removed, or its node has left the cluster.
     Gone,
-    /// Its node does not answer. The container may run.
+    /// The node is unreachable. The container may be running.
     Unseen,
-    /// Its node is lost, and the container does not need that one.
+    /// The node is lost, and the task can run elsewhere.
     Lost,
 }
 
 impl Sight {
-    /// Returns true if the container runs, as far as anybody can see.
+    /// Returns true if the container is observed to be running.
     pub const fn is_up(self) -> bool {
         matches!(self, Self::Starting | Self::Running | Self::Unhealthy)
     }
@@ -58,39 +58,40 @@ impl Sight {
 pub struct ShownTask {
     /// Its state.
     pub state: TaskState,
-    /// The state in words.
+    /// The status message.
     pub message: String,
-    /// What went wrong, or what it waits for.
+    /// The error, or the reason for waiting.
     pub error: Option<String>,
 }
 
-/// The numbers of a service's tasks.
+/// The task counts of a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ServiceStatus {
-    /// Those that run, as far as anybody can see.
+    /// Tasks known to be running.
     pub running: u64,
-    /// Those that should.
+    /// Tasks that should be running.
     pub desired: u64,
-    /// Those of the latest run of a job that have completed.
+    /// Completed tasks of a job's latest run.
     pub completed: u64,
 }
 
 impl View<'_> {
-    /// The placement of a task's container. `None` before it has a node, and once the container is removed.
+    /// Returns the placement of a task's container. Returns `None` before it has a node, and once the container is
+    /// removed.
     pub fn placement_of_task(&self, task: &Task) -> Option<&Arc<Placement>> {
         // A container that a node has brought back is adopted under the same request, but not as the task's.
         let placement = self.cluster.placement(task.request?);
         placement.filter(|placement| placement.is_of_task())
     }
 
-    /// The container of a task, if its node has listed it.
+    /// Returns the container of a task, if its node has listed it.
     pub fn container_of_task(&self, task: &Task) -> Option<&Arc<Container>> {
         let placement = self.placement_of_task(task)?;
         self.inventory.get(&placement.container?)
     }
 
-    /// The image of tasks that were made from this reference with a digest. Only an engine that has pulled an image knows its
-    /// digest: one that got it from another node does not.
+    /// Returns the image of tasks created from this digest reference. Only an engine that pulled an image knows its
+    /// digest; one that received a copy does not.
     pub fn image_of_tasks(&self, reference: &str) -> Option<Image> {
         let (_, digest) = reference.split_once('@')?;
         let names_it = |spec: &str| {
@@ -106,7 +107,7 @@ impl View<'_> {
             .find_map(|(container, _)| self.image(&container.image()?.1))
     }
 
-    /// What is seen of a task's container.
+    /// Returns the observed state of a task's container.
     pub fn sight(&self, task: &Task) -> Sight {
         if task.request.is_none() {
             return Sight::Unplaced;
@@ -130,13 +131,12 @@ impl View<'_> {
         };
         match self.inventory.get(&id) {
             Some(container) => seen(container),
-            // The engine is asked whether it is gone.
+            // The engine has yet to confirm that it is gone.
             None => Sight::Unseen,
         }
     }
 
-    /// Returns true if the container can run on no other node: one of its volumes is there, or the service has one task for
-    /// each node. Then it waits for its node.
+    /// Returns true if the task must wait for its node, because it has a volume there or its service is global.
     pub fn needs_its_node(&self, placement: &Placement) -> bool {
         let is_there = |name: &String| {
             let volume = self.cluster.volume(placement.realm, name);
@@ -145,8 +145,8 @@ impl View<'_> {
         placement.is_of_global_service() || placement.volumes.iter().any(is_there)
     }
 
-    /// Returns true if the task belongs to an exclusive service and may run on a node that is down. It is replaced only once the
-    /// node returns or an operator confirms that its machine is off.
+    /// Returns true if the task belongs to an exclusive service and may run on a node that is down. It is replaced only
+    /// once the node returns or an operator confirms that its machine is off.
     pub fn awaits_confirmed_loss(&self, task: &Task) -> bool {
         let is_in_doubt = self.placement_of_task(task).is_some_and(|placement| {
             let node = self.cluster.node(placement.node);
@@ -158,14 +158,15 @@ impl View<'_> {
         is_in_doubt && may_have_started && self.is_exclusive_task(task)
     }
 
-    /// The node that has yet to remove the task's container and may run it until then, unless it is confirmed lost.
+    /// Returns the node that has yet to remove the task's container and may run it until then, unless it is confirmed
+    /// lost.
     pub fn node_with_leftover(&self, task: &Task) -> Option<NodeId> {
-        let stone = self.cluster.tombstone(task.request?)?;
-        let may_run = stone.cause == Cause::RemovalDeferred
+        let tombstone = self.cluster.tombstone(task.request?)?;
+        let may_run = tombstone.cause == Cause::RemovalDeferred
             && task.exit_code.is_none()
             && task.desired > TaskState::Ready
-            && !self.cluster.node(stone.node)?.confirmed_lost;
-        may_run.then_some(stone.node)
+            && !self.cluster.node(tombstone.node)?.confirmed_lost;
+        may_run.then_some(tombstone.node)
     }
 
     /// Returns true if the task's service is exclusive by its current spec.
@@ -174,7 +175,7 @@ impl View<'_> {
         service.is_some_and(|service| service.spec.read().is_ok_and(|spec| spec.is_exclusive()))
     }
 
-    /// The reason why a container that is no task cannot start with a port that it publishes: a service has it on all managers.
+    /// Returns an error message if a standalone container publishes a port that a service holds on all managers.
     pub(super) fn port_of_a_service(&self, container: &Container) -> Option<String> {
         let placement = self.cluster.placement(container.request?)?;
         let mut ports = placement.ports.iter();
@@ -182,9 +183,9 @@ impl View<'_> {
             let PublishedPort {
                 protocol, number, ..
             } = claim.port;
-            let is_meant = claim.port.address.is_none() && claim.origin != PortOrigin::Exposed;
+            let is_match = claim.port.address.is_none() && claim.origin != PortOrigin::Exposed;
             let service = self.cluster.service_at(protocol, number)?;
-            (is_meant && !placement.is_of_task()).then(|| {
+            (is_match && !placement.is_of_task()).then(|| {
                 format!(
                     "port {number}/{protocol} is already in use by service {}, on all managers: publish another port",
                     service.name
@@ -193,7 +194,7 @@ impl View<'_> {
         })
     }
 
-    /// A task as clients see it. Why it waits for a node is not known here.
+    /// Returns a task as clients see it, without the scheduler's reason for leaving it pending.
     pub fn shown_task(&self, task: &Task) -> ShownTask {
         let state = self.shown_state(task);
         let message = match task.respread_target() {
@@ -225,8 +226,7 @@ impl View<'_> {
         }
     }
 
-    /// What a task should be, as clients see it: what has ended should run no more, nor should what the
-    /// service does without.
+    /// Returns the desired state that clients see. Ended tasks, and global tasks on down nodes, are shown as shut down.
     pub fn shown_desired(&self, task: &Task) -> TaskState {
         let has_completed =
             task.desired == TaskState::Complete && task.state == TaskState::Complete;
@@ -236,7 +236,7 @@ impl View<'_> {
         }
     }
 
-    /// Returns true if the service does without the task for now: it is global, and the node is down. Nobody waits for that.
+    /// Returns true for a global task on a down node. Nothing waits for such a task.
     pub fn is_spared(&self, task: &Task) -> bool {
         matches!(task.slot, Slot::OnNode(_)) && self.is_away(task)
     }
@@ -247,7 +247,7 @@ impl View<'_> {
         !task.has_ended() && node.is_some_and(|node| node.is_down())
     }
 
-    /// The reason why a task of an exclusive service is not replaced, or does not start.
+    /// Returns why a task of an exclusive service is not replaced, or does not start.
     pub fn waits_for_confirmed_loss(&self, task: &Task) -> Option<String> {
         let node = if task.has_ended() {
             None
@@ -281,15 +281,15 @@ impl View<'_> {
         (placement.holds_resources || !has_run) && self.awaits_confirmed_loss(task)
     }
 
-    /// The reason why nothing is heard of a task that should run.
+    /// Returns a message if a live task's node is down.
     fn waits_for_node(&self, task: &Task) -> Option<String> {
         let node = task.node.filter(|_| task.is_live())?;
         let known = self.cluster.node(node).filter(|node| node.is_down())?;
         Some(format!("node {} is {}", known.name, known.status))
     }
 
-    /// The numbers of a service's tasks, by the state alone. `desired` is what its spec asks for; global services ask for what
-    /// there is.
+    /// Counts a service's tasks from the committed state. `desired` is the count in the spec; global services use their
+    /// live tasks instead.
     pub fn service_status(&self, service: &Service, desired: Option<u64>) -> ServiceStatus {
         let tasks = || self.cluster.tasks_of(service.id);
         let count = |is_counted: &dyn Fn(&Task) -> bool| {

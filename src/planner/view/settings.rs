@@ -1,4 +1,4 @@
-//! The settings of this manager. What the cluster decides by is in [`Policy`](flotilla_model::Policy).
+//! The local settings of this manager. Cluster-wide settings are in [`Policy`](flotilla_model::Policy).
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::overlay::SwitchImage;
 /// The settings of this manager.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The cluster's id, which is the same after a restart.
+    /// The cluster's ID, which is the same after a restart.
     pub cluster: ClusterId,
     /// The cluster's name.
     pub cluster_name: String,

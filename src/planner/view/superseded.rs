@@ -13,12 +13,12 @@ use flotilla_state::{Cause, Cluster};
 use super::View;
 
 /// The creation times of containers, in nanoseconds since 1970.
-type MadeAt<'a> = dyn Fn(ContainerId) -> Option<i64> + 'a;
+type CreatedAt<'a> = dyn Fn(ContainerId) -> Option<i64> + 'a;
 
 impl View<'_> {
     /// Classifies a container with labels of the cluster.
     pub fn standing(&self, container: &Container) -> Standing {
-        let standing = standing(container, self.cluster, &|id| self.made_at(id));
+        let standing = standing(container, self.cluster, &|id| self.created_at(id));
         let record = |request| self.cluster.replaced(container.host.id, request);
         let is_kept =
             standing == Standing::Superseded && container.request.and_then(record).is_some();
@@ -27,15 +27,16 @@ impl View<'_> {
 
     /// Returns true if the inventory classified the container on an earlier state, and the result would differ now.
     pub fn is_misclassified(&self, container: &Container) -> bool {
-        is_misclassified(container, self.cluster, &|id| self.made_at(id))
+        is_misclassified(container, self.cluster, &|id| self.created_at(id))
     }
 
     /// Returns true if another container now has this one's name or a volume that it mounts.
     pub fn is_replaced(&self, container: &Container) -> bool {
-        is_replaced(container, self.cluster, &|id| self.made_at(id))
+        is_replaced(container, self.cluster, &|id| self.created_at(id))
     }
 
-    /// Returns true if the container is leaving its node, and its replacement has been renamed. Its own name is free then.
+    /// Returns true if the container is leaving its node, and its replacement has been renamed. Its own name is free
+    /// then.
     pub fn has_released_its_name(&self, container: &Container) -> bool {
         let is_leaving = |request| self.cluster.tombstone(request).is_some();
         let replacement = self.cluster.replacement_of(container.id);
@@ -44,12 +45,12 @@ impl View<'_> {
             && container.request.is_some_and(is_leaving)
     }
 
-    /// The creation time of a container, in nanoseconds since 1970.
-    fn made_at(&self, id: ContainerId) -> Option<i64> {
+    /// Returns the creation time of a container, in nanoseconds since 1970.
+    fn created_at(&self, id: ContainerId) -> Option<i64> {
         Some(self.inventory.get(&id)?.created_nanos)
     }
 
-    /// The reason why a superseded container cannot belong to the cluster again under this name.
+    /// Returns why a superseded container cannot belong to the cluster again under this name.
     pub fn why_not_taken_back(&self, container: &Container, new_name: &str) -> Option<String> {
         let superseded = container.superseded.as_ref()?;
         let had = &superseded.name;
@@ -70,7 +71,7 @@ impl View<'_> {
     }
 }
 
-/// The volumes of a container whose records name other nodes, with those nodes.
+/// Returns the volumes of a container whose records name other nodes, with those nodes.
 fn volumes_elsewhere<'a>(
     container: &'a Container,
     cluster: &Cluster,
@@ -84,7 +85,7 @@ fn volumes_elsewhere<'a>(
     all.filter(|(_, node)| *node != container.host.id)
 }
 
-fn is_misclassified(container: &Container, cluster: &Cluster, made: &MadeAt<'_>) -> bool {
+fn is_misclassified(container: &Container, cluster: &Cluster, made: &CreatedAt<'_>) -> bool {
     let Some(shown) = &container.superseded else {
         return standing(container, cluster, made) == Standing::Superseded;
     };
@@ -92,20 +93,21 @@ fn is_misclassified(container: &Container, cluster: &Cluster, made: &MadeAt<'_>)
     shown.has_alias != is_kept || cluster.placement(shown.request).is_some()
 }
 
-/// Classifies a container. `made` knows the other containers.
-fn standing(container: &Container, cluster: &Cluster, made: &MadeAt<'_>) -> Standing {
+/// Classifies a container. `made` looks up the creation times of other containers.
+fn standing(container: &Container, cluster: &Cluster, made: &CreatedAt<'_>) -> Standing {
     let Some(request) = container.request else {
         return Standing::AsLabelled;
     };
     let node = container.host.id;
-    let stone = cluster.tombstone(request);
-    let stone = stone.filter(|stone| stone.container == Some(container.id));
-    let says_so = || {
+    let tombstone = cluster.tombstone(request);
+    let tombstone = tombstone.filter(|tombstone| tombstone.container == Some(container.id));
+    let has_suffix = || {
         let mut names = container.names.iter();
         names.any(|name| superseded::name_before(name).is_some())
     };
-    let is_renamed = stone.is_some_and(|stone| says_so() && stone.name != container.name());
-    match stone.map(|stone| (stone.cause, stone.node)) {
+    let is_renamed =
+        tombstone.is_some_and(|tombstone| has_suffix() && tombstone.name != container.name());
+    match tombstone.map(|tombstone| (tombstone.cause, tombstone.node)) {
         Some((Cause::RemovalDeferred, _))
             if is_renamed && cluster.replaced(node, request).is_some() =>
         {
@@ -117,7 +119,7 @@ fn standing(container: &Container, cluster: &Cluster, made: &MadeAt<'_>) -> Stan
         {
             return Standing::AsLabelled;
         }
-        // On a node that works it is on its way elsewhere, and runs until it has been stopped.
+        // On a ready node the container is being moved, and runs until it is stopped.
         Some((Cause::RemovalDeferred, on))
             if on == node
                 && cluster.replacement_of(container.id).is_some()
@@ -134,8 +136,8 @@ fn standing(container: &Container, cluster: &Cluster, made: &MadeAt<'_>) -> Stan
     }
     // Only a new node can bring containers along. A container that appears later may be an unmanaged one with copies
     // of the cluster's labels.
-    let is_brought = cluster.node(node).is_some_and(|node| !node.was_ready);
-    if says_so() || (is_brought && is_replaced(container, cluster, made)) {
+    let is_new_node = cluster.node(node).is_some_and(|node| !node.was_ready);
+    if has_suffix() || (is_new_node && is_replaced(container, cluster, made)) {
         return Standing::Superseded;
     }
     Standing::AsLabelled
@@ -143,7 +145,7 @@ fn standing(container: &Container, cluster: &Cluster, made: &MadeAt<'_>) -> Stan
 
 /// Returns true if another container now has this one's name or a volume that it mounts. If both are older than the
 /// log, the newer one is right, because the name was free when it was created.
-fn is_replaced(container: &Container, cluster: &Cluster, made: &MadeAt<'_>) -> bool {
+fn is_replaced(container: &Container, cluster: &Cluster, made: &CreatedAt<'_>) -> bool {
     let node = container.host.id;
     let names = container.names.iter();
     let named = names.filter_map(|name| cluster.placement_named(Realm::DEFAULT, name));
@@ -275,7 +277,7 @@ mod tests {
             "State": "running",
             "Mounts": [{"Type": "volume", "Name": volume}],
         });
-        Container::read(item.to_string().as_bytes(), &tag).expect("reads")
+        Container::read(item.to_string().as_bytes(), &tag).expect("parses")
     }
 
     #[test]
@@ -285,13 +287,13 @@ mod tests {
         let renamed = || listed("db.superseded", "data", 200);
         assert!(!is_wrong(&listed("db", "data", 200)));
         assert!(is_wrong(&renamed()));
-        assert!(!is_wrong(&renamed().superseded(false).expect("reads")));
+        assert!(!is_wrong(&renamed().superseded(false).expect("parses")));
         // The state has no record that keeps it.
-        assert!(is_wrong(&renamed().superseded(true).expect("reads")));
+        assert!(is_wrong(&renamed().superseded(true).expect("parses")));
     }
 
     #[test]
-    fn what_was_made_anew_supersedes_what_a_node_brings() {
+    fn recreated_container_supersedes_one_on_a_joining_node() {
         use Standing::{AsLabelled, Superseded};
         let world = World::new();
         world.check("db", "data", 200, AsLabelled);
@@ -313,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn without_the_log_the_newer_one_is_right() {
+    fn newer_container_wins_without_the_log() {
         let world = World::new().has(50, "db", "data");
         world.check("db", "data", 40, Standing::Superseded);
         world.check("db", "data", 60, Standing::AsLabelled);

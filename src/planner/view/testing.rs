@@ -1,4 +1,4 @@
-//! A small cluster for the tables of pure functions: promises and observations, without engines.
+//! Test fixtures: committed and observed state for a small cluster, without engines.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub fn network(number: u8) -> NetworkId {
     NetworkId::from_bytes([number; 32])
 }
 
-/// The addresses of a network that crosses hosts.
+/// Returns the addresses of an overlay network.
 pub fn overlay(subnet: &str, range: Option<&str>) -> Overlay {
     Overlay {
         subnet: subnet.parse().expect("a subnet"),
@@ -47,7 +47,7 @@ pub fn overlay(subnet: &str, range: Option<&str>) -> Overlay {
     }
 }
 
-/// A place on a node for a container that needs nothing but these networks and volumes.
+/// Returns a reservation for a container that needs only these networks and volumes.
 pub fn reservation(
     on: u8,
     request: u8,
@@ -78,7 +78,7 @@ pub fn reservation(
     }
 }
 
-/// The image of the services in a [`World`].
+/// Returns the image of the services in a [`World`].
 pub fn image_of_tasks() -> super::Image {
     super::Image {
         id: "it".to_owned(),
@@ -143,7 +143,7 @@ impl World {
         world
     }
 
-    /// A swarm with nodes of these sizes.
+    /// Returns a swarm with nodes of these sizes.
     pub fn swarm(sizes: &[Resources]) -> Self {
         let mut world = Self::new(sizes.len() as u8);
         let level = FEATURE_LEVEL;
@@ -204,7 +204,7 @@ impl World {
         self.cluster.apply(envelope).expect("accepted");
     }
 
-    /// Adds a network, which crosses hosts if it has an `overlay`.
+    /// Adds a network, which is an overlay network if `overlay` is set.
     pub fn adds_network(&mut self, number: u8, name: &str, spec: &str, overlay: Option<Overlay>) {
         self.apply(Command::AddNetwork {
             network: network(number),
@@ -216,9 +216,9 @@ impl World {
         });
     }
 
-    /// Has the engine of node `number` list its part of a network that crosses hosts. The part has the id `network(0x80 + number)`.
+    /// Lists an overlay bridge with the ID `network(0x80 + number)` on node `number`.
     pub fn lists_part(&mut self, number: u8, of: u8) {
-        let known = self.cluster.network(network(of)).expect("there");
+        let known = self.cluster.network(network(of)).expect("exists");
         let overlay = serde_json::to_string(&known.overlay).expect("JSON");
         let list = json!([{
             "Id": network(0x80 + number),
@@ -232,7 +232,7 @@ impl World {
         self.lists_networks(number, &list);
     }
 
-    /// Reserves a place on node 1 for a container with these networks and volumes.
+    /// Commits a reservation on node 1 with these networks and volumes.
     pub fn reserves(
         &mut self,
         request: u8,
@@ -243,7 +243,7 @@ impl World {
         self.reserves_on(1, request, name, networks, volumes)
     }
 
-    /// Reserves a place on a node.
+    /// Commits a reservation on a node.
     pub fn reserves_on(
         &mut self,
         on: u8,
@@ -258,7 +258,7 @@ impl World {
         Arc::clone(self.cluster.placement(request).expect("reserved"))
     }
 
-    /// Starts a container. It has the id of its request, and `item` says how its engine lists it beside that.
+    /// Starts a container whose ID derives from its request ID. `item` holds further fields of its list entry.
     pub fn starts(&mut self, mut reservation: Reservation, item: Value) -> Arc<Container> {
         reservation.if_lost.was_started = true;
         self.apply(Command::Reserve(reservation.clone()));
@@ -277,9 +277,9 @@ impl World {
         self.lists_container(node.as_bytes()[0], &item)
     }
 
-    /// Changes what is known of node `number`.
+    /// Changes the observed state of node `number`.
     pub fn sees(&mut self, number: u8, change: impl FnOnce(&mut Node)) {
-        let mut seen = Node::clone(self.inventory.node(node(number)).expect("there"));
+        let mut seen = Node::clone(self.inventory.node(node(number)).expect("exists"));
         change(&mut seen);
         self.inventory.put_node(Arc::new(seen));
     }
@@ -289,7 +289,7 @@ impl World {
         self.sees(number, |node| node.health.liveness = Liveness::Down);
     }
 
-    /// Has the engine of node `number` list these networks.
+    /// Sets the networks that node `number` lists.
     pub fn lists_networks(&mut self, number: u8, list: &Value) {
         let (networks, own) =
             Networks::read(list.to_string().as_bytes(), CLUSTER).expect("a list of networks");
@@ -299,16 +299,16 @@ impl World {
         });
     }
 
-    /// Has the engine of node `number` list these volumes.
+    /// Sets the volumes that node `number` lists.
     pub fn lists_volumes(&mut self, number: u8, list: &Value) {
-        let answer = json!({ "Volumes": list }).to_string();
-        let volumes = Volumes::read(answer.as_bytes()).expect("a list of volumes");
+        let response = json!({ "Volumes": list }).to_string();
+        let volumes = Volumes::read(response.as_bytes()).expect("a list of volumes");
         self.sees(number, |node| node.volumes = Arc::new(volumes));
     }
 
-    /// Has the engine of node `number` list this container.
+    /// Adds a container to the list of node `number`.
     pub fn lists_container(&mut self, number: u8, item: &Value) -> Arc<Container> {
-        let info = &self.inventory.node(node(number)).expect("there").info;
+        let info = &self.inventory.node(node(number)).expect("exists").info;
         let container = Container::read(item.to_string().as_bytes(), info).expect("a container");
         let container = Arc::new(container);
         self.inventory.put(Arc::clone(&container));
@@ -316,8 +316,8 @@ impl World {
     }
 
     /// Calls a function with a view of the cluster.
-    pub fn view<T>(&self, look: impl FnOnce(&View<'_>) -> T) -> T {
-        look(&View {
+    pub fn view<T>(&self, query: impl FnOnce(&View<'_>) -> T) -> T {
+        query(&View {
             cluster: &Arc::new(self.cluster.clone()),
             inventory: &self.inventory,
             settings: &self.settings,
@@ -327,20 +327,20 @@ impl World {
 
     /// Creates a cluster whose nodes list these images.
     pub fn with_images(nodes: &[&str]) -> Self {
-        let mut world = Self::new(u8::try_from(nodes.len()).expect("few"));
+        let mut world = Self::new(u8::try_from(nodes.len()).expect("a small number"));
         for (number, list) in (1..).zip(nodes) {
             world.lists_images(number, list);
         }
         world
     }
 
-    /// Has the engine of node `number` list these images: `id=names id=names`.
+    /// Sets the images that node `number` lists: `id=names id=names`.
     pub fn lists_images(&mut self, number: u8, list: &str) {
         let images = Arc::new(images(list));
         self.sees(number, |node| node.images = images);
     }
 
-    /// Runs a container of this image on node `number`. `state` is the engine's word.
+    /// Lists a container with this image and engine state on node `number`.
     pub fn runs(&mut self, number: u8, id: u8, image: &str, state: &str) {
         let id = flotilla_model::ContainerId::from_bytes([id; 32]);
         let image = format!("sha256:{image}");
@@ -366,5 +366,5 @@ pub fn images(list: &str) -> Images {
         json!({"Id": format!("sha256:{id}"), "RepoTags": tags, "RepoDigests": digests, "Created": 1})
     };
     let items: Vec<_> = list.split_whitespace().map(item).collect();
-    Images::read(&serde_json::to_vec(&items).expect("JSON")).expect("reads")
+    Images::read(&serde_json::to_vec(&items).expect("JSON")).expect("parses")
 }

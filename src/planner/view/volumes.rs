@@ -14,19 +14,20 @@ pub fn is_anonymous(name: &str) -> bool {
 }
 
 impl View<'_> {
-    /// The nodes that list a volume of this name, ordered by name. Leaves out nodes that still have to remove it, and
-    /// nodes where it is superseded.
+    /// Returns the nodes that list a volume of this name, ordered by name. Omits nodes that still have to remove it,
+    /// and nodes where it is superseded.
     pub fn volume_holders(&self, name: &str) -> Vec<&Arc<Node>> {
-        let is_meant = |node: &&Arc<Node>| {
+        let is_match = |node: &&Arc<Node>| {
             let id = node.info.id;
             self.has_volume(id, name) && !self.cluster.is_superseded_volume(id, name)
         };
         let mut nodes = self.inventory.nodes_by_name();
-        nodes.retain(is_meant);
+        nodes.retain(is_match);
         nodes
     }
 
-    /// Returns true if a node lists a volume of this name, superseded or not, that is neither due for removal nor a stray.
+    /// Returns true if a node lists a volume of this name, superseded or not, that is neither due for removal nor a
+    /// stray.
     pub fn has_volume(&self, node: NodeId, name: &str) -> bool {
         let lists = self
             .inventory
@@ -45,7 +46,7 @@ impl View<'_> {
         self.is_volume_due(node, name) || lists && !self.is_volume_arriving(node, name)
     }
 
-    /// Returns true if the volume is being copied to this node. What is there so far is nobody's volume yet.
+    /// Returns true if the volume is being copied to this node. A partial copy does not count as a volume.
     fn is_volume_arriving(&self, node: NodeId, name: &str) -> bool {
         let moving = self.cluster.volume_move_of(Realm::DEFAULT, name);
         moving.is_some_and(|moving| moving.is_copying() && moving.to == node)
@@ -64,7 +65,7 @@ impl View<'_> {
         spec.is_some_and(|spec| spec.kind() != VolumeKind::OneNode)
     }
 
-    /// The volumes of its node that a container mounts, or a reason why one of them cannot go elsewhere with it.
+    /// Returns the local volumes that must move with a container, or describes one that cannot move.
     pub fn volumes_to_take(&self, placement: &Placement) -> Result<BTreeSet<String>, String> {
         let seen = placement.container;
         let seen = seen.and_then(|id| self.inventory.get(&id));
@@ -84,7 +85,7 @@ impl View<'_> {
         Ok(taken)
     }
 
-    /// Returns the reason why a volume of a node cannot be copied to another one.
+    /// Returns why a volume of a node cannot be copied to another one.
     pub fn check_volume_can_leave(&self, node: NodeId, name: &str) -> Result<(), String> {
         let Some(spec) = self.volume_spec(node, name) else {
             return Err(format!("volume {name}, which is not there yet,"));
@@ -115,14 +116,14 @@ impl View<'_> {
         }
     }
 
-    /// The spec of a volume by its record, or as its node lists it.
+    /// Returns the spec of a volume by its record, or as its node lists it.
     fn volume_spec(&self, node: NodeId, name: &str) -> Option<VolumeSpec> {
         let record = self.cluster.volume(Realm::DEFAULT, name);
         let record = record.map(|record| record.spec.clone());
         record.or_else(|| self.inventory.node(node)?.volumes.spec(name))
     }
 
-    /// The first volume that ties a container to its node, in words.
+    /// Describes the first volume that pins a container to its node.
     pub fn pinned_by(&self, placement: &Placement) -> Option<String> {
         let seen = placement.container;
         let seen = seen.and_then(|id| self.inventory.get(&id));

@@ -1,7 +1,7 @@
-//! Gives a service an address of its own in each network that crosses hosts, for as long as it joins the network.
+//! Assigns a service a virtual IP in each overlay network that it joins.
 //!
-//! **Invariant**: a service keeps its address through updates and changes of its tasks. If a network has none left, the service's
-//! name leads to its tasks there.
+//! **Invariant**: the address is stable across updates and task changes. If the network has none left, the service name
+//! resolves to the tasks.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -9,14 +9,14 @@ use std::net::Ipv4Addr;
 use flotilla_model::{Division, Network, ServiceId};
 use flotilla_state::{Cluster, TaskStep};
 
-use super::{Next, Scene};
+use super::{Plan, ServiceContext};
 
-/// The first addresses of a subnet: its own, and the one that people take for its gateway.
-const KEPT_FREE: u32 = 2;
+/// Addresses skipped at the start of a subnet: the network address and the conventional gateway.
+const RESERVED_ADDRESSES: u32 = 2;
 
-pub(super) fn given(scene: &Scene<'_>, next: &mut Next) {
-    let (cluster, service) = (scene.view.cluster, scene.service);
-    let joined: Vec<_> = scene.view.networks_with_address(&scene.spec).collect();
+pub(super) fn assign(context: &ServiceContext<'_>, next: &mut Plan) {
+    let (cluster, service) = (context.view.cluster, context.service);
+    let joined: Vec<_> = context.view.networks_with_address(&context.spec).collect();
     let joined_ids: BTreeSet<_> = joined.iter().map(|network| network.id).collect();
     let has = &service.addresses;
     for network in has.keys().copied().filter(|id| !joined_ids.contains(id)) {
@@ -32,20 +32,20 @@ pub(super) fn given(scene: &Scene<'_>, next: &mut Next) {
     }
 }
 
-/// The free address nearest to the one that the service's id stands for. So a service that joins a network again finds its address
-/// again, and the address of a removed service, which clients may remember, is not the next one's.
+/// Returns the first free address at or after the hash of the service ID. A service that rejoins gets the same address,
+/// and a removed service's address, which clients may have cached, is not reused next.
 fn free_address(cluster: &Cluster, network: &Network, service: ServiceId) -> Option<Ipv4Addr> {
     let block = Division::of(network.overlay.as_ref()?)?.services();
-    let first = u32::from(block.first()) + KEPT_FREE;
+    let first = u32::from(block.first()) + RESERVED_ADDRESSES;
     let count = u32::from(block.last()) - first + 1;
-    let begin = number(service) % count;
+    let begin = hash_id(service) % count;
     let addresses = (0..count).map(|step| Ipv4Addr::from(first + (begin + step) % count));
     let mut free = addresses.filter(|address| !cluster.is_service_address(network.id, *address));
     free.next()
 }
 
-/// A number that differs between services (FNV-1a).
-fn number(service: ServiceId) -> u32 {
+/// Hashes a service ID with FNV-1a.
+fn hash_id(service: ServiceId) -> u32 {
     let id = service.to_string();
     id.bytes().fold(0x811c_9dc5, |hash: u32, byte| {
         (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)

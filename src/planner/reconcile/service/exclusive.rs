@@ -1,15 +1,16 @@
-//! Decides when a task of an exclusive service is known to have stopped for good.
+//! Decides when a task of an exclusive service is known to have stopped permanently.
 //!
 //! **Invariant**: no timeout counts as proof. Only the task's engine or an operator can confirm that it does not run.
 
-use super::Seen;
+use super::ObservedTask;
 use crate::view::{Sight, View};
 
-/// The tasks of a slot that are to stop, and whose containers may run or may still be started by a delayed request.
+/// Returns the tasks of a slot that are to stop, and whose containers may run or may still be started by a delayed
+/// request.
 pub(super) fn unconfirmed<'a>(
     view: &'a View<'a>,
-    tasks: &'a [Seen<'a>],
-) -> impl Iterator<Item = &'a Seen<'a>> {
+    tasks: &'a [ObservedTask<'a>],
+) -> impl Iterator<Item = &'a ObservedTask<'a>> {
     // The tasks before the last one that ran were confirmed before it started.
     let last_run = tasks.iter().rposition(|seen| seen.task.ran_at.is_some());
     let numbered = tasks.iter().enumerate();

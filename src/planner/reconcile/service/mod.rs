@@ -1,22 +1,22 @@
-//! Decides what a service needs now: which tasks it lacks, which have to go, and which take the places of others.
+//! Reconciles a service: adds, removes and replaces its tasks.
 //!
-//! | question | file |
+//! | stage | file |
 //! | --- | --- |
-//! | Which tasks have ended, and how? | `ends.rs` |
-//! | In which networks does the service have an address of its own? | `addresses.rs` |
-//! | Is it time for a job with a schedule? | `runs.rs` |
-//! | Which slots does the service have? | `slots.rs` |
-//! | Does a slot get another task, and when? | `restarts.rs` |
-//! | Is the task of a lost node replaced, or kept? | `failover.rs` |
-//! | Which tasks take the places of others that run? | `update.rs` |
-//! | May a task start that waits for its turn? | `starts.rs`, `exclusive.rs` |
-//! | Which displaced tasks return to their nodes? | `respread.rs` |
-//! | Which records and containers does nobody need any more? | `history.rs` |
+//! | Detect finished tasks | `termination.rs` |
+//! | Assign virtual IPs | `addresses.rs` |
+//! | Trigger scheduled jobs | `runs.rs` |
+//! | Add and remove slots | `slots.rs` |
+//! | Apply the restart policy | `restarts.rs` |
+//! | Replace the tasks of lost nodes | `failover.rs` |
+//! | Replace running tasks | `update.rs` |
+//! | Start waiting tasks | `starts.rs`, `exclusive.rs` |
+//! | Move displaced tasks back | `respread.rs` |
+//! | Prune the task history | `history.rs` |
 //!
-//! They are asked in this order. The first one with an answer is committed, and then all are asked again.
+//! The stages run in this order. The first that yields steps is committed, and the service is then reconciled again.
 //!
-//! **Invariant**: a slot has two tasks that run only while one replaces the other with `start-first`. All follows from the state and from what is
-//! seen now, so any leader can go on at any time.
+//! **Invariant**: a slot has two running tasks only during a `start-first` replacement. Decisions depend only on
+//! committed and observed state, so a new leader can resume at any point.
 
 mod addresses;
 mod exclusive;
@@ -44,56 +44,56 @@ use jiff::Timestamp;
 use super::{Action, Job, Progress};
 use crate::view::{Sight, View};
 
-/// Limit for the steps in one command, which must fit into an entry of the log. The others follow from the next look.
-const STEPS_AT_ONCE: usize = 5000;
+/// Maximum number of steps per command, which must fit in a log entry. The next pass produces the rest.
+const MAX_STEPS: usize = 5000;
 
-/// A task, with what is seen of its container.
+/// A task with the observed state of its container.
 #[derive(Debug, Clone, Copy)]
-struct Seen<'a> {
+struct ObservedTask<'a> {
     task: &'a Task,
     sight: Sight,
-    /// No node had room for it when it was last tried.
+    /// The last attempt to place it found no capacity.
     lacks_room: bool,
     /// Its container has a reservation: it has not been seen to end.
     holds_resources: bool,
 }
 
-impl Seen<'_> {
-    /// Returns true if it runs or is to run.
+impl ObservedTask<'_> {
+    /// Returns true if the task is running or should run.
     fn is_live(&self) -> bool {
         self.task.is_live()
     }
 
-    /// Returns true if the task has ended, and its container is out of sight and was not seen to stop. An unhealthy task
-    /// ends before it is stopped.
+    /// Returns true if the task has ended, but its container is unreachable and was not observed to stop. An unhealthy
+    /// task ends before it is stopped.
     fn may_linger(&self) -> bool {
-        let is_out_of_sight = matches!(self.sight, Sight::Unseen | Sight::Lost);
-        self.task.has_ended() && self.holds_resources && is_out_of_sight
+        let is_unreachable = matches!(self.sight, Sight::Unseen | Sight::Lost);
+        self.task.has_ended() && self.holds_resources && is_unreachable
     }
 }
 
 /// A service with its tasks.
-struct Scene<'a> {
+struct ServiceContext<'a> {
     view: &'a View<'a>,
     service: &'a Service,
     spec: ServiceSpec,
     /// The tasks of each slot, oldest first.
-    slots: BTreeMap<Slot, Vec<Seen<'a>>>,
+    slots: BTreeMap<Slot, Vec<ObservedTask<'a>>>,
     /// The nodes that do not meet its constraints.
     unfit: BTreeSet<NodeId>,
     /// The nodes that its tasks leave if they can.
     unwanted: BTreeSet<NodeId>,
 }
 
-/// What follows.
+/// The output of a reconciliation pass.
 #[derive(Debug, Default)]
-struct Next {
+struct Plan {
     steps: Vec<TaskStep>,
-    /// The time until something else may follow by itself.
-    again: Option<Duration>,
+    /// The delay until the service must be reconciled again.
+    requeue_after: Option<Duration>,
 }
 
-impl Next {
+impl Plan {
     fn step(&mut self, step: TaskStep) {
         self.steps.push(step);
     }
@@ -102,29 +102,32 @@ impl Next {
         self.step(TaskStep::Want { task, desired });
     }
 
-    fn look_again_in(&mut self, rest: Duration) {
-        self.again = Some(self.again.map_or(rest, |again| again.min(rest)));
+    fn requeue_in(&mut self, remaining: Duration) {
+        self.requeue_after = Some(
+            self.requeue_after
+                .map_or(remaining, |requeue_after| requeue_after.min(remaining)),
+        );
     }
 
-    /// Returns true once `at` has come. Until then the service is looked at again at that time.
+    /// Returns true if `at` has been reached. Otherwise requeues the service for that time.
     fn is_due(&mut self, view: &View<'_>, at: Timestamp) -> bool {
-        let rest = Duration::try_from(at.duration_since(view.now)).unwrap_or_default();
-        if !rest.is_zero() {
-            self.look_again_in(rest);
+        let remaining = Duration::try_from(at.duration_since(view.now)).unwrap_or_default();
+        if !remaining.is_zero() {
+            self.requeue_in(remaining);
         }
-        rest.is_zero()
+        remaining.is_zero()
     }
 }
 
-/// The time that is this long after another.
+/// Adds a duration to a time, saturating on overflow.
 fn after(at: Timestamp, pause: Duration) -> Timestamp {
     at.saturating_add(pause).unwrap_or(Timestamp::MAX)
 }
 
-/// The next steps for a service, or for what is left of one that was removed.
+/// Returns the actions for a service, or for the remaining tasks of a removed one.
 pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -> Vec<Action> {
     let tasks: Vec<_> = view.cluster.tasks_of(id).collect();
-    let seen = tasks.iter().map(|task| Seen {
+    let seen = tasks.iter().map(|task| ObservedTask {
         task,
         sight: view.sight(task),
         lacks_room: (progress.lacks_room)(id, task.id),
@@ -134,40 +137,43 @@ pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -
     });
     let seen: Vec<_> = seen.collect();
     let service = view.cluster.service(id);
-    let scene = service.and_then(|service| Scene::of(view, service, &seen));
-    let mut next = Next::default();
-    termination::noticed(view, progress, scene.as_ref(), &seen, &mut next);
-    if let Some(scene) = &scene
+    let context = service.and_then(|service| ServiceContext::of(view, service, &seen));
+    let mut next = Plan::default();
+    termination::detect(view, progress, context.as_ref(), &seen, &mut next);
+    if let Some(context) = &context
         && next.steps.is_empty()
     {
-        if let Some(command) = update::verdict(scene) {
+        if let Some(command) = update::verdict(context) {
             return vec![Action::Commit(command)];
         }
         let stages = [
-            addresses::given,
-            runs::slots_in_time,
+            addresses::assign,
+            runs::fill_slots,
             respread::cancel_failed,
             failover::advance,
-            update::replaced,
-            starts::due,
+            update::advance,
+            starts::start_due,
             respread::begin,
-            history::over,
+            history::prune,
         ];
         for stage in stages {
             if next.steps.is_empty() {
-                stage(scene, &mut next);
+                stage(context, &mut next);
             }
         }
     }
-    let unconfirmed = scene.as_ref().map(Scene::unconfirmed).unwrap_or_default();
+    let unconfirmed = context
+        .as_ref()
+        .map(ServiceContext::unconfirmed)
+        .unwrap_or_default();
     let mut removals = Vec::new();
     if next.steps.is_empty() {
-        removals = history::forgotten(view, &seen, &unconfirmed, &mut next);
+        removals = history::forget_removed(view, &seen, &unconfirmed, &mut next);
         removals.extend(termination::abandoned(view, &seen, &mut next));
     }
     if !next.steps.is_empty() {
         let made = service.map_or(0, |service| service.tasks_made);
-        let steps = next.steps.into_iter().take(STEPS_AT_ONCE).collect();
+        let steps = next.steps.into_iter().take(MAX_STEPS).collect();
         return vec![Action::Commit(Command::StepTasks {
             service: id,
             made,
@@ -177,21 +183,21 @@ pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -
     let removals = removals.into_iter();
     let removals = removals.map(|request| Action::Commit(Command::Remove { request }));
     let mut actions: Vec<_> = removals.chain(jobs(view, &seen, &unconfirmed)).collect();
-    if let Some(scene) = &scene {
-        let placed = starts::to_place(scene, &mut next);
+    if let Some(context) = &context {
+        let placed = starts::to_place(context, &mut next);
         if !placed.is_empty() {
             actions.push(Action::PlaceTasks(id, placed));
         }
     }
-    actions.extend(next.again.map(Action::LookAgain));
+    actions.extend(next.requeue_after.map(Action::LookAgain));
     actions
 }
 
-/// The command for a task whose container an engine has refused to make or start.
+/// Returns the command that fails a task whose container the engine refused to create or start.
 pub fn failed_task(view: &View<'_>, task: &Task, state: TaskState, why: String) -> Command {
     let service = view.cluster.service(task.service);
-    let scene = service.and_then(|service| Scene::of(view, service, &[]));
-    let fails_update = scene.is_some_and(|scene| update::is_failed_by(&scene, task));
+    let context = service.and_then(|service| ServiceContext::of(view, service, &[]));
+    let fails_update = context.is_some_and(|context| update::is_failed_by(&context, task));
     Command::StepTasks {
         service: task.service,
         made: 0,
@@ -207,8 +213,8 @@ pub fn failed_task(view: &View<'_>, task: &Task, state: TaskState, why: String) 
     }
 }
 
-/// Stops what is to run no longer, and removes the containers of tasks whose records go.
-fn jobs(view: &View<'_>, seen: &[Seen<'_>], unconfirmed: &BTreeSet<TaskId>) -> Vec<Action> {
+/// Stops tasks that should no longer run, and removes the containers of deleted tasks.
+fn jobs(view: &View<'_>, seen: &[ObservedTask<'_>], unconfirmed: &BTreeSet<TaskId>) -> Vec<Action> {
     let jobs = seen.iter().filter_map(|seen| {
         // Only its removal ensures that a delayed request does not start the container of an exclusive task.
         let must_go = seen.task.desired == TaskState::Remove || unconfirmed.contains(&seen.task.id);
@@ -227,7 +233,7 @@ fn jobs(view: &View<'_>, seen: &[Seen<'_>], unconfirmed: &BTreeSet<TaskId>) -> V
     jobs.collect()
 }
 
-fn by_slot<'a>(seen: &[Seen<'a>]) -> BTreeMap<Slot, Vec<Seen<'a>>> {
+fn by_slot<'a>(seen: &[ObservedTask<'a>]) -> BTreeMap<Slot, Vec<ObservedTask<'a>>> {
     let mut sorted = seen.to_vec();
     sorted.retain(|seen| seen.task.moved != Some(TaskMove::Cancelled));
     sorted.sort_by_cached_key(|seen| (seen.task.slot, seen.task.number));
@@ -237,9 +243,9 @@ fn by_slot<'a>(seen: &[Seen<'a>]) -> BTreeMap<Slot, Vec<Seen<'a>>> {
         .collect()
 }
 
-impl<'a> Scene<'a> {
-    /// `None` if nobody here can read the spec: then the tasks stay as they are.
-    fn of(view: &'a View<'a>, service: &'a Service, seen: &[Seen<'a>]) -> Option<Self> {
+impl<'a> ServiceContext<'a> {
+    /// Returns `None` if this manager cannot parse the spec. The tasks are then left alone.
+    fn of(view: &'a View<'a>, service: &'a Service, seen: &[ObservedTask<'a>]) -> Option<Self> {
         let spec = service.spec.read().ok()?;
         let unfit = view.unfit_for(&spec.task.placement);
         let unwanted = view.cluster.nodes().filter(|node| {
@@ -256,17 +262,17 @@ impl<'a> Scene<'a> {
         })
     }
 
-    /// Returns true if the task was made from the spec of now.
+    /// Returns true if the task was created from the current spec.
     fn is_current(&self, task: &Task) -> bool {
         self.service.is_current(task)
     }
 
-    /// Returns true if all managers can follow cancelled moves and displaced tasks.
+    /// Returns true if all managers support cancelled moves and displaced tasks.
     fn has_safe_moves(&self) -> bool {
         self.view.cluster.feature_level() >= SAFE_MOVES
     }
 
-    /// The tasks of an exclusive service that are not known to have stopped for good.
+    /// Returns the tasks of an exclusive service that are not known to have stopped permanently.
     fn unconfirmed(&self) -> BTreeSet<TaskId> {
         if !self.spec.is_exclusive() {
             return BTreeSet::new();
@@ -276,7 +282,7 @@ impl<'a> Scene<'a> {
         tasks.map(|seen| seen.task.id).collect()
     }
 
-    /// What a task should be in the end.
+    /// Returns the final desired state of the service's tasks.
     fn goal(&self) -> TaskState {
         match self.spec.mode.is_job() {
             true => TaskState::Complete,

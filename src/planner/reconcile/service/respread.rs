@@ -13,7 +13,7 @@ use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Attempts, NodeId, Residence, Resources, Strategy, Task, TaskMove};
 use flotilla_state::TaskStep;
 
-use super::{Next, Scene, Seen, after};
+use super::{ObservedTask, Plan, ServiceContext, after};
 use crate::scheduler::Distribution;
 use crate::view::Sight;
 
@@ -25,8 +25,8 @@ const STABLE_AFTER_MAX: Duration = Duration::from_secs(600);
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Cancels moves whose new task has not started and cannot run on its node. The displaced task keeps running.
-pub(super) fn cancel_failed(scene: &Scene<'_>, next: &mut Next) {
-    for tasks in scene.slots.values() {
+pub(super) fn cancel_failed(context: &ServiceContext<'_>, next: &mut Plan) {
+    for tasks in context.slots.values() {
         let Some((new, former)) = tasks.split_last() else {
             continue;
         };
@@ -39,10 +39,10 @@ pub(super) fn cancel_failed(scene: &Scene<'_>, next: &mut Next) {
         let is_needed_elsewhere =
             task.is_waiting() && displaced.is_none_or(|seen| seen.sight == Sight::Lost);
         let deadline = after(task.created_at, PLACEMENT_TIMEOUT);
-        if is_needed_elsewhere || (displaced.is_some() && !accepts_tasks(scene, target)) {
+        if is_needed_elsewhere || (displaced.is_some() && !accepts_tasks(context, target)) {
             next.step(TaskStep::Cancel { task: task.id });
         } else if let Some(displaced) = displaced
-            && (task.has_ended() || (task.is_waiting() && next.is_due(scene.view, deadline)))
+            && (task.has_ended() || (task.is_waiting() && next.is_due(context.view, deadline)))
         {
             next.step(TaskStep::Settle {
                 task: displaced.task.id,
@@ -53,34 +53,34 @@ pub(super) fn cancel_failed(scene: &Scene<'_>, next: &mut Next) {
 }
 
 /// Begins as many moves as the service's update policy allows.
-pub(super) fn begin(scene: &Scene<'_>, next: &mut Next) {
-    let update = scene.service.update.as_ref();
+pub(super) fn begin(context: &ServiceContext<'_>, next: &mut Plan) {
+    let update = context.service.update.as_ref();
     let is_updating = update.is_some_and(|it| it.state.is_under_way() || it.state.is_paused());
-    if is_updating || !matches!(scene.spec.mode, Mode::Replicated { .. }) {
+    if is_updating || !matches!(context.spec.mode, Mode::Replicated { .. }) {
         return;
     }
-    let mut displaced = displaced_tasks(scene, next);
+    let mut displaced = displaced_tasks(context, next);
     if displaced.is_empty() {
         return;
     }
-    let slots = scene.slots.values();
-    let busy = slots.filter(|tasks| is_busy(scene, tasks, next)).count();
-    let mut permits = match scene.spec.update.parallelism {
+    let slots = context.slots.values();
+    let busy = slots.filter(|tasks| is_busy(context, tasks, next)).count();
+    let mut permits = match context.spec.update.parallelism {
         0 => usize::MAX,
         some => usize::try_from(some).unwrap_or(usize::MAX),
     }
     .saturating_sub(busy);
-    let (mut spread, mut incoming) = distribution(scene);
+    let (mut spread, mut incoming) = distribution(context);
     displaced.sort_by_key(|one| Reverse(spread.count_on(one.node)));
-    let is_binpack = scene.view.policy().strategy == Strategy::Binpack;
+    let is_binpack = context.view.policy().strategy == Strategy::Binpack;
     let mut settled = Vec::new();
     for Displaced { seen, node, home } in displaced {
         let task = seen.task;
         let pending = incoming.entry(home).or_default();
-        if is_binpack || !can_move(scene, task) || !spread.is_improved_by(node, home) {
+        if is_binpack || !can_move(context, task) || !spread.is_improved_by(node, home) {
             let is_final = task.home() == Some(home);
             settled.extend(is_final.then_some(TaskStep::Settle { task: task.id }));
-        } else if permits > 0 && has_capacity(scene, home, spread.count_on(home), *pending) {
+        } else if permits > 0 && has_capacity(context, home, spread.count_on(home), *pending) {
             permits -= 1;
             *pending += 1;
             spread.shift(node, home);
@@ -93,7 +93,7 @@ pub(super) fn begin(scene: &Scene<'_>, next: &mut Next) {
             });
         }
     }
-    // Once the service is at rest, the other tasks stay for good: a later imbalance has nothing to do with the loss.
+    // Once the service has converged, the remaining tasks stay put: a later imbalance is unrelated to the loss.
     if busy == 0 && next.steps.is_empty() {
         next.steps = settled;
     }
@@ -101,40 +101,41 @@ pub(super) fn begin(scene: &Scene<'_>, next: &mut Next) {
 
 /// A running task whose slot lost the node `home`.
 struct Displaced<'a> {
-    seen: Seen<'a>,
+    seen: ObservedTask<'a>,
     node: NodeId,
     home: NodeId,
 }
 
-/// The displaced tasks whose former node is stable again, and that nothing replaces yet.
-fn displaced_tasks<'a>(scene: &Scene<'a>, next: &mut Next) -> Vec<Displaced<'a>> {
-    let slots = scene.slots.values();
+/// Returns the displaced tasks whose former node is stable again, and that nothing replaces yet.
+fn displaced_tasks<'a>(context: &ServiceContext<'a>, next: &mut Plan) -> Vec<Displaced<'a>> {
+    let slots = context.slots.values();
     let displaced = slots.filter_map(|tasks| {
         let seen = *tasks.iter().rfind(|seen| seen.is_live())?;
         let (node, TaskMove::Displaced { from, home }) = (seen.task.node?, seen.task.moved?) else {
             return None;
         };
         // A slot that has lost two nodes may return to the later one while the first is away.
-        let home = if accepts_tasks(scene, home) {
+        let home = if accepts_tasks(context, home) {
             home
         } else {
             from
         };
-        let is_due = accepts_tasks(scene, home) && is_stable(scene, home, next) && is_steady(tasks);
-        (is_due && scene.is_current(seen.task)).then_some(Displaced { seen, node, home })
+        let is_due =
+            accepts_tasks(context, home) && is_stable(context, home, next) && is_steady(tasks);
+        (is_due && context.is_current(seen.task)).then_some(Displaced { seen, node, home })
     });
     displaced.collect()
 }
 
-fn accepts_tasks(scene: &Scene<'_>, id: NodeId) -> bool {
-    let node = scene.view.cluster.node(id);
-    node.is_some_and(|node| node.is_ready() && node.takes_new_work() && scene.fits(node))
+fn accepts_tasks(context: &ServiceContext<'_>, id: NodeId) -> bool {
+    let node = context.view.cluster.node(id);
+    node.is_some_and(|node| node.is_ready() && node.takes_new_work() && context.fits(node))
 }
 
-fn is_stable(scene: &Scene<'_>, id: NodeId, next: &mut Next) -> bool {
-    scene.view.cluster.node(id).is_some_and(|node| {
+fn is_stable(context: &ServiceContext<'_>, id: NodeId, next: &mut Plan) -> bool {
+    context.view.cluster.node(id).is_some_and(|node| {
         let stable_at = after(node.since, stable_after(node.losses));
-        next.is_due(scene.view, stable_at) && scene.view.is_in_sight(id)
+        next.is_due(context.view, stable_at) && context.view.is_in_sight(id)
     })
 }
 
@@ -144,34 +145,35 @@ fn stable_after(losses: u32) -> Duration {
 }
 
 /// Returns true if one task of the slot runs, and no other one is starting or stopping.
-fn is_steady(tasks: &[Seen<'_>]) -> bool {
+fn is_steady(tasks: &[ObservedTask<'_>]) -> bool {
     let mut active = tasks
         .iter()
         .filter(|seen| !seen.task.has_ended() || seen.sight.is_up());
-    let runs = |seen: &Seen<'_>| seen.is_live() && seen.sight == Sight::Running;
+    let runs = |seen: &ObservedTask<'_>| seen.is_live() && seen.sight == Sight::Running;
     active.next().is_some_and(runs) && active.next().is_none()
 }
 
-/// Returns true if the slot counts against the parallelism: it is not in service, or its move ended less than the delay ago.
-fn is_busy(scene: &Scene<'_>, tasks: &[Seen<'_>], next: &mut Next) -> bool {
+/// Returns true if the slot counts against the parallelism: it is not in service, or its move ended less than the delay
+/// ago.
+fn is_busy(context: &ServiceContext<'_>, tasks: &[ObservedTask<'_>], next: &mut Plan) -> bool {
     let Some(newest) = tasks.iter().rfind(|seen| seen.is_live()) else {
         return false;
     };
     let task = newest.task;
     let moved_at = task.respread_target().and(task.ran_at);
-    let delay = scene.spec.update.delay;
-    // A task that waits for its own node says nothing about the moves of the others.
+    let delay = context.spec.update.delay;
+    // A task that is waiting for its own node must not block other moves.
     let is_held = task
         .node
-        .is_some_and(|node| scene.view.cluster.is_down(node));
+        .is_some_and(|node| context.view.cluster.is_down(node));
     (!is_steady(tasks) && !is_held)
-        || moved_at.is_some_and(|at| !next.is_due(scene.view, after(at, delay)))
+        || moved_at.is_some_and(|at| !next.is_due(context.view, after(at, delay)))
 }
 
 /// Returns false if the task would leave data behind, or if an attempt to move it has failed.
-fn can_move(scene: &Scene<'_>, task: &Task) -> bool {
-    let view = scene.view;
-    let is_last = scene.tasks_in(task.slot).last().map(|seen| seen.task.id) == Some(task.id);
+fn can_move(context: &ServiceContext<'_>, task: &Task) -> bool {
+    let view = context.view;
+    let is_last = context.tasks_in(task.slot).last().map(|seen| seen.task.id) == Some(task.id);
     let has_no_local_data = view.placement_of_task(task).is_some_and(|placement| {
         placement.volumes.iter().all(|name| {
             let volume = view.cluster.volume(placement.realm, name);
@@ -181,14 +183,15 @@ fn can_move(scene: &Scene<'_>, task: &Task) -> bool {
     is_last && has_no_local_data
 }
 
-/// Where the slots will be once all moves are done, and how many tasks of those moves each node has yet to reserve.
-fn distribution<'a>(scene: &'a Scene<'a>) -> (Distribution<'a>, BTreeMap<NodeId, u64>) {
-    let mut spread = Distribution::new(scene.view, &scene.spec.task.placement);
+/// Returns where the slots will be once all moves are done, and how many tasks of those moves each node has yet to
+/// reserve.
+fn distribution<'a>(context: &'a ServiceContext<'a>) -> (Distribution<'a>, BTreeMap<NodeId, u64>) {
+    let mut spread = Distribution::new(context.view, &context.spec.task.placement);
     let mut incoming = BTreeMap::new();
-    let slots = scene.slots.values();
+    let slots = context.slots.values();
     for seen in slots.filter_map(|tasks| tasks.iter().rfind(|seen| seen.is_live())) {
         match (seen.task.node, seen.task.respread_target()) {
-            (Some(node), _) if !scene.view.cluster.is_down(node) => spread.add(node),
+            (Some(node), _) if !context.view.cluster.is_down(node) => spread.add(node),
             (None, Some(target)) => {
                 spread.add(target);
                 *incoming.entry(target).or_default() += 1;
@@ -200,14 +203,14 @@ fn distribution<'a>(scene: &'a Scene<'a>) -> (Distribution<'a>, BTreeMap<NodeId,
 }
 
 /// Returns true if the node fits one more task. It has `count` of them, of which `pending` hold no reservation yet.
-fn has_capacity(scene: &Scene<'_>, node: NodeId, count: u64, pending: u64) -> bool {
-    let (spec, tasks) = (&scene.spec.task, pending + 1);
+fn has_capacity(context: &ServiceContext<'_>, node: NodeId, count: u64, pending: u64) -> bool {
+    let (spec, tasks) = (&context.spec.task, pending + 1);
     let claim = Resources::new(
         spec.resources.reserved_cpu_nanos.saturating_mul(tasks),
         spec.resources.reserved_memory_bytes.saturating_mul(tasks),
     );
     let limit = spec.placement.max_replicas_per_node;
-    (limit == 0 || count < limit) && claim.fits_in(scene.view.cluster.free(node))
+    (limit == 0 || count < limit) && claim.fits_in(context.view.cluster.free(node))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! Decides whether a slot without a task gets another one, and when that may start.
+//! Applies the restart policy: decides whether an empty slot gets a new task, and when it may start.
 //!
-//! **Invariant**: what decides is in the records of the slot's last tasks, so that a change of leaders neither forgets an
-//! attempt nor shortens a pause.
+//! **Invariant**: all inputs are in the slot's task records, so a leader change neither forgets an attempt nor shortens
+//! a delay.
 
 use std::time::Duration;
 
@@ -11,27 +11,31 @@ use flotilla_model::{Attempts, NodeId, Slot, Task, TaskMove};
 use flotilla_state::TaskStep;
 use jiff::Timestamp;
 
-use super::{Scene, Seen, after};
+use super::{ObservedTask, ServiceContext, after};
 
-/// A task that ran for so long did not end soon.
-const LONG_RUN: Duration = Duration::from_secs(300);
-/// The number of tasks that may end soon in a row before the pauses grow.
-const SOON: u32 = 5;
-/// The shortest pause that grows.
-const PAUSE: Duration = Duration::from_secs(1);
-/// Limit for pauses that have grown.
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// A task that runs for this long resets the backoff.
+const BACKOFF_RESET: Duration = Duration::from_secs(300);
+/// The number of consecutive early exits before the backoff starts.
+const BACKOFF_THRESHOLD: u32 = 5;
+/// The minimum base delay of the backoff.
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+/// The maximum backoff.
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
-/// The next task of a slot that has none. `None` if it gets none.
-pub(super) fn next_in(scene: &Scene<'_>, slot: Slot, tasks: &[Seen<'_>]) -> Option<TaskStep> {
+/// Returns the next task for an empty slot, or `None` if the restart policy allows none.
+pub(super) fn next_in(
+    context: &ServiceContext<'_>,
+    slot: Slot,
+    tasks: &[ObservedTask<'_>],
+) -> Option<TaskStep> {
     let last = tasks.last().map(|seen| seen.task);
     // A slot that was scaled away starts afresh, even if its former tasks are still being removed.
     let has_history = tasks
         .iter()
         .any(|seen| seen.task.desired < TaskState::Remove);
-    let over = last.filter(|last| has_history && scene.is_current(last) && !last.is_live());
+    let over = last.filter(|last| has_history && context.is_current(last) && !last.is_live());
     let (not_before, attempts) = match over {
-        Some(last) => after_end(scene, last, tasks)?,
+        Some(last) => after_end(context, last, tasks)?,
         None => (None, Attempts::default()),
     };
     let must_wait = not_before.is_some() || tasks.iter().any(|seen| seen.sight.may_run());
@@ -39,24 +43,25 @@ pub(super) fn next_in(scene: &Scene<'_>, slot: Slot, tasks: &[Seen<'_>]) -> Opti
         slot,
         desired: match must_wait {
             true => TaskState::Ready,
-            false => scene.goal(),
+            false => context.goal(),
         },
         not_before,
         attempts,
-        moved: last.and_then(|last| displacement(scene, last)),
+        moved: last.and_then(|last| displacement(context, last)),
     })
 }
 
-/// The task that replaces one on a lost node. It does not start by itself. `None` if the restart policy allows none.
+/// Returns the task that replaces one on a lost node. It does not start by itself. Returns `None` if the restart policy
+/// allows none.
 pub(super) fn standby_for(
-    scene: &Scene<'_>,
+    context: &ServiceContext<'_>,
     slot: Slot,
-    tasks: &[Seen<'_>],
+    tasks: &[ObservedTask<'_>],
     lost: &Task,
 ) -> Option<TaskStep> {
     let orphaned = Task {
         state: TaskState::Orphaned,
-        state_since: scene.view.now,
+        state_since: context.view.now,
         ..lost.clone()
     };
     // An earlier standby may have failed.
@@ -64,8 +69,8 @@ pub(super) fn standby_for(
     let last = failed
         .filter(|last| last.id != lost.id)
         .unwrap_or(&orphaned);
-    let (not_before, attempts) = match scene.is_current(last) {
-        true => after_end(scene, last, tasks)?,
+    let (not_before, attempts) = match context.is_current(last) {
+        true => after_end(context, last, tasks)?,
         false => (None, Attempts::default()),
     };
     let from = lost.node?;
@@ -80,13 +85,13 @@ pub(super) fn standby_for(
 }
 
 /// Marks the successor of `last` as displaced if a node that the slot has lost cannot take it.
-fn displacement(scene: &Scene<'_>, last: &Task) -> Option<TaskMove> {
+fn displacement(context: &ServiceContext<'_>, last: &Task) -> Option<TaskMove> {
     let is_replica = matches!(last.slot, Slot::Replica(_));
-    if !scene.has_safe_moves() || !is_replica || last.desired == TaskState::Remove {
+    if !context.has_safe_moves() || !is_replica || last.desired == TaskState::Remove {
         return None;
     }
     let is_away = |node: &NodeId| {
-        let node = scene.view.cluster.node(*node);
+        let node = context.view.cluster.node(*node);
         node.is_some_and(|node| !node.is_ready())
     };
     let lost = last.node.filter(|node| !last.is_live() && is_away(node));
@@ -95,18 +100,18 @@ fn displacement(scene: &Scene<'_>, last: &Task) -> Option<TaskMove> {
     Some(TaskMove::Displaced { from, home })
 }
 
-/// When the task after this one may start, and what is counted against it.
+/// Returns the earliest start time and the attempt counts for the successor of `last`.
 fn after_end(
-    scene: &Scene<'_>,
+    context: &ServiceContext<'_>,
     last: &Task,
-    tasks: &[Seen<'_>],
+    tasks: &[ObservedTask<'_>],
 ) -> Option<(Option<Timestamp>, Attempts)> {
     if !last.is_wanted() {
-        // The cluster has ended it, to have another one.
+        // The cluster stopped the task in order to replace it.
         return Some((None, last.attempts));
     }
-    let policy = &scene.spec.task.restart;
-    let restarts = match condition(scene) {
+    let policy = &context.spec.task.restart;
+    let restarts = match condition(context) {
         RestartCondition::None => false,
         RestartCondition::OnFailure => last.state != TaskState::Complete,
         RestartCondition::Any => true,
@@ -118,16 +123,16 @@ fn after_end(
         // Its node or its engine went away. That is not the task's failure, so it costs no attempt and no delay.
         return Some((None, last.attempts));
     }
-    if is_used_up(policy, last, tasks) {
+    if is_exhausted(policy, last, tasks) {
         return None;
     }
     let ran = last.ran_at.map(|at| last.state_since.duration_since(at));
     let ran = ran.and_then(|ran| Duration::try_from(ran).ok());
     let in_a_row = match ran {
-        Some(ran) if ran >= LONG_RUN => 1,
+        Some(ran) if ran >= BACKOFF_RESET => 1,
         _ => last.attempts.in_a_row.saturating_add(1),
     };
-    let not_before = after(last.state_since, pause(policy.delay, in_a_row));
+    let not_before = after(last.state_since, backoff(policy.delay, in_a_row));
     let attempts = Attempts {
         all: last.attempts.all.saturating_add(1),
         in_a_row,
@@ -135,17 +140,17 @@ fn after_end(
     Some((Some(not_before), attempts))
 }
 
-/// A job that has done its work is not repeated.
-fn condition(scene: &Scene<'_>) -> RestartCondition {
-    let condition = scene.spec.task.restart.condition;
-    match scene.spec.mode.is_job() && condition == RestartCondition::Any {
+/// Returns the effective restart condition. A completed job is never restarted.
+fn condition(context: &ServiceContext<'_>) -> RestartCondition {
+    let condition = context.spec.task.restart.condition;
+    match context.spec.mode.is_job() && condition == RestartCondition::Any {
         true => RestartCondition::OnFailure,
         false => condition,
     }
 }
 
 /// Returns true if the slot has been restarted as often as its policy allows.
-fn is_used_up(policy: &RestartPolicy, last: &Task, tasks: &[Seen<'_>]) -> bool {
+fn is_exhausted(policy: &RestartPolicy, last: &Task, tasks: &[ObservedTask<'_>]) -> bool {
     let counted = match policy.window.is_zero() {
         true => u64::from(last.attempts.all),
         false => {
@@ -155,7 +160,7 @@ fn is_used_up(policy: &RestartPolicy, last: &Task, tasks: &[Seen<'_>]) -> bool {
                     && after(task.created_at, policy.window) > last.state_since
             };
             // A task that replaces one without a failure continues the same attempt.
-            let key = |seen: &Seen<'_>| {
+            let key = |seen: &ObservedTask<'_>| {
                 (
                     seen.task.spec_version,
                     seen.task.job_iteration,
@@ -169,12 +174,12 @@ fn is_used_up(policy: &RestartPolicy, last: &Task, tasks: &[Seen<'_>]) -> bool {
     policy.max_attempts > 0 && counted >= policy.max_attempts
 }
 
-/// The pause before the next start. It grows if tasks end soon again and again.
-fn pause(delay: Duration, in_a_row: u32) -> Duration {
-    let times = in_a_row.saturating_sub(SOON).min(16);
+/// Returns the restart delay, which backs off exponentially after repeated early exits.
+fn backoff(delay: Duration, in_a_row: u32) -> Duration {
+    let times = in_a_row.saturating_sub(BACKOFF_THRESHOLD).min(16);
     if times == 0 {
         return delay;
     }
-    let grown = delay.max(PAUSE).saturating_mul(1 << times);
-    grown.min(LONGEST_PAUSE).max(delay)
+    let grown = delay.max(MIN_BACKOFF).saturating_mul(1 << times);
+    grown.min(MAX_BACKOFF).max(delay)
 }

@@ -1,7 +1,7 @@
 //! Decides when a job with a schedule runs.
 //!
-//! **Invariant**: a planned time is committed with the first tasks of its run, so no leader repeats it. Between two runs a job
-//! gets no task, not even on a node that joins.
+//! **Invariant**: a planned time is committed with the first tasks of its run, so no leader repeats it. Between two
+//! runs a job gets no task, not even on a node that joins.
 
 use std::time::Duration;
 
@@ -11,45 +11,50 @@ use flotilla_model::Service;
 use flotilla_state::TaskStep;
 use jiff::Timestamp;
 
-use super::{Next, Scene, Seen, slots};
+use super::{ObservedTask, Plan, ServiceContext, slots};
 use crate::view::Sight;
 
-/// Fills the slots of a service. Those of a job with a schedule wait for its time.
-pub(super) fn slots_in_time(scene: &Scene<'_>, next: &mut Next) {
-    let Some(schedule) = Schedule::of(&scene.spec) else {
-        return slots::changed(scene, next);
+/// Fills the slots of a service. A scheduled job's slots are filled only during a run.
+pub(super) fn fill_slots(context: &ServiceContext<'_>, next: &mut Plan) {
+    let Some(schedule) = Schedule::of(&context.spec) else {
+        return slots::reconcile(context, next);
     };
-    // One long pause would miss a step of the wall clock.
-    next.look_again_in(until_next_minute(scene.view.now));
-    let tasks = scene.slots.values().flatten().copied();
-    let live: Vec<_> = tasks.filter(Seen::is_live).collect();
-    match scene.service.is_in_run {
-        true => go_on(scene, &live, next),
-        false => give_up_waiting(&live, next),
+    // A single long timer would miss a jump of the wall clock.
+    next.requeue_in(until_next_minute(context.view.now));
+    let tasks = context.slots.values().flatten().copied();
+    let live: Vec<_> = tasks.filter(ObservedTask::is_live).collect();
+    match context.service.is_in_run {
+        true => continue_run(context, &live, next),
+        false => remove_pending(&live, next),
     }
     if next.steps.is_empty() {
-        begin_or_skip(scene, &schedule, &live, next);
+        begin_or_skip(context, &schedule, &live, next);
     }
 }
 
-fn go_on(scene: &Scene<'_>, live: &[Seen<'_>], next: &mut Next) {
-    slots::changed(scene, next);
+fn continue_run(context: &ServiceContext<'_>, live: &[ObservedTask<'_>], next: &mut Plan) {
+    slots::reconcile(context, next);
     if next.steps.is_empty() && live.is_empty() {
         next.step(TaskStep::EndRun);
     }
 }
 
-/// Removes the tasks of a former spec that have found no node. They could hold up all further runs.
-fn give_up_waiting(live: &[Seen<'_>], next: &mut Next) {
+/// Removes unplaced tasks of an earlier spec, which could block all future runs.
+fn remove_pending(live: &[ObservedTask<'_>], next: &mut Plan) {
     for seen in live.iter().filter(|seen| seen.task.is_waiting()) {
         next.want(seen.task.id, TaskState::Remove);
     }
 }
 
-fn begin_or_skip(scene: &Scene<'_>, schedule: &Schedule, live: &[Seen<'_>], next: &mut Next) {
-    let job = scene.service;
+fn begin_or_skip(
+    context: &ServiceContext<'_>,
+    schedule: &Schedule,
+    live: &[ObservedTask<'_>],
+    next: &mut Plan,
+) {
+    let job = context.service;
     let since = job.job_planned.max(job.job_began).unwrap_or(job.created_at);
-    let Some(planned) = schedule.due(since, scene.view.now) else {
+    let Some(planned) = schedule.due(since, context.view.now) else {
         return;
     };
     // A task that a new leader has not seen yet may have ended long ago.
@@ -57,18 +62,18 @@ fn begin_or_skip(scene: &Scene<'_>, schedule: &Schedule, live: &[Seen<'_>], next
         next.step(TaskStep::SkipRun { planned });
     } else if live.is_empty() {
         next.step(TaskStep::BeginRun { planned });
-        add_first_tasks(scene, next);
+        add_first_tasks(context, next);
     }
 }
 
-fn add_first_tasks(scene: &Scene<'_>, next: &mut Next) {
+fn add_first_tasks(context: &ServiceContext<'_>, next: &mut Plan) {
     let begun = Service {
-        job_iteration: scene.service.job_iteration.saturating_add(1),
-        ..scene.service.clone()
+        job_iteration: context.service.job_iteration.saturating_add(1),
+        ..context.service.clone()
     };
-    let seen: Vec<_> = scene.slots.values().flatten().copied().collect();
-    if let Some(scene) = Scene::of(scene.view, &begun, &seen) {
-        slots::changed(&scene, next);
+    let seen: Vec<_> = context.slots.values().flatten().copied().collect();
+    if let Some(context) = ServiceContext::of(context.view, &begun, &seen) {
+        slots::reconcile(&context, next);
     }
 }
 

@@ -1,6 +1,6 @@
-//! Decides which slots a service has, and gives a task to those that lack one.
+//! Adds and removes the slots of a service, and fills empty ones with tasks.
 //!
-//! **Invariant**: a slot keeps its number for as long as the service needs it, whatever becomes of its tasks.
+//! **Invariant**: a slot keeps its number for as long as the service needs it, regardless of its tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,34 +8,34 @@ use api_compat::swarm::service_spec::Mode;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Availability, Node, NodeId, Slot, Task};
 
-use super::{Next, Scene, Seen, restarts};
+use super::{ObservedTask, Plan, ServiceContext, restarts};
 
-pub(super) fn changed(scene: &Scene<'_>, next: &mut Next) {
-    match scene.spec.mode {
-        Mode::Replicated { replicas } => replicated(scene, replicas, next),
+pub(super) fn reconcile(context: &ServiceContext<'_>, next: &mut Plan) {
+    match context.spec.mode {
+        Mode::Replicated { replicas } => replicated(context, replicas, next),
         Mode::ReplicatedJob {
             max_concurrent,
             total,
-        } => replicated_job(scene, max_concurrent, total, next),
-        Mode::Global | Mode::GlobalJob => global(scene, next),
+        } => replicated_job(context, max_concurrent, total, next),
+        Mode::Global | Mode::GlobalJob => global(context, next),
     }
 }
 
-fn replicated(scene: &Scene<'_>, replicas: u64, next: &mut Next) {
-    let is_kept = |tasks: &[Seen<'_>]| {
+fn replicated(context: &ServiceContext<'_>, replicas: u64, next: &mut Plan) {
+    let is_kept = |tasks: &[ObservedTask<'_>]| {
         tasks
             .iter()
             .any(|seen| seen.task.desired < TaskState::Remove)
     };
-    let kept = scene.slots.iter().filter(|(_, tasks)| is_kept(tasks));
+    let kept = context.slots.iter().filter(|(_, tasks)| is_kept(tasks));
     let kept: BTreeMap<_, _> = kept
         .map(|(slot, tasks)| (*slot, tasks.as_slice()))
         .collect();
     let has = kept.len() as u64;
     if has > replicas {
         let surplus = usize::try_from(has - replicas).unwrap_or(usize::MAX);
-        for slot in least_needed(&kept).into_iter().take(surplus) {
-            remove(&scene.slots[&slot], next);
+        for slot in scale_down_order(&kept).into_iter().take(surplus) {
+            remove(&context.slots[&slot], next);
         }
         return;
     }
@@ -44,11 +44,11 @@ fn replicated(scene: &Scene<'_>, replicas: u64, next: &mut Next) {
         .filter(|slot| !kept.contains_key(slot));
     let missing = usize::try_from(replicas - has).unwrap_or(usize::MAX);
     let slots: BTreeSet<_> = free.take(missing).chain(kept.keys().copied()).collect();
-    slots.into_iter().for_each(|slot| fill(scene, slot, next));
+    slots.into_iter().for_each(|slot| fill(context, slot, next));
 }
 
-/// The slots in the order in which a service gives them up: those that do not run first, then those on the fullest nodes.
-fn least_needed(kept: &BTreeMap<Slot, &[Seen<'_>]>) -> Vec<Slot> {
+/// Returns the slots in scale-down order: those that are not running, then those on the fullest nodes.
+fn scale_down_order(kept: &BTreeMap<Slot, &[ObservedTask<'_>]>) -> Vec<Slot> {
     let mut on_node: BTreeMap<Option<NodeId>, usize> = BTreeMap::new();
     let ranked = kept.iter().map(|(slot, tasks)| {
         let runs = tasks
@@ -65,83 +65,87 @@ fn least_needed(kept: &BTreeMap<Slot, &[Seen<'_>]>) -> Vec<Slot> {
     ranked.into_iter().rev().map(|(_, _, slot)| slot).collect()
 }
 
-/// Runs a job until so many of its slots have completed.
-fn replicated_job(scene: &Scene<'_>, at_once: u64, total: u64, next: &mut Next) {
+/// Runs a job until `total` slots have completed.
+fn replicated_job(context: &ServiceContext<'_>, at_once: u64, total: u64, next: &mut Plan) {
     let has_slot = |task: &Task| matches!(task.slot, Slot::Replica(number) if number <= total);
-    end_former_runs(scene, has_slot, next);
+    end_former_runs(context, has_slot, next);
     let mut slots: Vec<_> = (1..=total).map(Slot::Replica).collect();
-    slots.retain(|slot| !has_completed(scene, *slot));
-    let is_live = |slot: &Slot| scene.tasks_in(*slot).iter().any(Seen::is_live);
+    slots.retain(|slot| !has_completed(context, *slot));
+    let is_live = |slot: &Slot| context.tasks_in(*slot).iter().any(ObservedTask::is_live);
     let live = slots.iter().filter(|slot| is_live(slot)).count() as u64;
-    let room = usize::try_from(at_once.saturating_sub(live)).unwrap_or(usize::MAX);
+    let capacity = usize::try_from(at_once.saturating_sub(live)).unwrap_or(usize::MAX);
     slots.retain(|slot| !is_live(slot));
     let before = next.steps.len();
     for slot in slots {
-        if next.steps.len() - before < room {
-            fill(scene, slot, next);
+        if next.steps.len() - before < capacity {
+            fill(context, slot, next);
         }
     }
 }
 
-/// Has one task on each node that fits.
-fn global(scene: &Scene<'_>, next: &mut Next) {
-    if scene.spec.mode.is_job() {
-        end_former_runs(scene, |_| true, next);
+/// Maintains one task on each eligible node.
+fn global(context: &ServiceContext<'_>, next: &mut Plan) {
+    if context.spec.mode.is_job() {
+        end_former_runs(context, |_| true, next);
     }
-    for (slot, tasks) in &scene.slots {
+    for (slot, tasks) in &context.slots {
         let Slot::OnNode(id) = slot else {
             continue;
         };
-        let Some(node) = scene.view.cluster.node(*id) else {
+        let Some(node) = context.view.cluster.node(*id) else {
             remove(tasks, next);
             continue;
         };
-        if node.availability == Availability::Drain || !scene.fits(node) {
+        if node.availability == Availability::Drain || !context.fits(node) {
             let live = tasks.iter().filter(|seen| seen.is_live());
             live.for_each(|seen| next.want(seen.task.id, TaskState::Shutdown));
         }
     }
-    let nodes = scene.view.cluster.nodes();
-    let ready = nodes.filter(|node| node.is_ready() && node.takes_new_work() && scene.fits(node));
+    let nodes = context.view.cluster.nodes();
+    let ready = nodes.filter(|node| node.is_ready() && node.takes_new_work() && context.fits(node));
     for node in ready {
         let slot = Slot::OnNode(node.id);
-        if !(scene.spec.mode.is_job() && has_completed(scene, slot)) {
-            fill(scene, slot, next);
+        if !(context.spec.mode.is_job() && has_completed(context, slot)) {
+            fill(context, slot, next);
         }
     }
 }
 
-/// Gives a task to a slot that has none, if it gets one.
-fn fill(scene: &Scene<'_>, slot: Slot, next: &mut Next) {
-    let tasks = scene.tasks_in(slot);
-    if !tasks.iter().any(Seen::is_live) {
-        let step = restarts::next_in(scene, slot, tasks);
+/// Adds a task to an empty slot, if the restart policy allows it.
+fn fill(context: &ServiceContext<'_>, slot: Slot, next: &mut Plan) {
+    let tasks = context.tasks_in(slot);
+    if !tasks.iter().any(ObservedTask::is_live) {
+        let step = restarts::next_in(context, slot, tasks);
         step.into_iter().for_each(|step| next.step(step));
     }
 }
 
-fn has_completed(scene: &Scene<'_>, slot: Slot) -> bool {
-    let mut tasks = scene.tasks_in(slot).iter().map(|seen| seen.task);
-    tasks.any(|task| scene.is_current(task) && task.state == TaskState::Complete)
+fn has_completed(context: &ServiceContext<'_>, slot: Slot) -> bool {
+    let mut tasks = context.tasks_in(slot).iter().map(|seen| seen.task);
+    tasks.any(|task| context.is_current(task) && task.state == TaskState::Complete)
 }
 
-/// Ends what a former run of the job has left to do. What that run has done stays in the history of the slots that there still are.
-fn end_former_runs(scene: &Scene<'_>, has_slot: impl Fn(&Task) -> bool, next: &mut Next) {
-    let tasks = scene.slots.values().flatten();
+/// Removes the unfinished tasks of earlier runs. Finished tasks stay in the history of slots that still exist.
+fn end_former_runs(
+    context: &ServiceContext<'_>,
+    has_slot: impl Fn(&Task) -> bool,
+    next: &mut Plan,
+) {
+    let tasks = context.slots.values().flatten();
     let is_over = |task: &Task| task.has_ended() && has_slot(task);
-    let former = tasks.filter(|seen| !scene.is_current(seen.task) && !is_over(seen.task));
+    let former = tasks.filter(|seen| !context.is_current(seen.task) && !is_over(seen.task));
     remove(&former.copied().collect::<Vec<_>>(), next);
 }
 
-fn remove(tasks: &[Seen<'_>], next: &mut Next) {
+fn remove(tasks: &[ObservedTask<'_>], next: &mut Plan) {
     let tasks = tasks.iter().map(|seen| seen.task);
     let kept = tasks.filter(|task| task.desired < TaskState::Remove);
     kept.for_each(|task| next.want(task.id, TaskState::Remove));
 }
 
-impl<'a> Scene<'a> {
-    /// The tasks of a slot, oldest first.
-    pub(super) fn tasks_in(&self, slot: Slot) -> &[Seen<'a>] {
+impl<'a> ServiceContext<'a> {
+    /// Returns the tasks of a slot, oldest first.
+    pub(super) fn tasks_in(&self, slot: Slot) -> &[ObservedTask<'a>] {
         self.slots.get(&slot).map_or(&[], Vec::as_slice)
     }
 

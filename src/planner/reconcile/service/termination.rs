@@ -1,7 +1,7 @@
-//! Decides which tasks have ended, and how, from what is seen of their containers.
+//! Detects finished tasks and their outcomes from the observed containers.
 //!
-//! **Invariant**: silence is no end. A task ends when its engine says so, or once its node is lost. A task that its
-//! engine stopped in order to shut down has neither completed nor failed.
+//! **Invariant**: a task ends only when its engine reports it or its node is lost, not when the node is merely
+//! unreachable. A task stopped by an engine shutdown has neither completed nor failed.
 
 use std::time::Duration;
 
@@ -9,19 +9,19 @@ use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{RequestId, Task};
 use flotilla_state::{SAFE_MOVES, TaskStep};
 
-use super::{Next, Scene, Seen, after, failover, update};
+use super::{ObservedTask, Plan, ServiceContext, after, failover, update};
 use crate::reconcile::Progress;
 use crate::view::{ExitCause, Sight, View};
 
-/// An end: the state, what went wrong, and the exit code.
-type End = (TaskState, Option<String>, Option<i32>);
+/// A task's final state, error and exit code.
+type Outcome = (TaskState, Option<String>, Option<i32>);
 
-pub(super) fn noticed(
+pub(super) fn detect(
     view: &View<'_>,
     progress: &Progress<'_>,
-    scene: Option<&Scene<'_>>,
-    seen: &[Seen<'_>],
-    next: &mut Next,
+    context: Option<&ServiceContext<'_>>,
+    seen: &[ObservedTask<'_>],
+    next: &mut Plan,
 ) {
     for seen in seen.iter().filter(|seen| !seen.task.has_ended()) {
         let task = seen.task;
@@ -33,10 +33,10 @@ pub(super) fn noticed(
         }
         let is_kept = seen.sight == Sight::Lost
             && task.is_wanted()
-            && scene.is_some_and(|scene| failover::keeps(scene, task));
+            && context.is_some_and(|context| failover::keeps(context, task));
         let end = end(view, seen).filter(|_| !is_busy && !is_kept);
-        if let (Some(scene), Some((TaskState::Complete, ..))) = (scene, &end) {
-            failover::cancel_after_completion(scene, task, next);
+        if let (Some(context), Some((TaskState::Complete, ..))) = (context, &end) {
+            failover::cancel_after_completion(context, task, next);
         }
         match end {
             Some((state, error, exit_code)) => next.step(TaskStep::Ended {
@@ -47,40 +47,46 @@ pub(super) fn noticed(
                 still_runs: seen.sight.is_up(),
                 is_observed: is_observed(view, seen),
                 fails_update: state != TaskState::Shutdown
-                    && scene.is_some_and(|scene| update::is_failed_by(scene, task)),
+                    && context.is_some_and(|context| update::is_failed_by(context, task)),
             }),
             None => {
-                let rest = task.node.and_then(|node| view.lost_in(node));
-                let rest = rest.filter(|rest| *rest > Duration::ZERO);
-                rest.into_iter().for_each(|rest| next.look_again_in(rest));
+                let remaining = task.node.and_then(|node| view.lost_in(node));
+                let remaining = remaining.filter(|remaining| *remaining > Duration::ZERO);
+                remaining
+                    .into_iter()
+                    .for_each(|remaining| next.requeue_in(remaining));
             }
         }
     }
 }
 
 /// Returns true if the task's engine shows that its container has run. A node that returns is marked ready only later.
-fn is_observed(view: &View<'_>, seen: &Seen<'_>) -> bool {
+fn is_observed(view: &View<'_>, seen: &ObservedTask<'_>) -> bool {
     let has_run = seen.sight.is_up() || matches!(seen.sight, Sight::Ended(_));
     has_run && view.cluster.feature_level() >= SAFE_MOVES
 }
 
-/// The requests of ended tasks whose nodes were lost before their containers stopped. These are removed before the nodes take
-/// work again, so that their slots need not wait for them.
-pub(super) fn abandoned(view: &View<'_>, seen: &[Seen<'_>], next: &mut Next) -> Vec<RequestId> {
-    let is_kept = |seen: &&Seen<'_>| seen.task.desired != TaskState::Remove;
+/// Returns the requests of ended tasks whose nodes were lost before their containers stopped. These are removed before
+/// the nodes take work again, so that their slots need not wait for them.
+pub(super) fn abandoned(
+    view: &View<'_>,
+    seen: &[ObservedTask<'_>],
+    next: &mut Plan,
+) -> Vec<RequestId> {
+    let is_kept = |seen: &&ObservedTask<'_>| seen.task.desired != TaskState::Remove;
     let mut abandoned = Vec::new();
     for seen in seen.iter().filter(is_kept).filter(|seen| seen.may_linger()) {
-        let rest = seen.task.node.and_then(|node| view.lost_in(node));
+        let remaining = seen.task.node.and_then(|node| view.lost_in(node));
         if seen.sight == Sight::Lost {
             abandoned.extend(seen.task.request);
-        } else if let Some(rest) = rest.filter(|rest| !rest.is_zero()) {
-            next.look_again_in(rest);
+        } else if let Some(remaining) = remaining.filter(|remaining| !remaining.is_zero()) {
+            next.requeue_in(remaining);
         }
     }
     abandoned
 }
 
-fn end(view: &View<'_>, seen: &Seen<'_>) -> Option<End> {
+fn end(view: &View<'_>, seen: &ObservedTask<'_>) -> Option<Outcome> {
     let task = seen.task;
     let node = || {
         task.node
@@ -91,7 +97,7 @@ fn end(view: &View<'_>, seen: &Seen<'_>) -> Option<End> {
         placement.is_some_and(|placement| view.still_serves(placement))
     };
     // A successor may be waiting for this task to stop, so a node that is down but not lost is not enough.
-    let is_given_up = || {
+    let is_abandoned = || {
         let is_gone = |node| match task.desired == TaskState::Remove {
             true => view.cluster.is_down(node),
             false => view.lost_in(node) == Some(Duration::ZERO) && !still_serves(),
@@ -110,7 +116,7 @@ fn end(view: &View<'_>, seen: &Seen<'_>) -> Option<End> {
         }
         (Sight::Ended(code), false) => stopped(code),
         // Its container is removed once the node is back.
-        (Sight::Unseen, false) if is_given_up() => stopped(None),
+        (Sight::Unseen, false) if is_abandoned() => stopped(None),
         (Sight::Ended(Some(code)), true) => match view.exit_cause(view.container_of_task(task)?) {
             ExitCause::Own if code == 0 => Some((TaskState::Complete, None, Some(0))),
             ExitCause::Own => failed(format!("task: non-zero exit ({code})"), Some(code)),
@@ -139,7 +145,7 @@ fn end(view: &View<'_>, seen: &Seen<'_>) -> Option<End> {
     }
 }
 
-/// Returns true if the task ended so soon after its start that its spec may be why.
+/// Returns true if the task ended within the monitor period, so that its spec may be the cause.
 pub(super) fn is_early(task: &Task, now: jiff::Timestamp, monitor: Duration) -> bool {
     task.ran_at
         .is_none_or(|ran_at| now <= after(ran_at, monitor))

@@ -1,7 +1,6 @@
-//! Explains a decision in numbers and words, for users who ask why a container is on its node, or where a new one
-//! would go.
+//! Explains why a container is on its node, or where a new one would go.
 //!
-//! **Invariant**: the explanation agrees with [`place`](crate::scheduler::place). A test compares the two.
+//! **Invariant**: the explanation agrees with [`place`]. A test compares the two.
 
 use flotilla_model::generic::Left;
 use flotilla_model::{NodeName, Resources, Strategy};
@@ -12,8 +11,8 @@ use crate::scheduler::{
     incompatible, passes, place, standing,
 };
 
-/// Limit for the number of fitting nodes that are shown.
-const SHOWN: usize = 16;
+/// Maximum number of fitting nodes that are shown.
+const MAX_SHOWN: usize = 16;
 
 /// A decision with its reasons.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,13 +34,13 @@ pub struct Decision {
 pub struct Standing {
     /// The node.
     pub node: NodeName,
-    /// The node's last probe went unanswered.
+    /// The node's last probe failed.
     pub suspect: bool,
-    /// The node was lost more than once lately.
+    /// The node was lost more than once recently.
     pub unsteady: bool,
-    /// The number of soft wishes that the node does not meet.
+    /// The number of preferences that the node does not meet.
     pub broken: usize,
-    /// The share of the node that would be left after placing, in thousandths: of CPU or memory, whichever is
+    /// The share of the node that would be left after placement, in thousandths: of CPU or memory, whichever is
     /// scarcer.
     pub left_per_mille: u64,
     /// The CPU and memory that were free before.
@@ -73,10 +72,10 @@ pub fn explain(
         .collect();
     let fit = fits.len();
     let best_first = |(standing, _): &(_, _)| std::cmp::Reverse(*standing);
-    if fit > SHOWN {
+    if fit > MAX_SHOWN {
         // The other nodes are not shown, so they need no order.
-        fits.select_nth_unstable_by_key(SHOWN, best_first);
-        fits.truncate(SHOWN);
+        fits.select_nth_unstable_by_key(MAX_SHOWN, best_first);
+        fits.truncate(MAX_SHOWN);
     }
     fits.sort_unstable_by_key(best_first);
     let best = fits.into_iter();
@@ -92,7 +91,7 @@ pub fn explain(
 }
 
 impl Decision {
-    /// The reasons why the other nodes do not fit, one sentence per reason.
+    /// Returns the reasons why the other nodes do not fit, one sentence per reason.
     pub fn why_not(&self) -> Vec<String> {
         Grouped(&self.unfit).sentences()
     }
@@ -105,10 +104,10 @@ fn shown(request: &Request, candidate: &Candidate) -> Standing {
         unsteady: candidate.unsteady,
         broken: broken(request, candidate),
         left_per_mille: {
-            let brief = NodeSummary::of(candidate);
+            let summary = NodeSummary::of(candidate);
             let left = match request.strategy {
-                Strategy::Spread => spread::left(request, &brief),
-                Strategy::Binpack | Strategy::Random => brief.left(request.claim),
+                Strategy::Spread => spread::left(request, &summary),
+                Strategy::Binpack | Strategy::Random => summary.left(request.claim),
             };
             strategies::share(left, candidate.capacity) / (strategies::WHOLE / 1000)
         },

@@ -1,8 +1,8 @@
-//! Dry runs: shows where containers would go, and which containers could no longer run if a node was lost.
+//! Dry runs: shows where containers would go, and which could no longer run if a node were lost.
 //!
-//! The same scheduler answers, with the same numbers as for a real create.
+//! A dry run uses the same scheduler and inputs as a real create.
 //!
-//! **Invariant**: a dry run commits nothing and asks no engine.
+//! **Invariant**: a dry run commits nothing and contacts no engine.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,11 +10,11 @@ use flotilla_model::admin_api::{self, Plan};
 use flotilla_model::generic::Wishes;
 use flotilla_model::{NodeId, PublishedPort, Resources, VolumeKind};
 
-use super::report::told;
+use super::report::to_report;
 use crate::scheduler::affinities::PendingContainer;
-use crate::scheduler::headroom::{HeadroomDryRun, TRIED};
+use crate::scheduler::headroom::{HeadroomDryRun, MAX_ATTEMPTS};
 use crate::scheduler::placement::relax;
-use crate::scheduler::rescheduling::{NodeLossPlan, Workload, one_host};
+use crate::scheduler::rescheduling::{NodeLossPlan, Workload, single_host_networks};
 use crate::scheduler::{
     Candidate, Chosen, CreateOrder, Decision, Ledger, Pin, Random, Refusal, Request, Scheduler,
     TakenPort, Unplaceable, explain,
@@ -33,8 +33,8 @@ pub(crate) struct Added {
 pub(crate) type AddedByNode = BTreeMap<NodeId, Added>;
 
 impl Scheduler {
-    /// Plans the nodes of `count` containers like this one, and then the loss of the node `lose`. `image` is the
-    /// image that the order's reference means.
+    /// Plans `count` identical containers, and then the loss of the node in `lose`. `image` is the order's resolved
+    /// image.
     pub fn plan(
         &mut self,
         view: &View<'_>,
@@ -53,10 +53,10 @@ impl Scheduler {
                 image,
             };
             let request = self.plan_creates(view, &creates, random, &mut added, &mut plan)?;
-            let there = lose.and_then(|lose| Some((lose.node, added.remove(&lose.node)?)));
-            if let Some((node, there)) = there {
+            let on_node = lose.and_then(|lose| Some((lose.node, added.remove(&lose.node)?)));
+            if let Some((node, on_node)) = on_node {
                 let one = || planned_workload(view, order, node, request.clone());
-                planned.extend((0..there.containers).map(|_| one()));
+                planned.extend((0..on_node.containers).map(|_| one()));
             }
         }
         if let Some(lose) = lose {
@@ -92,7 +92,7 @@ impl Scheduler {
         for number in 0..creates.count {
             request.seed = random.seed(request.strategy).rotate_left(number);
             let one = Planned::with_headroom(order, &request, &colocation, &ledger, &mut headroom);
-            plan.decision = Some(one.told(view, order, name));
+            plan.decision = Some(one.to_report(view, order, name));
             let Some(chosen) = one.chosen() else {
                 break;
             };
@@ -104,7 +104,7 @@ impl Scheduler {
             let pending = PendingContainer::new(order.wanted, name, chosen.node);
             let affinities = order.policies.affinities.iter();
             for (near, affinity) in request.affinities.iter_mut().zip(affinities) {
-                if pending.is_meant_by(affinity) {
+                if pending.matches_affinity(affinity) {
                     near.nodes.insert(chosen.node);
                 }
             }
@@ -128,7 +128,7 @@ struct PlannedCreates<'a> {
     image: Option<&'a Image>,
 }
 
-/// A planned container, as a workload that would have to leave its node again.
+/// Returns a planned container, as a workload that would have to leave its node again.
 fn planned_workload(
     view: &View<'_>,
     order: &CreateOrder<'_>,
@@ -153,7 +153,7 @@ fn planned_workload(
         is_job: false,
         follows: None,
         is_removed_at_exit: false,
-        networks: one_host(view, view.joins(order.wanted).ids()),
+        networks: single_host_networks(view, view.joins(order.wanted).ids()),
         volumes: BTreeSet::new(),
         needs: Vec::new(),
         stays: None,
@@ -161,7 +161,7 @@ fn planned_workload(
     }
 }
 
-/// The volumes that no node has yet. They tie all further containers to the node of the first one.
+/// Returns the volumes that no node has yet. They tie all further containers to the node of the first one.
 fn volumes_with_first(view: &View<'_>, order: &CreateOrder<'_>, first: &Chosen) -> Vec<Pin> {
     let volumes = view.new_volumes(order.wanted, first.node).into_iter();
     let bound = volumes.filter(|new| new.spec.kind() == VolumeKind::OneNode);
@@ -169,7 +169,7 @@ fn volumes_with_first(view: &View<'_>, order: &CreateOrder<'_>, first: &Chosen) 
     pins.collect()
 }
 
-/// The networks that no node has yet. They tie all further containers to the node of the first one.
+/// Returns the networks that no node has yet. They tie all further containers to the node of the first one.
 fn networks_with_first(view: &View<'_>, joins: &Joins, first: &Chosen) -> Vec<Pin> {
     let networks = joins.ids().into_iter();
     let networks = networks.filter_map(|id| view.cluster.network(id));
@@ -198,8 +198,7 @@ struct Planned {
 }
 
 impl Planned {
-    /// Chooses a node as a create does. If the settings ask for it, the cluster must still survive the loss of any
-    /// node.
+    /// Chooses a node as a create does, including the N+1 check if it is enabled.
     fn with_headroom(
         order: &CreateOrder<'_>,
         request: &Request,
@@ -207,10 +206,10 @@ impl Planned {
         nodes: &Ledger,
         headroom: &mut Option<HeadroomDryRun<'_>>,
     ) -> Self {
-        let mut left_out = BTreeSet::new();
+        let mut excluded = BTreeSet::new();
         let mut refused = None;
-        while left_out.len() < TRIED {
-            let mut one = Self::chosen_among(&nodes.without(&left_out), request, colocation);
+        while excluded.len() < MAX_ATTEMPTS {
+            let mut one = Self::chosen_among(&nodes.without(&excluded), request, colocation);
             let Some(chosen) = one.chosen() else {
                 break;
             };
@@ -223,7 +222,7 @@ impl Planned {
                 }
                 Err(why) => refused = refused.or(Some(why)),
             }
-            left_out.insert(node);
+            excluded.insert(node);
         }
         // The explanation covers all nodes, including those that were left out.
         let all = Self::chosen_among(nodes, request, colocation);
@@ -242,7 +241,7 @@ impl Planned {
                 break;
             }
         }
-        let (request, outcome, relaxed) = last.expect("something is asked for");
+        let (request, outcome, relaxed) = last.expect("relax returns at least one request");
         Self {
             decision: explain(outcome, &request, nodes.nodes()),
             request,
@@ -257,9 +256,14 @@ impl Planned {
         chosen.filter(|_| self.refused.is_none())
     }
 
-    fn told(&self, view: &View<'_>, order: &CreateOrder<'_>, name: &str) -> admin_api::Decision {
+    fn to_report(
+        &self,
+        view: &View<'_>,
+        order: &CreateOrder<'_>,
+        name: &str,
+    ) -> admin_api::Decision {
         let relaxed = self.relaxed.as_ref();
-        let mut told = told(
+        let mut to_report = to_report(
             order,
             name,
             &self.request,
@@ -268,10 +272,10 @@ impl Planned {
             view.now,
         );
         if let Some(why) = &self.refused {
-            told.node = None;
-            told.refusal = Some(why.to_string());
+            to_report.node = None;
+            to_report.refusal = Some(why.to_string());
         }
-        told
+        to_report
     }
 }
 
@@ -306,7 +310,7 @@ impl Added {
     }
 }
 
-/// The container's name in a plan.
+/// Returns the container's name in a plan.
 fn planned_name<'a>(order: &'a CreateOrder<'_>) -> &'a str {
     order.name.as_deref().unwrap_or("(planned)")
 }

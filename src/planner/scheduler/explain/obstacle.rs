@@ -1,4 +1,4 @@
-//! What keeps a container from all nodes, and what a person can do about it on each.
+//! Describes why no node fits a container, and suggests a remedy for each node.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,17 +7,17 @@ use flotilla_model::Shortfall;
 
 use crate::scheduler::{Grouped, Incompatible, Reason};
 
-/// The reason why something gets no node.
+/// The reason why a workload cannot be placed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Obstacle {
-    /// All of it, in the words of a refused create.
+    /// The full message, as returned for a refused create.
     pub why: String,
-    /// The same for each node. Empty if the nodes are not the reason.
+    /// The reason for each node. Empty if the cause is not specific to nodes.
     pub nodes: Arc<[Incompatible]>,
 }
 
 impl Incompatible {
-    /// What would get a container past the filter that this node has failed.
+    /// Suggests how to pass the filter that this node failed.
     pub fn remedy(&self) -> String {
         let node = &self.node;
         match &self.reason {
@@ -35,7 +35,7 @@ impl Incompatible {
             Reason::Feature { .. } => "upgrade its Docker Engine".to_owned(),
             Reason::Pinned { why } => format!("do without {why}"),
             Reason::Port { by, .. } => format!("publish another port, or stop {by}"),
-            Reason::Lacks(short) => more_room(short),
+            Reason::Lacks(short) => capacity_remedy(short),
             Reason::Scarce(scarcity) => {
                 format!("ask for less {}, or add some there", scarcity.name)
             }
@@ -50,7 +50,7 @@ impl fmt::Display for Incompatible {
     }
 }
 
-fn more_room(
+fn capacity_remedy(
     &Shortfall {
         kind,
         need,

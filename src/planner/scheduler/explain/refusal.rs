@@ -10,7 +10,7 @@ use flotilla_model::{NO_NODES, NodeName, Platform, PublishedPort, Shortfall};
 /// The reason why a container cannot be placed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Refusal {
-    /// No ready node has the image, and nothing else is in the way. The client can pull it and try again.
+    /// A missing image is the only obstacle. The client can pull it and retry.
     NoImage {
         /// The image, as the user wrote it.
         image: String,
@@ -51,8 +51,8 @@ impl Refusal {
         })
     }
 
-    /// The nodes that fail only because of a port, with the containers that hold it. `None` if there are no such
-    /// nodes.
+    /// Returns the nodes that fail only because of a port, with the containers that hold it. Returns `None` if there
+    /// are no such nodes.
     pub fn ports_taken(&self) -> Option<String> {
         let Self::NoNodeFits(unfit) = self else {
             return None;
@@ -101,7 +101,7 @@ pub enum Reason {
         constraint: String,
         /// The key of the constraint.
         key: String,
-        /// The node's value for the key, or `None` if the node's name says it all.
+        /// The node's value for the key, or `None` if the key is the node's name.
         value: Option<String>,
     },
     /// The node does not meet an affinity.
@@ -191,7 +191,7 @@ impl fmt::Display for Refusal {
 pub struct Grouped<'a>(pub &'a [Incompatible]);
 
 impl Grouped<'_> {
-    /// The sentences, in the order of their first nodes.
+    /// Returns the sentences, in the order of their first nodes.
     pub fn sentences(&self) -> Vec<String> {
         self.groups()
             .iter()
@@ -225,11 +225,11 @@ struct Sentence<'a>(&'a [&'a Incompatible]);
 
 impl fmt::Display for Sentence<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        say(f, self.0)
+        write_group(f, self.0)
     }
 }
 
-fn say(f: &mut fmt::Formatter<'_>, group: &[&Incompatible]) -> fmt::Result {
+fn write_group(f: &mut fmt::Formatter<'_>, group: &[&Incompatible]) -> fmt::Result {
     let names: Vec<_> = group.iter().map(|unfit| unfit.node.as_str()).collect();
     f.write_str(&names.join(", "))?;
     let many = group.len() > 1;
@@ -311,7 +311,7 @@ fn say(f: &mut fmt::Formatter<'_>, group: &[&Incompatible]) -> fmt::Result {
     }
 }
 
-/// The free amounts on the nodes, in the order of the nodes.
+/// Returns the free amounts on the nodes, in the order of the nodes.
 fn amounts(group: &[&Incompatible]) -> String {
     let amount = |unfit: &&Incompatible| {
         if let Reason::Scarce(scarcity) = &unfit.reason {
@@ -329,7 +329,7 @@ fn amounts(group: &[&Incompatible]) -> String {
         .join(", ")
 }
 
-/// The nodes' values for a constraint, in the order of the nodes. Has one entry if all values are equal.
+/// Returns the nodes' values for a constraint, in the order of the nodes. Has one entry if all values are equal.
 fn values<'a>(group: &[&'a Incompatible]) -> Vec<&'a str> {
     let value = |unfit: &&'a Incompatible| {
         let Reason::Constraint { value, .. } = &unfit.reason else {
@@ -344,7 +344,7 @@ fn values<'a>(group: &[&'a Incompatible]) -> Vec<&'a str> {
     values
 }
 
-/// The containers that hold a port, without repetition.
+/// Returns the containers that hold a port, deduplicated.
 fn holders(group: &[&Incompatible]) -> String {
     let mut names = BTreeSet::new();
     for unfit in group {

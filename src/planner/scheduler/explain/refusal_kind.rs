@@ -1,12 +1,12 @@
-//! Names the reason for a refusal in one word, so that refusals can be counted.
+//! Classifies refusals for metrics.
 //!
-//! **Invariant**: the word is one of [`REFUSAL_KINDS`], whatever a client has asked for.
+//! **Invariant**: the kind is always one of [`REFUSAL_KINDS`], regardless of the request.
 
 use flotilla_model::resources::Kind;
 
 use crate::scheduler::{Reason, Refusal, Unplaceable};
 
-/// All words. A node that fails for a later one came closer to taking the container.
+/// All kinds. A node rejected for a later kind came closer to fitting.
 pub const REFUSAL_KINDS: [&str; 13] = [
     "conflict",
     "unavailable",
@@ -24,7 +24,7 @@ pub const REFUSAL_KINDS: [&str; 13] = [
 ];
 
 impl Unplaceable {
-    /// The obstacle on the node that came closest.
+    /// Returns the obstacle on the node that came closest.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Ambiguous(_) | Self::Conflict(_) => "conflict",

@@ -1,4 +1,4 @@
-//! Translates decisions into the types of Flotilla's own API.
+//! Converts decisions to admin API types.
 
 use flotilla_model::admin_api;
 use jiff::Timestamp;
@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use crate::scheduler::{CreateOrder, Decision, Refusal, Request, Standing};
 
 /// Translates a decision. `relaxed` is the refusal that the request got with its host ports.
-pub(crate) fn told(
+pub(crate) fn to_report(
     order: &CreateOrder<'_>,
     name: &str,
     request: &Request,

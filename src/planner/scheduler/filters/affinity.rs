@@ -18,7 +18,7 @@ pub(crate) fn reason(request: &Request, candidate: &Candidate) -> Option<Reason>
     })
 }
 
-/// The number of soft affinities that the node does not meet.
+/// Returns the number of soft affinities that the node does not meet.
 pub(crate) fn broken(request: &Request, candidate: &Candidate) -> usize {
     let soft = request.affinities.iter().filter(|near| near.soft);
     soft.filter(|near| !is_met(near, candidate)).count()

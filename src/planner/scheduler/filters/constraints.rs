@@ -19,13 +19,13 @@ pub(crate) fn reason(request: &Request, candidate: &Candidate) -> Option<Reason>
     })
 }
 
-/// The first hard constraint that the node does not meet.
+/// Returns the first hard constraint that the node does not meet.
 fn unmet<'a>(request: &'a Request, candidate: &Candidate) -> Option<&'a Constraint> {
     let mut hard = request.constraints.iter().filter(|one| !one.is_soft());
     hard.find(|constraint| !holds(constraint, candidate))
 }
 
-/// The number of soft constraints that the node does not meet.
+/// Returns the number of soft constraints that the node does not meet.
 pub(crate) fn broken(request: &Request, candidate: &Candidate) -> usize {
     let soft = request.constraints.iter().filter(|one| one.is_soft());
     soft.filter(|constraint| !holds(constraint, candidate))
@@ -42,7 +42,7 @@ fn holds(constraint: &Constraint, candidate: &Candidate) -> bool {
     constraint.allows(&values)
 }
 
-/// The node's label that the key names. `None` if it names something else, or the node has no such label.
+/// Returns the node's label that the key names, or `None` if it names something else, or the node has no such label.
 pub(crate) fn label<'a>(key: &Key, candidate: &'a Candidate) -> Option<&'a String> {
     let traits = &candidate.traits;
     match key {
@@ -59,14 +59,14 @@ pub(crate) fn label<'a>(key: &Key, candidate: &'a Candidate) -> Option<&'a Strin
     }
 }
 
-/// The value under this name: from the node's labels, else the engine's labels, else the engine's own report.
+/// Returns the value under this name: from the node's labels, else the engine's labels, else the engine's own report.
 fn labelled<'a>(name: &str, candidate: &'a Candidate) -> Option<&'a String> {
     let traits = &candidate.traits;
     let labels = [&traits.node_labels, &traits.engine_labels, &traits.says];
     labels.into_iter().find_map(|labels| labels.get(name))
 }
 
-/// The node's values for a key. Empty if the node has none.
+/// Returns the node's values for a key. Empty if the node has none.
 fn values<'a>(key: &Key, candidate: &'a Candidate) -> Vec<Cow<'a, str>> {
     let traits = &candidate.traits;
     let one = |value: Option<&'a String>| {
@@ -96,7 +96,7 @@ fn values<'a>(key: &Key, candidate: &'a Candidate) -> Vec<Cow<'a, str>> {
     }
 }
 
-/// The value that [`labelled`] finds, or else the node's platform.
+/// Returns the value that [`labelled`] finds, or else the node's platform.
 fn bare<'a>(name: &str, candidate: &'a Candidate) -> Vec<Cow<'a, str>> {
     if let Some(value) = labelled(name, candidate) {
         return vec![value.as_str().into()];
@@ -112,7 +112,7 @@ fn bare<'a>(name: &str, candidate: &'a Candidate) -> Vec<Cow<'a, str>> {
     }
 }
 
-/// The architecture under all of its names.
+/// Returns the architecture under all of its names.
 fn arch(candidate: &Candidate) -> Vec<Cow<'_, str>> {
     let Some(platform) = &candidate.platform else {
         return Vec::new();
@@ -127,7 +127,7 @@ fn arch(candidate: &Candidate) -> Vec<Cow<'_, str>> {
     arch.map(Cow::from).collect()
 }
 
-/// The value for a refusal, or `None` if the refusal names the node anyway.
+/// Returns the value for a refusal, or `None` if the refusal names the node anyway.
 fn shown(key: &Key, candidate: &Candidate) -> Option<String> {
     if *key == Key::Node {
         return None;

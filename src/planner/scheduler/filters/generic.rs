@@ -1,8 +1,8 @@
 //! Generic resources: the node must have enough of them free, such as a number of GPUs, or all of them if the request
-//! asks for all.
+//! requests all.
 //!
-//! The caller has removed the resources that no node reports, so a node that does not report one of the others has
-//! none of it.
+//! The caller has removed the resources that no node reports, so a node that does not report one of the others has none
+//! of it.
 
 use crate::scheduler::{Candidate, Reason, Request};
 

@@ -1,4 +1,4 @@
-//! Platforms: the node must run programs of the platform that the user asked for.
+//! Platforms: the node must run programs of the platform that the user requested.
 
 use crate::scheduler::{Candidate, Reason, Request};
 

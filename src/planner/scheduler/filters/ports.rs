@@ -1,4 +1,4 @@
-//! Ports: the host ports that the user asked for must be free on the node.
+//! Ports: the host ports that the user requested must be free on the node.
 
 use flotilla_model::PublishedPort;
 

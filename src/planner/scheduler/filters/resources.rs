@@ -1,5 +1,5 @@
-//! CPU and memory: the node must have enough free. A container that asks for none fits anywhere. A container that
-//! asks for more than the machine has does not fit, even on an overcommitted node.
+//! CPU and memory: the node must have enough free. A container that requests none fits anywhere. A container that
+//! requests more than the machine has does not fit, even on an overcommitted node.
 
 use crate::scheduler::{Candidate, Reason, Request};
 

@@ -1,11 +1,10 @@
-//! N+1: makes sure that the cluster could lose any node. If a create, start or update would break that, the manager
-//! warns about it or refuses it, as the settings say.
+//! The N+1 check: the cluster must survive the loss of any one node. A create, start or update that would violate this
+//! causes a warning or a refusal, depending on the policy.
 //!
-//! All containers count that hold resources and are not tied to their node by a volume, even if the cluster would not
-//! restart them elsewhere by itself. Only their resources are compared: constraints and the like may rule out more
-//! nodes.
+//! The check covers every container that holds resources and is not pinned by a volume, even if it would not be
+//! rescheduled automatically. It compares only resources; constraints may exclude further nodes.
 //!
-//! **Invariant**: the check includes the new container and runs before the choice is committed.
+//! **Invariant**: the check includes the new container and runs before the placement is committed.
 
 pub(crate) mod survival;
 
@@ -23,43 +22,43 @@ use crate::view::{Image, View};
 #[derive(Clone)]
 struct AddedLoad {
     node: NodeId,
-    /// The amount that its node would have less.
+    /// The additional load on its node.
     more: Load,
     /// The amount that would have to move if its node was lost. `None` if the container is tied to the node.
     moves: Option<Load>,
-    /// The existing placement that this is about. Its current resources do not count.
+    /// The placement being changed or replaced, whose current resources are ignored.
     instead_of: Option<RequestId>,
 }
 
-/// Limit for the nodes that are tried before a create is refused. Each try looks at all plans.
-pub(super) const TRIED: usize = 8;
+/// Maximum number of nodes tried before a create is refused. Each attempt checks all plans.
+pub(super) const MAX_ATTEMPTS: usize = 8;
 /// The name that messages use for the new container.
-const THIS_ONE: &str = "this container";
-/// Limit for the containers that a message names.
-const NAMED: usize = 3;
+const NEW_CONTAINER: &str = "this container";
+/// Maximum number of containers named in a message.
+const MAX_NAMES: usize = 3;
 
 impl Scheduler {
-    /// Chooses a node so that the cluster could still lose any node, if the settings ask for that. If the best node
-    /// does not allow it, tries the next best ones. Returns a warning if there is one.
+    /// Chooses a node that passes the N+1 check, if it is enabled, trying the next best nodes as needed. May return a
+    /// warning.
     pub fn place_with_headroom(
         &mut self,
         view: &View<'_>,
         order: &CreateOrder<'_>,
         image: Option<&Image>,
-        not_on: &BTreeSet<NodeId>,
+        excluded_nodes: &BTreeSet<NodeId>,
         named: (RequestId, &str),
         random: &Random<'_>,
     ) -> Result<(Choice, Option<String>), Unplaceable> {
-        let choice = self.place(view, order, image, not_on, Some(named), random)?;
+        let choice = self.place(view, order, image, excluded_nodes, Some(named), random)?;
         let why = match self.survives_create(view, order, choice.node) {
             Ok(warning) => return Ok((choice, warning)),
             Err(why) => why,
         };
-        let mut left_out = not_on.clone();
+        let mut excluded = excluded_nodes.clone();
         let mut tried = choice.node;
-        for _ in 1..TRIED {
-            left_out.insert(tried);
-            let Ok(next) = self.place(view, order, image, &left_out, Some(named), random) else {
+        for _ in 1..MAX_ATTEMPTS {
+            excluded.insert(tried);
+            let Ok(next) = self.place(view, order, image, &excluded, Some(named), random) else {
                 break;
             };
             if let Ok(warning) = self.survives_create(view, order, next.node) {
@@ -68,13 +67,13 @@ impl Scheduler {
             tried = next.node;
         }
         // The remembered decision shows all nodes, including those that were tried.
-        drop(self.place(view, order, image, not_on, Some(named), random));
+        drop(self.place(view, order, image, excluded_nodes, Some(named), random));
         self.recent.refuse(named.0, why.to_string());
         Err(why)
     }
 
-    /// Chooses a node with which the cluster can still lose any node, whatever the settings say. `attempts` has the nodes to
-    /// leave out, attempt by attempt.
+    /// Chooses a node that passes the N+1 check, regardless of the policy. `attempts` lists the nodes to exclude in
+    /// each attempt.
     pub(super) fn place_safely(
         &mut self,
         view: &View<'_>,
@@ -85,10 +84,16 @@ impl Scheduler {
         random: &Random<'_>,
     ) -> Option<Choice> {
         let mut tried: BTreeSet<NodeId> = BTreeSet::new();
-        for not_on in attempts {
-            while tried.len() < TRIED
-                && let Ok(choice) =
-                    self.place(view, order, image, &(not_on | &tried), Some(named), random)
+        for excluded_nodes in attempts {
+            while tried.len() < MAX_ATTEMPTS
+                && let Ok(choice) = self.place(
+                    view,
+                    order,
+                    image,
+                    &(excluded_nodes | &tried),
+                    Some(named),
+                    random,
+                )
             {
                 let mut headroom = FailoverHeadroom::new(view);
                 headroom.add(view.load_added_by(order, choice.node));
@@ -101,7 +106,7 @@ impl Scheduler {
         None
     }
 
-    /// The nodes that the cluster could not lose.
+    /// Returns the nodes whose loss the cluster would not survive.
     pub(super) fn at_risk(&mut self, view: &View<'_>) -> Vec<NodeId> {
         FailoverHeadroom::new(view).at_risk(&mut self.survival)
     }
@@ -123,7 +128,7 @@ impl Scheduler {
         if view.policy().survive_node_loss == SurviveNodeLoss::Off {
             return Ok(None);
         }
-        self.weigh(view, view.load_added_by(order, node))
+        self.check_load(view, view.load_added_by(order, node))
     }
 
     /// Checks an update or a new start of a container with these resources. Returns a warning if there is one.
@@ -155,10 +160,14 @@ impl Scheduler {
             moves: view.pinned_by(placement).is_none().then_some(whole),
             instead_of: Some(placement.request),
         };
-        self.weigh(view, added)
+        self.check_load(view, added)
     }
 
-    fn weigh(&mut self, view: &View<'_>, added: AddedLoad) -> Result<Option<String>, Unplaceable> {
+    fn check_load(
+        &mut self,
+        view: &View<'_>,
+        added: AddedLoad,
+    ) -> Result<Option<String>, Unplaceable> {
         if added.more.is_empty() {
             return Ok(None);
         }
@@ -166,10 +175,10 @@ impl Scheduler {
         let mut headroom = FailoverHeadroom::new(view);
         headroom.add(added);
         let at_risk = headroom.at_risk(&mut self.survival);
-        judged(view, headroom.warning(node, &at_risk))
+        enforce_policy(view, headroom.warning(node, &at_risk))
     }
 
-    /// Returns the N+1 check for a dry run, or `None` if the settings do not ask for it.
+    /// Returns the N+1 check for a dry run, or `None` if it is disabled.
     pub(super) fn headroom_dry_run<'a>(&self, view: &'a View<'a>) -> Option<HeadroomDryRun<'a>> {
         if view.policy().survive_node_loss == SurviveNodeLoss::Off {
             return None;
@@ -181,8 +190,8 @@ impl Scheduler {
     }
 }
 
-/// Turns a warning into a refusal if the settings say so.
-fn judged(view: &View<'_>, warning: Option<String>) -> Result<Option<String>, Unplaceable> {
+/// Turns a warning into a refusal if the policy requires it.
+fn enforce_policy(view: &View<'_>, warning: Option<String>) -> Result<Option<String>, Unplaceable> {
     match (warning, view.policy().survive_node_loss) {
         (Some(why), SurviveNodeLoss::Refuse) => Err(Unplaceable::Conflict(format!(
             "{why}; the manager's setting survive-node-loss=refuse forbids that: claim less, free something or add a node"
@@ -192,7 +201,7 @@ fn judged(view: &View<'_>, warning: Option<String>) -> Result<Option<String>, Un
 }
 
 impl View<'_> {
-    /// The resources that a create would newly hold on a node.
+    /// Returns the resources that a create would newly hold on a node.
     fn load_added_by(&self, order: &CreateOrder<'_>, node: NodeId) -> AddedLoad {
         let generic = self.generic_claim(&order.wanted.generic, node);
         let load = Load {
@@ -257,7 +266,7 @@ impl<'a> FailoverHeadroom<'a> {
         }
     }
 
-    /// Adds a container that is only considered. No plan is kept for its node.
+    /// Adds a tentative container. No plan is cached for its node.
     fn add(&mut self, added: AddedLoad) {
         if let Some(standby) = self.standby(added.node) {
             standby.free = standby.free.saturating_sub(added.more.amount);
@@ -268,7 +277,7 @@ impl<'a> FailoverHeadroom<'a> {
     }
 
     /// Removes the container that was added last. `before` is its node's earlier state.
-    fn take_back(&mut self, before: Standby) {
+    fn undo_add(&mut self, before: Standby) {
         if let Some(added) = self.added.get_mut(&before.node) {
             added.pop();
         }
@@ -277,13 +286,13 @@ impl<'a> FailoverHeadroom<'a> {
         }
     }
 
-    /// Keeps the containers that were added to a node, so that plans for it can be kept. All of them are alike, so
-    /// their number is enough to tell the node's old and new state apart.
+    /// Confirms the containers added to a node, so that its plans can be cached. They are identical, so their count is
+    /// enough to update the digest.
     fn keep(&mut self, node: NodeId) {
-        let promised = self.view.cluster.totals(node).digest;
+        let committed = self.view.cluster.totals(node).digest;
         let added = self.added.get(&node).map_or(0, Vec::len) as u64;
         if let Some(standby) = self.standby(node) {
-            standby.digest = Some(promised.wrapping_add(added));
+            standby.digest = Some(committed.wrapping_add(added));
         }
     }
 
@@ -293,7 +302,7 @@ impl<'a> FailoverHeadroom<'a> {
             .find(|standby| standby.node == node)
     }
 
-    /// The nodes that the cluster could not lose.
+    /// Returns the nodes whose loss the cluster would not survive.
     fn at_risk(&self, survival: &mut Survival) -> Vec<NodeId> {
         let claims = |node| {
             let movable = self.movable_on(node).into_iter();
@@ -302,7 +311,7 @@ impl<'a> FailoverHeadroom<'a> {
         survival.at_risk(&self.standbys, claims)
     }
 
-    /// The containers of a node that could run elsewhere, by name.
+    /// Returns the containers of a node that could run elsewhere, by name.
     fn movable_on(&self, node: NodeId) -> Vec<(String, Load)> {
         let added = self.added.get(&node).map_or(&[][..], Vec::as_slice);
         let is_replaced = |one: &Placement| {
@@ -322,12 +331,12 @@ impl<'a> FailoverHeadroom<'a> {
         });
         let added = added.iter().filter_map(|added| added.moves.clone());
         running
-            .chain(added.map(|load| (THIS_ONE.to_owned(), load)))
+            .chain(added.map(|load| (NEW_CONTAINER.to_owned(), load)))
             .collect()
     }
 
-    /// The warning about nodes that the cluster could not lose with the new container on `node`. Names the containers
-    /// that would find no room, for the first of these nodes.
+    /// Returns the warning about nodes that the cluster could not lose with the new container on `node`. Names the
+    /// containers that would find no capacity, for the first of these nodes.
     fn warning(&self, node: NodeId, at_risk: &[NodeId]) -> Option<String> {
         let name = |id: NodeId| Some(self.view.cluster.node(id)?.name.as_str());
         let mut lost: Vec<_> = at_risk
@@ -354,7 +363,7 @@ impl<'a> FailoverHeadroom<'a> {
 fn listed(mut names: Vec<&str>) -> String {
     let all = names.len();
     names.dedup();
-    names.truncate(NAMED);
+    names.truncate(MAX_NAMES);
     let more = all - names.len();
     let mut text = names.join(", ");
     if more > 0 {
@@ -386,17 +395,16 @@ impl HeadroomDryRun<'_> {
         let before = self.headroom.standby(node).cloned();
         self.headroom.add(added);
         let at_risk = self.headroom.at_risk(&mut self.survival);
-        let judged = judged(view, self.headroom.warning(node, &at_risk));
-        match (&judged, before) {
-            (Err(_), Some(before)) => self.headroom.take_back(before),
+        let enforce_policy = enforce_policy(view, self.headroom.warning(node, &at_risk));
+        match (&enforce_policy, before) {
+            (Err(_), Some(before)) => self.headroom.undo_add(before),
             (Err(_), None) => {}
             (Ok(_), _) => self.headroom.keep(node),
         }
-        judged
+        enforce_policy
     }
 
-    /// Returns true if the cluster could lose as many nodes as before once these containers have moved. They count on their
-    /// new node from now on, unless it could not.
+    /// Returns true and records the move if it does not increase the number of nodes at risk.
     pub(super) fn survives_move(
         &mut self,
         from: NodeId,
@@ -440,7 +448,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_many_names_a_few_are_listed() {
+    fn long_name_lists_are_truncated() {
         let check = |names: &[&str], expected: &str| {
             assert_eq!(listed(names.to_vec()), expected, "{names:?}");
         };

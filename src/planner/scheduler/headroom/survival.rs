@@ -1,12 +1,11 @@
 //! N+1: checks that the containers of any one node would fit on the others.
 //!
-//! The check packs by best fit decreasing. It takes the lost node's containers in order: first those that need
-//! generic resources such as GPUs, which few nodes have, then the others, the largest first. Each goes to the node
-//! that is left with the least. A plan that worked is kept. It stays valid as long as the lost node holds the same
-//! resources and the others still have room for the plan. So a new placement invalidates only a few plans.
+//! The check packs by best-fit decreasing. Containers that need scarce generic resources such as GPUs go first, then
+//! the rest by size. A successful plan is cached, and stays valid while the lost node holds the same resources and the
+//! others still have capacity for it. A new placement therefore invalidates few plans.
 //!
-//! **Invariant**: a valid plan proves that the containers fit, whatever happened since it was made. A node is
-//! reported at risk only after a new try.
+//! **Invariant**: a valid plan proves that the containers fit, however old it is. A node is reported at risk only after
+//! repacking.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +30,7 @@ impl Load {
         self.amount == Resources::ZERO && self.generic.is_empty()
     }
 
-    /// The sort key for packing: the greatest load goes first.
+    /// Returns the sort key for packing: the greatest load goes first.
     pub fn rank(&self) -> (bool, u64) {
         (!self.generic.is_empty(), size(self.amount))
     }
@@ -43,10 +42,10 @@ impl Load {
         }
     }
 
-    /// The same load without generic resources that no node reports.
-    fn tracked_resources(&self, stated: &BTreeSet<String>) -> Self {
+    /// Returns the same load without generic resources that no node reports.
+    fn tracked_resources(&self, tracked: &BTreeSet<String>) -> Self {
         let mut counted = self.clone();
-        counted.generic.retain(|name| stated.contains(name));
+        counted.generic.retain(|name| tracked.contains(name));
         counted
     }
 }
@@ -67,7 +66,7 @@ pub struct Standby {
 }
 
 impl Standby {
-    fn has_room(&self, load: &Load) -> bool {
+    fn has_capacity(&self, load: &Load) -> bool {
         self.takes_work
             && load.amount.fits_in(self.free)
             && self.stock.scarcity(&load.generic).is_none()
@@ -84,7 +83,7 @@ impl Standby {
 struct Plan {
     digest: u64,
     /// The generic resources that were tracked.
-    stated: BTreeSet<String>,
+    tracked: BTreeSet<String>,
     takes: BTreeMap<NodeId, Load>,
 }
 
@@ -92,35 +91,36 @@ struct Plan {
 #[derive(Debug, Clone, Default)]
 pub struct Survival {
     plans: BTreeMap<NodeId, Plan>,
-    made: u64,
+    plan_count: u64,
 }
 
 impl Survival {
-    /// The nodes whose loss would leave containers without room. `claims` returns the loads of a node.
+    /// Returns the nodes whose loss would leave containers without capacity. `claims` returns the loads of a node.
     pub fn at_risk(
         &mut self,
         nodes: &[Standby],
         claims: impl Fn(NodeId) -> Vec<Load>,
     ) -> Vec<NodeId> {
-        let stated = stated(nodes);
+        let tracked = tracked(nodes);
         let by_id: BTreeMap<NodeId, &Standby> =
             nodes.iter().map(|node| (node.node, node)).collect();
         self.plans.retain(|node, _| by_id.contains_key(node));
         let mut at_risk = Vec::new();
         for lost in nodes {
             let plan = self.plans.get(&lost.node);
-            if plan.is_some_and(|plan| plan.holds(lost, &by_id, &stated)) {
+            if plan.is_some_and(|plan| plan.holds(lost, &by_id, &tracked)) {
                 continue;
             }
-            // The old plan stays until there is a new one. This may be a trial, and a packing may not find the plan again.
-            self.made += 1;
-            let packing = pack(&claims(lost.node), lost.node, nodes, &stated);
+            // The old plan stays until there is a new one. This may be a trial, and a packing may not find the plan
+            // again.
+            self.plan_count += 1;
+            let packing = pack(&claims(lost.node), lost.node, nodes, &tracked);
             if !packing.unschedulable.is_empty() {
                 at_risk.push(lost.node);
             } else if let Some(digest) = lost.digest {
                 let plan = Plan {
                     digest,
-                    stated: stated.clone(),
+                    tracked: tracked.clone(),
                     takes: packing.takes,
                 };
                 self.plans.insert(lost.node, plan);
@@ -129,9 +129,9 @@ impl Survival {
         at_risk
     }
 
-    /// The number of plans made so far.
+    /// Returns the number of plans made so far.
     pub fn plans_made(&self) -> u64 {
-        self.made
+        self.plan_count
     }
 }
 
@@ -140,23 +140,23 @@ impl Plan {
         &self,
         lost: &Standby,
         by_id: &BTreeMap<NodeId, &Standby>,
-        stated: &BTreeSet<String>,
+        tracked: &BTreeSet<String>,
     ) -> bool {
         lost.digest == Some(self.digest)
-            && self.stated == *stated
+            && self.tracked == *tracked
             && self.takes.iter().all(|(node, taken)| {
                 let still = by_id.get(node);
-                still.is_some_and(|node| node.has_room(taken))
+                still.is_some_and(|node| node.has_capacity(taken))
             })
     }
 }
 
-/// The loads that would not fit on the other nodes, as indexes into `claims`.
+/// Returns the loads that would not fit on the other nodes, as indexes into `claims`.
 pub fn unschedulable(claims: &[Load], lost: NodeId, nodes: &[Standby]) -> Vec<usize> {
-    pack(claims, lost, nodes, &stated(nodes)).unschedulable
+    pack(claims, lost, nodes, &tracked(nodes)).unschedulable
 }
 
-/// The fitting node that is left with the least. The N+1 check packs the same way.
+/// Returns the fitting node with the least capacity left over. The N+1 check packs the same way.
 pub fn best_fit<'a>(
     request: &Request,
     candidates: &'a [Candidate],
@@ -170,8 +170,8 @@ pub fn best_fit<'a>(
     best.ok_or_else(|| refuse(request, candidates, &sources))
 }
 
-/// The generic resources that any node reports.
-fn stated(nodes: &[Standby]) -> BTreeSet<String> {
+/// Returns the generic resources that any node reports.
+fn tracked(nodes: &[Standby]) -> BTreeSet<String> {
     let names = nodes.iter().flat_map(|node| node.stock.all_left());
     names.map(|(name, _)| name.to_owned()).collect()
 }
@@ -185,10 +185,10 @@ struct Packing {
 }
 
 /// Packs the loads on the other nodes by best fit decreasing.
-fn pack(claims: &[Load], lost: NodeId, nodes: &[Standby], stated: &BTreeSet<String>) -> Packing {
+fn pack(claims: &[Load], lost: NodeId, nodes: &[Standby], tracked: &BTreeSet<String>) -> Packing {
     let claims = claims
         .iter()
-        .map(|load| load.tracked_resources(stated))
+        .map(|load| load.tracked_resources(tracked))
         .enumerate();
     let mut claims: Vec<_> = claims.filter(|(_, claim)| !claim.is_empty()).collect();
     claims.sort_by_key(|(_, claim)| Reverse(claim.rank()));
@@ -199,16 +199,16 @@ fn pack(claims: &[Load], lost: NodeId, nodes: &[Standby], stated: &BTreeSet<Stri
     let others = nodes
         .iter()
         .filter(|node| node.node != lost && node.takes_work);
-    let mut rooms: Vec<Standby> = others.cloned().collect();
+    let mut targets: Vec<Standby> = others.cloned().collect();
     for (at, claim) in claims {
-        let fits = rooms.iter_mut().filter(|node| node.has_room(&claim));
+        let fits = targets.iter_mut().filter(|node| node.has_capacity(&claim));
         let least = |node: &&mut Standby| (size(node.free.saturating_sub(claim.amount)), node.node);
-        let Some(room) = fits.min_by_key(least) else {
+        let Some(target) = fits.min_by_key(least) else {
             packing.unschedulable.push(at);
             continue;
         };
-        room.take(&claim);
-        packing.takes.entry(room.node).or_default().add(&claim);
+        target.take(&claim);
+        packing.takes.entry(target.node).or_default().add(&claim);
     }
     packing
 }
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_node_runs_must_fit_on_the_others() {
+    fn load_of_each_node_must_fit_on_the_others() {
         let check = |text: &str, expected: &[u8]| {
             let found = Pool::read(text).at_risk(&mut Survival::default());
             assert_eq!(found, expected, "{text}");
@@ -312,7 +312,7 @@ mod tests {
         check("1/4 1/4 1/4", &[1, 2, 3]);
         check("8/1 1/8 1/8", &[]);
         check("4/ 0/4 0/5", &[3]);
-        // The nodes have enough room in total, but no single one has enough.
+        // The nodes have enough capacity in total, but no single one has enough.
         check("2/4 2/ 2/", &[1]);
         check("9/5", &[1]);
         check("9/", &[]);
@@ -322,13 +322,13 @@ mod tests {
         check("9g0/1g1+1g1 9g1/ 9g1/", &[]);
         check("9/1g2 9/ 9/", &[]);
         check("9g2/1g2 9/ 9/", &[1]);
-        // The node with the GPU keeps its room for containers that need the GPU.
+        // The node with the GPU keeps its capacity for containers that need the GPU.
         check("9g0/4+3g1 4g1/ 9/", &[]);
         check("", &[]);
     }
 
     #[test]
-    fn what_finds_no_room_is_told() {
+    fn unschedulable_loads_are_reported() {
         let check = |text: &str, lost: usize, expected: &[usize]| {
             let pool = Pool::read(text).0;
             let nodes: Vec<Standby> = pool.iter().map(|(node, _)| node.clone()).collect();
@@ -337,14 +337,14 @@ mod tests {
         };
         check("4/2+2 4/2+2 4/2+2", 1, &[]);
         check("1/4 1/4 1/4", 2, &[0]);
-        // The other containers still find room.
+        // The other containers still find capacity.
         check("2/1+4+2 2/ 1/", 1, &[1]);
         check("2/3+0+4 2/ 2/", 1, &[2, 0]);
         check("9g0/1+1g1 9/ 9/", 1, &[1]);
     }
 
     #[test]
-    fn only_what_was_broken_is_planned_anew() {
+    fn only_invalidated_plans_are_recomputed() {
         let mut survival = Survival::default();
         let check = |text: &str, survival: &mut Survival, plans: u64| {
             assert_eq!(
@@ -358,24 +358,24 @@ mod tests {
         check("3/1 5/1 9/1", &mut survival, 3);
         // The third node has a new container: only its own plan is made again.
         check("3/1 5/1 8/1+1", &mut survival, 4);
-        // The first node has no room left, which the plans of the other two used.
+        // The first node has no capacity left, which the plans of the other two used.
         check("0/1+3 5/1 8/1+1", &mut survival, 7);
     }
 
     #[test]
-    fn no_plan_is_kept_for_what_is_only_asked_about() {
+    fn trial_plans_are_not_cached() {
         let mut survival = Survival::default();
-        let mut asked = |text| {
+        let mut trial = |text| {
             let mut pool = Pool::read(text);
             pool.0[0].0.digest = None;
             pool.at_risk(&mut survival)
         };
-        assert_eq!(asked("9/1 2/ 2/"), [] as [u8; 0]);
-        assert_eq!(asked("9/3 2/ 2/"), [1]);
+        assert_eq!(trial("9/1 2/ 2/"), [] as [u8; 0]);
+        assert_eq!(trial("9/3 2/ 2/"), [1]);
     }
 
     #[test]
-    fn a_trial_that_fails_takes_no_plan_away() {
+    fn failed_trial_keeps_the_cached_plan() {
         let mut survival = Survival::default();
         assert_eq!(Pool::read("0/2 2/").at_risk(&mut survival), [] as [u8; 0]);
         assert_eq!(Pool::read("0/2 1/").at_risk(&mut survival), [1]);
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_counted_from_now_on_is_planned_for() {
+    fn newly_tracked_resource_invalidates_plans() {
         let mut survival = Survival::default();
         assert_eq!(
             Pool::read("9/1g1 9/ 9/").at_risk(&mut survival),
@@ -393,26 +393,26 @@ mod tests {
         assert_eq!(Pool::read("9g1/1g1 9/ 9/").at_risk(&mut survival), [1]);
     }
 
-    /// Returns true if any distribution of the claims over the rooms works.
-    fn fits_somehow(claims: &[Load], rooms: &mut [Standby]) -> bool {
+    /// Returns true if any assignment of the loads to the nodes fits.
+    fn fits_somehow(claims: &[Load], targets: &mut [Standby]) -> bool {
         let Some((first, rest)) = claims.split_first() else {
             return true;
         };
-        (0..rooms.len()).any(|at| {
-            if !rooms[at].has_room(first) {
+        (0..targets.len()).any(|at| {
+            if !targets[at].has_capacity(first) {
                 return false;
             }
-            let before = rooms[at].clone();
-            rooms[at].take(first);
-            let fits = fits_somehow(rest, rooms);
-            rooms[at] = before;
+            let before = targets[at].clone();
+            targets[at].take(first);
+            let fits = fits_somehow(rest, targets);
+            targets[at] = before;
             fits
         })
     }
 
     proptest! {
         #[test]
-        fn what_is_kept_holds_as_well_as_what_is_made_anew(
+        fn cached_plans_are_as_good_as_fresh_ones(
             steps in prop::collection::vec((0usize..4, 1u64..4, 0u32..2, any::<bool>()), 1..40),
         ) {
             let mut pool = Pool::read("9g1/ 7/ 12g3/ 8/");
@@ -425,28 +425,28 @@ mod tests {
                     node.stock.give_back(&freed.generic);
                 } else {
                     let more = load((claim, Some(gpus)));
-                    if node.has_room(&more) {
+                    if node.has_capacity(&more) {
                         node.take(&more);
                         claims.push(more);
                     }
                 }
                 node.digest = Some(digest(claims));
                 let kept = pool.at_risk(&mut survival);
-                let anew = pool.at_risk(&mut Survival::default());
+                let fresh = pool.at_risk(&mut Survival::default());
                 // An earlier plan may work where the packing finds none now, but never the other way round.
-                prop_assert!(kept.iter().all(|node| anew.contains(node)), "{:?} {:?}", kept, anew);
+                prop_assert!(kept.iter().all(|node| fresh.contains(node)), "{:?} {:?}", kept, fresh);
                 // A plan never takes more of a node than the node has.
                 for (_, plan) in survival.plans.iter().filter(|(lost, _)| !kept.contains(&lost.as_bytes()[0])) {
                     for (taker, taken) in &plan.takes {
                         let node = pool.0.iter().find(|(node, _)| node.node == *taker);
-                        prop_assert!(node.is_some_and(|(node, _)| node.has_room(taken)));
+                        prop_assert!(node.is_some_and(|(node, _)| node.has_capacity(taken)));
                     }
                 }
             }
         }
 
         #[test]
-        fn a_node_that_can_be_lost_has_room_elsewhere(
+        fn load_of_a_safe_node_fits_elsewhere(
             nodes in prop::collection::vec(
                 (0u64..6, prop::option::of(0u32..3), prop::collection::vec((1u64..4, 0u32..2), 0..4), prop::bool::weighted(0.9)),
                 1..4,
@@ -462,16 +462,16 @@ mod tests {
                 node.takes_work = *takes_work;
             }
             let at_risk = pool.at_risk(&mut Survival::default());
-            let stated: BTreeSet<String> = nodes.iter().filter_map(|(_, gpus, ..)| gpus.map(|_| "gpu".to_owned())).collect();
+            let tracked: BTreeSet<String> = nodes.iter().filter_map(|(_, gpus, ..)| gpus.map(|_| "gpu".to_owned())).collect();
             for (lost, claims) in &pool.0 {
                 let others = pool.0.iter().map(|(node, _)| node).filter(|node| node.node != lost.node);
-                let mut rooms: Vec<Standby> = others.cloned().collect();
-                let claims: Vec<Load> = claims.iter().map(|claim| claim.tracked_resources(&stated)).collect();
-                let fits = fits_somehow(&claims, &mut rooms);
+                let mut targets: Vec<Standby> = others.cloned().collect();
+                let claims: Vec<Load> = claims.iter().map(|claim| claim.tracked_resources(&tracked)).collect();
+                let fits = fits_somehow(&claims, &mut targets);
                 let is_at_risk = at_risk.contains(&lost.node.as_bytes()[0]);
                 prop_assert!(fits || is_at_risk, "{:?} has no room elsewhere", lost.node);
                 // With a single node left, the packing has no choice.
-                if rooms.len() < 2 {
+                if targets.len() < 2 {
                     prop_assert_eq!(fits, !is_at_risk);
                 }
             }

@@ -1,10 +1,9 @@
-//! The scheduler's cache of nodes. Each decision updates only the nodes that have changed since the last one.
+//! The scheduler's node cache. Each decision updates only the nodes that changed since the last one.
 //!
-//! `Cluster::nodes_changed_since` finds changed reservations, and `engine::Changes` reports changed observations.
-//! Facts that depend on the request, such as the nodes with its image or conflicting ports, are marked for each
-//! request.
+//! `Cluster::nodes_changed_since` finds changed reservations, and the caller reports changed observations.
+//! Request-specific attributes, such as image presence and port conflicts, are set per request.
 //!
-//! **Invariant**: the cache is equal to one built from scratch. The simulation compares the two.
+//! **Invariant**: the cache equals one built from scratch. The simulation compares the two.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,8 +45,8 @@ impl NodeCache {
         self.cluster = Arc::clone(view.cluster);
     }
 
-    /// The nodes as one request finds them, without the placement that it replaces. With `image` as `None`, no node
-    /// has the image.
+    /// Returns the nodes as one request finds them, without the placement that it replaces. With `image` as `None`, no
+    /// node has the image.
     pub(crate) fn for_request(
         &mut self,
         view: &View<'_>,
@@ -87,10 +86,11 @@ impl NodeCache {
         &self.nodes
     }
 
-    /// Differences between the cache and a fresh build, in words: always none. Call it after [`Self::refresh`].
+    /// Describes any differences between the cache and a fresh build; there should be none. Call it after
+    /// [`Self::refresh`].
     pub fn stale(&self, view: &View<'_>) -> Vec<String> {
         let ids = view.cluster.nodes().map(|node| node.id);
-        let anew: BTreeMap<_, _> = ids
+        let fresh: BTreeMap<_, _> = ids
             .filter_map(|id| Some((id, view.candidate(id)?)))
             .collect();
         let kept = self.nodes.nodes().iter().cloned().map(|mut node| {
@@ -99,22 +99,23 @@ impl NodeCache {
             (node.node, node)
         });
         let kept: BTreeMap<_, _> = kept.collect();
-        let all: BTreeSet<_> = anew.keys().chain(kept.keys()).collect();
-        let differs = all.into_iter().filter(|id| anew.get(id) != kept.get(id));
+        let all: BTreeSet<_> = fresh.keys().chain(kept.keys()).collect();
+        let differs = all.into_iter().filter(|id| fresh.get(id) != kept.get(id));
         differs
-            .map(|id| format!("{:?} is taken for {:?}", anew.get(id), kept.get(id)))
+            .map(|id| format!("{:?} is cached as {:?}", fresh.get(id), kept.get(id)))
             .collect()
     }
 }
 
 impl View<'_> {
-    /// A node with its current reservations and observations. The facts that depend on a request are left empty.
+    /// Returns a node with its current reservations and observations. The facts that depend on a request are left
+    /// empty.
     pub(crate) fn candidate(&self, id: NodeId) -> Option<Candidate> {
         let (node, seen) = (self.cluster.node(id)?, self.inventory.node(id)?);
         let counts = self.inventory.counts(&id);
-        let promised = self.cluster.totals(id);
+        let committed = self.cluster.totals(id);
         let liveness = seen.health.liveness;
-        // The node answers, but its deferred jobs have not run yet.
+        // The node is reachable, but its deferred jobs have not run yet.
         let came_back = node.is_down();
         let engine = node.engine.as_ref();
         Some(Candidate {
@@ -137,10 +138,10 @@ impl View<'_> {
             platform: engine.map(|engine| engine.platform.clone()),
             machine: engine.map_or(Resources::ZERO, |engine| engine.capacity),
             capacity: node.capacity(),
-            claimed: promised.claimed,
+            claimed: committed.claimed,
             unmanaged: counts.unmanaged_claims,
             stock: self.stock(id),
-            containers: promised
+            containers: committed
                 .placements
                 .saturating_add(u32::try_from(counts.unmanaged).unwrap_or(u32::MAX)),
             slots: self.slots(node, seen),
@@ -151,24 +152,24 @@ impl View<'_> {
         })
     }
 
-    /// The largest number of containers that a node takes. A label that is not a number sets no limit; the manager
-    /// warns about it elsewhere.
+    /// Returns the largest number of containers that a node takes. A label that is not a number sets no limit; the
+    /// manager warns about it elsewhere.
     fn slots(&self, node: &flotilla_model::Node, seen: &inventory::Node) -> Option<u32> {
-        let said = [&node.labels, &seen.facts.labels]
+        let from_labels = [&node.labels, &seen.facts.labels]
             .into_iter()
             .find_map(|labels| {
-                let mut said = SLOTS_LABELS.iter().filter_map(|name| labels.get(*name));
-                said.find_map(|text| crate::scheduler::slots(text))
+                let mut from_labels = SLOTS_LABELS.iter().filter_map(|name| labels.get(*name));
+                from_labels.find_map(|text| crate::scheduler::slots(text))
             });
-        said.or(self.policy().slots)
+        from_labels.or(self.policy().slots)
     }
 
-    /// The requested ports that are reserved or in use on the node.
+    /// Returns the requested ports that are reserved or in use on the node.
     fn taken(&self, request: &Request, node: NodeId) -> Vec<TakenPort> {
-        let book = self.cluster.ports();
-        let promised = |port| {
-            let holder = book.holder_on(node, port).map(|hold| hold.request);
-            let holder = holder.or_else(|| book.exposer_on(node, port))?;
+        let port_table = self.cluster.ports();
+        let committed = |port| {
+            let holder = port_table.holder_on(node, port).map(|hold| hold.request);
+            let holder = holder.or_else(|| port_table.exposer_on(node, port))?;
             self.cluster
                 .placement(holder)
                 .map(|placement| placement.name.clone())
@@ -184,14 +185,14 @@ impl View<'_> {
         let ports = request.ports.iter();
         ports
             .filter_map(|port| {
-                let by = promised(port).or_else(|| in_use(port))?;
+                let by = committed(port).or_else(|| in_use(port))?;
                 Some(TakenPort { port: *port, by })
             })
             .collect()
     }
 }
 
-/// The facts about a node that constraints can match.
+/// Returns the facts about a node that constraints can match.
 fn traits(node: &flotilla_model::Node, seen: &inventory::Node) -> Traits {
     Traits {
         hostname: seen.facts.hostname.clone(),

@@ -18,9 +18,9 @@ pub struct Candidate {
     pub name: NodeName,
     /// The status that the leader last decided on.
     pub status: NodeStatus,
-    /// The last probe went unanswered.
+    /// The last probe failed.
     pub suspect: bool,
-    /// The node was lost more than once lately.
+    /// The node was lost more than once recently.
     pub unsteady: bool,
     /// The availability that an operator has set.
     pub availability: Availability,
@@ -46,13 +46,13 @@ pub struct Candidate {
     pub newest_api: Option<ApiVersion>,
     /// The node has the image.
     pub has_image: bool,
-    /// Host ports that are taken on the node. Ports that the request does not ask for may be missing.
+    /// Host ports that are taken on the node. Ports that the request does not request may be missing.
     pub taken: Vec<TakenPort>,
     /// The facts that constraints can match. May be empty if the request has no constraints.
     pub traits: Arc<Traits>,
 }
 
-/// The facts about a node that constraints can match, besides its name, id and platform.
+/// The facts about a node that constraints can match, besides its name, ID and platform.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Traits {
     /// The machine's host name.
@@ -75,7 +75,7 @@ impl Candidate {
         self.suspect || self.unsteady
     }
 
-    /// The CPU and memory that are free on the node.
+    /// Returns the CPU and memory that are free on the node.
     pub fn free(&self) -> Resources {
         self.capacity
             .saturating_sub(self.claimed)

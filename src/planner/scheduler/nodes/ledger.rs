@@ -1,11 +1,10 @@
-//! The ledger: nodes and their free resources, kept from one decision to the next.
+//! The ledger: nodes and their free resources, cached between decisions.
 //!
-//! Placing or removing a container changes one node and looks at no other container. The ledger keeps a small summary
-//! of every node side by side, so that thousands of nodes fit into the processor's cache. It looks at a whole node
-//! only if that node could be chosen.
+//! Placing or removing a container updates one node and reads no other container. Compact node summaries are stored
+//! contiguously, so that thousands fit in the CPU cache. The full node is read only if it could win.
 //!
-//! **Invariant**: the ledger chooses the same node as [`place`] does. The resources held on a node are the sum over
-//! the containers that were placed there and not removed.
+//! **Invariant**: the ledger chooses the same node as [`place`]. A node's reserved resources are the sum over its
+//! current containers.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -15,7 +14,7 @@ use flotilla_model::NodeId;
 
 use crate::scheduler::strategies::node_summary::NodeSummary;
 use crate::scheduler::{
-    Candidate, Chosen, Place, Refusal, Request, Sources, TakenPort, broken, passes, place,
+    Candidate, Chosen, Refusal, Request, Score, Sources, TakenPort, broken, passes, place,
     strategies,
 };
 
@@ -41,12 +40,12 @@ impl Ledger {
         }
     }
 
-    /// The nodes in their current state.
+    /// Returns the nodes in their current state.
     pub fn nodes(&self) -> &[Candidate] {
         &self.nodes
     }
 
-    /// The node with this id.
+    /// Returns the node with this ID.
     pub fn node(&self, id: NodeId) -> Option<&Candidate> {
         self.at.get(&id).map(|at| &self.nodes[*at])
     }
@@ -62,7 +61,7 @@ impl Ledger {
                 self.nodes.push(node);
             }
         }
-        self.note(id);
+        self.update_summary(id);
     }
 
     /// Removes a node.
@@ -82,7 +81,7 @@ impl Ledger {
         if let Some(node) = self.node_mut(id) {
             change(node);
         }
-        self.note(id);
+        self.update_summary(id);
     }
 
     /// Changes all nodes.
@@ -91,7 +90,7 @@ impl Ledger {
         self.summaries = self.nodes.iter().map(NodeSummary::of).collect();
     }
 
-    /// The same ledger without some of its nodes.
+    /// Returns the same ledger without some of its nodes.
     pub fn without(&self, nodes: &BTreeSet<NodeId>) -> Cow<'_, Self> {
         if nodes.is_empty() {
             return Cow::Borrowed(self);
@@ -115,23 +114,23 @@ impl Ledger {
         Ok(chosen)
     }
 
-    /// The best node that fits. Checks a whole node only if its summary could be the best.
+    /// Returns the best node that fits. Checks a whole node only if its summary could be the best.
     fn best(&self, request: &Request) -> Option<&Candidate> {
         let sources = Sources::new(&self.nodes);
-        let mut best: Option<(Place, &Candidate)> = None;
-        for (brief, node) in self.summaries.iter().zip(&self.nodes) {
-            if !brief.has_room(request.claim) {
+        let mut best: Option<(Score, &Candidate)> = None;
+        for (summary, node) in self.summaries.iter().zip(&self.nodes) {
+            if !summary.has_capacity(request.claim) {
                 continue;
             }
             let standing = |broken| {
                 (
-                    Reverse(brief.is_doubtful),
+                    Reverse(summary.is_doubtful),
                     Reverse(broken),
-                    strategies::rank(request, brief),
+                    strategies::rank(request, summary),
                 )
             };
             let is_better =
-                |standing: &Place| best.as_ref().is_none_or(|(found, _)| standing > found);
+                |standing: &Score| best.as_ref().is_none_or(|(found, _)| standing > found);
             if !is_better(&standing(0)) || !passes(request, node, &sources) {
                 continue;
             }
@@ -156,7 +155,7 @@ impl Ledger {
             by: holder.to_owned(),
         });
         node.taken.extend(ports);
-        self.note(id);
+        self.update_summary(id);
     }
 
     /// Frees the resources of one container, except its ports.
@@ -166,11 +165,11 @@ impl Ledger {
             node.stock.give_back(&request.generic);
             node.containers = node.containers.saturating_sub(1);
         }
-        self.note(id);
+        self.update_summary(id);
     }
 
     /// Updates a node's summary.
-    fn note(&mut self, id: NodeId) {
+    fn update_summary(&mut self, id: NodeId) {
         if let Some(at) = self.at.get(&id) {
             self.summaries[*at] = NodeSummary::of(&self.nodes[*at]);
         }

@@ -40,28 +40,28 @@ impl Growth {
 }
 
 impl View<'_> {
-    /// The CPU and memory that the container needs, with the defaults of the settings.
+    /// Returns the CPU and memory that the container needs, with the defaults of the settings.
     pub fn claim(&self, wanted: &Create<'_>) -> Resources {
         let stated = Resources::new(wanted.claim.cpu_nanos, wanted.claim.memory_bytes);
         self.policy().claim(stated)
     }
 
-    /// The generic resources that a container with these wishes needs on this node.
-    pub fn generic_claim(&self, wishes: &Wishes, node: NodeId) -> Counts {
+    /// Resolves a generic resource request to amounts on this node.
+    pub fn generic_claim(&self, requested: &Wishes, node: NodeId) -> Counts {
         let has = self.cluster.node(node).map(|node| node.generic());
-        generic::on_node(wishes, &has.unwrap_or_default())
+        generic::on_node(requested, &has.unwrap_or_default())
     }
 
-    /// The node's generic resources, and how much of them is in use.
+    /// Returns the node's generic resources, and how much of them is in use.
     pub fn stock(&self, node: NodeId) -> Stock {
-        let promised = self.cluster.stock(node);
-        if promised.is_empty() {
-            return promised;
+        let committed = self.cluster.stock(node);
+        if committed.is_empty() {
+            return committed;
         }
-        promised.less(&self.inventory.unmanaged_generic(&node))
+        committed.less(&self.inventory.unmanaged_generic(&node))
     }
 
-    /// The labels of a create that ask for resources which no node reports, so the cluster does not track them.
+    /// Returns the labels of a create that request resources which no node reports, so the cluster does not track them.
     pub fn uncounted_labels(&self, wanted: &Create<'_>) -> Vec<String> {
         let counted = self.cluster.tracked_resources(wanted.generic.clone());
         let is_uncounted = |name| wanted.generic.has(name) && !counted.has(name);
@@ -75,12 +75,12 @@ impl View<'_> {
     /// Returns an error if the node lacks generic resources for a container that starts again. The replicated state
     /// alone cannot tell, since it does not know unmanaged containers.
     pub fn check_generic(&self, placement: &Placement) -> Result<(), Refusal> {
-        let wishes = self.cluster.tracked_resources((&placement.generic).into());
+        let requested = self.cluster.tracked_resources((&placement.generic).into());
         let node = self.cluster.node(placement.node);
-        let Some(node) = node.filter(|_| !wishes.is_empty()) else {
+        let Some(node) = node.filter(|_| !requested.is_empty()) else {
             return Ok(());
         };
-        match self.stock(placement.node).scarcity(&wishes) {
+        match self.stock(placement.node).scarcity(&requested) {
             Some(scarcity) => Err(Refusal::Scarce {
                 node: node.name.clone(),
                 scarcity,
@@ -89,7 +89,7 @@ impl View<'_> {
         }
     }
 
-    /// The resource that a node lacks for an increase, with the node's name.
+    /// Returns the resource that a node lacks for an increase, with the node's name.
     pub fn lacking(&self, node: NodeId, growth: Growth) -> Option<(NodeName, Shortfall)> {
         let known = self.cluster.node(node)?;
         let free = self.free(node);
@@ -98,7 +98,7 @@ impl View<'_> {
         Some((known.name.clone(), short))
     }
 
-    /// The CPU and memory that are free on a node.
+    /// Returns the CPU and memory that are free on a node.
     pub fn free(&self, node: NodeId) -> Resources {
         let unmanaged = self.inventory.counts(&node).unmanaged_claims;
         self.cluster.free(node).saturating_sub(unmanaged)
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_claim_grows_as_far_as_its_node_and_its_machine_go() {
+    fn growth_is_limited_by_capacity_and_machine_size() {
         const CPU: u64 = 1_000_000_000;
         const GIB: u64 = 1 << 30;
         // The node may reserve twice what the machine has.

@@ -1,9 +1,9 @@
-//! Measures how full nodes are, to see whether containers should move.
+//! Measures node utilisation for rebalancing.
 //!
-//! Two gauges say that: the CPU and memory that are reserved, and the number of containers that state neither. Nobody
-//! knows what those use, so only their number can be compared.
+//! There are two gauges: reserved CPU and memory, and the number of containers without resource requests. The usage of
+//! the latter is unknown, so only their count can be compared.
 //!
-//! **Invariant**: a container that moves changes no sum over all nodes. So the average stays the same.
+//! **Invariant**: a move changes no cluster-wide total, so the average stays the same.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +14,10 @@ use crate::scheduler::strategies::WHOLE;
 use crate::scheduler::strategies::spread::NOMINAL;
 use crate::view::View;
 
-/// A node that is this far from the average is too full or too empty, in millionths.
-const TOO_FAR: u64 = WHOLE * 15 / 100;
+/// The deviation from the average, in millionths, beyond which a node is over- or underloaded.
+const IMBALANCE_THRESHOLD: u64 = WHOLE * 15 / 100;
 /// Containers move until such a node is this close to the average.
-const GOOD_ENOUGH: u64 = WHOLE * 5 / 100;
+const TOLERANCE: u64 = WHOLE * 5 / 100;
 
 /// The usage of one node, or of all nodes together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -26,25 +26,25 @@ pub struct Usage {
     pub capacity: Resources,
     /// The CPU and memory that are reserved.
     pub reserved: Resources,
-    /// The number of running containers that state neither CPU nor memory.
+    /// The number of running containers without resource requests.
     pub unstated: u32,
     /// The number of running containers.
     pub running: u32,
-    /// The number of running containers that could move, as far as their placements say.
+    /// The number of running containers whose placements allow a move.
     pub(crate) movable: u32,
 }
 
-/// A way to say how full a node is.
+/// A measure of node utilisation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Gauge {
     /// The reserved share of CPU or memory, whichever is larger.
     Reserved,
-    /// The number of containers that state neither, in relation to the node's size.
+    /// The number of containers without resource requests, relative to the node's size.
     Unstated,
 }
 
 impl Gauge {
-    /// The fullness of a node, in millionths.
+    /// Returns a node's utilisation, in millionths.
     pub(crate) fn of(self, usage: &Usage) -> u64 {
         match self {
             Self::Reserved => share(usage.reserved, usage.capacity),
@@ -53,44 +53,44 @@ impl Gauge {
     }
 
     /// Returns true if containers should leave a node.
-    pub(crate) fn is_too_full(self, node: &Usage, all: &Usage) -> bool {
-        let (node_is, average) = (self.of(node), self.of(all));
+    pub(crate) fn is_overloaded(self, node: &Usage, all: &Usage) -> bool {
+        let (load, average) = (self.of(node), self.of(all));
         match self {
-            Self::Reserved => node_is > average + TOO_FAR,
-            Self::Unstated => node_is > average + average / 4 && !self.is_good_enough(node, all),
+            Self::Reserved => load > average + IMBALANCE_THRESHOLD,
+            Self::Unstated => load > average + average / 4 && !self.is_relieved(node, all),
         }
     }
 
-    /// Returns true if containers should come to a node.
-    pub(crate) fn is_too_empty(self, node: &Usage, all: &Usage) -> bool {
-        let (node_is, average) = (self.of(node), self.of(all));
+    /// Returns true if the node should receive containers.
+    pub(crate) fn is_underloaded(self, node: &Usage, all: &Usage) -> bool {
+        let (load, average) = (self.of(node), self.of(all));
         match self {
-            Self::Reserved => node_is + TOO_FAR < average,
-            Self::Unstated => node_is + average / 4 < average && !self.is_filled(node, all),
+            Self::Reserved => load + IMBALANCE_THRESHOLD < average,
+            Self::Unstated => load + average / 4 < average && !self.is_filled(node, all),
         }
     }
 
-    /// Returns true if no more containers have to come to a node that was too empty.
+    /// Returns true if an underloaded node has received enough containers.
     pub(crate) fn is_filled(self, node: &Usage, all: &Usage) -> bool {
-        let (node_is, average) = (self.of(node), self.of(all));
+        let (load, average) = (self.of(node), self.of(all));
         match self {
-            Self::Reserved => node_is + GOOD_ENOUGH >= average,
-            Self::Unstated => node_is + share(nominal(1), node.capacity) > average,
+            Self::Reserved => load + TOLERANCE >= average,
+            Self::Unstated => load + share(nominal(1), node.capacity) > average,
         }
     }
 
-    /// Returns true if no more containers have to leave a node that was too full.
-    pub(crate) fn is_good_enough(self, node: &Usage, all: &Usage) -> bool {
-        let (node_is, average) = (self.of(node), self.of(all));
+    /// Returns true if an overloaded node has shed enough containers.
+    pub(crate) fn is_relieved(self, node: &Usage, all: &Usage) -> bool {
+        let (load, average) = (self.of(node), self.of(all));
         match self {
-            Self::Reserved => node_is <= average + GOOD_ENOUGH,
+            Self::Reserved => load <= average + TOLERANCE,
             // It has less than one container too many.
-            Self::Unstated => node_is < average + share(nominal(1), node.capacity),
+            Self::Unstated => load < average + share(nominal(1), node.capacity),
         }
     }
 
-    /// A sentence that compares a node with the average.
-    pub(crate) fn in_words(self, name: &str, node: &Usage, all: &Usage) -> String {
+    /// Returns a sentence that compares a node with the average.
+    pub(crate) fn describe(self, name: &str, node: &Usage, all: &Usage) -> String {
         let percent = |usage: &Usage| (self.of(usage) + WHOLE / 200) * 100 / WHOLE;
         match self {
             Self::Reserved => format!(
@@ -107,7 +107,7 @@ impl Gauge {
 }
 
 impl Usage {
-    /// The reserved share of CPU or memory, whichever is larger, in thousandths.
+    /// Returns the reserved share of CPU or memory, whichever is larger, in thousandths.
     pub fn reserved_per_mille(&self) -> u64 {
         Gauge::Reserved.of(self) * 1000 / WHOLE
     }
@@ -132,7 +132,7 @@ impl Usage {
         }
     }
 
-    /// The usage by one container. Its node's capacity is not included.
+    /// Returns the usage by one container. Its node's capacity is not included.
     pub(crate) fn by(placement: &Placement) -> Self {
         Self {
             capacity: Resources::ZERO,
@@ -143,14 +143,14 @@ impl Usage {
         }
     }
 
-    /// The fullness that the strategy `spread` sees when it places a container that states neither CPU nor memory.
-    pub(crate) fn as_spread_sees(&self) -> u64 {
+    /// Returns the utilisation that `spread` uses to place a container without resource requests.
+    pub(crate) fn spread_utilisation(&self) -> u64 {
         let reserved = self.reserved.saturating_add(nominal(self.running));
         share(reserved, self.capacity)
     }
 }
 
-/// The amount that so many containers count for that state neither CPU nor memory.
+/// Returns the nominal resources of this many containers without resource requests.
 fn nominal(containers: u32) -> Resources {
     let containers = u64::from(containers);
     Resources::new(
@@ -159,7 +159,7 @@ fn nominal(containers: u32) -> Resources {
     )
 }
 
-/// The share of CPU or memory, whichever is larger, in millionths.
+/// Returns the share of CPU or memory, whichever is larger, in millionths.
 fn share(part: Resources, of: Resources) -> u64 {
     let share = |part: u64, of: u64| {
         let share = u128::from(part) * u128::from(WHOLE) / u128::from(of.max(1));
@@ -169,7 +169,7 @@ fn share(part: Resources, of: Resources) -> u64 {
 }
 
 impl View<'_> {
-    /// The usage of the nodes between which containers may move.
+    /// Returns the usage of the nodes between which containers may move.
     pub(crate) fn usage(&self) -> BTreeMap<NodeId, Usage> {
         let is_maintained = |until: Timestamp| until > self.now;
         let nodes = self.cluster.nodes().filter(|node| {
@@ -200,7 +200,7 @@ impl View<'_> {
         usage
     }
 
-    /// Returns true if a container may move for a better balance, as far as its placement says.
+    /// Returns true if the placement allows the container to be rebalanced.
     pub(crate) fn may_move(&self, placement: &Placement) -> bool {
         placement.moves(self.policy().on_node_loss)
             && !must_stop_first(placement)
@@ -208,8 +208,7 @@ impl View<'_> {
     }
 }
 
-/// Returns true if a container would have to stop before the one that takes its place may start: it has volumes, or must not run
-/// twice.
+/// Returns true if the container must stop before its replacement starts, because it has volumes or is exclusive.
 pub(crate) fn must_stop_first(placement: &Placement) -> bool {
     let if_lost = placement.if_lost;
     !placement.volumes.is_empty() || if_lost.has_anonymous_volumes || if_lost.exclusive.is_some()
@@ -223,7 +222,7 @@ mod tests {
     const GIB: u64 = 1 << 30;
 
     #[test]
-    fn a_node_is_too_full_beside_the_others() {
+    fn overload_is_relative_to_the_average() {
         let check = |gauge: Gauge, node: (u64, u32), all: (u64, u32), expected: &str| {
             // Each node has 10 CPUs, and there are three.
             let usage = |nodes: u64, (cpus, unstated): (u64, u32)| Usage {
@@ -233,15 +232,15 @@ mod tests {
                 ..Usage::default()
             };
             let (node, all) = (usage(1, node), usage(3, all));
-            let said = match (
-                gauge.is_too_full(&node, &all),
-                gauge.is_good_enough(&node, &all),
+            let actual = match (
+                gauge.is_overloaded(&node, &all),
+                gauge.is_relieved(&node, &all),
             ) {
                 (true, false) => "too full",
                 (false, false) => "tolerable",
                 (_, true) => "good",
             };
-            assert_eq!(said, expected, "{node:?} of {all:?}");
+            assert_eq!(actual, expected, "{node:?} of {all:?}");
         };
         check(Gauge::Reserved, (7, 0), (15, 0), "too full");
         check(Gauge::Reserved, (6, 0), (15, 0), "tolerable");

@@ -8,11 +8,11 @@ use flotilla_model::{
     NodeId, PortClaim, PortOrigin, Protocol, PublishedPort, RandomPorts, Strategy,
 };
 
-use super::ingress::shared_before;
+use super::ingress::substitute_ports;
 use crate::scheduler::Unplaceable;
 use crate::view::View;
 
-/// Input from the shell. The core draws no random numbers and does not know the machine.
+/// Randomness and host state, supplied by the caller to keep the planner pure.
 #[derive(Clone, Copy)]
 pub struct Random<'a> {
     /// A random number for this decision.
@@ -29,7 +29,7 @@ impl std::fmt::Debug for Random<'_> {
 }
 
 impl Random<'_> {
-    /// The seed for the strategy. Zero unless the strategy is random.
+    /// Returns the seed for the strategy. Zero unless the strategy is random.
     pub fn seed(&self, strategy: Strategy) -> u64 {
         match strategy {
             Strategy::Random => self.number,
@@ -60,11 +60,11 @@ impl View<'_> {
         random: &Random<'_>,
     ) -> Result<Vec<Number>, Unplaceable> {
         let mut numbers = Vec::new();
-        for wish in open_wishes(wanted) {
-            let OpenWish {
+        for binding in dynamic_ports(wanted) {
+            let DynamicPort {
                 protocol, address, ..
-            } = wish;
-            let range = wish.range.unwrap_or(self.policy().random_ports);
+            } = binding;
+            let range = binding.range.unwrap_or(self.policy().random_ports);
             match self.free_number(node, protocol, address, range, ports, random) {
                 Some(number) => {
                     ports.push(PortClaim {
@@ -73,19 +73,19 @@ impl View<'_> {
                             address,
                             number,
                         },
-                        container_port: wish.private,
+                        container_port: binding.private,
                         origin: PortOrigin::Chosen,
                         group: group(wanted),
                     });
                     numbers.push(Number {
-                        key: wish.key.to_owned(),
-                        index: wish.index,
+                        key: binding.key.to_owned(),
+                        index: binding.index,
                         number,
                     });
                 }
                 // A range may be fully taken in the cluster and still have a free port on the node when the container
                 // starts. The engine decides then.
-                None if wish.range.is_some() => {}
+                None if binding.range.is_some() => {}
                 None => {
                     return Err(Unplaceable::Conflict(format!(
                         "all {protocol} ports from {} to {} are taken in the cluster: give the port a number, or the managers \
@@ -111,7 +111,7 @@ impl View<'_> {
         // Each port of a container starts its search at another number.
         let drawn = random.number.rotate_left(11 * taken.len() as u32) % span;
         let start = u16::try_from(u64::from(range.first) + drawn).ok()?;
-        let will_do = |number: u16| {
+        let is_usable = |number: u16| {
             let port = PublishedPort {
                 protocol,
                 address,
@@ -124,37 +124,37 @@ impl View<'_> {
                 && self.inventory.publisher(&node, &port).is_none()
                 && !(random.is_port_avoided)(protocol, number)
         };
-        let book = self.cluster.ports();
-        book.free_number(protocol, range, start, will_do)
+        let port_table = self.cluster.ports();
+        port_table.free_number(protocol, range, start, is_usable)
     }
 }
 
-/// The numbers that the cluster chose for an earlier container with the same request.
+/// Returns the numbers that the cluster chose for an earlier container with the same request.
 pub fn numbers_kept(wanted: &Create<'_>, ports: &[PortClaim]) -> Vec<Number> {
     let chosen = ports
         .iter()
         .filter(|claim| claim.origin == PortOrigin::Chosen);
     let mut chosen: Vec<_> = chosen.collect();
-    // Each number is for one port, also if several lead to the same one of the container.
+    // Each host port is used once, even if several map to the same container port.
     let mut take = |private: u16, protocol: Protocol| {
         let is_its =
             |claim: &&PortClaim| claim.container_port == private && claim.port.protocol == protocol;
         let claim = chosen.remove(chosen.iter().position(is_its)?);
         Some(claim.port.number)
     };
-    let mut kept = shared_before(wanted, ports, &mut take);
-    kept.extend(open_wishes(wanted).into_iter().filter_map(|wish| {
+    let mut kept = substitute_ports(wanted, ports, &mut take);
+    kept.extend(dynamic_ports(wanted).into_iter().filter_map(|binding| {
         Some(Number {
-            key: wish.key.to_owned(),
-            index: wish.index,
-            number: take(wish.private, wish.protocol)?,
+            key: binding.key.to_owned(),
+            index: binding.index,
+            number: take(binding.private, binding.protocol)?,
         })
     }));
     kept
 }
 
-/// The host ports whose numbers the user chose. A container on its host's network publishes nothing, and its engine
-/// warns about that. Such a container may listen on the ports that it exposes, so those count instead.
+/// Returns the host ports whose numbers the user chose. A container on its host's network publishes nothing, and its
+/// engine warns about that. Such a container may listen on the ports that it exposes, so those count instead.
 pub(crate) fn port_claims(wanted: &Create<'_>) -> Vec<PortClaim> {
     if wanted.network_mode.is_the_hosts() {
         let ports = exposed_ports(&wanted.exposed);
@@ -166,19 +166,19 @@ pub(crate) fn port_claims(wanted: &Create<'_>) -> Vec<PortClaim> {
     if !wanted.network_mode.can_publish() {
         return Vec::new();
     }
-    let wishes = wanted.host_ports.iter();
-    wishes
-        .filter_map(|wish| {
-            let Wanted::Number(number) = wish.wanted else {
+    let bindings = wanted.host_ports.iter();
+    bindings
+        .filter_map(|binding| {
+            let Wanted::Number(number) = binding.wanted else {
                 return None;
             };
             Some(PortClaim {
                 port: PublishedPort {
-                    protocol: Protocol::read(&wish.protocol)?,
-                    address: address(wish),
+                    protocol: Protocol::read(&binding.protocol)?,
+                    address: address(binding),
                     number,
                 },
-                container_port: wish.private,
+                container_port: binding.private,
                 origin: PortOrigin::Asked,
                 group: group(wanted),
             })
@@ -186,7 +186,7 @@ pub(crate) fn port_claims(wanted: &Create<'_>) -> Vec<PortClaim> {
         .collect()
 }
 
-/// The claim for a port that a container exposes on its host's network.
+/// Returns the claim for a port that a container exposes on its host's network.
 pub fn exposed_claim(port: PublishedPort) -> PortClaim {
     PortClaim {
         port,
@@ -197,7 +197,7 @@ pub fn exposed_claim(port: PublishedPort) -> PortClaim {
 }
 
 /// A requested host port without a fixed number.
-struct OpenWish<'a> {
+struct DynamicPort<'a> {
     key: &'a str,
     index: Option<usize>,
     private: u16,
@@ -207,9 +207,9 @@ struct OpenWish<'a> {
     range: Option<RandomPorts>,
 }
 
-/// The requested host ports without a fixed number. Leaves out SCTP, which only engines listen for, and containers
+/// Returns the requested host ports without a fixed number. Omits SCTP, which only engines listen for, and containers
 /// without a network of their own, which publish nothing.
-fn open_wishes<'a>(wanted: &'a Create<'_>) -> Vec<OpenWish<'a>> {
+fn dynamic_ports<'a>(wanted: &'a Create<'_>) -> Vec<DynamicPort<'a>> {
     if !publishes(wanted) {
         return Vec::new();
     }
@@ -217,24 +217,24 @@ fn open_wishes<'a>(wanted: &'a Create<'_>) -> Vec<OpenWish<'a>> {
         Some(Protocol::Sctp) | None => None,
         known => known,
     };
-    let bound = wanted.host_ports.iter().filter_map(|wish| {
-        let range = match wish.wanted {
+    let bound = wanted.host_ports.iter().filter_map(|binding| {
+        let range = match binding.wanted {
             Wanted::Number(_) => return None,
             Wanted::Random => None,
             Wanted::Range(first, last) => Some(RandomPorts { first, last }),
         };
-        Some(OpenWish {
-            key: &wish.key,
-            index: Some(wish.index),
-            private: wish.private,
-            protocol: protocol(&wish.protocol)?,
-            address: address(wish),
+        Some(DynamicPort {
+            key: &binding.key,
+            index: Some(binding.index),
+            private: binding.private,
+            protocol: protocol(&binding.protocol)?,
+            address: address(binding),
             range,
         })
     });
     let besides = wanted.published_besides();
     let besides = besides.filter_map(|(key, private, text)| {
-        Some(OpenWish {
+        Some(DynamicPort {
             key,
             index: None,
             private,
@@ -254,13 +254,13 @@ pub(crate) const fn publishes(wanted: &Create<'_>) -> bool {
     )
 }
 
-/// The host address that was asked for, or `None` for all addresses. `::` stands for all IPv6 addresses only.
-pub(crate) fn address(wish: &HostPort<'_>) -> Option<IpAddr> {
-    let address: Option<IpAddr> = wish.address.parse().ok();
+/// Returns the host address that was requested, or `None` for all addresses. `::` stands for all IPv6 addresses only.
+pub(crate) fn address(binding: &HostPort<'_>) -> Option<IpAddr> {
+    let address: Option<IpAddr> = binding.address.parse().ok();
     address.filter(|address| *address != Ipv4Addr::UNSPECIFIED)
 }
 
-/// The group of containers that share entries for published ports.
+/// Returns the group of containers that share entries for published ports.
 fn group(wanted: &Create<'_>) -> Option<String> {
     labels::entry_group(|name| {
         let mut labels = wanted.labels.iter();
@@ -271,8 +271,8 @@ fn group(wanted: &Create<'_>) -> Option<String> {
 
 /// Marks the ports that the user chose as waiting, because other containers hold them on the node.
 pub(crate) fn waiting(mut ports: Vec<PortClaim>) -> Vec<PortClaim> {
-    let asked = ports.iter_mut();
-    for claim in asked.filter(|claim| claim.origin == PortOrigin::Asked) {
+    let requested = ports.iter_mut();
+    for claim in requested.filter(|claim| claim.origin == PortOrigin::Asked) {
         claim.origin = PortOrigin::Waiting;
     }
     ports
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_are_held_as_the_network_has_them() {
+    fn reserved_ports_depend_on_the_network_mode() {
         let published = r#""PortBindings":{"80/tcp":[{"HostPort":"8080"},{"HostPort":""}]}"#;
         let check = |mode: &str, claims: &str, waits: &str| {
             let config = format!(r#"{{"NetworkMode":"{mode}",{published}}}"#);

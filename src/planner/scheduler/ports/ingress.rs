@@ -1,7 +1,7 @@
-//! Replicas of one service share the port that they publish, at the managers. A node has each number once: a further replica there
-//! publishes another one, and the managers lead to it.
+//! Lets the replicas of a service share a published port through the ingress. A node can bind a port only once, so
+//! further replicas there get other ports, to which the managers forward.
 //!
-//! **Invariant**: only replicas of the same service share a port. What another container holds stays taken.
+//! **Invariant**: only replicas of the same service share a port.
 
 use api_compat::create::{Create, HostPort, Wanted};
 use api_compat::ingress::IngressPort;
@@ -13,8 +13,8 @@ use crate::scheduler::Random;
 use crate::view::View;
 
 impl View<'_> {
-    /// Gives a container other numbers on its node, if a replica of its service holds there what its client chose. `replaced` is the
-    /// container whose place it takes, which is about to go.
+    /// Allocates substitute host ports if another replica holds the requested ones on the node. Ignores `replaced`,
+    /// which is about to be removed.
     pub(crate) fn share_ports(
         &self,
         wanted: &Create<'_>,
@@ -32,42 +32,42 @@ impl View<'_> {
             })
         };
         let is_shared = ports.iter().any(is_held);
-        let is_passed_on = || {
-            let asked = ports.iter();
-            let mut asked = asked.filter(|claim| claim.origin != PortOrigin::Chosen);
-            asked.all(|claim| self.a_manager_can_listen(claim.port))
+        let is_forwarded = || {
+            let requested = ports.iter();
+            let mut requested = requested.filter(|claim| claim.origin != PortOrigin::Chosen);
+            requested.all(|claim| self.a_manager_can_listen(claim.port))
         };
-        if !is_shared || !wanted.host_ports.iter().all(can_be_passed_on) || !is_passed_on() {
+        if !is_shared || !wanted.host_ports.iter().all(can_be_forwarded) || !is_forwarded() {
             return Vec::new();
         }
         let mut shared = Vec::new();
-        for (wish, asked) in fixed(wanted) {
-            let Some(protocol) = Protocol::read(&wish.protocol) else {
+        for (binding, requested) in fixed(wanted) {
+            let Some(protocol) = Protocol::read(&binding.protocol) else {
                 continue;
             };
             let range = self.policy().random_ports;
             let number = self.free_number(node, protocol, None, range, ports, random);
-            let (Some(number), Some(claim)) = (number, claim_of(asked, protocol, ports)) else {
+            let (Some(number), Some(claim)) = (number, claim_of(requested, protocol, ports)) else {
                 return Vec::new();
             };
             claim.port.number = number;
             claim.origin = PortOrigin::Chosen;
             shared.push(Number {
-                key: wish.key.to_string(),
-                index: Some(wish.index),
+                key: binding.key.to_string(),
+                index: Some(binding.index),
                 number,
             });
         }
         shared
     }
 
-    /// Returns false if each manager is beside an engine that has the port itself, for a container of its own.
+    /// Returns false if a container already publishes the port on every manager's host.
     fn a_manager_can_listen(&self, port: PublishedPort) -> bool {
         let nodes = self.cluster.nodes();
         let mut beside = nodes.filter(|node| !node.managers.is_empty()).peekable();
-        let book = self.cluster.ports();
+        let port_table = self.cluster.ports();
         let has_it = |node: NodeId| {
-            let mut publishers = book.published_on(port.protocol, port.number);
+            let mut publishers = port_table.published_on(port.protocol, port.number);
             publishers.any(|publisher| publisher == node)
         };
         beside.peek().is_none() || beside.any(|node| !has_it(node.id))
@@ -80,67 +80,67 @@ pub(crate) fn can_be_shared(claim: &PortClaim) -> bool {
     group.is_some_and(|group| !is_service_group(group))
 }
 
-/// The numbers that a container has in place of those that its client chose. `take` gives the next one for a port of the container.
-pub(crate) fn shared_before(
+/// Returns the substitute ports that a container already has. `take` yields the next host port for a container port.
+pub(crate) fn substitute_ports(
     wanted: &Create<'_>,
     ports: &[PortClaim],
     take: &mut impl FnMut(u16, Protocol) -> Option<u16>,
 ) -> Vec<Number> {
-    let numbers = fixed(wanted).filter_map(|(wish, asked)| {
-        let protocol = Protocol::read(&wish.protocol)?;
+    let numbers = fixed(wanted).filter_map(|(binding, requested)| {
+        let protocol = Protocol::read(&binding.protocol)?;
         let has_it =
-            |claim: &PortClaim| claim.port.protocol == protocol && claim.port.number == asked;
+            |claim: &PortClaim| claim.port.protocol == protocol && claim.port.number == requested;
         let number = match ports.iter().any(has_it) {
             true => return None,
-            false => take(wish.private, protocol)?,
+            false => take(binding.private, protocol)?,
         };
         Some(Number {
-            key: wish.key.to_string(),
-            index: Some(wish.index),
+            key: binding.key.to_string(),
+            index: Some(binding.index),
             number,
         })
     });
     numbers.collect()
 }
 
-/// The ports at the managers of a container that publishes other numbers on its node. Empty if it has those that its client chose.
+/// Returns the ingress ports of a container with substitute host ports. Empty if it has the requested ports.
 pub fn ports_at_managers(wanted: &Create<'_>, numbers: &[Number]) -> Vec<IngressPort> {
-    let has = |wish: &HostPort<'_>| {
+    let has = |binding: &HostPort<'_>| {
         let mut numbers = numbers.iter();
-        numbers.find(|number| number.key == wish.key && number.index == Some(wish.index))
+        numbers.find(|number| number.key == binding.key && number.index == Some(binding.index))
     };
-    if !fixed(wanted).any(|(wish, _)| has(wish).is_some()) {
+    if !fixed(wanted).any(|(binding, _)| has(binding).is_some()) {
         return Vec::new();
     }
-    let ports = wanted.host_ports.iter().filter_map(|wish| {
-        let published = match wish.wanted {
+    let ports = wanted.host_ports.iter().filter_map(|binding| {
+        let published = match binding.wanted {
             Wanted::Number(number) => number,
-            Wanted::Random | Wanted::Range(..) => has(wish)?.number,
+            Wanted::Random | Wanted::Range(..) => has(binding)?.number,
         };
         Some(IngressPort {
             published,
-            target: wish.private,
-            protocol: wish.protocol.clone(),
+            target: binding.private,
+            protocol: binding.protocol.clone(),
         })
     });
     ports.collect()
 }
 
-/// The ports whose numbers the client chose, with these.
+/// Returns the bindings with a fixed host port, each with that port.
 fn fixed<'a>(wanted: &'a Create<'_>) -> impl Iterator<Item = (&'a HostPort<'a>, u16)> {
     wanted
         .host_ports
         .iter()
-        .filter_map(|wish| match wish.wanted {
-            Wanted::Number(number) => Some((wish, number)),
+        .filter_map(|binding| match binding.wanted {
+            Wanted::Number(number) => Some((binding, number)),
             Wanted::Random | Wanted::Range(..) => None,
         })
 }
 
-/// Returns true if managers can listen for the container: on all addresses, by a transport that they pass on.
-fn can_be_passed_on(wish: &HostPort<'_>) -> bool {
-    let protocol = Protocol::read(&wish.protocol);
-    address(wish).is_none() && matches!(protocol, Some(Protocol::Tcp | Protocol::Udp))
+/// Returns true if the ingress can forward the binding: TCP or UDP on all addresses.
+fn can_be_forwarded(binding: &HostPort<'_>) -> bool {
+    let protocol = Protocol::read(&binding.protocol);
+    address(binding).is_none() && matches!(protocol, Some(Protocol::Tcp | Protocol::Udp))
 }
 
 fn claim_of(number: u16, protocol: Protocol, ports: &mut [PortClaim]) -> Option<&mut PortClaim> {
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_further_replica_is_reached_at_the_managers() {
+    fn additional_replica_is_published_through_the_ingress() {
         let world = world();
         let check = |service: &str, bindings: &str, replaced: Option<u8>, expected: &str| {
             let body = body(service, bindings);
@@ -214,22 +214,22 @@ mod tests {
                 .view(|view| view.share_ports(&wanted, node(1), replaced, &mut ports, &random));
             let at_managers = ingress::write(&ports_at_managers(&wanted, &numbers));
             assert_eq!(at_managers, expected, "{service} {bindings}");
-            // Made anew, it has the same numbers.
+            // A recreated container keeps its ports.
             assert_eq!(numbers_kept(&wanted, &ports), numbers);
         };
         let port = r#"{"80/tcp":[{"HostPort":"8080"}]}"#;
         check("web", port, None, "8080:80/tcp");
-        // Another service, or the replica whose place it takes.
+        // A different service, or the replica being replaced.
         check("api", port, None, "");
         check("web", port, Some(1), "");
-        // Another number is free. One address of the node is not at the managers.
+        // A free port needs no sharing, and a binding to one address cannot be forwarded.
         check("web", r#"{"80/tcp":[{"HostPort":"8081"}]}"#, None, "");
         let on_one = r#"{"80/tcp":[{"HostIp":"127.0.0.1","HostPort":"8080"}]}"#;
         check("web", on_one, None, "");
-        // Two ports lead to one of the container.
+        // Two host ports map to one container port.
         let both = r#"{"80/tcp":[{"HostPort":"8080"},{"HostPort":"8081"}]}"#;
         check("web", both, None, "8080:80/tcp 8081:80/tcp");
-        // All its ports are there.
+        // All of its ports go through the ingress.
         let two = r#"{"80/tcp":[{"HostPort":"8080"}],"443/tcp":[{"HostPort":"8443"}]}"#;
         check("web", two, None, "8080:80/tcp 8443:443/tcp");
     }

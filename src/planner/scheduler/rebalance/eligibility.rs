@@ -1,7 +1,7 @@
-//! Decides which containers of a node may move for a better balance. Nothing forces them, so they must not lose anything:
-//! no data, no time, and no container that they were to be with.
+//! Decides which containers may be rebalanced. These moves are optional, so they must not lose data, cause downtime or
+//! break an affinity.
 //!
-//! **Invariant**: what would not move by itself if its node was lost does not move here either.
+//! **Invariant**: a container that would not be rescheduled after a node loss is not rebalanced either.
 
 use flotilla_model::admin_api::Stranded;
 
@@ -10,11 +10,11 @@ use crate::scheduler::nodes::usage::{Gauge, Usage, must_stop_first};
 use crate::scheduler::rescheduling::{Group, NodeLossPlan, Workload};
 use crate::view::View;
 
-/// Containers that may move, together.
+/// A group of containers that may move together.
 #[derive(Clone)]
 pub(crate) struct Movable {
     pub(crate) group: Group,
-    /// Their part of their node's usage.
+    /// The group's share of its node's usage.
     pub(crate) usage: Usage,
 }
 
@@ -26,7 +26,7 @@ impl Movable {
         Self { group, usage }
     }
 
-    /// The gauge of a node that falls when these leave.
+    /// Returns the gauge that drops when this group leaves.
     pub(crate) fn gauge(&self) -> Gauge {
         match self.usage.unstated == self.usage.running {
             true => Gauge::Unstated,
@@ -34,14 +34,14 @@ impl Movable {
         }
     }
 
-    /// The name that sorts groups which are alike.
+    /// Returns the name used to break ties between groups.
     pub(crate) fn name(&self) -> &str {
         &self.group.members[0].name
     }
 }
 
 impl Scheduler {
-    /// The containers of a node that may move, and the others that run there, with the reasons.
+    /// Returns the containers of a node that may move, and the others that run there, with the reasons.
     pub(crate) fn movable(
         &self,
         view: &View<'_>,
@@ -52,7 +52,7 @@ impl Scheduler {
         for (at, group) in groups.iter().enumerate() {
             let mut others = groups.iter().enumerate().filter(|(other, _)| *other != at);
             let reasons = why_all_stay(view, plan, group).or_else(|| {
-                let (_, other) = others.find(|(_, other)| wants(other, group))?;
+                let (_, other) = others.find(|(_, other)| has_affinity_to(other, group))?;
                 let why = format!("{} wants to be with it", other.members[0].name);
                 Some(group.running().map(|one| stays(one, &why)).collect())
             });
@@ -65,18 +65,18 @@ impl Scheduler {
     }
 }
 
-/// The reasons why the members of a group stay, or `None` if they may move.
+/// Returns the reasons why the members of a group stay, or `None` if they may move.
 fn why_all_stay(view: &View<'_>, plan: &NodeLossPlan, group: &Group) -> Option<Vec<Stranded>> {
     if let Some(stranded) = group.stays() {
         return Some(stranded);
     }
     let mut members = group.members.iter();
     let (tied, why) = members.find_map(|one| Some((one, why_it_stays(view, plan, one)?)))?;
-    let told = |member: &Workload| match member.name == tied.name {
+    let describe = |member: &Workload| match member.name == tied.name {
         true => stays(member, &why),
         false => stays(member, &format!("it stays with {}: {why}", tied.name)),
     };
-    Some(group.running().map(told).collect())
+    Some(group.running().map(describe).collect())
 }
 
 fn stays(member: &Workload, why: &str) -> Stranded {
@@ -108,9 +108,15 @@ fn why_it_stays(view: &View<'_>, plan: &NodeLossPlan, member: &Workload) -> Opti
     Some(why.to_owned())
 }
 
-/// Returns true if a container has to be on the node of one of `group`.
-fn wants(other: &Group, group: &Group) -> bool {
-    let wishes = other.affinities.iter();
-    let mut wishes = wishes.filter(|wish| !wish.is_negated() && !wish.is_soft());
-    wishes.any(|wish| group.members.iter().any(|one| one.is_meant_by(wish)))
+/// Returns true if `other` has a hard affinity to a member of `group`.
+fn has_affinity_to(other: &Group, group: &Group) -> bool {
+    let affinities = other.affinities.iter();
+    let mut affinities =
+        affinities.filter(|affinity| !affinity.is_negated() && !affinity.is_soft());
+    affinities.any(|affinity| {
+        group
+            .members
+            .iter()
+            .any(|one| one.matches_affinity(affinity))
+    })
 }

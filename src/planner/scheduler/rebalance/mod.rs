@@ -1,12 +1,11 @@
-//! Decides which containers should move so that nodes are as full as the strategy wants them, with few moves.
+//! Plans a small number of moves that bring node utilisation in line with the strategy.
 //!
 //! | strategy | goal | moves |
 //! | --- | --- | --- |
-//! | `spread`, `random` | no node is much fuller than the average | the container that evens out most, from the fullest node |
-//! | `binpack` | no node runs only what others in use have room for | all containers of such a node, or none |
+//! | `spread`, `random` | no node is far above the average | the most effective container of the fullest node |
+//! | `binpack` | no node's containers all fit on other nodes in use | all containers of such a node, or none |
 //!
-//! **Invariant**: each move brings the goal closer. Once it is reached, or nothing helps, the same cluster gives no
-//! further moves.
+//! **Invariant**: every move makes progress. Once the goal is reached or no move helps, replanning yields no moves.
 
 pub(crate) mod eligibility;
 pub(crate) mod steps;
@@ -27,10 +26,10 @@ use super::{Scheduler, broken, passes};
 use crate::view::View;
 use eligibility::Movable;
 
-/// Limit for the nodes whose containers are looked at. The others wait for the next time.
-const LOOKED_AT: usize = 16;
-/// `binpack` keeps the rest of each node free, for containers that start again.
-const FULL: u64 = WHOLE * 90 / 100;
+/// Maximum number of source nodes per plan. The others wait for the next plan.
+const MAX_SOURCE_NODES: usize = 16;
+/// The utilisation limit for `binpack`, which leaves capacity for containers that restart.
+const BINPACK_LIMIT: u64 = WHOLE * 90 / 100;
 
 /// Containers that move together.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,9 +47,9 @@ pub struct Relocation {
 pub struct Rebalancing {
     /// The moves, in order.
     pub moves: Vec<Relocation>,
-    /// The reason for the first move, in words.
+    /// The reason for the first move, as a message.
     pub why: Option<String>,
-    /// The reason why the goal is not reached after the moves, in words.
+    /// The reason why the goal is not reached after the moves, as a message.
     pub left: Option<String>,
     /// Containers that stay on the fullest nodes, with the reasons.
     pub stay: Vec<Stranded>,
@@ -60,7 +59,7 @@ pub struct Rebalancing {
     pub after: BTreeMap<NodeId, Usage>,
 }
 
-/// The goal of a strategy, as a sentence.
+/// Returns the goal of a strategy, as a sentence.
 pub fn goal(strategy: Strategy) -> &'static str {
     match strategy {
         Strategy::Spread | Strategy::Random => {
@@ -72,7 +71,7 @@ pub fn goal(strategy: Strategy) -> &'static str {
 }
 
 impl Relocation {
-    /// The same as departures from a node.
+    /// Converts the relocation to departures.
     pub fn departures(&self) -> Vec<Departure> {
         let containers = self.containers.iter();
         let departures = containers.map(|request| Departure {
@@ -85,8 +84,7 @@ impl Relocation {
 }
 
 impl View<'_> {
-    /// The nodes that containers should leave: those that gain most first. Takes time in proportion to all containers, and
-    /// looks at none of them closely.
+    /// Returns the nodes that should shed containers, most beneficial first. Makes one cheap pass over all containers.
     pub fn nodes_to_relieve(&self) -> Vec<NodeId> {
         let usage = self.usage();
         let all = sum(&usage);
@@ -96,13 +94,13 @@ impl View<'_> {
                 let gauges = [Gauge::Reserved, Gauge::Unstated];
                 let is_lacking = |gauge: &Gauge| {
                     let mut nodes = usage.values();
-                    nodes.any(|node| gauge.is_too_empty(node, &all))
+                    nodes.any(|node| gauge.is_underloaded(node, &all))
                 };
                 let lacking = gauges.map(|gauge| (gauge, is_lacking(&gauge)));
                 nodes.retain(|(_, node)| {
                     lacking.iter().any(|(gauge, is_lacking)| {
                         let is_above = gauge.of(node) > gauge.of(&all);
-                        gauge.is_too_full(node, &all) || (*is_lacking && is_above)
+                        gauge.is_overloaded(node, &all) || (*is_lacking && is_above)
                     })
                 });
                 nodes.sort_by_key(|(id, node)| {
@@ -121,7 +119,7 @@ impl View<'_> {
             }
         }
         let nodes = nodes.into_iter().map(|(id, _)| *id);
-        nodes.take(LOOKED_AT).collect()
+        nodes.take(MAX_SOURCE_NODES).collect()
     }
 
     /// Returns true if containers run on the node that were not created through the cluster.
@@ -130,7 +128,7 @@ impl View<'_> {
         there.any(|one| one.request.is_none() && one.state.is_up())
     }
 
-    /// The containers that are moving while their former node is there, with their new nodes.
+    /// Returns the containers that are moving off ready nodes, with their destinations.
     pub fn moving(&self) -> Vec<Moved> {
         let nodes = self.cluster.nodes().filter(|node| node.is_ready());
         nodes.flat_map(|node| leaving(self, node.id)).collect()
@@ -146,7 +144,7 @@ fn sum(usage: &BTreeMap<NodeId, Usage>) -> Usage {
 #[derive(Clone)]
 struct Balance<'a> {
     view: &'a View<'a>,
-    /// The check that the cluster can lose a node, if the settings ask for it.
+    /// The N+1 check, if it is enabled.
     headroom: Option<HeadroomDryRun<'a>>,
     usage: BTreeMap<NodeId, Usage>,
     added: AddedByNode,
@@ -204,18 +202,18 @@ impl Scheduler {
         }
     }
 
-    /// Has containers leave the nodes that are too full, the fullest first, until they are good enough. Then the fullest
-    /// nodes give to those that are too empty.
+    /// Moves containers off overloaded nodes, fullest first, until they are within tolerance. Then fills underloaded
+    /// nodes from the fullest ones.
     fn even_out(&mut self, balance: &mut Balance<'_>, gauge: Gauge, limit: usize) {
         let all = sum(&balance.usage);
         let (mut relieved, mut stuck) = (BTreeSet::new(), BTreeSet::new());
         let (mut filled, mut spent) = (BTreeSet::new(), BTreeSet::new());
         while balance.moves.len() < limit {
             let nodes = balance.usage.iter();
-            let too_full = nodes.filter(|(_, node)| gauge.is_too_full(node, &all));
+            let too_full = nodes.filter(|(_, node)| gauge.is_overloaded(node, &all));
             relieved.extend(too_full.map(|(id, _)| *id));
             let left = relieved.difference(&stuck);
-            let left = left.filter(|id| !gauge.is_good_enough(&balance.usage[*id], &all));
+            let left = left.filter(|id| !gauge.is_relieved(&balance.usage[*id], &all));
             let fullest = left.max_by_key(|id| (gauge.of(&balance.usage[*id]), Reverse(**id)));
             if let Some(fullest) = fullest.copied() {
                 if !self.move_one(balance, gauge, fullest, None) {
@@ -224,11 +222,11 @@ impl Scheduler {
                 continue;
             }
             let nodes = balance.usage.iter();
-            let too_empty = nodes.filter(|(_, node)| gauge.is_too_empty(node, &all));
+            let too_empty = nodes.filter(|(_, node)| gauge.is_underloaded(node, &all));
             filled.extend(too_empty.map(|(id, _)| *id));
             filled.retain(|id| !gauge.is_filled(&balance.usage[id], &all));
-            let givers = balance.movable.keys().filter(|id| !spent.contains(*id));
-            let fullest = givers.max_by_key(|id| (gauge.of(&balance.usage[*id]), Reverse(**id)));
+            let sources = balance.movable.keys().filter(|id| !spent.contains(*id));
+            let fullest = sources.max_by_key(|id| (gauge.of(&balance.usage[*id]), Reverse(**id)));
             let Some(fullest) = fullest.copied().filter(|_| !filled.is_empty()) else {
                 return;
             };
@@ -238,7 +236,7 @@ impl Scheduler {
         }
     }
 
-    /// Moves the container whose leaving evens out most, if any does: to one of the nodes `only`, or to any.
+    /// Moves the group that reduces the imbalance most, if any. `only` restricts the destinations.
     fn move_one(
         &mut self,
         balance: &mut Balance<'_>,
@@ -257,14 +255,14 @@ impl Scheduler {
         while let Some(next) = balance.take_best(gauge, from, &emptiest) {
             let helps = |to: &Usage| gain(gauge, &node, to, &next.usage).is_some();
             let to = self.destination(balance, &next, &others, helps);
-            if to.is_some_and(|to| balance.carry_out(&next, from, to)) {
+            if to.is_some_and(|to| balance.apply_move(&next, from, to)) {
                 return true;
             }
         }
         false
     }
 
-    /// Has all containers leave those nodes whose containers find room on the others in use.
+    /// Empties the nodes whose containers all fit on other nodes in use.
     fn empty_nodes(&mut self, balance: &mut Balance<'_>, limit: usize) {
         let mut nodes: Vec<_> = balance.movable.keys().copied().collect();
         nodes.sort_by_key(|id| {
@@ -288,7 +286,7 @@ impl Scheduler {
         }
     }
 
-    /// Moves all containers of a node. Returns false if one finds no room.
+    /// Moves all containers of a node. Returns false if one finds no capacity.
     fn empty(&mut self, balance: &mut Balance<'_>, from: NodeId) -> bool {
         while let Some(next) = balance.movable.get_mut(&from).and_then(Vec::pop) {
             let others = balance.usage.iter();
@@ -296,17 +294,18 @@ impl Scheduler {
             let mut in_use: Vec<_> = in_use.map(|(id, usage)| (*id, *usage)).collect();
             let fullness = |usage: &Usage| (Gauge::Reserved.of(usage), usage.running);
             in_use.sort_by_key(|(id, usage)| (Reverse(fullness(usage)), *id));
-            let has_room = |to: &Usage| Gauge::Reserved.of(&to.with(&next.usage)) <= FULL;
-            let to = self.destination(balance, &next, &in_use, has_room);
-            if !to.is_some_and(|to| balance.carry_out(&next, from, to)) {
+            let has_capacity =
+                |to: &Usage| Gauge::Reserved.of(&to.with(&next.usage)) <= BINPACK_LIMIT;
+            let to = self.destination(balance, &next, &in_use, has_capacity);
+            if !to.is_some_and(|to| balance.apply_move(&next, from, to)) {
                 return false;
             }
         }
         true
     }
 
-    /// The first of `nodes` that can take containers and gets `accepted`. It must meet their soft wishes too, or they would
-    /// be better off where they are.
+    /// Returns the first of `nodes` that fits the group and satisfies `accepted`. It must also meet all preferences, or
+    /// the move would make things worse.
     fn destination(
         &mut self,
         balance: &Balance<'_>,
@@ -338,7 +337,7 @@ impl Scheduler {
 }
 
 impl Balance<'_> {
-    /// Takes out the containers of a node whose move to the emptiest one would even out most.
+    /// Removes and returns the group whose move to the emptiest node reduces the imbalance most.
     fn take_best(&mut self, gauge: Gauge, from: NodeId, emptiest: &Usage) -> Option<Movable> {
         let node = self.usage[&from];
         let movable = self.movable.get_mut(&from)?;
@@ -350,8 +349,8 @@ impl Balance<'_> {
         Some(movable.remove(best))
     }
 
-    /// Counts containers on their new node. Returns false if the cluster could then no longer lose a node.
-    fn carry_out(&mut self, movable: &Movable, from: NodeId, to: NodeId) -> bool {
+    /// Records a move. Returns false if it fails the N+1 check.
+    fn apply_move(&mut self, movable: &Movable, from: NodeId, to: NodeId) -> bool {
         let members = movable.group.members.iter();
         let requests: Vec<_> = members.filter_map(|one| one.placement).collect();
         if let Some(headroom) = &mut self.headroom {
@@ -369,7 +368,7 @@ impl Balance<'_> {
         once.containers = movable.usage.running;
         self.added.entry(to).or_default().add(once);
         for other in self.movable.values_mut().flatten() {
-            other.group.notice(&movable.group.members, to);
+            other.group.record_arrival(&movable.group.members, to);
         }
         self.moves.push(Relocation {
             from,
@@ -380,11 +379,11 @@ impl Balance<'_> {
     }
 }
 
-/// The amount by which a move evens out two nodes. `None` if it does not.
+/// Returns how much a move reduces the imbalance between two nodes, or `None` if it does not.
 fn gain(gauge: Gauge, from: &Usage, to: &Usage, moved: &Usage) -> Option<u128> {
     let (left, reached) = (from.without(moved), to.with(moved));
     // `spread` would bring the next such container back otherwise.
-    if gauge == Gauge::Unstated && reached.as_spread_sees() > from.as_spread_sees() {
+    if gauge == Gauge::Unstated && reached.spread_utilisation() > from.spread_utilisation() {
         return None;
     }
     let square = |usage: &Usage| u128::from(gauge.of(usage)).pow(2);
@@ -392,7 +391,7 @@ fn gain(gauge: Gauge, from: &Usage, to: &Usage, moved: &Usage) -> Option<u128> {
     before.checked_sub(after).filter(|gain| *gain > 0)
 }
 
-/// The reason why containers should move, from the one of these nodes that is farthest from the average.
+/// Returns why containers should move, from the one of these nodes that is farthest from the average.
 fn why(
     view: &View<'_>,
     strategy: Strategy,
@@ -409,11 +408,11 @@ fn why(
     [Gauge::Reserved, Gauge::Unstated]
         .into_iter()
         .find_map(|gauge| {
-            let is_far = |node| gauge.is_too_full(node, &all) || gauge.is_too_empty(node, &all);
+            let is_far = |node| gauge.is_overloaded(node, &all) || gauge.is_underloaded(node, &all);
             let far = nodes.iter().filter(|id| is_far(&usage[*id]));
             let distance = |id: &NodeId| gauge.of(&usage[id]).abs_diff(gauge.of(&all));
             let farthest = far.max_by_key(|id| (distance(id), Reverse(**id)))?;
             let name = view.node_name(*farthest);
-            Some(gauge.in_words(&name, &usage[farthest], &all))
+            Some(gauge.describe(&name, &usage[farthest], &all))
         })
 }

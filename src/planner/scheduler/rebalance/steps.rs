@@ -1,6 +1,6 @@
-//! Decides which moves of a rebalancing begin now, and says what an operator is told of it.
+//! Selects the rebalancing moves to start now, and reports them to the operator.
 //!
-//! **Invariant**: an answer names only moves that begin, or that would begin if somebody asked.
+//! **Invariant**: a response lists only moves that start, or that would start on request.
 
 use std::time::Duration;
 
@@ -10,20 +10,20 @@ use flotilla_model::admin_api::{self, Balance, GroupMove};
 use crate::scheduler::{Departures, Rebalancing, Relocation, Usage, goal};
 use crate::view::View;
 
-/// The number of moves that begin at a time.
-const AT_ONCE: usize = 4;
+/// Maximum number of moves started at once.
+const MAX_CONCURRENT_MOVES: usize = 4;
 
-/// Limit for the moves of a plan.
-const AT_MOST: usize = 200;
+/// Maximum number of moves in a plan.
+const MAX_MOVES: usize = 200;
 
-/// The number of moves to plan, if an operator has set this limit.
+/// Returns the number of moves to plan, given the operator's limit.
 pub fn at_most(limit: Option<u32>) -> usize {
     let limit = limit.and_then(|limit| usize::try_from(limit).ok());
-    limit.map_or(AT_MOST, |limit| limit.min(AT_MOST))
+    limit.map_or(MAX_MOVES, |limit| limit.min(MAX_MOVES))
 }
 
-/// Keeps those moves of a plan that can begin now, and returns them as departures. Of each service, one container leaves at
-/// a time. A client's change of a container comes first: then it is busy.
+/// Keeps the moves that can start now, and returns them as departures. Only one container per service moves at a time.
+/// Containers that a client is modifying are skipped.
 pub fn first_moves(
     view: &View<'_>,
     planned: &mut Rebalancing,
@@ -31,7 +31,7 @@ pub fn first_moves(
 ) -> Departures {
     let is_free = |one: &Relocation| !one.containers.iter().any(&is_busy);
     planned.moves.retain(is_free);
-    planned.moves.truncate(AT_ONCE);
+    planned.moves.truncate(MAX_CONCURRENT_MOVES);
     let Some(first) = planned.moves.first() else {
         return Departures::default();
     };
@@ -47,11 +47,11 @@ pub fn first_moves(
     departures
 }
 
-/// A plan as operators see it. Each node must have been ready for the time `calm`, or else nothing moves now.
+/// Converts a plan to its API form. Nothing moves until every node has been ready for `quiet_period`.
 pub fn shown_rebalance(
     view: &View<'_>,
     planned: &Rebalancing,
-    calm: Duration,
+    quiet_period: Duration,
 ) -> admin_api::Rebalance {
     let name = |request: &RequestId| Some(view.cluster.placement(*request)?.name.clone());
     let moves = planned.moves.iter().map(|one| GroupMove {
@@ -73,7 +73,7 @@ pub fn shown_rebalance(
     });
     let mut nodes: Vec<_> = nodes.collect();
     nodes.sort_by(|one, other| one.node.cmp(&other.node));
-    let not_now = view.why_not_now(calm);
+    let not_now = view.why_not_now(quiet_period);
     admin_api::Rebalance {
         goal: goal(view.policy().strategy).to_owned(),
         wait_seconds: not_now.as_ref().and_then(|why| Some(why.wait?.as_secs())),
@@ -93,7 +93,7 @@ mod tests {
     use crate::view::testing::{World, node};
 
     #[test]
-    fn a_few_moves_begin_and_none_that_a_client_changes() {
+    fn moves_are_limited_and_skip_busy_containers() {
         let mut world = World::new(2);
         let requests: Vec<_> = (1..=6)
             .map(|number| {
@@ -111,13 +111,13 @@ mod tests {
                 moves: moves.collect(),
                 ..Rebalancing::default()
             };
-            let answer = world.view(|view| {
+            let response = world.view(|view| {
                 let is_busy = |one: &RequestId| busy.iter().any(|at| requests[*at] == *one);
                 let departures = first_moves(view, &mut planned, is_busy);
                 assert_eq!(departures.leaving.len(), planned.moves.len());
                 shown_rebalance(view, &planned, Duration::ZERO)
             });
-            let names = answer.moves.iter().flat_map(|one| one.containers.clone());
+            let names = response.moves.iter().flat_map(|one| one.containers.clone());
             assert_eq!(names.collect::<Vec<_>>().join(" "), expected);
         };
         check(&[], "web1 web2 web3 web4");
@@ -126,10 +126,10 @@ mod tests {
     }
 
     #[test]
-    fn an_operator_can_ask_for_less_only() {
+    fn operator_can_only_lower_the_limit() {
         let check = |limit, expected| assert_eq!(at_most(limit), expected);
-        check(None, AT_MOST);
+        check(None, MAX_MOVES);
         check(Some(3), 3);
-        check(Some(1_000_000), AT_MOST);
+        check(Some(1_000_000), MAX_MOVES);
     }
 }

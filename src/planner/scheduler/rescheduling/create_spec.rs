@@ -1,6 +1,6 @@
-//! What is known of how a container was made, as far as it matters on another node: its stored create, or what was observed.
+//! Extracts the inputs for rescheduling from a stored create spec or an observed container.
 //!
-//! **Invariant**: labels of the image do not count, because the scheduler ignored them too.
+//! **Invariant**: image labels are ignored, as they were for the original placement.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ pub(super) struct CreateSpec {
     pub(super) image: String,
     pub(super) labels: Vec<(String, String)>,
     pub(super) anonymous_volumes: bool,
-    /// The first path of its host that the container cannot be without.
+    /// The first bind-mounted path that is specific to the host.
     pub(super) path: Option<String>,
     pub(super) is_removed_at_exit: bool,
 }
@@ -54,8 +54,8 @@ impl CreateSpec {
     }
 }
 
-/// The specification of a container as observed, without labels that come from its image, since the scheduler ignored
-/// those. `None` if the manager has not seen the container since it started.
+/// Returns the specification of a container as observed, without labels that come from its image, since the scheduler
+/// ignored those. Returns `None` if the manager has not seen the container since it started.
 pub(super) fn observed_spec(view: &View<'_>, container: &Container) -> Option<CreateSpec> {
     let mut item = Vec::new();
     container.render(&mut item, ApiVersion::MAX, "", "");
@@ -87,8 +87,8 @@ pub(super) fn observed_spec(view: &View<'_>, container: &Container) -> Option<Cr
 fn is_everywhere(path: &str) -> bool {
     const SAME: [&str; 3] = ["/var/run/docker.sock", "/run/docker.sock", "/etc/localtime"];
     const SYSTEM: [&str; 3] = ["/dev", "/proc", "/sys"];
-    let is_in = |folder: &&str| {
-        let rest = path.strip_prefix(*folder);
+    let is_in = |directory: &&str| {
+        let rest = path.strip_prefix(*directory);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
     SAME.contains(&path) || SYSTEM.iter().any(is_in)
@@ -99,14 +99,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_create_says_what_it_asks_of_its_node() {
+    fn requirements_are_read_from_the_create_body() {
         let body = br#"{"Image":"nginx","Labels":{"com.docker.swarm.constraints":"[\"zone==b\"]","tier":"front"},
             "HostConfig":{"NetworkMode":"container:db","Links":["cache:c"],"Binds":["/data"]}}"#;
-        let said = CreateSpec::read(body).expect("a body");
-        assert_eq!(said.policies.constraints.len(), 1);
-        assert_eq!(said.needs, ["db", "cache"]);
-        assert_eq!(said.image, "nginx");
-        assert!(said.anonymous_volumes);
+        let spec = CreateSpec::read(body).expect("a body");
+        assert_eq!(spec.policies.constraints.len(), 1);
+        assert_eq!(spec.needs, ["db", "cache"]);
+        assert_eq!(spec.image, "nginx");
+        assert!(spec.anonymous_volumes);
         assert!(CreateSpec::read(b"{").is_none());
     }
 }

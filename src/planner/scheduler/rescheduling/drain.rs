@@ -1,6 +1,6 @@
-//! Decides which containers leave a drained node next, so that a service goes on while its node is emptied.
+//! Paces a drain so that services stay available.
 //!
-//! **Invariant**: of the containers of one service, only one leaves at a time.
+//! **Invariant**: only one container per service moves at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,10 +13,10 @@ use super::{Departure, Departures};
 use crate::view::View;
 
 /// The number of groups that leave a node at a time.
-const AT_ONCE: usize = 4;
+const MAX_CONCURRENT_MOVES: usize = 4;
 
 impl View<'_> {
-    /// The part of these departures that can begin now. The rest waits for the end of others, which may leave other nodes.
+    /// Returns the departures that can start now. The rest wait for moves in progress, which may be on other nodes.
     pub fn next_to_leave(&self, node: NodeId, mut departures: Departures) -> Departures {
         let mut busy = BTreeSet::new();
         let mut running: BTreeMap<&str, u32> = BTreeMap::new();
@@ -29,12 +29,13 @@ impl View<'_> {
                 false => *running.entry(service).or_default() += u32::from(container.state.is_up()),
             }
         }
-        let mut room = AT_ONCE.saturating_sub(self.cluster.deferred_removals_on(node).count());
+        let mut permits =
+            MAX_CONCURRENT_MOVES.saturating_sub(self.cluster.deferred_removals_on(node).count());
         let groups = departures.leaving.len();
         departures.leaving.retain(|group| {
             let members = group.iter();
             let members = members.filter_map(|member| self.container_of(member));
-            // Nobody would miss one that does not run.
+            // Stopped containers do not affect availability.
             let members = members.filter(|member| member.state.is_up());
             let services: Vec<_> = members
                 .filter_map(|member| Some((member.entry.as_deref()?, member)))
@@ -46,9 +47,9 @@ impl View<'_> {
                 !busy.contains(service)
                     && (self.has_successor_first(member) || left >= min_available(member))
             };
-            let leaves = room > 0 && services.iter().all(may_leave);
+            let leaves = permits > 0 && services.iter().all(may_leave);
             if leaves {
-                room -= 1;
+                permits -= 1;
                 busy.extend(services.iter().map(|(service, _)| service));
             }
             leaves
@@ -62,22 +63,22 @@ impl View<'_> {
         self.inventory.get(&placement.container?).map(AsRef::as_ref)
     }
 
-    /// Returns true if the container stops only once the one runs that takes its place.
+    /// Returns true if the container stops only after its replacement is running.
     fn has_successor_first(&self, container: &Container) -> bool {
         let placement = self.cluster.placement_of(container.id);
         placement.is_some_and(|placement| !self.leaves_first(placement))
     }
 }
 
-/// The number of containers of its service that must go on running, as the container's label says.
+/// Returns the minimum number of running replicas, from the container's label.
 fn min_available(container: &Container) -> u32 {
     let mut item = Vec::new();
     container.render(&mut item, ApiVersion::MAX, "", "");
     let labels = Head::parse(&item)
         .map(|head| head.labels)
         .unwrap_or_default();
-    let asked = labels.iter().find(|(key, _)| key == labels::MIN_AVAILABLE);
-    asked
+    let requested = labels.iter().find(|(key, _)| key == labels::MIN_AVAILABLE);
+    requested
         .and_then(|(_, number)| api_compat::lenient::parse(number))
         .unwrap_or(0)
 }
@@ -100,8 +101,8 @@ mod tests {
         check("a=web/1 b=web/1", "c=web", "a");
     }
 
-    /// Containers run on a drained node and on another one, as `a=web/1`: with their service, and with a volume and the number of
-    /// those that must go on running. The expected ones may leave.
+    /// Checks which containers may leave the drained node. `a=web/1` is container `a` of service `web`, with a volume
+    /// and a minimum availability of 1.
     #[track_caller]
     fn check(here: &str, elsewhere: &str, expected: &str) {
         let mut world = World::new(2);

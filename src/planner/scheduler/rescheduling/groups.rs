@@ -1,5 +1,5 @@
-//! Decides which containers of a lost node have to stay together: those that share a network or a volume of their node, those that
-//! need each other, and those with an affinity that no other node can meet.
+//! Decides which containers of a lost node have to stay together: those that share a network or a volume of their node,
+//! those that need each other, and those with an affinity that no other node can meet.
 //!
 //! **Invariant**: each container is in one group.
 
@@ -18,7 +18,7 @@ use crate::scheduler::{Load, Request};
 #[derive(Clone)]
 pub(crate) struct Group {
     pub(crate) members: Vec<Workload>,
-    /// The needs of all members together.
+    /// The requirements of all members together.
     pub(crate) request: Request,
     pub(crate) hints: Vec<PublishedPort>,
     /// The affinities of `request`, in the same order.
@@ -30,22 +30,23 @@ impl Group {
         let mut request = Request::default();
         let (mut hints, mut affinities) = (Vec::new(), Vec::new());
         for at in 0..members.len() {
-            let asked = std::mem::take(&mut members[at].request);
-            request.claim = request.claim.saturating_add(asked.claim);
-            for (name, amount) in asked.generic.iter() {
+            let requested = std::mem::take(&mut members[at].request);
+            request.claim = request.claim.saturating_add(requested.claim);
+            for (name, amount) in requested.generic.iter() {
                 request.generic.add(name, amount);
             }
-            request.platform = request.platform.or(asked.platform);
-            request.ports.extend(asked.ports);
-            request.constraints.extend(asked.constraints);
-            request.pins.extend(asked.pins);
+            request.platform = request.platform.or(requested.platform);
+            request.ports.extend(requested.ports);
+            request.constraints.extend(requested.constraints);
+            request.pins.extend(requested.pins);
             hints.extend(&members[at].hints);
-            for (wish, near) in members[at].affinities.iter().zip(asked.affinities) {
+            for (affinity, near) in members[at].affinities.iter().zip(requested.affinities) {
                 let mut others = members.iter().enumerate();
-                let is_met = others.any(|(other, one)| other != at && one.is_meant_by(wish));
+                let is_met =
+                    others.any(|(other, one)| other != at && one.matches_affinity(affinity));
                 // All members are on one node, so another member neither adds to nor takes from such an affinity.
                 if !is_met {
-                    affinities.push(wish.clone());
+                    affinities.push(affinity.clone());
                     request.affinities.push(near);
                 }
             }
@@ -66,16 +67,19 @@ impl Group {
     }
 
     /// Updates the group's affinities after other containers have moved to a node.
-    pub(crate) fn notice(&mut self, arrived: &[Workload], node: NodeId) {
-        let wishes = self.affinities.iter().zip(&mut self.request.affinities);
-        for (wish, near) in wishes {
-            if arrived.iter().any(|workload| workload.is_meant_by(wish)) {
+    pub(crate) fn record_arrival(&mut self, arrived: &[Workload], node: NodeId) {
+        let affinities = self.affinities.iter().zip(&mut self.request.affinities);
+        for (affinity, near) in affinities {
+            if arrived
+                .iter()
+                .any(|workload| workload.matches_affinity(affinity))
+            {
                 near.nodes.insert(node);
             }
         }
     }
 
-    /// The members are held for now.
+    /// Holds the members temporarily.
     pub(super) fn held(&self, why: &str) -> Held {
         let stranded = self.running().map(|member| Stranded {
             container: member.name.clone(),
@@ -84,22 +88,22 @@ impl Group {
         });
         Held {
             stranded: stranded.collect(),
-            is_for_now: true,
+            is_temporary: true,
         }
     }
 
-    /// The reasons why the members cannot run elsewhere, or `None` if they can.
+    /// Returns the reasons why the members cannot run elsewhere, or `None` if they can.
     pub(crate) fn stays(&self) -> Option<Vec<Stranded>> {
         let tied = self
             .members
             .iter()
             .find_map(|member| Some((member, member.stays.as_ref()?)));
-        let nobody_moves = self.members.iter().all(|member| member.follows.is_some());
-        let (tied, why) = match nobody_moves {
+        let none_moves = self.members.iter().all(|member| member.follows.is_some());
+        let (tied, why) = match none_moves {
             true => return Some(self.running().map(Workload::left_behind).collect()),
             false => tied?,
         };
-        let told = |member: &Workload| Stranded {
+        let reasons = |member: &Workload| Stranded {
             container: member.name.clone(),
             why: match &member.stays {
                 Some(why) => why.clone(),
@@ -107,11 +111,11 @@ impl Group {
             },
             is_job: member.is_job,
         };
-        Some(self.running().map(told).collect())
+        Some(self.running().map(reasons).collect())
     }
 
-    /// The reasons why the members cannot leave yet, or `None` if they can: an image is missing elsewhere, or one of them runs
-    /// that would be stopped before its end, since it is not started elsewhere.
+    /// Returns why the group cannot move yet: an image is missing elsewhere, or a running job would be interrupted and
+    /// not restarted.
     pub(super) fn waits(&self, because: MoveReason) -> Option<Held> {
         let needed = self.needed();
         let reason = |member: &Workload| {
@@ -124,24 +128,24 @@ impl Group {
         };
         let mut members = self.members.iter();
         let (first, why) = members.find_map(|member| Some((member, reason(member)?)))?;
-        let told = |member: &Workload| Stranded {
+        let reasons = |member: &Workload| Stranded {
             container: member.name.clone(),
             why: reason(member)
                 .unwrap_or_else(|| format!("it leaves together with {}: {why}", first.name)),
             is_job: member.is_job,
         };
         Some(Held {
-            stranded: self.running().map(told).collect(),
-            is_for_now: true,
+            stranded: self.running().map(reasons).collect(),
+            is_temporary: true,
         })
     }
 
-    /// Returns true for members that run on another node too, once the group is there.
+    /// Returns true if the member is started on the group's new node.
     pub(super) fn runs_elsewhere(&self, member: &Workload) -> bool {
         member.is_running && (member.follows.is_none() || self.needed().contains(&*member.name))
     }
 
-    /// The names of the members without which those cannot run that move by themselves.
+    /// Returns the names of the members that automatically rescheduled members depend on, transitively.
     pub(super) fn needed(&self) -> BTreeSet<&str> {
         let mut needed = BTreeSet::new();
         let by_themselves = self.members.iter().filter(|one| one.follows.is_none());
@@ -156,7 +160,7 @@ impl Group {
         needed
     }
 
-    /// The members that somebody would miss.
+    /// Returns the running members.
     pub(crate) fn running(&self) -> impl Iterator<Item = &Workload> {
         self.members.iter().filter(|member| member.is_running)
     }
@@ -181,29 +185,30 @@ pub(super) fn together(workloads: Vec<Workload>) -> Vec<Vec<Workload>> {
         for needed in needed.filter_map(|name| by_name.get(name.as_str())) {
             join(&mut joined, at, *needed);
         }
-        for wish in workload.wishes_unmet_elsewhere() {
+        for affinity in workload.affinities_unmet_elsewhere() {
             let mut others = workloads.iter().enumerate();
-            let meant = others.find(|(other, one)| *other != at && one.is_meant_by(wish));
-            if let Some((meant, _)) = meant {
-                join(&mut joined, at, meant);
+            let matched =
+                others.find(|(other, one)| *other != at && one.matches_affinity(affinity));
+            if let Some((matched, _)) = matched {
+                join(&mut joined, at, matched);
             }
         }
     }
     let mut groups: BTreeMap<usize, Vec<Workload>> = BTreeMap::new();
     for (at, workload) in workloads.into_iter().enumerate() {
-        let first = first_of(&joined, at);
+        let first = root_of(&joined, at);
         groups.entry(first).or_default().push(workload);
     }
     groups.into_values().collect()
 }
 
-/// Merges two groups. Each container points at an earlier one of its group, and the first points at itself.
+/// Merges two groups (union-find). Each container points to an earlier member, and the root to itself.
 fn join(joined: &mut [usize], one: usize, other: usize) {
-    let (one, other) = (first_of(joined, one), first_of(joined, other));
+    let (one, other) = (root_of(joined, one), root_of(joined, other));
     joined[one.max(other)] = one.min(other);
 }
 
-fn first_of(joined: &[usize], mut at: usize) -> usize {
+fn root_of(joined: &[usize], mut at: usize) -> usize {
     while joined[at] != at {
         at = joined[at];
     }
@@ -222,8 +227,8 @@ mod tests {
     }
 
     /// Reads `web +x net7 ==db ~!=db stays`: a name, a dependency, a network, affinities, and marks for a container
-    /// that cannot move (`stays`), does not move by itself (`follows`), is to end some day (`job`), has ended (`ended`), or has
-    /// an image that no other node has (`lacks`).
+    /// that cannot move (`stays`), does not move by itself (`follows`), is to end some day (`job`), has ended
+    /// (`ended`), or has an image that no other node has (`lacks`).
     fn read(text: &str) -> Workload {
         let (name, words) = text.split_once(' ').unwrap_or((text, ""));
         let node = NodeId::from_bytes([1; 16]);
@@ -289,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_without_each_other_stays_together() {
+    fn dependent_containers_are_grouped() {
         let check = |all: &str, expected: &str| {
             let groups = groups(all);
             let names = groups.iter().map(|group| {
@@ -311,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_cannot_run_without_is_started() {
+    fn dependencies_are_started() {
         let check = |all: &str, expected: &str| {
             let groups = groups(all);
             let needed = groups.iter().flat_map(Group::needed);
@@ -323,13 +328,13 @@ mod tests {
     }
 
     #[test]
-    fn a_group_waits_for_what_would_be_lost_on_the_way() {
+    fn group_waits_for_jobs_and_images() {
         let check = |because: MoveReason, all: &str, expected: &str| {
             let held = groups(all)[0].waits(because);
             let held = held.map_or_else(Vec::new, |held| held.stranded).into_iter();
-            let told = held.map(|one| format!("{}: {}", one.container, one.why));
-            let told: Vec<_> = told.collect();
-            assert_eq!(told.join("; "), expected, "{all}");
+            let reasons = held.map(|one| format!("{}: {}", one.container, one.why));
+            let reasons: Vec<_> = reasons.collect();
+            assert_eq!(reasons.join("; "), expected, "{all}");
         };
         let with_job = "a net1, b net1 job";
         let waits =
@@ -347,32 +352,32 @@ mod tests {
     }
 
     #[test]
-    fn one_that_stays_keeps_those_that_cannot_be_without_it() {
+    fn pinned_member_holds_its_group() {
         let groups = groups("a +b, b stays, c");
-        let told = |group: &Group| {
+        let reasons = |group: &Group| {
             let stays = group.stays().unwrap_or_default().into_iter();
-            let told = stays.map(|one| format!("{}: {}", one.container, one.why));
-            told.collect::<Vec<_>>().join("; ")
+            let reasons = stays.map(|one| format!("{}: {}", one.container, one.why));
+            reasons.collect::<Vec<_>>().join("; ")
         };
         assert_eq!(
-            told(&groups[0]),
+            reasons(&groups[0]),
             "a: it stays with b: data is there; b: data is there"
         );
-        assert_eq!(told(&groups[1]), "");
+        assert_eq!(reasons(&groups[1]), "");
     }
 
     #[test]
-    fn a_wish_is_met_by_what_comes_along_or_went_before() {
+    fn affinities_account_for_members_and_earlier_moves() {
         let mut groups = groups("a ==b !=c, b, c");
-        let wishes = |group: &Group| {
-            let wishes = group.request.affinities.iter();
-            wishes
+        let affinities = |group: &Group| {
+            let affinities = group.request.affinities.iter();
+            affinities
                 .map(|near| format!("{} {}", near.text, near.nodes.len()))
                 .collect::<Vec<_>>()
         };
-        assert_eq!(wishes(&groups[0]), ["container!=c 0"]);
+        assert_eq!(affinities(&groups[0]), ["container!=c 0"]);
         let (first, rest) = groups.split_at_mut(1);
-        first[0].notice(&rest[0].members, NodeId::from_bytes([2; 16]));
-        assert_eq!(wishes(&first[0]), ["container!=c 1"]);
+        first[0].record_arrival(&rest[0].members, NodeId::from_bytes([2; 16]));
+        assert_eq!(affinities(&first[0]), ["container!=c 1"]);
     }
 }

@@ -1,5 +1,5 @@
-//! Decides which images need a copy on a second node: those of running containers that may move, and of all that leave together
-//! with them. Without it, a lost node takes along what its containers could be made from.
+//! Chooses the images to copy to a second node: those of reschedulable running containers and their groups. Otherwise
+//! the only copy could be lost with the node.
 //!
 //! **Invariant**: an image that two nodes have is never copied.
 
@@ -9,28 +9,29 @@ use std::sync::Arc;
 use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, NetworkId, Node, NodeId, Placement};
 
-use super::one_host;
+use super::single_host_networks;
 use crate::scheduler::pull_targets::{PullTo, Receiver, receivers};
 use crate::view::{Image, OriginalImage, View};
 
-/// A reason why containers leave a node together: all that have the same one do.
+/// A dependency that makes all containers that share it move together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Tie {
-    /// They are in this network, which is on one node.
+    /// Membership in this single-host network.
     Network(NetworkId),
-    /// They are this container, or need it.
+    /// Being this container, or depending on it.
     Container(ContainerId),
 }
 
 impl View<'_> {
-    /// The images of running containers that may move, and of those that leave with them, by the names that the containers were
-    /// created from. The ids of those whose names now resolve to other images follow.
+    /// Returns the images of running containers that may move, and of those that leave with them, by the names that the
+    /// containers were created from. The IDs of those whose names now resolve to other images follow.
     pub fn images_that_move(&self) -> Vec<String> {
         let setting = self.policy().on_node_loss;
-        let has_heir =
+        let is_replaceable =
             |one: &Placement| one.moves(setting) || (one.is_of_task() && one.is_meant_to_run());
         let placements = self.cluster.placements().map(AsRef::as_ref);
-        let (mut leaving, others): (Vec<_>, Vec<_>) = placements.partition(|one| has_heir(one));
+        let (mut leaving, others): (Vec<_>, Vec<_>) =
+            placements.partition(|one| is_replaceable(one));
         let mut tied: BTreeMap<Tie, Vec<&Placement>> = BTreeMap::new();
         for placement in others {
             for tie in self.ties(placement) {
@@ -58,7 +59,7 @@ impl View<'_> {
     }
 
     fn ties(&self, placement: &Placement) -> Vec<Tie> {
-        let networks = one_host(self, placement.networks.iter().copied());
+        let networks = single_host_networks(self, placement.networks.iter().copied());
         let details = self.seen(placement).and_then(|seen| seen.details.as_ref());
         let needs = details.into_iter().flat_map(|details| &details.needs);
         let needed = needs.filter_map(|name| Some(self.needed(name).ok()??.id));
@@ -67,14 +68,15 @@ impl View<'_> {
         networks.chain(containers).collect()
     }
 
-    /// The node that should get the second copy of an image. `None` if none is needed, or no node can take it.
+    /// Returns the node that should get the second copy of an image, or `None` if none is needed, or no node can take
+    /// it.
     pub fn second_holder(&self, reference: &str, image: &Image) -> Option<NodeId> {
         let [holder] = &image.holders[..] else {
             return None;
         };
         let platform = |node| Some(self.cluster.node(node)?.engine.as_ref()?.platform.clone());
         let needed: Vec<_> = platform(*holder).into_iter().collect();
-        // Another kind of image store would give the image another id, and only a tag can record that.
+        // Another kind of image store would give the image another ID, and only a tag can record that.
         let store = |node| Some(self.inventory.node(node)?.facts.images_in_containerd);
         let is_by_id = reference.starts_with("sha256:");
         let takes_it = |node: &&Arc<Node>| {
@@ -106,7 +108,7 @@ mod tests {
     use flotilla_state::Command;
 
     #[test]
-    fn what_leaves_together_needs_its_images_together() {
+    fn images_of_the_whole_group_are_copied() {
         check("web!, job", "web");
         check("web! net1, job net1, other net2", "job web");
         check("web! net1, db net1 net2, job net2", "db job web");
@@ -115,8 +117,8 @@ mod tests {
         check("job net1, db net1", "");
     }
 
-    /// Containers on one node, as `web! net1 +db`: marked if they have a restart policy, with their networks and what they need.
-    /// Each was made from an image of its own name.
+    /// Checks containers on one node. In `web! net1 +db`, `!` marks a restart policy, followed by networks and
+    /// dependencies. Each image is named after its container.
     #[track_caller]
     fn check(containers: &str, expected: &str) {
         let mut world = World::new(2);

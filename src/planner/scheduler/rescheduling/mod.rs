@@ -1,15 +1,17 @@
-//! Decides where the containers of a lost node go, or why they wait for it. Also answers what would be if a node was lost.
+//! Decides where the containers of a lost or drained node go, or why they are held. Also simulates a node loss.
 //!
-//! | file | what |
+//! | file | subject |
 //! | --- | --- |
-//! | `create_spec.rs` | how a container was made |
-//! | `workload.rs` | its needs on another node, or why it stays |
-//! | `groups.rs` | which containers have to stay together |
-//! | `volumes.rs` | the volumes that go along |
+//! | `create_spec.rs` | how a container was created |
+//! | `workload.rs` | its requirements on another node, or why it cannot move |
+//! | `groups.rs` | containers that must stay together |
+//! | `volumes.rs` | volumes that move with them |
+//! | `drain.rs` | the pace of a drain |
+//! | `image_copies.rs` | spare copies of images |
 //!
-//! A container that would not move by itself comes along with its group, and is then not started, unless another one cannot run
-//! without it. The cluster's strategy chooses the nodes. If some containers find no room that way, they are packed like the N+1
-//! check does it.
+//! A container that is not rescheduled on its own still moves with its group, but is started only if another member
+//! depends on it. The cluster's strategy chooses the nodes. If some containers then do not fit, best-fit packing is
+//! tried, as in the N+1 check.
 //!
 //! **Invariant**: containers that depend on each other move together or not at all.
 
@@ -36,7 +38,7 @@ use groups::together;
 
 pub(super) use groups::Group;
 pub use volumes::{VolumeDeparture, WithVolumes};
-pub(super) use workload::{Workload, one_host};
+pub(super) use workload::{Workload, single_host_networks};
 
 /// The node that is lost or drained, and the stored create bodies of its containers.
 #[derive(Debug)]
@@ -44,7 +46,7 @@ pub struct NodeLossPlan {
     pub(super) node: NodeId,
     because: MoveReason,
     specs: BTreeMap<RequestId, CreateSpec>,
-    /// The stored ids of the containers' images.
+    /// The stored IDs of the containers' images.
     images: BTreeMap<RequestId, String>,
     volumes: WithVolumes,
 }
@@ -54,13 +56,13 @@ pub struct NodeLossPlan {
 pub struct Departure {
     /// Its placement.
     pub request: RequestId,
-    /// Its new node. `None` if it is not made anew, because it was started with `--rm` and does not move by itself.
+    /// The new node. `None` if the container is dropped, because it has `--rm` and is not rescheduled on its own.
     pub to: Option<NodeId>,
-    /// A container that moves cannot run without this one, so this one is started even if it would not move by itself.
+    /// Another moving container depends on this one, so it is started regardless of its own policy.
     pub is_needed: bool,
 }
 
-/// What becomes of the containers of a lost node.
+/// The outcome for the containers of a lost node.
 #[derive(Debug, Default)]
 pub struct Departures {
     /// The containers that leave, in groups that leave together.
@@ -69,12 +71,12 @@ pub struct Departures {
     pub with_volumes: Vec<VolumeDeparture>,
     /// The others, with the reasons.
     pub held: Vec<Stranded>,
-    /// Some are held only for now: no node has room for them, or they wait for an image or for the end of another one.
+    /// Some containers are held temporarily, waiting for capacity, an image or another container.
     pub waits_for_room: bool,
 }
 
-/// What becomes of a group once its node is lost: its new node, or the reason why it is held.
-struct Fate {
+/// The outcome for a group: its new node, or why it is held.
+struct GroupOutcome {
     group: Group,
     outcome: Result<(NodeId, String), Held>,
 }
@@ -82,13 +84,13 @@ struct Fate {
 /// Why containers are held.
 struct Held {
     stranded: Vec<Stranded>,
-    /// They move as soon as there is room, or what they wait for has come.
-    is_for_now: bool,
+    /// The hold is temporary, for example until capacity is available.
+    is_temporary: bool,
 }
 
-impl Fate {
-    fn is_short_of_room(&self) -> bool {
-        self.outcome.as_ref().is_err_and(|why| why.is_for_now)
+impl GroupOutcome {
+    fn is_held_temporarily(&self) -> bool {
+        self.outcome.as_ref().is_err_and(|why| why.is_temporary)
     }
 }
 
@@ -109,27 +111,27 @@ impl NodeLossPlan {
         }
     }
 
-    /// Adds the stored ids of the containers' images. They count for containers that the manager has not observed.
+    /// Adds the stored IDs of the containers' images. They count for containers that the manager has not observed.
     #[must_use]
     pub fn with_images(self, images: BTreeMap<RequestId, String>) -> Self {
         Self { images, ..self }
     }
 
-    /// The path of its host that a container cannot be without.
+    /// Returns the host-specific path that a container mounts.
     pub(super) fn path_of(&self, request: RequestId) -> Option<&str> {
         self.specs.get(&request)?.path.as_deref()
     }
 
-    /// The reason why a container waits that must not run twice: only an operator can say that its machine is off.
+    /// Returns why an exclusive container is held: only an operator can confirm that its machine is off.
     fn why_it_waits(&self, view: &View<'_>, placement: &Placement) -> Option<String> {
         let node = view.cluster.node(self.node)?;
-        let can_be_told = self.because == MoveReason::Planned && view.is_up(self.node);
-        let is_known = can_be_told || node.confirmed_lost;
+        let can_be_stopped = self.because == MoveReason::Planned && view.is_up(self.node);
+        let is_known = can_be_stopped || node.confirmed_lost;
         let may_run = placement.must_be_gone() && !is_known;
         may_run.then(|| why_not_twice("it", node.name.as_str()))
     }
 
-    /// What becomes of containers that restart, unless they say otherwise.
+    /// Returns the default policy for containers with a restart policy.
     fn setting(&self, view: &View<'_>) -> OnNodeLoss {
         match self.because {
             MoveReason::Lost => view.policy().on_node_loss,
@@ -138,12 +140,12 @@ impl NodeLossPlan {
     }
 }
 
-/// A way to choose nodes for the containers of a lost one.
+/// The method for choosing destination nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Packing {
-    /// As the cluster's strategy says.
+    /// The cluster's strategy.
     ByStrategy,
-    /// So that as many as possible fit.
+    /// Best fit, to place as many containers as possible.
     Tight,
 }
 
@@ -154,9 +156,9 @@ impl Scheduler {
         view: &View<'_>,
         plan: &NodeLossPlan,
     ) -> Result<Departures, Unplaceable> {
-        let fates = self.fates(view, plan, Vec::new(), AddedByNode::new())?;
+        let outcomes = self.outcomes(view, plan, Vec::new(), AddedByNode::new())?;
         let mut departures = Departures::default();
-        for Fate { group, outcome } in fates {
+        for GroupOutcome { group, outcome } in outcomes {
             // Services replace their tasks themselves.
             let is_of_task = |one: &Workload| {
                 let placement = one
@@ -187,7 +189,7 @@ impl Scheduler {
                     departures.leaving.push(leaving.collect());
                 }
                 Err(why) => {
-                    departures.waits_for_room |= why.is_for_now;
+                    departures.waits_for_room |= why.is_temporary;
                     departures.held.extend(why.stranded);
                 }
             }
@@ -208,17 +210,18 @@ impl Scheduler {
             stranded: unmanaged_on(view, plan.node),
             ..Loss::default()
         };
-        for Fate { group, outcome } in self.fates(view, plan, planned, added)? {
+        for GroupOutcome { group, outcome } in self.outcomes(view, plan, planned, added)? {
             match outcome {
                 Ok((_, node)) => {
-                    let (go_on, end): (Vec<_>, Vec<_>) = group
+                    let (restarted, end): (Vec<_>, Vec<_>) = group
                         .running()
                         .partition(|member| group.runs_elsewhere(member));
-                    loss.movable.extend(go_on.into_iter().map(|member| Moved {
-                        container: member.name.clone(),
-                        node: node.clone(),
-                        volumes: member.volumes.iter().cloned().collect(),
-                    }));
+                    loss.movable
+                        .extend(restarted.into_iter().map(|member| Moved {
+                            container: member.name.clone(),
+                            node: node.clone(),
+                            volumes: member.volumes.iter().cloned().collect(),
+                        }));
                     loss.stranded
                         .extend(end.into_iter().map(Workload::left_behind));
                 }
@@ -227,21 +230,21 @@ impl Scheduler {
         }
         if plan.because == MoveReason::Planned {
             loss.movable.extend(leaving(view, plan.node));
-            loss.stranded.extend(not_known_to_be_gone(view, plan.node));
+            loss.stranded.extend(awaiting_fencing(view, plan.node));
         }
         loss.movable.sort_by(|a, b| a.container.cmp(&b.container));
         loss.stranded.sort_by(|a, b| a.container.cmp(&b.container));
         Ok(loss)
     }
 
-    /// What becomes of each group of containers on the lost node.
-    fn fates(
+    /// Returns the outcome for each group on the lost node.
+    fn outcomes(
         &mut self,
         view: &View<'_>,
         plan: &NodeLossPlan,
         planned: Vec<Workload>,
         added: AddedByNode,
-    ) -> Result<Vec<Fate>, Unplaceable> {
+    ) -> Result<Vec<GroupOutcome>, Unplaceable> {
         let node = plan.node;
         if view.cluster.node(node).is_none() {
             return Err(Unplaceable::Conflict(
@@ -249,25 +252,30 @@ impl Scheduler {
             ));
         }
         let groups = self.groups(view, plan, planned);
-        let by_strategy = self.spread_out(
+        let by_strategy = self.assign_nodes(
             view,
             plan,
             groups.clone(),
             added.clone(),
             Packing::ByStrategy,
         );
-        let held = |fates: &[Fate]| fates.iter().filter(|fate| fate.is_short_of_room()).count();
+        let held = |outcomes: &[GroupOutcome]| {
+            outcomes
+                .iter()
+                .filter(|result| result.is_held_temporarily())
+                .count()
+        };
         if held(&by_strategy) == 0 {
             return Ok(by_strategy);
         }
-        let tight = self.spread_out(view, plan, groups, added, Packing::Tight);
+        let tight = self.assign_nodes(view, plan, groups, added, Packing::Tight);
         Ok(match held(&tight) < held(&by_strategy) {
             true => tight,
             false => by_strategy,
         })
     }
 
-    /// The containers of the lost node in groups that stay together, the largest first.
+    /// Returns the containers of the lost node in groups that stay together, the largest first.
     pub(super) fn groups(
         &self,
         view: &View<'_>,
@@ -294,20 +302,20 @@ impl Scheduler {
     }
 
     /// Finds a node for one group after the other.
-    fn spread_out(
+    fn assign_nodes(
         &mut self,
         view: &View<'_>,
         plan: &NodeLossPlan,
         groups: Vec<Group>,
         mut added: AddedByNode,
         packing: Packing,
-    ) -> Vec<Fate> {
-        let mut fates = Vec::new();
+    ) -> Vec<GroupOutcome> {
+        let mut outcomes = Vec::new();
         let mut rest = VecDeque::from(groups);
         while let Some(group) = rest.pop_front() {
             let stays = group.stays().map(|stranded| Held {
                 stranded,
-                is_for_now: false,
+                is_temporary: false,
             });
             let held = stays
                 .or_else(|| group.held_by_failed_move(view))
@@ -318,12 +326,12 @@ impl Scheduler {
             };
             if let Ok((to, _)) = &outcome {
                 for other in &mut rest {
-                    other.notice(&group.members, *to);
+                    other.record_arrival(&group.members, *to);
                 }
             }
-            fates.push(Fate { group, outcome });
+            outcomes.push(GroupOutcome { group, outcome });
         }
-        fates
+        outcomes
     }
 
     /// Finds the node that would take a group of the lost node, or the reason why there is none.
@@ -370,12 +378,12 @@ impl Scheduler {
     }
 }
 
-/// The containers that have to leave a node and have not stopped there yet. A node that is down cannot stop them, so there they
-/// have left once they run elsewhere.
+/// Returns the containers that have to leave a node and have not stopped there yet. A node that is down cannot stop
+/// them, so there they have left once they run elsewhere.
 pub(super) fn leaving(view: &View<'_>, node: NodeId) -> impl Iterator<Item = Moved> {
     let removed = view.cluster.deferred_removals_on(node);
-    removed.filter_map(move |stone| {
-        let new = view.cluster.replacement_of(stone.container?)?;
+    removed.filter_map(move |tombstone| {
+        let new = view.cluster.replacement_of(tombstone.container?)?;
         let has_left = view.has_begun(new) || view.node_of_former(new).is_some();
         let has_left = has_left && !view.is_up(node);
         (!has_left).then(|| Moved {
@@ -386,8 +394,8 @@ pub(super) fn leaving(view: &View<'_>, node: NodeId) -> impl Iterator<Item = Mov
     })
 }
 
-/// The containers that must not run twice, and wait elsewhere because a silent node may still run them.
-fn not_known_to_be_gone(view: &View<'_>, node: NodeId) -> Vec<Stranded> {
+/// Returns the exclusive replacements that are waiting because this unreachable node may still run their originals.
+fn awaiting_fencing(view: &View<'_>, node: NodeId) -> Vec<Stranded> {
     let waiting = view.waiting_for_former_on(node);
     let waiting = waiting.filter(|_| !view.is_up(node));
     let waiting = waiting.map(|new| Stranded {
@@ -398,7 +406,7 @@ fn not_known_to_be_gone(view: &View<'_>, node: NodeId) -> Vec<Stranded> {
     waiting.collect()
 }
 
-/// The unmanaged containers that run on a node. The cluster cannot create them elsewhere.
+/// Returns the unmanaged containers that run on a node. The cluster cannot create them elsewhere.
 fn unmanaged_on(view: &View<'_>, node: NodeId) -> Vec<Stranded> {
     let there = view.inventory.on_node(&node);
     there
@@ -420,15 +428,15 @@ mod tests {
     use flotilla_state::{Command, MOVES, Move};
 
     #[test]
-    fn what_runs_elsewhere_has_left_a_silent_node() {
+    fn move_off_an_unreachable_node_ends_when_the_replacement_runs() {
         check(false, false, "web");
         check(false, true, "web");
         check(true, false, "web");
         check(true, true, "");
     }
 
-    /// A container was moved off node 1, which may have fallen silent since. The new one may run. The expected ones are still to
-    /// leave.
+    /// Moves a container off node 1 and checks whether it still counts as leaving. The node may be unreachable, and the
+    /// replacement may be running.
     #[track_caller]
     fn check(is_silent: bool, runs_elsewhere: bool, expected: &str) {
         let mut world = World::new(2);

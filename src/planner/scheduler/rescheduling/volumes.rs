@@ -1,6 +1,6 @@
-//! Decides which containers a volume takes along to another node, and which other volumes go with them.
+//! Decides which containers and other volumes move with a volume.
 //!
-//! **Invariant**: a group leaves with all the volumes that it has on its node, or not at all.
+//! **Invariant**: a group moves with all its local volumes, or not at all.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,19 +11,19 @@ use super::{Departure, Group, Held, NodeLossPlan, Workload};
 use crate::scheduler::{Pin, Request, Scheduler, Unplaceable};
 use crate::view::View;
 
-/// What becomes of the volumes of a node that its containers leave.
+/// How volumes are handled when containers leave a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum WithVolumes {
-    /// They stay, and with them the containers that mount them.
+    /// Volumes stay, and so do the containers that mount them.
     #[default]
     Stay,
-    /// They go with their containers.
+    /// Volumes move with their containers.
     Leave,
-    /// Somebody wants this one on another node, whether its containers would move by themselves or not.
+    /// A user requested moving this volume, regardless of its containers' rescheduling policies.
     Asked {
         /// The volume.
         volume: String,
-        /// The node that gets it.
+        /// The destination node.
         to: NodeId,
     },
 }
@@ -35,28 +35,27 @@ pub struct VolumeDeparture {
     pub volumes: BTreeSet<String>,
     /// Their new node.
     pub to: NodeId,
-    /// The containers that go along.
+    /// The containers that move with the volumes.
     pub containers: Vec<Departure>,
-    /// Those of them that run, or wait for the move to run again, with their names.
+    /// The containers that are running or will restart after the move, with their names.
     pub running: BTreeMap<RequestId, String>,
     /// The names of the containers.
     pub names: Vec<String>,
 }
 
 impl NodeLossPlan {
-    /// Has volumes leave with their containers.
+    /// Sets how volumes are handled.
     #[must_use]
     pub fn with_volumes(self, volumes: WithVolumes) -> Self {
         Self { volumes, ..self }
     }
 
-    /// Returns true if somebody asked for the move of one volume. It then counts more than what containers would do by
-    /// themselves.
-    pub(super) fn is_asked(&self) -> bool {
+    /// Returns true for a user-requested volume move, which overrides the containers' policies.
+    pub(super) fn is_requested(&self) -> bool {
         matches!(self.volumes, WithVolumes::Asked { .. })
     }
 
-    /// The volumes that a container takes along, or the reason why it cannot leave with its data.
+    /// Returns the volumes that a container takes along, or the reason why it cannot leave with its data.
     pub(super) fn volumes_of(
         &self,
         view: &View<'_>,
@@ -70,10 +69,10 @@ impl NodeLossPlan {
 }
 
 impl Workload {
-    /// The nodes that can take the workload's volumes. One that has a volume of the same name cannot.
+    /// Excludes the nodes that already have a volume with the same name as one of the workload's.
     pub(super) fn pin_volumes(&mut self, view: &View<'_>) {
         for volume in &self.volumes {
-            self.request.pins.extend(view.room_for_volume(volume));
+            self.request.pins.extend(view.volume_conflict_pin(volume));
         }
     }
 }
@@ -86,24 +85,24 @@ impl Group {
             .collect()
     }
 
-    /// The reason why the group does not leave by itself, though it could: its data could not be copied before.
+    /// Holds the group if an earlier attempt to copy its data failed.
     pub(super) fn held_by_failed_move(&self, view: &View<'_>) -> Option<Held> {
         let volumes = self.volumes();
         let moves = view.cluster.volume_moves();
         let mut ended = moves.filter(|one| one.is_drain && !one.is_open());
         let why = ended.find_map(|one| one.failure().filter(|_| one.has_any(&volumes)))?;
-        let told = |member: &Workload| Stranded {
+        let describe = |member: &Workload| Stranded {
             container: member.name.clone(),
             why: format!("its data could not be moved: {why}"),
             is_job: false,
         };
         Some(Held {
-            stranded: self.running().map(told).collect(),
-            is_for_now: false,
+            stranded: self.running().map(describe).collect(),
+            is_temporary: false,
         })
     }
 
-    /// The group as it leaves with its volumes.
+    /// Returns the departure of the group with its volumes.
     pub(super) fn with_its_volumes(&self, to: NodeId) -> VolumeDeparture {
         let needed = self.needed();
         let departure = |member: &Workload| {
@@ -128,8 +127,7 @@ impl Group {
 }
 
 impl Scheduler {
-    /// Decides what goes along with the volume that the plan asks for. Fails with the reason why its new node cannot have
-    /// it.
+    /// Plans the requested volume move. Fails if the volume or its containers cannot move to the destination.
     pub fn volume_departure(
         &mut self,
         view: &View<'_>,
@@ -151,7 +149,7 @@ impl Scheduler {
         let group = groups.into_iter().find(has_it);
         let mut group = group.unwrap_or_else(|| {
             let mut unused = Group::of(Vec::new());
-            unused.request.pins.extend(view.room_for_volume(volume));
+            unused.request.pins.extend(view.volume_conflict_pin(volume));
             unused
         });
         let staying = group.members.iter().find_map(|member| {
@@ -169,7 +167,7 @@ impl Scheduler {
         Ok(leaving)
     }
 
-    /// Returns the reason why one node cannot take a request.
+    /// Returns why one node cannot take a request.
     fn check_fits(&mut self, view: &View<'_>, request: &Request, to: NodeId) -> Result<(), String> {
         let nodes = self.nodes.for_request(view, request, None, None);
         let others = nodes.nodes().iter().map(|node| node.node);
@@ -180,7 +178,7 @@ impl Scheduler {
             return Err("it is not ready".to_owned());
         }
         only.choose(request).map(drop).map_err(|why| {
-            // There is one node only, and the reader knows which.
+            // There is only one candidate, and the message already names it.
             let why = why.to_string();
             why.strip_prefix("no node fits: ")
                 .unwrap_or(&why)
@@ -190,8 +188,8 @@ impl Scheduler {
 }
 
 impl View<'_> {
-    /// The nodes that have no volume of this name, if some have one.
-    fn room_for_volume(&self, name: &str) -> Option<Pin> {
+    /// Returns the nodes that have no volume of this name, if some have one.
+    fn volume_conflict_pin(&self, name: &str) -> Option<Pin> {
         let here = self.cluster.volume(Realm::DEFAULT, name);
         let here = here.and_then(|record| record.residence.bound());
         let nodes = self.inventory.nodes_by_name().into_iter();

@@ -1,6 +1,6 @@
-//! A container of a lost node: its needs on another one, or the reason why it stays.
+//! Describes a container on a lost node: its requirements on another node, or why it cannot move.
 //!
-//! **Invariant**: a container needs what its create said, as far as that is known.
+//! **Invariant**: the requirements are those of the original create request, as far as it is known.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ use crate::view::View;
 #[derive(Clone)]
 pub(crate) struct Workload {
     pub(crate) name: String,
-    /// The needs. `request.affinities` has the same order as `affinities`.
+    /// The requirements. `request.affinities` has the same order as `affinities`.
     pub(crate) request: Request,
     /// Ports that the container should have, but can run without.
     pub(crate) hints: Vec<PublishedPort>,
@@ -35,9 +35,9 @@ pub(crate) struct Workload {
     /// Its placement, if it exists.
     pub(crate) placement: Option<RequestId>,
     pub(crate) is_running: bool,
-    /// It runs, and nobody wants it to run for ever.
+    /// The container is running and expected to finish.
     pub(crate) is_job: bool,
-    /// The reason why it does not move by itself. It still comes along with others.
+    /// Why the container is not rescheduled on its own. It still moves with its group.
     pub(crate) follows: Option<String>,
     pub(crate) is_removed_at_exit: bool,
     pub(crate) networks: Vec<NetworkId>,
@@ -47,14 +47,14 @@ pub(crate) struct Workload {
     pub(crate) needs: Vec<String>,
     /// The reason why it cannot run on another node.
     pub(crate) stays: Option<String>,
-    /// The reason why it cannot run on another node yet, though nothing ties it to its own.
+    /// Why the container cannot move yet, although it is not pinned to its node.
     pub(crate) lacks: Option<String>,
 }
 
 impl Workload {
-    pub(crate) fn is_meant_by(&self, affinity: &Affinity) -> bool {
+    pub(crate) fn matches_affinity(&self, affinity: &Affinity) -> bool {
         let by_id = |id: ContainerId| affinity.names(&id.to_string());
-        self.known_as.is_meant_by(affinity)
+        self.known_as.matches_affinity(affinity)
             || (*affinity.subject() == Subject::Container && self.id.is_some_and(by_id))
     }
 
@@ -70,12 +70,13 @@ impl Workload {
         }
     }
 
-    /// The hard affinities that no other node can meet.
-    pub(super) fn wishes_unmet_elsewhere(&self) -> impl Iterator<Item = &Affinity> {
-        let wishes = self.affinities.iter().zip(&self.request.affinities);
-        let unmet = wishes
-            .filter(|(wish, near)| !wish.is_negated() && !wish.is_soft() && near.nodes.is_empty());
-        unmet.map(|(wish, _)| wish)
+    /// Returns the hard affinities that no other node can meet.
+    pub(super) fn affinities_unmet_elsewhere(&self) -> impl Iterator<Item = &Affinity> {
+        let affinities = self.affinities.iter().zip(&self.request.affinities);
+        let unmet = affinities.filter(|(affinity, near)| {
+            !affinity.is_negated() && !affinity.is_soft() && near.nodes.is_empty()
+        });
+        unmet.map(|(affinity, _)| affinity)
     }
 }
 
@@ -91,27 +92,27 @@ impl Scheduler {
         let seen = placement.container;
         let seen = seen.and_then(|id| view.inventory.get(&id));
         let observed = seen.and_then(|container| observed_spec(view, container));
-        let kept = plan.specs.get(&placement.request);
-        // The stored body has what the create said. The observation has what became of it.
-        let spec = kept.or(observed.as_ref()).cloned().unwrap_or_default();
+        let stored = plan.specs.get(&placement.request);
+        // The stored spec has the original request; the observation has the current state.
+        let spec = stored.or(observed.as_ref()).cloned().unwrap_or_default();
         let known_as = observed.as_ref().unwrap_or(&spec);
         let details = seen.and_then(|seen| seen.details.as_ref());
         let references = details.map_or(&*spec.needs, |details| &*details.needs);
-        let (needs, missing) = needed_there(view, references, node);
+        let (needs, missing) = local_dependencies(view, references, node);
         let volumes = plan.volumes_of(view, placement);
         let data = || {
             let is_unseen = observed.is_none() && spec.anonymous_volumes;
             let unseen = || is_unseen.then(|| "an anonymous volume".to_owned());
-            let path = || Some(format!("the path {}", kept?.path.as_ref()?));
+            let path = || Some(format!("the path {}", stored?.path.as_ref()?));
             let tied = volumes.as_ref().err().cloned();
             tied.or_else(unseen).or_else(path)
         };
-        let asked = placement.if_lost.asked.filter(|_| !plan.is_asked());
+        let asked = placement.if_lost.asked.filter(|_| !plan.is_requested());
         let has_label = |name: &str| spec.labels.iter().any(|(key, _)| key == name);
         let tie = match asked {
             // A hook's data is its service's, so the service's container decides for both.
             _ if api_compat::compose::is_hook(has_label) => None,
-            // It would go without its data, but that was on its way elsewhere.
+            // It would normally move without its data, but a volume move was in progress.
             Some(OnNodeLoss::Move) => match view.cluster.volumes_leave(placement) {
                 Some(_) if plan.because == MoveReason::Lost => data(),
                 _ => None,
@@ -127,7 +128,7 @@ impl Scheduler {
             placement.holds_resources && (runs || waits_for_restart || waits)
         });
         let volumes = volumes.unwrap_or_default();
-        let leaves_with_data = plan.is_asked() || !volumes.is_empty();
+        let leaves_with_data = plan.is_requested() || !volumes.is_empty();
         let ends = is_running && spec.is_removed_at_exit && leaves_with_data;
         let of_origin = |origin: PortOrigin| {
             let claims = placement.ports.iter();
@@ -177,12 +178,12 @@ impl Scheduler {
             placement: Some(placement.request),
             is_running,
             is_job: placement.holds_resources && !placement.if_lost.restarts && asked.is_none(),
-            follows: match plan.is_asked() {
+            follows: match plan.is_requested() {
                 true => None,
-                false => why_not_by_itself(placement, is_running, plan.setting(view)),
+                false => why_not_rescheduled(placement, is_running, plan.setting(view)),
             },
             is_removed_at_exit: spec.is_removed_at_exit,
-            networks: one_host(view, placement.networks.iter().copied()),
+            networks: single_host_networks(view, placement.networks.iter().copied()),
             needs,
             volumes,
             stays: tie
@@ -198,7 +199,8 @@ impl Scheduler {
                     is_held.then(|| format!("its label {} says hold", labels::ON_NODE_LOSS))
                 })
                 .or_else(|| {
-                    kept.is_none()
+                    stored
+                        .is_none()
                         .then(|| "nobody knows how it was made".to_owned())
                 })
                 .or(missing)
@@ -222,8 +224,8 @@ impl Scheduler {
     }
 }
 
-/// The reason why a container does not move by itself.
-fn why_not_by_itself(
+/// Returns why a container is not rescheduled on its own.
+fn why_not_rescheduled(
     placement: &Placement,
     is_running: bool,
     setting: OnNodeLoss,
@@ -244,7 +246,7 @@ fn why_not_by_itself(
     Some(why.to_owned())
 }
 
-/// The reason why a container cannot get its image on another node. `name` is the image's name in the create request.
+/// Returns why a container cannot get its image on another node. `name` is the image's name in the create request.
 fn image_left_behind(
     view: &View<'_>,
     plan: &NodeLossPlan,
@@ -261,7 +263,7 @@ fn image_left_behind(
     let id = seen.as_ref().map(|(_, id)| id).filter(|id| !id.is_empty());
     let id = id.or_else(|| plan.images.get(&placement.request));
     let id = id.or_else(|| Some(&own?.images.find(name)?.id))?;
-    // A node that is drained gives its images to those that need them.
+    // A drained node can still send its images.
     let is_planned = plan.because == MoveReason::Planned;
     let sources = || {
         let up = view.inventory.nodes().filter(|node| node.is_up());
@@ -289,7 +291,7 @@ fn image_left_behind(
     })
 }
 
-/// The pins from networks that were made on engines themselves. Another engine may have one of the same name.
+/// Returns the pins for unmanaged networks. Another engine may have a network with the same name.
 fn unmanaged_networks(view: &View<'_>, placement: &Placement, references: &[String]) -> Vec<Pin> {
     let references = references.iter();
     let unmanaged = references.filter(|one| view.promised_network(placement, one).is_none());
@@ -306,7 +308,7 @@ fn unmanaged_networks(view: &View<'_>, placement: &Placement, references: &[Stri
     unmanaged.filter_map(pin).collect()
 }
 
-/// A message about a network of the container that somebody wants on its node.
+/// Returns a message if one of the container's networks is pinned to its node.
 fn pinned_network(view: &View<'_>, placement: &Placement) -> Option<String> {
     let networks = placement.networks.iter();
     let mut known = networks.filter_map(|id| view.cluster.network(*id));
@@ -317,8 +319,8 @@ fn pinned_network(view: &View<'_>, placement: &Placement) -> Option<String> {
     ))
 }
 
-/// The names of the needed containers that would move along, and a message about one that would not.
-fn needed_there(
+/// Returns the names of the needed containers that would move along, and a message about one that would not.
+fn local_dependencies(
     view: &View<'_>,
     references: &[String],
     node: NodeId,
@@ -351,8 +353,8 @@ fn needed_there(
     (needs, missing)
 }
 
-/// The networks of one host, which keep containers together. Those that cross hosts do not.
-pub(crate) fn one_host(
+/// Returns the single-host networks, which keep containers together.
+pub(crate) fn single_host_networks(
     view: &View<'_>,
     networks: impl IntoIterator<Item = NetworkId>,
 ) -> Vec<NetworkId> {

@@ -1,6 +1,6 @@
 //! Ranks the nodes that fit. Each strategy has a file of its own.
 //!
-//! **Invariant**: no two nodes have the same rank, because the id decides last. So the order of the nodes does not
+//! **Invariant**: no two nodes have the same rank, because the ID decides last. So the order of the nodes does not
 //! matter.
 
 pub(crate) mod binpack;
@@ -16,7 +16,7 @@ use super::Request;
 use node_summary::NodeSummary;
 
 /// The rank of a node; the greatest is chosen. The fields count in this order: the strategy's weight, the number of
-/// containers, the image, the smaller id.
+/// containers, the image, the smaller ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
     pub(super) weight: u64,
@@ -42,19 +42,19 @@ pub(super) fn rank(request: &Request, node: &NodeSummary) -> Rank {
 /// The whole of a node: shares are in millionths.
 pub(super) const WHOLE: u64 = 1_000_000;
 
-/// The share of the node that is left, of CPU or memory, whichever is scarcer.
+/// Returns the share of the node that is left, of CPU or memory, whichever is scarcer.
 pub(super) fn share(left: Resources, of: Resources) -> u64 {
     let (cpu, memory) = shares(left, of);
     (cpu.min(memory) * WHOLE as f64) as u64
 }
 
-/// The share of the node that is left: the mean of CPU and memory.
+/// Returns the share of the node that is left: the mean of CPU and memory.
 pub(super) fn mean_share(left: Resources, of: Resources) -> u64 {
     let (cpu, memory) = shares(left, of);
     ((cpu + memory) * (WHOLE / 2) as f64) as u64
 }
 
-/// The shares of CPU and memory that are left. Floating-point sums, products and quotients round the same way
+/// Returns the shares of CPU and memory that are left. Floating-point sums, products and quotients round the same way
 /// everywhere (IEEE 754), so every manager gets the same result.
 fn shares(left: Resources, of: Resources) -> (f64, f64) {
     let share = |left: u64, of: u64| left as f64 / of.max(1) as f64;

@@ -1,6 +1,6 @@
 //! A small summary of a node for every decision. Thousands of them fit into the processor's cache.
 //!
-//! **Invariant**: the summary follows from the [`Candidate`] alone.
+//! **Invariant**: the summary depends only on the [`Candidate`].
 
 use flotilla_model::{NodeId, Resources};
 
@@ -15,7 +15,7 @@ pub(crate) struct NodeSummary {
     pub(crate) containers: u32,
     /// The node is ready and has a free slot.
     pub(crate) takes_work: bool,
-    /// Others are preferred to the node, however much room it has.
+    /// The node is suspect or flapping, so others are preferred regardless of capacity.
     pub(crate) is_doubtful: bool,
     pub(crate) has_image: bool,
 }
@@ -34,11 +34,11 @@ impl NodeSummary {
     }
 
     /// Returns true if the node has enough CPU and memory. Other filters may still reject it.
-    pub(crate) fn has_room(&self, claim: Resources) -> bool {
+    pub(crate) fn has_capacity(&self, claim: Resources) -> bool {
         self.takes_work && claim.fits_in(self.free)
     }
 
-    /// The CPU and memory that would be left after placing.
+    /// Returns the CPU and memory that would be left after placement.
     pub(crate) fn left(&self, claim: Resources) -> Resources {
         self.free.saturating_sub(claim)
     }

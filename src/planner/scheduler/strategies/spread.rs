@@ -1,9 +1,9 @@
-//! Spread: the node with the most left after placing, of CPU or memory, whichever is scarcer there. Then the one with
-//! fewer containers.
+//! Spread: prefers the node with the most of its scarcer resource left after placement, then the one with fewer
+//! containers.
 //!
-//! A container that states neither CPU nor memory still uses some. If it counted as nothing, all such containers
-//! would go to the one node that has slightly more left than the others. So when such a container is placed, it and
-//! every container on the node count with a nominal amount: the one that Kubernetes' scheduler uses.
+//! A container without resource requests still uses CPU and memory. If it counted as zero, all such containers would go
+//! to the node with slightly more left than the others. To place one, it and every container on the node are therefore
+//! charged the nominal amount that Kubernetes' scheduler uses.
 
 use flotilla_model::Resources;
 
@@ -11,7 +11,7 @@ use super::node_summary::NodeSummary;
 use super::share;
 use crate::scheduler::Request;
 
-/// The nominal amount for a container that states nothing: a tenth of a CPU and 200 MiB.
+/// The nominal request of a container that has none: 0.1 CPU and 200 MiB.
 pub(crate) const NOMINAL: Resources = Resources::new(100_000_000, 200 << 20);
 
 pub(crate) fn weigh(request: &Request, node: &NodeSummary) -> (u64, u32) {
@@ -19,7 +19,7 @@ pub(crate) fn weigh(request: &Request, node: &NodeSummary) -> (u64, u32) {
     (left, u32::MAX - node.containers)
 }
 
-/// The CPU and memory that count as left on the node after placing.
+/// Returns the CPU and memory that count as left on the node after placement.
 pub(crate) fn left(request: &Request, node: &NodeSummary) -> Resources {
     let left = node.left(request.claim);
     if request.claim != Resources::ZERO {

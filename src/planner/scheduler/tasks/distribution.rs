@@ -1,6 +1,6 @@
 //! Spreads the tasks of a service: over the values of labels if it has placement preferences, then over nodes.
 //!
-//! **Invariant**: a fuller branch gets a task only if no node of an emptier one has room.
+//! **Invariant**: a fuller branch gets a task only if no node of an emptier one has capacity.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,15 +15,15 @@ use crate::view::View;
 type Branch = Vec<String>;
 
 impl View<'_> {
-    /// The nodes to leave out for the next task of a service, attempt by attempt: at first all but the emptiest, in the end none.
-    /// `counts` has the number of its tasks on each node. The node `last` comes last.
+    /// Returns the nodes to exclude in each placement attempt: first all but the emptiest, finally none. `counts` has
+    /// the service's tasks per node. The node `last` is tried last.
     pub fn fuller_nodes(
         &self,
-        wishes: &Placement,
+        placement: &Placement,
         counts: &BTreeMap<NodeId, u64>,
         last: Option<NodeId>,
     ) -> Vec<BTreeSet<NodeId>> {
-        let keys: Vec<_> = wishes.spread_keys().collect();
+        let keys: Vec<_> = placement.spread_keys().collect();
         let nodes = self.cluster.nodes().map(|node| node.id);
         let branches = nodes.map(|node| (node, self.branch(node, &keys)));
         fuller(&branches.collect(), counts, last)
@@ -54,7 +54,7 @@ pub struct Distribution<'a> {
 }
 
 impl<'a> Distribution<'a> {
-    /// A distribution without tasks, for a service with these placement preferences.
+    /// Returns a distribution without tasks, for a service with these placement preferences.
     pub fn new(view: &'a View<'a>, placement: &Placement) -> Self {
         Self {
             view,
@@ -75,7 +75,7 @@ impl<'a> Distribution<'a> {
         self.change(to, 1);
     }
 
-    /// The number of tasks on this node.
+    /// Returns the number of tasks on this node.
     pub fn count_on(&self, node: NodeId) -> u64 {
         self.on_node.get(&node).copied().unwrap_or_default()
     }
@@ -88,7 +88,7 @@ impl<'a> Distribution<'a> {
         is_better
     }
 
-    /// The counts from the outermost branch to the node itself.
+    /// Returns the counts from the outermost branch to the node itself.
     fn load(&self, node: NodeId) -> Vec<u64> {
         let branch = self.view.branch(node, &self.keys);
         let counts = (1..=branch.len()).map(|depth| self.in_branch.get(&branch[..depth]));
@@ -146,7 +146,7 @@ mod tests {
         NodeId::from_bytes([number; 16])
     }
 
-    /// The order in which nodes get tasks, each with its branch and its tasks so far.
+    /// Returns the order in which nodes get tasks, each with its branch and its tasks so far.
     fn order(nodes: &[(&str, u64)], last: Option<u8>, tasks: usize) -> Vec<u8> {
         let numbered = (1..).zip(nodes);
         let branches = numbered.clone().map(|(number, (branch, _))| {
@@ -159,8 +159,8 @@ mod tests {
             .collect();
         let mut order = Vec::new();
         for _ in 0..tasks {
-            let left_out = fuller(&branches, &counts, last.map(node)).remove(0);
-            let next = (1..).find(|number| !left_out.contains(&node(*number)));
+            let excluded = fuller(&branches, &counts, last.map(node)).remove(0);
+            let next = (1..).find(|number| !excluded.contains(&node(*number)));
             let next = next.expect("the emptiest node");
             *counts.entry(node(next)).or_default() += 1;
             order.push(next);
@@ -186,10 +186,10 @@ mod tests {
     }
 
     #[test]
-    fn in_the_end_every_node_will_do() {
+    fn last_attempt_excludes_no_node() {
         let branches = [(node(1), vec![]), (node(2), vec![])].into();
         let counts = [(node(1), 1)].into();
-        let left_out = fuller(&branches, &counts, None);
-        assert_eq!(left_out, [BTreeSet::from([node(1)]), BTreeSet::new()]);
+        let excluded = fuller(&branches, &counts, None);
+        assert_eq!(excluded, [BTreeSet::from([node(1)]), BTreeSet::new()]);
     }
 }

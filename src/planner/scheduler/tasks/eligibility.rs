@@ -1,11 +1,11 @@
-//! Finds the nodes that do not meet the constraints of a service, also after its tasks were placed.
+//! Finds the nodes that do not meet a service's constraints, including after its tasks were placed.
 //!
-//! **Invariant**: the filters are those by which new containers are placed.
+//! **Invariant**: the same filters apply as for new containers.
 
 use std::collections::BTreeSet;
 
 use api_compat::constraint::Constraint;
-use api_compat::swarm::task_spec::{Placement, Platform as AskedPlatform};
+use api_compat::swarm::task_spec::{Placement, Platform as RequestedPlatform};
 use flotilla_model::{NodeId, Platform};
 
 use crate::scheduler::filters::constraints;
@@ -13,13 +13,13 @@ use crate::scheduler::{Candidate, Request};
 use crate::view::View;
 
 impl View<'_> {
-    /// The nodes that do not meet these wishes.
-    pub fn unfit_for(&self, wishes: &Placement) -> BTreeSet<NodeId> {
-        if wishes.constraints.is_empty() && wishes.platforms.is_empty() {
+    /// Returns the nodes that do not meet the constraints or platforms.
+    pub fn unfit_for(&self, placement: &Placement) -> BTreeSet<NodeId> {
+        if placement.constraints.is_empty() && placement.platforms.is_empty() {
             return BTreeSet::new();
         }
         let request = Request {
-            constraints: constraints(wishes),
+            constraints: constraints(placement),
             ..Request::default()
         };
         let candidates = self
@@ -29,26 +29,26 @@ impl View<'_> {
             .filter(|node| self.is_up(node.id))
             .filter_map(|node| self.candidate(node.id));
         let unfit = candidates.filter(|node| {
-            !constraints::passes(&request, node) || !has_platform(&wishes.platforms, node)
+            !constraints::passes(&request, node) || !has_platform(&placement.platforms, node)
         });
         unfit.map(|node| node.node).collect()
     }
 }
 
-/// The constraints of a service. Those that nobody can read were refused when it was created.
-pub fn constraints(wishes: &Placement) -> Vec<Constraint> {
-    let texts = wishes.constraints.iter();
+/// Parses a service's constraints. Invalid ones were rejected when it was created.
+pub fn constraints(placement: &Placement) -> Vec<Constraint> {
+    let texts = placement.constraints.iter();
     texts
         .filter_map(|text| Constraint::parse(text).ok())
         .collect()
 }
 
 /// Returns true if the node has one of these platforms. Empty fields mean any.
-fn has_platform(platforms: &[AskedPlatform], node: &Candidate) -> bool {
+fn has_platform(platforms: &[RequestedPlatform], node: &Candidate) -> bool {
     let Some(has) = &node.platform else {
         return true;
     };
-    let is_it = |asked: &AskedPlatform| {
+    let is_it = |asked: &RequestedPlatform| {
         let or = |text: &str, has: &str| match text {
             "" => has.to_owned(),
             text => text.to_owned(),

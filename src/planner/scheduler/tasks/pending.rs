@@ -1,6 +1,6 @@
-//! Chooses the node for a task of a service: by the rules for any other container, on the node with the fewest of its kind.
+//! Places a pending task like any other container, preferring the node with the fewest tasks of its service.
 //!
-//! **Invariant**: the answer follows from the arguments alone.
+//! **Invariant**: the result depends only on the arguments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,16 +33,17 @@ pub struct Waiting {
     pub service: Arc<Service>,
     /// The task.
     pub task: Arc<Task>,
-    /// The spec that it is made from.
+    /// The task's spec.
     pub spec: ServiceSpec,
     /// The spec as sent.
     text: String,
-    /// True if it waits rather than use the room that is kept for a lost node.
-    pub(crate) spares_reserve: bool,
+    /// True if the task must wait rather than use the N+1 headroom.
+    pub(crate) preserves_headroom: bool,
 }
 
 impl Scheduler {
-    /// Chooses a node for a task. Returns the reservation, which has no recipe yet, and the body of the create on that node.
+    /// Chooses a node for a task. Returns the reservation, still without a create spec, and the create body for that
+    /// node.
     pub fn place_task(
         &mut self,
         view: &View<'_>,
@@ -83,9 +84,9 @@ impl Scheduler {
             return waiting.on_node(view, choice.reservation(view, &order, named, None));
         }
         let mut refused = Unplaceable::Conflict("the cluster has no nodes".to_owned());
-        for not_on in attempts {
-            match self.place_with_headroom(view, &order, image, &not_on, named, random) {
-                Ok(_) if has_reserve && waiting.spares_reserve => {
+        for excluded_nodes in attempts {
+            match self.place_with_headroom(view, &order, image, &excluded_nodes, named, random) {
+                Ok(_) if has_reserve && waiting.preserves_headroom => {
                     return Err(Unplaceable::Conflict(NEEDS_RESERVE.to_owned()));
                 }
                 Ok((choice, _)) => {
@@ -99,7 +100,7 @@ impl Scheduler {
 }
 
 impl Waiting {
-    /// The task, if it still needs a node.
+    /// Returns the task, if it still needs a node.
     pub fn find(cluster: &Cluster, service: ServiceId, task: TaskId) -> Option<Self> {
         let task = cluster
             .task(service, task)
@@ -108,26 +109,26 @@ impl Waiting {
         let service = cluster.service(service)?;
         Some(Self {
             service: Arc::clone(service),
-            spares_reserve: is_growth(cluster, service, task),
+            preserves_headroom: is_scale_up(cluster, service, task),
             task: Arc::clone(task),
             spec: ServiceSpec::parse(text).ok()?,
             text: text.to_owned(),
         })
     }
 
-    /// The task that has this one's id now, if it needs a node and has the same spec. It may belong to another slot: a task
-    /// whose commit fails passes its id to the next one of its service.
+    /// Returns the task that has this one's ID now, if it needs a node and has the same spec. It may belong to another
+    /// slot: a task whose commit fails passes its ID to the next one of its service.
     pub fn refreshed(&self, cluster: &Cluster) -> Option<Self> {
         let now = Self::find(cluster, self.service.id, self.task.id);
         now.filter(|now| now.text == self.text)
     }
 
-    /// The body of the create before a node is known. Fails if the task can never run.
+    /// Returns the body of the create before a node is known. Fails if the task can never run.
     pub fn draft(&self) -> Result<Vec<u8>, Unplaceable> {
         self.body(NodeFacts::default())
     }
 
-    /// Returns true if no user asked for the task: it replaces one of the same spec, or autoscaling has added it.
+    /// Returns true if no user requested the task: it replaces one of the same spec, or autoscaling has added it.
     pub fn is_automatic(&self, cluster: &Cluster) -> bool {
         let task = &self.task;
         let earlier = cluster.tasks_in(task.service, task.slot);
@@ -142,7 +143,7 @@ impl Waiting {
         }
     }
 
-    /// The body of the container's create.
+    /// Returns the body of the container's create.
     fn body(&self, node: NodeFacts<'_>) -> Result<Vec<u8>, Unplaceable> {
         let body = self.with_context(node, create_body);
         let body = body.map_err(|rejected| Unplaceable::Conflict(rejected.0))?;
@@ -165,7 +166,7 @@ impl Waiting {
         self.with_context(facts, |task| task.name())
     }
 
-    /// The published ports, with the numbers that the cluster has chosen for the current spec.
+    /// Returns the published ports, with the numbers that the cluster has chosen for the current spec.
     fn ports(&self) -> Vec<PortConfig> {
         let current = &self.service.spec;
         let is_current = current.version == self.task.spec_version;
@@ -194,8 +195,8 @@ impl Waiting {
         })
     }
 
-    /// What the container claims: what its service reserves, not its limits. The engine chooses the ports to which the entry
-    /// point leads.
+    /// Requests the service's reservations rather than its limits. The engine chooses the host ports behind the
+    /// ingress.
     fn claims<'a>(&self, mut wanted: Create<'a>) -> Create<'a> {
         let resources = &self.spec.task.resources;
         wanted.claim.cpu_nanos = resources.reserved_cpu_nanos;
@@ -210,7 +211,7 @@ impl Waiting {
         wanted
     }
 
-    /// Makes a reservation the task's own, and returns it with the body of the create on its node.
+    /// Assigns a reservation to the task, and returns it with the create body for its node.
     fn on_node(
         &self,
         view: &View<'_>,
@@ -219,17 +220,17 @@ impl Waiting {
         let body = with_node_facts(view, reserved.node, |facts| self.body(facts))?;
         let body = with_ingress_network(body, view.cluster, &self.spec);
         // Names of volumes may have the node's name in them, which the draft did not know.
-        let there = Body::parse(&body).map_err(conflict)?;
-        let there = there.read().map_err(conflict)?;
-        let volumes = there.volumes.iter();
+        let parsed = Body::parse(&body).map_err(conflict)?;
+        let parsed = parsed.read().map_err(conflict)?;
+        let volumes = parsed.volumes.iter();
         reserved.volumes = volumes.map(|one| one.name.to_string()).collect();
-        reserved.new_volumes = view.new_volumes(&there, reserved.node);
+        reserved.new_volumes = view.new_volumes(&parsed, reserved.node);
         reserved.owner = self.task.owner();
         reserved.if_lost = IfLost::default();
         Ok((reserved, body))
     }
 
-    /// What the task's engine must be able to do.
+    /// Returns the engine features that the task needs.
     fn features(&self) -> Vec<Feature> {
         let files = Feature {
             field: "a service with secrets or configs",
@@ -238,9 +239,9 @@ impl Waiting {
         has_files(&self.spec).then_some(files).into_iter().collect()
     }
 
-    /// Ties that follow from the service.
+    /// Returns the pins that the service imposes.
     fn pins(&self, view: &View<'_>, wanted: &Create<'_>) -> Vec<Pin> {
-        let wishes = &self.spec.task.placement;
+        let placement = &self.spec.task.placement;
         let mut pins = Vec::new();
         if let Slot::OnNode(node) = self.task.slot {
             pins.push(Pin {
@@ -255,19 +256,19 @@ impl Waiting {
             });
         }
         let nodes = || view.cluster.nodes().map(|node| node.id);
-        if !wishes.platforms.is_empty() {
-            let unfit = view.unfit_for(wishes);
+        if !placement.platforms.is_empty() {
+            let unfit = view.unfit_for(placement);
             pins.push(Pin {
                 nodes: nodes().filter(|node| !unfit.contains(node)).collect(),
                 why: "the platforms of the image".to_owned(),
             });
         }
-        let most = wishes.max_replicas_per_node;
+        let most = placement.max_replicas_per_node;
         if most > 0 {
             let counts = self.counts(view);
-            let has_room = |node: &NodeId| counts.get(node).is_none_or(|count| *count < most);
+            let has_capacity = |node: &NodeId| counts.get(node).is_none_or(|count| *count < most);
             pins.push(Pin {
-                nodes: nodes().filter(has_room).collect(),
+                nodes: nodes().filter(has_capacity).collect(),
                 why: format!("the service's limit of {most} tasks on each node"),
             });
         }
@@ -275,7 +276,7 @@ impl Waiting {
         pins
     }
 
-    /// The number of the service's live tasks on each node, without those that this one replaces.
+    /// Returns the number of the service's live tasks on each node, without those that this one replaces.
     fn counts(&self, view: &View<'_>) -> BTreeMap<NodeId, u64> {
         let mut counts = view.cluster.live_tasks_by_node(self.service.id);
         let same_slot = view.cluster.tasks_in(self.service.id, self.task.slot);
@@ -288,7 +289,7 @@ impl Waiting {
         counts
     }
 
-    /// The nodes to leave out, attempt by attempt. One that refused the slot's last task comes last.
+    /// Returns the nodes to exclude in each attempt. A node that rejected the slot's last task is tried last.
     fn fuller_nodes(&self, view: &View<'_>) -> Vec<BTreeSet<NodeId>> {
         if view.policy().strategy == Strategy::Binpack {
             return vec![BTreeSet::new()];
@@ -303,9 +304,9 @@ impl Waiting {
     }
 }
 
-/// Returns true if autoscaling has added the task. It saw room for it, but others may have taken that since, or have been placed in
-/// another order. A task that replaces another one is no growth, nor is one within the range's minimum.
-fn is_growth(cluster: &Cluster, service: &Service, task: &Task) -> bool {
+/// Returns true if autoscaling added the task. The capacity that it found may have been taken since, or tasks may have
+/// been placed in another order. Replacements and tasks within the minimum do not count.
+fn is_scale_up(cluster: &Cluster, service: &Service, task: &Task) -> bool {
     let Some(scaling) = service.spec.autoscaled().filter(|it| !it.why.is_empty()) else {
         return false;
     };
@@ -315,7 +316,7 @@ fn is_growth(cluster: &Cluster, service: &Service, task: &Task) -> bool {
     !slots.contains(&task.slot) && slots.len() as u64 >= scaling.min
 }
 
-/// Does something with what templates can read of a node.
+/// Calls `write` with the node attributes that templates can read.
 pub fn with_node_facts<T>(
     view: &View<'_>,
     node: NodeId,

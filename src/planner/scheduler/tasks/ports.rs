@@ -1,7 +1,7 @@
 //! Keeps a task off the nodes where one of its host ports is in use.
 //!
-//! A plain container may be created on such a node, because its client decides when to start it. A task starts by itself: it would
-//! fail again and again, and take the port as soon as its holder restarts.
+//! A plain container may be created on such a node, because its client decides when to start it. A task starts by
+//! itself: it would fail again and again, and take the port as soon as its holder restarts.
 
 use std::collections::BTreeSet;
 
@@ -13,12 +13,12 @@ use crate::scheduler::ports::host::port_claims;
 use crate::scheduler::ports::ingress::can_be_shared;
 use crate::view::View;
 
-/// Limit for the containers that a message names.
-const NAMED: usize = 3;
+/// Maximum number of containers named in a message.
+const MAX_NAMES: usize = 3;
 
 impl View<'_> {
-    /// One pin for each host port of the task that is in use on some node. Earlier tasks of its slot do not count, so that an
-    /// update creates the new container before it stops the old one.
+    /// Returns one pin for each host port of the task that is in use on some node. Earlier tasks of its slot do not
+    /// count, so that an update creates the new container before it stops the old one.
     pub(crate) fn host_port_pins(&self, task: &Task, wanted: &Create<'_>) -> Vec<Pin> {
         port_claims(wanted)
             .iter()
@@ -42,15 +42,16 @@ impl View<'_> {
         }
         let others = match holders.len() {
             0 => return None,
-            1..=NAMED => String::new(),
-            all => format!(" and {} more", all - NAMED),
+            1..=MAX_NAMES => String::new(),
+            all => format!(" and {} more", all - MAX_NAMES),
         };
-        let names: Vec<_> = holders.into_iter().take(NAMED).collect();
+        let names: Vec<_> = holders.into_iter().take(MAX_NAMES).collect();
         let why = format!("host port {port} (in use by {}{others})", names.join(", "));
         Some(Pin { nodes, why })
     }
 
-    /// The names of the container that has reserved the port on the node, and of the one that publishes it there.
+    /// Returns the names of the container that has reserved the port on the node, and of the one that publishes it
+    /// there.
     fn port_users(&self, node: NodeId, port: &PublishedPort) -> impl Iterator<Item = String> {
         let hold = self.cluster.ports().holder_on(node, port);
         let reserved = hold.and_then(|hold| self.cluster.placement(hold.request));

@@ -1,6 +1,6 @@
-//! Finds out how many more replicas have room, by placing them in a copy of the state.
+//! Determines how many more replicas fit, by placing them in a copy of the state.
 //!
-//! **Invariant**: if the copy could lose any one node before a replica was added, it can do so afterwards.
+//! **Invariant**: if the copy passed the N+1 check before a replica was added, it still does afterwards.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub struct MoreReplicas {
 }
 
 impl MoreReplicas {
-    /// Begins with this state.
+    /// Starts a simulation from this state.
     pub fn new(cluster: Arc<Cluster>, caller: Caller) -> Self {
         Self {
             cluster,
@@ -37,14 +37,14 @@ impl MoreReplicas {
         self.scheduler.can_lose_any(&with(view, &self.cluster))
     }
 
-    /// The slots of a service that have their room.
+    /// Returns the service's slots that have a reservation.
     pub fn placed(&self, service: ServiceId) -> BTreeSet<Slot> {
         let tasks = self.cluster.tasks_of(service);
         let placed = tasks.filter(|task| task.is_live() && task.request.is_some());
         placed.map(|task| task.slot).collect()
     }
 
-    /// Adds a replica that the service may do without. The error says why it has to.
+    /// Adds an optional replica, or returns why it cannot be added.
     pub fn add(
         &mut self,
         view: &View<'_>,
@@ -53,7 +53,7 @@ impl MoreReplicas {
     ) -> Result<(), String> {
         let (cluster, mut waiting) = self.with_task(service).ok_or("the service is gone")?;
         // The reserve is checked below, where the node at risk is known.
-        waiting.spares_reserve = false;
+        waiting.preserves_headroom = false;
         let next = self.with_place(view, &cluster, &waiting, image);
         let next = next.map_err(|why| format!("one more would not fit: {why}"))?;
         if let Some(node) = self.endangered(view, &next) {
@@ -66,7 +66,7 @@ impl MoreReplicas {
         Ok(())
     }
 
-    /// Adds a replica that is promised already. Returns false if it fits nowhere.
+    /// Adds a replica that is already committed. Returns false if it fits nowhere.
     pub fn add_promised(
         &mut self,
         view: &View<'_>,

@@ -1,5 +1,5 @@
-//! Places tasks that bind the Docker socket, which answers swarm calls only on a manager's host, and warns if they cannot all run
-//! there.
+//! Places tasks that bind the Docker socket, which answers swarm calls only on a manager's host, and warns if they
+//! cannot all run there.
 //!
 //! **Invariant**: this only breaks ties. Replicas are spread as they would be without the socket.
 
@@ -37,8 +37,8 @@ pub fn requires_role(placement: &Placement, role: &str) -> bool {
 }
 
 impl View<'_> {
-    /// Precedes each attempt to place a task that binds the socket with one on managers' hosts only. An attempt is the set of nodes
-    /// to leave out.
+    /// Precedes each attempt to place a task that binds the socket with one on managers' hosts only. An attempt is the
+    /// set of nodes to exclude.
     pub(crate) fn managers_first(
         &self,
         spec: &ServiceSpec,
@@ -52,11 +52,11 @@ impl View<'_> {
         let workers: BTreeSet<_> = workers.map(|node| node.id).collect();
         let both = attempts
             .into_iter()
-            .map(|not_on| [&not_on | &workers, not_on]);
+            .map(|excluded_nodes| [&excluded_nodes | &workers, excluded_nodes]);
         both.flatten().collect()
     }
 
-    /// The warning for a service whose tasks bind the socket and may not find a manager there.
+    /// Returns the warning for a service whose tasks bind the socket and may not find a manager there.
     pub fn socket_warning(&self, spec: &ServiceSpec) -> Option<String> {
         let placement = &spec.task.placement;
         if !binds_engine_socket(spec) || requires_role(placement, "worker") {
@@ -83,7 +83,8 @@ impl View<'_> {
     }
 }
 
-/// The tasks to warn about, given the numbers of eligible nodes. A global service that includes workers is a per-node agent.
+/// Returns the tasks to warn about, given the numbers of eligible nodes. A global service that includes workers is a
+/// per-node agent.
 fn tasks_on_workers(mode: Mode, managers: usize, workers: usize) -> Option<&'static str> {
     match mode {
         _ if workers == 0 => None,

@@ -1,12 +1,11 @@
-//! Has each node have its own volume for the tasks of a global service. One that is on a single node would keep the others from
-//! starting.
+//! Makes the volumes of a global service per-node. A single-node volume would prevent the other tasks from starting.
 //!
-//! **Invariant**: a kind that the user chose stays.
+//! **Invariant**: a volume kind set by the user is preserved.
 
 use flotilla_model::KIND_LABEL;
 use serde_json::{Map, Value, json};
 
-/// The body of a create whose named volumes belong to the container's node.
+/// Returns the body of a create whose named volumes belong to the container's node.
 pub(crate) fn with_own_volumes(body: &[u8]) -> Option<Vec<u8>> {
     let mut body: Value = serde_json::from_slice(body).ok()?;
     let mounts = body.pointer_mut("/HostConfig/Mounts")?.as_array_mut()?;
@@ -22,7 +21,7 @@ pub(crate) fn with_own_volumes(body: &[u8]) -> Option<Vec<u8>> {
     serde_json::to_vec(&body).ok()
 }
 
-/// The members of an object. `null` becomes an empty one.
+/// Returns the members of an object. `null` becomes an empty one.
 fn object(value: &mut Value) -> Option<&mut Map<String, Value>> {
     if value.is_null() {
         *value = json!({});

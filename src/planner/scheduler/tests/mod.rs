@@ -43,7 +43,7 @@ fn linux(arch: &str) -> Platform {
     }
 }
 
-/// A ready node with the image, 4 CPUs and 8 GiB, all free.
+/// Returns a ready node with the image, 4 CPUs and 8 GiB, all free.
 fn host(number: u8) -> Candidate {
     Candidate {
         node: node(number),
@@ -78,7 +78,7 @@ fn constrained(constraints: &[&str]) -> Request {
     }
 }
 
-/// A host with this zone label, or without one if `zone` is empty.
+/// Returns a host with this zone label, or without one if `zone` is empty.
 fn in_zone(number: u8, zone: &str) -> Candidate {
     let labels = [("zone".to_owned(), zone.to_owned())];
     Candidate {
@@ -119,12 +119,12 @@ fn refused(request: &Request, candidates: &[Candidate]) -> String {
 }
 
 #[test]
-fn a_full_cluster_says_why() {
+fn refusal_explains_every_node() {
     let pin = |nodes: &[u8], why: &str| Pin {
         nodes: nodes.iter().map(|number| node(*number)).collect(),
         why: why.to_owned(),
     };
-    let asked = Request {
+    let requested = Request {
         claim: Resources::new(0, 512 * MIB),
         pins: vec![pin(
             &[1, 2, 5],
@@ -140,19 +140,19 @@ fn a_full_cluster_says_why() {
         with_free_memory(5, 80 * MIB),
     ];
     assert_eq!(
-        refused(&asked, &nodes),
+        refused(&requested, &nodes),
         "no node fits: host1, host2, host5 lack memory (need 512MiB; 300MiB, 120MiB, 80MiB \
          free of 8GiB); host3, host4 excluded by volume data, which is on host1, host2, host5"
     );
     assert_eq!(
-        refused(&asked, &nodes[..1]),
+        refused(&requested, &nodes[..1]),
         "no node fits: host1 lacks memory (need 512MiB, 300MiB free of 8GiB)"
     );
-    assert_eq!(refused(&asked, &[]), NO_NODES);
+    assert_eq!(refused(&requested, &[]), NO_NODES);
 }
 
 #[test]
-fn each_filter_has_its_words() {
+fn each_filter_has_a_message() {
     let check = |request: &Request, candidate: Candidate, expected: &str| {
         let twin = Candidate {
             name: "host2".parse().expect("valid"),
@@ -294,7 +294,7 @@ fn gpus_are_counted_and_refusals_have_the_numbers() {
 }
 
 #[test]
-fn constraints_choose_the_node_and_refusals_say_its_value() {
+fn constraints_select_nodes_and_refusals_show_values() {
     let nodes = [
         in_zone(1, "a"),
         in_zone(2, "b"),
@@ -329,7 +329,7 @@ fn constraints_choose_the_node_and_refusals_say_its_value() {
 }
 
 #[test]
-fn soft_constraints_give_way_one_by_one() {
+fn soft_constraints_are_dropped_individually() {
     let nodes = [in_zone(1, "a"), in_zone(2, "b"), in_zone(3, "b")];
     assert_eq!(chosen(&constrained(&["zone==~b"]), &nodes), "host2");
     assert_eq!(chosen(&constrained(&["zone==~d"]), &nodes), "host1");
@@ -418,8 +418,8 @@ fn each_key_has_its_value() {
         }),
         ..host(2)
     };
-    let asked = constrained(&["node.role == manager"]);
-    assert_eq!(chosen(&asked, &[known.clone(), manager]), "host2");
+    let requested = constrained(&["node.role == manager"]);
+    assert_eq!(chosen(&requested, &[known.clone(), manager]), "host2");
     let unmet =
         |constraint: &str| refused(&constrained(&[constraint]), std::slice::from_ref(&known));
     assert!(unmet("node.ip==10.1.0.0/16").ends_with("(node.ip is 10.0.0.7)"));
@@ -431,7 +431,7 @@ fn each_key_has_its_value() {
 }
 
 #[test]
-fn an_image_that_is_nowhere_is_its_own_answer() {
+fn missing_image_is_a_distinct_refusal() {
     let bare = |number| Candidate {
         has_image: false,
         ..host(number)
@@ -515,10 +515,10 @@ fn no_container_gets_more_than_a_machine_has() {
 }
 
 #[test]
-fn a_machine_runs_what_was_made_for_its_older_kind() {
-    let check = |asked: &str, on: &str, expected: bool| {
+fn nodes_accept_their_32_bit_architecture() {
+    let check = |requested: &str, on: &str, expected: bool| {
         let request = Request {
-            platform: Some(linux(asked)),
+            platform: Some(linux(requested)),
             ..request()
         };
         let node = Candidate {
@@ -528,7 +528,7 @@ fn a_machine_runs_what_was_made_for_its_older_kind() {
         assert_eq!(
             place(&request, &[node]).is_ok(),
             expected,
-            "{asked} on {on}"
+            "{requested} on {on}"
         );
     };
     check("386", "amd64", true);
@@ -539,7 +539,7 @@ fn a_machine_runs_what_was_made_for_its_older_kind() {
 }
 
 #[test]
-fn an_image_is_brought_to_nodes_of_its_platform_only() {
+fn image_is_copied_only_within_its_platform() {
     let bring = Request {
         bring_image: true,
         ..request()
@@ -550,12 +550,12 @@ fn an_image_is_brought_to_nodes_of_its_platform_only() {
         ..host(1)
     };
     let full = with_free_memory(2, 0);
-    let asked = Request {
+    let requested = Request {
         claim: Resources::new(0, GIB),
         ..bring
     };
     assert_eq!(
-        refused(&asked, &[arm.clone(), full.clone()]),
+        refused(&requested, &[arm.clone(), full.clone()]),
         "no node fits: host1 lacks image alpine; host2 lacks memory (need 1GiB, 0B free of 8GiB)"
     );
     let bare = Candidate {
@@ -563,11 +563,11 @@ fn an_image_is_brought_to_nodes_of_its_platform_only() {
         ..host(3)
     };
     // The node with the image does not have to take the container itself.
-    assert_eq!(chosen(&asked, &[arm, full, bare]), "host3");
+    assert_eq!(chosen(&requested, &[arm, full, bare]), "host3");
 }
 
 #[test]
-fn a_container_that_claims_nothing_fits_where_nothing_is_left() {
+fn container_without_requests_fits_on_a_full_node() {
     assert_eq!(chosen(&request(), &[with_free_memory(1, 0)]), "host1");
 }
 
@@ -593,14 +593,14 @@ fn with_affinities(texts: &[&str]) -> Request {
 }
 
 #[test]
-fn affinities_join_and_part() {
+fn affinities_and_anti_affinities_select_nodes() {
     let nodes = [host(1), host(2), host(3)];
     let check = |texts: &[&str], expected: &str| {
-        let said = match place(&with_affinities(texts), &nodes) {
+        let actual = match place(&with_affinities(texts), &nodes) {
             Ok(chosen) => chosen.name.to_string(),
             Err(refusal) => refusal.to_string(),
         };
-        assert_eq!(said, expected, "{texts:?}");
+        assert_eq!(actual, expected, "{texts:?}");
     };
     check(&["container==web ON 2"], "host2");
     check(&["container!=web ON 1"], "host2");
@@ -643,7 +643,7 @@ fn an_engine_too_old_for_a_field_does_not_get_it() {
         newest_api: Some(ApiVersion::new(1, 41)),
         ..host(number)
     };
-    let asked = Request {
+    let requested = Request {
         features: vec![Feature {
             field: "VolumeOptions.Subpath",
             since: ApiVersion::new(1, 45),
@@ -651,20 +651,20 @@ fn an_engine_too_old_for_a_field_does_not_get_it() {
         ..request()
     };
     assert_eq!(chosen(&request(), &[old(1), host(2)]), "host1");
-    assert_eq!(chosen(&asked, &[old(1), host(2)]), "host2");
+    assert_eq!(chosen(&requested, &[old(1), host(2)]), "host2");
     assert_eq!(
-        refused(&asked, &[old(1)]),
+        refused(&requested, &[old(1)]),
         "no node fits: host1 speaks API 1.41 at most, and VolumeOptions.Subpath needs 1.45"
     );
     assert_eq!(
-        refused(&asked, &[old(1), old(2)]),
+        refused(&requested, &[old(1), old(2)]),
         "no node fits: host1, host2 speak API 1.41 at most, and VolumeOptions.Subpath needs 1.45"
     );
 }
 
 #[test]
-fn a_decision_says_how_each_node_stood() {
-    let asked = Request {
+fn decision_reports_the_score_of_each_node() {
+    let requested = Request {
         claim: Resources::new(0, GIB),
         ..constrained(&["zone!=c", "zone==~b"])
     };
@@ -673,7 +673,7 @@ fn a_decision_says_how_each_node_stood() {
         ..in_zone(1, "b")
     };
     let decision = decide(
-        &asked,
+        &requested,
         &[in_zone(3, "c"), in_zone(2, "a"), roomy, in_zone(4, "b")],
     );
     let best: Vec<_> = decision
@@ -695,17 +695,17 @@ fn a_decision_says_how_each_node_stood() {
 }
 
 #[test]
-fn the_best_fit_is_left_with_least() {
+fn best_fit_minimises_remaining_capacity() {
     let check = |free: &[u64], expected: &str| {
         let nodes = (1..).zip(free);
         let nodes: Vec<_> = nodes
             .map(|(number, free)| with_free_memory(number, free * GIB))
             .collect();
-        let asked = Request {
+        let requested = Request {
             claim: Resources::new(0, 2 * GIB),
             ..request()
         };
-        let found = match best_fit(&asked, &nodes) {
+        let found = match best_fit(&requested, &nodes) {
             Ok(node) => node.name.to_string(),
             Err(why) => why.to_string(),
         };
@@ -721,15 +721,15 @@ fn the_best_fit_is_left_with_least() {
 }
 
 #[test]
-fn a_ledger_gives_back_what_it_held() {
-    let asked = Request {
+fn ledger_releases_reservations() {
+    let requested = Request {
         claim: Resources::new(0, 5 * GIB),
         ..request()
     };
     let mut ledger = Ledger::new(vec![host(1), host(2)]);
-    let first = ledger.place(&asked, "a").expect("fits");
-    ledger.place(&asked, "b").expect("fits");
-    assert!(ledger.place(&asked, "c").is_err());
-    ledger.give_back(first.node, &asked);
-    assert_eq!(ledger.place(&asked, "c"), Ok(first));
+    let first = ledger.place(&requested, "a").expect("fits");
+    ledger.place(&requested, "b").expect("fits");
+    assert!(ledger.place(&requested, "c").is_err());
+    ledger.give_back(first.node, &requested);
+    assert_eq!(ledger.place(&requested, "c"), Ok(first));
 }

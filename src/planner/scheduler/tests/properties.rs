@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A port of one of two protocols, on all addresses or on one of two.
+/// Returns a port of one of two protocols, on all addresses or on one of two.
 fn any_port() -> impl Generates<Value = PublishedPort> {
     let address = prop::sample::select(vec![None, None, Some("10.0.0.1"), Some("10.0.0.2")]);
     let protocol = prop::sample::select(vec![Protocol::Tcp, Protocol::Tcp, Protocol::Udp]);
@@ -165,10 +165,10 @@ fn any_request() -> impl Generates<Value = Request> {
         )
 }
 
-/// The filter rules again, as one condition.
+/// An independent implementation of the filters.
 fn may_run(request: &Request, on: &Candidate, all: &[Candidate]) -> bool {
     let sum = |get: fn(&Resources) -> u64| (get(&on.claimed) + get(&on.unmanaged), get);
-    let room = [
+    let has_capacity = [
         sum(|amount| amount.cpu_nanos),
         sum(|amount| amount.memory_bytes),
     ]
@@ -215,7 +215,7 @@ fn may_run(request: &Request, on: &Candidate, all: &[Candidate]) -> bool {
             .iter()
             .all(|near| near.soft || near.negated != near.nodes.contains(&on.node))
         && on.slots.is_none_or(|slots| slots > on.containers)
-        && room
+        && has_capacity
         && image
 }
 
@@ -226,7 +226,7 @@ fn platform_fits(request: &Request, on: &Candidate) -> bool {
         arch(&on.platform).as_deref(),
     ) {
         (None, _) | (Some("386"), Some("amd64" | "386")) => true,
-        (asked, has) => asked == has,
+        (requested, has) => requested == has,
     }
 }
 
@@ -239,7 +239,7 @@ fn collide(one: &PublishedPort, other: &PublishedPort) -> bool {
     one.protocol == other.protocol && one.number == other.number && addresses_meet
 }
 
-/// The constraints of these tests, written again. A soft one is always met.
+/// An independent implementation of the test constraints. Soft ones always pass.
 fn meets(constraint: &str, on: &Candidate) -> bool {
     let zone = on.traits.node_labels.get("zone").map(String::as_str);
     match constraint {
@@ -250,8 +250,8 @@ fn meets(constraint: &str, on: &Candidate) -> bool {
     }
 }
 
-/// The number of soft constraints that a node does not meet.
-fn gives_way(request: &Request, on: &Candidate) -> usize {
+/// Returns the number of soft constraints that a node does not meet.
+fn unmet_preferences(request: &Request, on: &Candidate) -> usize {
     let zone = on.traits.node_labels.get("zone").map(String::as_str);
     let broken = |constraint: &&Constraint| match constraint.to_string().as_str() {
         "zone==~b" => zone != Some("b"),
@@ -265,40 +265,40 @@ fn gives_way(request: &Request, on: &Candidate) -> usize {
 
 proptest! {
     #[test]
-    fn it_chooses_what_may_run_and_refuses_only_when_nothing_may(
+    fn placement_succeeds_exactly_when_a_node_fits(
         request in any_request(),
         candidates in any_candidates(),
     ) {
-        let answer = place(&request, &candidates);
+        let result = place(&request, &candidates);
         let decision = decide(&request, &candidates);
-        prop_assert_eq!(&decision.outcome, &answer);
+        prop_assert_eq!(&decision.outcome, &result);
         prop_assert_eq!(decision.fit + decision.unfit.len(), candidates.len(), "each node is in one of both");
-        if let Ok(chosen) = &answer {
+        if let Ok(chosen) = &result {
             prop_assert_eq!(&decision.best[0].node, &chosen.name);
         }
         let mut ledger = Ledger::new(candidates.clone());
-        prop_assert_eq!(&ledger.place(&request, "it"), &answer, "the ledger chooses the same");
+        prop_assert_eq!(&ledger.place(&request, "it"), &result, "the ledger chooses the same");
         for node in ledger.nodes() {
             let was = candidates.iter().find(|on| on.node == node.node).expect("one of them");
-            let chosen = answer.as_ref().is_ok_and(|chosen| chosen.node == node.node);
+            let chosen = result.as_ref().is_ok_and(|chosen| chosen.node == node.node);
             let held = if chosen { request.claim } else { Resources::ZERO };
             prop_assert_eq!(node.claimed, was.claimed.saturating_add(held));
-            prop_assert_eq!(node.free(), ledger.node(node.node).expect("there").free());
+            prop_assert_eq!(node.free(), ledger.node(node.node).expect("exists").free());
         }
         let mut reversed = candidates.clone();
         reversed.reverse();
-        prop_assert_eq!(&answer, &place(&request, &reversed), "the order does not matter");
+        prop_assert_eq!(&result, &place(&request, &reversed), "the order does not matter");
         let fits: Vec<_> =
             candidates.iter().filter(|on| may_run(&request, on, &candidates)).collect();
-        match answer {
+        match result {
             Ok(chosen) => {
                 let chosen = fits.iter().find(|on| on.node == chosen.node);
                 prop_assert!(chosen.is_some(), "chosen, but must not run there");
                 if let Some(chosen) = chosen {
                     prop_assert!(!chosen.suspect || fits.iter().all(|on| on.suspect));
                     let as_good = |on: &&&Candidate| on.suspect == chosen.suspect;
-                    let least = fits.iter().filter(as_good).map(|on| gives_way(&request, on)).min();
-                    prop_assert_eq!(Some(gives_way(&request, chosen)), least);
+                    let least = fits.iter().filter(as_good).map(|on| unmet_preferences(&request, on)).min();
+                    prop_assert_eq!(Some(unmet_preferences(&request, chosen)), least);
                 }
             }
             Err(Refusal::NoNodeFits(unfit)) => {

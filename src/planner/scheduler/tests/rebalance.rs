@@ -1,4 +1,4 @@
-//! Which containers move for a better balance: nodes and containers as text, moves as text.
+//! Table tests for rebalancing, with clusters and moves written as text.
 
 use bytes::Bytes;
 use flotilla_model::generic::Counts;
@@ -23,12 +23,12 @@ struct Fleet {
 }
 
 impl Fleet {
-    /// Reads `web3 x0 | db2! | `: nodes, and containers with their CPUs and GiB, or 0 if they state neither. They are marked
-    /// if they have a volume (`!`), were just started (`*`), have no restart policy (`-`), share a network (`+`), or want
-    /// node 3 (`=`).
+    /// Reads `web3 x0 | db2! | `: nodes, and containers with their CPUs and GiB, or 0 if they state neither. They are
+    /// marked if they have a volume (`!`), were just started (`*`), have no restart policy (`-`), share a network
+    /// (`+`), or want node 3 (`=`).
     fn read(text: &str, strategy: Strategy) -> Self {
         let nodes: Vec<_> = text.split('|').collect();
-        let mut fleet = Self::new(u8::try_from(nodes.len()).expect("few"), strategy);
+        let mut fleet = Self::new(u8::try_from(nodes.len()).expect("a small number"), strategy);
         for is_new in [false, true] {
             for (node, containers) in (1..).zip(&nodes) {
                 let containers = containers.split_whitespace();
@@ -136,8 +136,8 @@ impl Fleet {
         }));
     }
 
-    fn view<T>(&self, look: impl FnOnce(&View<'_>) -> T) -> T {
-        look(&View {
+    fn view<T>(&self, query: impl FnOnce(&View<'_>) -> T) -> T {
+        query(&View {
             cluster: &Arc::new(self.world.cluster.clone()),
             inventory: &self.world.inventory,
             settings: &self.world.settings,
@@ -151,8 +151,8 @@ impl Fleet {
             let nodes = view.cluster.nodes().map(|node| node.id);
             scheduler.refresh(view, nodes.collect());
             let plan = |node| {
-                let there = view.cluster.placements_on(node);
-                let bodies = there.map(|one| (one.request, self.bodies[&one.request].clone()));
+                let on_node = view.cluster.placements_on(node);
+                let bodies = on_node.map(|one| (one.request, self.bodies[&one.request].clone()));
                 NodeLossPlan::new(node, MoveReason::Planned, bodies)
             };
             let plans: Vec<_> = view.nodes_to_relieve().into_iter().map(plan).collect();
@@ -160,8 +160,8 @@ impl Fleet {
         })
     }
 
-    fn told(&self, planned: &Rebalancing) -> String {
-        let name = |request: &RequestId| self.world.cluster.placement(*request).expect("there");
+    fn render(&self, planned: &Rebalancing) -> String {
+        let name = |request: &RequestId| self.world.cluster.placement(*request).expect("exists");
         let moves = planned.moves.iter().map(|one| {
             let names = one.containers.iter().map(|one| name(one).name.as_str());
             let names = names.collect::<Vec<_>>().join("+");
@@ -174,10 +174,10 @@ impl Fleet {
         moves.collect::<Vec<_>>().join(" ")
     }
 
-    fn carry_out(&mut self, planned: &Rebalancing) {
+    fn execute(&mut self, planned: &Rebalancing) {
         for one in &planned.moves {
             let moves = one.containers.iter().map(|replaced| {
-                let old = Arc::clone(self.world.cluster.placement(*replaced).expect("there"));
+                let old = Arc::clone(self.world.cluster.placement(*replaced).expect("exists"));
                 let request = self.next_request();
                 self.bodies.insert(request, self.bodies[replaced].clone());
                 Move {
@@ -211,7 +211,7 @@ impl Fleet {
     }
 }
 
-/// A name without digits for each number.
+/// Returns a name without digits for each number.
 fn letters(number: usize) -> String {
     let digits = format!("{number}").into_bytes();
     digits
@@ -221,16 +221,16 @@ fn letters(number: usize) -> String {
 }
 
 #[test]
-fn the_fullest_nodes_give_to_the_emptiest() {
+fn containers_move_from_the_fullest_to_the_emptiest_nodes() {
     let check = |text: &str, expected: &str| {
         let fleet = Fleet::read(text, Strategy::Spread);
-        assert_eq!(fleet.told(&fleet.plan(20)), expected, "{text}");
+        assert_eq!(fleet.render(&fleet.plan(20)), expected, "{text}");
     };
     // A node was added.
     check("a3 b3 c3 | d3 e3 f3 | ", "a3:1>3 d3:2>3");
     check("a1 b1 c1 d5 | ", "d5:1>2");
     check("a3 b3 | c3 | d3", "");
-    // One large container is as good there as here.
+    // Moving a single large container gains nothing.
     check("a9 | ", "");
     check("a3 b3 c3 | d3! e3! f3! | ", "a3:1>3");
     check("a3* b3- c3! | ", "");
@@ -238,7 +238,7 @@ fn the_fullest_nodes_give_to_the_emptiest() {
     check("a3= b3 c3 | | ", "a3:1>3 b3:1>2");
     // All others are as full as the average, and the new one is empty.
     check("a3 b3 | c3 d3 | e3 f3 | g3 h3 | i3 j3 | ", "a3:1>6");
-    // Those that state neither CPU nor memory are counted.
+    // Containers without resource requests are balanced by count.
     check("a0 b0 c0 d0 | e0 f0 g0 h0 | ", "a0:1>3 e0:2>3");
     check("a0 b0 | c0 | d0", "");
     // `spread` would place them the same way, because the first node has more left.
@@ -246,10 +246,10 @@ fn the_fullest_nodes_give_to_the_emptiest() {
 }
 
 #[test]
-fn a_node_is_emptied_if_the_others_in_use_have_room() {
+fn node_is_emptied_if_other_used_nodes_have_capacity() {
     let check = |text: &str, expected: &str| {
         let fleet = Fleet::read(text, Strategy::Binpack);
-        assert_eq!(fleet.told(&fleet.plan(4)), expected, "{text}");
+        assert_eq!(fleet.render(&fleet.plan(4)), expected, "{text}");
     };
     check("a5 b2 | c3 | d1 | ", "d1:3>1");
     check("a5 | c3 | d1 | ", "d1:3>1 c3:2>1");
@@ -263,12 +263,12 @@ fn a_node_is_emptied_if_the_others_in_use_have_room() {
 #[test]
 fn a_limit_ends_the_same_plan_earlier() {
     let fleet = Fleet::read("a3 b3 c3 | d3 e3 f3 | ", Strategy::Spread);
-    assert_eq!(fleet.told(&fleet.plan(1)), "a3:1>3");
-    assert_eq!(fleet.told(&fleet.plan(0)), "");
+    assert_eq!(fleet.render(&fleet.plan(1)), "a3:1>3");
+    assert_eq!(fleet.render(&fleet.plan(0)), "");
 }
 
 #[test]
-fn what_stays_on_a_full_node_is_said() {
+fn unmovable_containers_are_reported() {
     let fleet = Fleet::read("a3* b3- c3! | ", Strategy::Spread);
     let planned = fleet.plan(9);
     let stay = planned.stay.iter();
@@ -306,13 +306,13 @@ proptest! {
         fleet.now += SignedDuration::from_hours(1);
         let fullest = |nodes: &BTreeMap<NodeId, Usage>| nodes.values().map(Usage::reserved_per_mille).max();
         let in_use = |nodes: &BTreeMap<NodeId, Usage>| nodes.values().filter(|one| one.running > 0).count();
-        // Room that a move frees is used by the next plan at the earliest.
+        // Capacity freed by a move is not used until the next plan.
         for round in 0.. {
             let planned = fleet.plan(200);
             if planned.moves.is_empty() {
                 break;
             }
-            prop_assert!(round < 5, "no rest: {}", fleet.told(&planned));
+            prop_assert!(round < 5, "did not converge: {}", fleet.render(&planned));
             for usage in planned.after.values() {
                 prop_assert!(usage.reserved.fits_in(usage.capacity));
             }
@@ -322,7 +322,7 @@ proptest! {
                     prop_assert!(fullest(&planned.after) <= fullest(&planned.before));
                 }
             }
-            fleet.carry_out(&planned);
+            fleet.execute(&planned);
             fleet.now += SignedDuration::from_hours(1);
         }
     }

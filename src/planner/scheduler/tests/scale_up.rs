@@ -1,4 +1,4 @@
-//! The room for more replicas, against arithmetic: if all are alike, the safe capacity is all nodes but the largest.
+//! Checks scale-up against a formula: with identical replicas, the safe capacity is that of all nodes but the largest.
 
 use std::sync::Arc;
 
@@ -19,20 +19,20 @@ fn replicas_fill_the_safe_capacity_and_no_more() {
 }
 
 #[test]
-fn without_a_reserve_what_fits_is_the_limit() {
+fn capacity_is_the_limit_without_headroom() {
     check(&[3], 0, 3, "not fit");
     check(&[2, 2], 3, 4, "not fit");
     check(&[2, 2], 2, 2, "leave no room");
 }
 
-fn check(cpus: &[u64], promised: u64, most: u64, words: &str) {
+fn check(cpus: &[u64], committed: u64, most: u64, words: &str) {
     let service = ServiceId::from_number(1);
     let sizes = cpus.iter().map(|cpus| Resources::new(cpus * CPU, 1 << 30));
     let (mut world, image) = (World::swarm(&sizes.collect::<Vec<_>>()), image_of_tasks());
     world.adds_autoscaled(service, Resources::new(CPU, 0));
     world.view(|view| {
         let mut pool = MoreReplicas::new(Arc::clone(view.cluster), Caller::local());
-        assert!((0..promised).all(|_| pool.add_promised(view, service, Some(&image))));
+        assert!((0..committed).all(|_| pool.add_promised(view, service, Some(&image))));
         let why = (0..20)
             .find_map(|_| pool.add(view, service, Some(&image)).err())
             .unwrap();

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn spread_takes_the_node_with_most_left_of_what_is_scarcer() {
+fn spread_maximises_the_scarcer_resource() {
     let claimed = |number, cpu, memory| Candidate {
         claimed: Resources::new(cpu, memory),
         ..host(number)
@@ -28,15 +28,15 @@ fn spread_takes_the_node_with_most_left_of_what_is_scarcer() {
 }
 
 #[test]
-fn what_states_nothing_is_spread_over_all() {
+fn containers_without_requests_are_spread() {
     let claimed = |number, memory| Candidate {
         claimed: Resources::new(0, memory),
         ..host(number)
     };
     // The containers spread, even though two nodes have slightly less free than the third.
     let mut ledger = Ledger::new(vec![claimed(1, GIB), claimed(2, GIB), host(3)]);
-    for turn in 0..30 {
-        ledger.place(&request(), &turn.to_string()).expect("fits");
+    for index in 0..30 {
+        ledger.place(&request(), &index.to_string()).expect("fits");
     }
     let counts: Vec<_> = ledger.nodes().iter().map(|node| node.containers).collect();
     assert_eq!(counts, [9, 8, 13]);
@@ -72,7 +72,7 @@ fn ties_go_to_fewer_containers_then_the_image_then_the_id() {
         ..host(2)
     };
     assert_eq!(chosen(&bring, &[suspect.clone(), busy.clone()]), "host1");
-    // So does one that was lost again and again.
+    // So does a flapping node.
     let unsteady = Candidate {
         unsteady: true,
         ..host(2)
@@ -101,7 +101,7 @@ fn binpack_takes_the_node_with_least_left_that_still_fits() {
     assert_eq!(chosen(&pack(4), &nodes), "host3");
     assert_eq!(chosen(&pack(6), &nodes), "host1");
     assert_eq!(chosen(&pack(0), &nodes), "host2");
-    // Of equal nodes, the one with more containers comes first, then the one with the image, then the smaller id.
+    // Of equal nodes, the one with more containers comes first, then the one with the image, then the smaller ID.
     let busy = Candidate {
         containers: 1,
         ..host(3)
@@ -143,9 +143,9 @@ fn strategies_are_read_by_their_names() {
     for strategy in [Strategy::Spread, Strategy::Binpack, Strategy::Random] {
         assert_eq!(strategy.to_string().parse(), Ok(strategy));
     }
-    let said = "most".parse::<Strategy>().expect_err("none").to_string();
+    let actual = "most".parse::<Strategy>().expect_err("none").to_string();
     assert_eq!(
-        said,
+        actual,
         "`most` is no strategy: it is spread, binpack or random"
     );
 }

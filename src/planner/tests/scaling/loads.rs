@@ -1,22 +1,22 @@
-//! Loads, as the number of replicas that each second needs.
+//! Load traces, as the number of replicas needed in each second.
 
 use std::f64::consts::TAU;
 
 pub(crate) const HOUR: usize = 3600;
-/// The most by which a synthetic load is off its shape.
+/// The maximum relative noise of a synthetic load.
 const NOISE: f64 = 0.15;
 
-/// Real traces of CPU: name, folder, and the seconds between two points.
+/// Real CPU traces: name, directory and sampling interval in seconds.
 const REAL: [(&str, &str, usize); 3] = [
     ("Alibaba 2018", "alibaba2018", 10),
     ("Google 2019", "google2019", 300),
     ("Azure 2019", "azure_v2", 300),
 ];
 
-/// Random numbers that a seed repeats (SplitMix64).
-pub(crate) struct Dice(pub(crate) u64);
+/// A seeded RNG (SplitMix64).
+pub(crate) struct Rng(pub(crate) u64);
 
-impl Dice {
+impl Rng {
     pub(crate) fn below(&mut self, limit: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -29,7 +29,7 @@ impl Dice {
     }
 }
 
-/// The synthetic loads, and the real ones if `TRACES` names their folder.
+/// Returns the synthetic loads, and the real ones if `TRACES` names their directory.
 pub(crate) fn all() -> Vec<(&'static str, Vec<f64>)> {
     let mut all = vec![
         ("flat, 4.5", noisy(6, |_| 4.5)),
@@ -53,9 +53,9 @@ pub(crate) fn all() -> Vec<(&'static str, Vec<f64>)> {
         ("square, 4 min low", pulses(4.3, 3.0, 240, 480)),
         ("square, 6 min low", pulses(4.3, 3.0, 360, 720)),
     ];
-    if let Ok(folder) = std::env::var("TRACES") {
+    if let Ok(directory) = std::env::var("TRACES") {
         all.extend(REAL.map(|(name, source, seconds)| {
-            let path = format!("{folder}/{source}/machine_usage_grouped_{seconds}_seconds.csv");
+            let path = format!("{directory}/{source}/machine_usage_grouped_{seconds}_seconds.csv");
             (name, real(&path, seconds))
         }));
     }
@@ -64,27 +64,27 @@ pub(crate) fn all() -> Vec<(&'static str, Vec<f64>)> {
 
 /// Six hours of pulses, a wave, or a random walk, of any size and pace and with any noise up to 25 %.
 pub(crate) fn random(seed: u64) -> Vec<f64> {
-    let mut dice = Dice(seed);
-    let (low, high) = (dice.between(2.0, 10.0), dice.between(12.0, 32.0));
-    let (period, share) = (dice.between(120.0, 5400.0), dice.between(0.02, 0.7));
-    let (noise, mut walk) = (dice.between(0.0, 0.25), share);
+    let mut rng = Rng(seed);
+    let (low, high) = (rng.between(2.0, 10.0), rng.between(12.0, 32.0));
+    let (period, share) = (rng.between(120.0, 5400.0), rng.between(0.02, 0.7));
+    let (noise, mut walk) = (rng.between(0.0, 0.25), share);
     let at_second = |at: usize| {
         let phase = (at as f64 / period).fract();
-        walk = (walk + dice.between(-0.03, 0.03)).clamp(0.0, 1.0);
+        walk = (walk + rng.between(-0.03, 0.03)).clamp(0.0, 1.0);
         let height = match seed % 3 {
             0 => f64::from(phase > 1.0 - share),
             1 => 0.5 - 0.5 * (phase * TAU).cos(),
             _ => walk,
         };
-        [(low + (high - low) * height) * dice.between(1.0 - noise, 1.0 + noise); 5]
+        [(low + (high - low) * height) * rng.between(1.0 - noise, 1.0 + noise); 5]
     };
     (0..6 * HOUR).step_by(5).flat_map(at_second).collect()
 }
 
-/// A shape that is off by up to 15 %, anew every 5 seconds.
+/// Adds up to 15 % of noise to a shape, redrawn every 5 seconds.
 pub(crate) fn noisy(hours: usize, shape: impl Fn(usize) -> f64) -> Vec<f64> {
-    let mut dice = Dice(shape(0).to_bits());
-    let noise = (0..hours * HOUR / 5).flat_map(|_| [dice.between(1.0 - NOISE, 1.0 + NOISE); 5]);
+    let mut rng = Rng(shape(0).to_bits());
+    let noise = (0..hours * HOUR / 5).flat_map(|_| [rng.between(1.0 - NOISE, 1.0 + NOISE); 5]);
     noise
         .enumerate()
         .map(|(at, noise)| shape(at) * noise)
@@ -92,7 +92,7 @@ pub(crate) fn noisy(hours: usize, shape: impl Fn(usize) -> f64) -> Vec<f64> {
 }
 
 fn pulses(low: f64, times: f64, length: usize, period: usize) -> Vec<f64> {
-    // One more second, so that the edges meet the rules' ticks in every way.
+    // The extra second makes the edges hit every phase of the sampling intervals.
     noisy(6, |at| {
         if at % (period + 1) > period - length {
             low * times
@@ -102,7 +102,7 @@ fn pulses(low: f64, times: f64, length: usize, period: usize) -> Vec<f64> {
     })
 }
 
-/// The first column of a table with a row for every so many seconds, stretched to 2 to 40 replicas.
+/// Reads the first column of a CSV file with one row per `seconds`, scaled to between 2 and 40 replicas.
 fn real(path: &str, seconds: usize) -> Vec<f64> {
     let text = std::fs::read_to_string(path).expect("the trace");
     let points: Vec<f64> = text

@@ -1,4 +1,4 @@
-//! The rule of autoscaling beside those of others, on simulated loads. It needs the standard library alone, so that
+//! Compares the autoscaling algorithm with others on simulated loads. Uses only the standard library, so that
 //! `.ci/scaling` can compile it with optimisation in seconds.
 
 mod loads;
@@ -12,8 +12,8 @@ mod scale;
 use rules::Kind;
 use run::Score;
 
-/// The aims: the upper limits for missing and for surplus replicas, as multiples of what Kubernetes has.
-const AIMS: [(&str, f64); 2] = [("under", 1.0), ("over", 1.15)];
+/// Upper limits for under- and over-provisioning, as multiples of Kubernetes' scores.
+const TARGETS: [(&str, f64); 2] = [("under", 1.0), ("over", 1.15)];
 
 #[test]
 fn every_reference_load_meets_the_aims() {
@@ -22,10 +22,10 @@ fn every_reference_load_meets_the_aims() {
         let scores = Kind::ALL.map(|kind| run::score(kind, &load));
         let cell = |one: &Score| format!("{:.2} / {:.1} / {:.1}", one.under, one.over, one.changes);
         println!("| {name} | {} |", scores.each_ref().map(cell).join(" | "));
-        for ((aim, limit), ratio) in AIMS.into_iter().zip(ratios(&scores[0], &scores[1])) {
+        for ((target, limit), ratio) in TARGETS.into_iter().zip(ratios(&scores[0], &scores[1])) {
             if ratio > limit {
                 missed.push(format!(
-                    "{name}: {aim} is {ratio:.3} times that of Kubernetes"
+                    "{name}: {target} is {ratio:.3} times that of Kubernetes"
                 ));
             }
         }
@@ -33,41 +33,51 @@ fn every_reference_load_meets_the_aims() {
     assert!(missed.is_empty(), "{missed:#?}");
 }
 
-/// These loads had no part in the choice of the rule's thresholds.
+/// These loads were not used to tune the thresholds.
 #[test]
 #[ignore = "it takes minutes without optimisation"]
 fn nine_in_ten_random_loads_meet_each_aim() {
-    let (mut met, mut total) = ([0; AIMS.len()], 0);
+    let (mut met, mut total) = ([0; TARGETS.len()], 0);
     for (first, kind) in [(1002, "pulses"), (1000, "waves"), (1001, "random walks")] {
         let compare = |load: Vec<f64>| {
-            let [ours, theirs] = [Kind::Flotilla, Kind::Kubernetes].map(|it| run::score(it, &load));
-            ratios(&ours, &theirs)
+            let [flotilla, kubernetes] =
+                [Kind::Flotilla, Kind::Kubernetes].map(|it| run::score(it, &load));
+            ratios(&flotilla, &kubernetes)
         };
         let loads = (first..1300).step_by(3).map(loads::random);
         let all: Vec<_> = loads.map(compare).collect();
         total += all.len();
         let mut cells = Vec::new();
-        for (index, (aim, limit)) in AIMS.into_iter().enumerate() {
+        for (index, (target, limit)) in TARGETS.into_iter().enumerate() {
             let mut sorted: Vec<_> = all.iter().map(|ratios| ratios[index]).collect();
             sorted.sort_by(f64::total_cmp);
             let within = sorted.partition_point(|ratio| *ratio <= limit);
             let (median, worst) = (sorted[sorted.len() / 2], sorted[sorted.len() - 1]);
-            assert!(median <= limit, "{kind}: the median of {aim} is {median}");
+            assert!(
+                median <= limit,
+                "{kind}: the median of {target} is {median}"
+            );
             met[index] += within;
             cells.push(format!("{within} / {median:.2} / {worst:.2}"));
         }
         println!("| {kind} | {} |", cells.join(" | "));
     }
-    for ((aim, _), met) in AIMS.into_iter().zip(met) {
-        assert!(met * 10 >= total * 9, "{aim}: {met} of {total} loads");
+    for ((target, _), met) in TARGETS.into_iter().zip(met) {
+        assert!(met * 10 >= total * 9, "{target}: {met} of {total} loads");
     }
 }
 
-/// Our scores as multiples of theirs, in the order of [`AIMS`].
-fn ratios(ours: &Score, theirs: &Score) -> [f64; 2] {
-    let ratio = |ours: f64, theirs: f64| if ours == 0.0 { 0.0 } else { ours / theirs };
+/// Returns Flotilla's scores as multiples of Kubernetes', in the order of [`TARGETS`].
+fn ratios(flotilla: &Score, kubernetes: &Score) -> [f64; 2] {
+    let ratio = |flotilla: f64, kubernetes: f64| {
+        if flotilla == 0.0 {
+            0.0
+        } else {
+            flotilla / kubernetes
+        }
+    };
     [
-        ratio(ours.under, theirs.under),
-        ratio(ours.over, theirs.over),
+        ratio(flotilla.under, kubernetes.under),
+        ratio(flotilla.over, kubernetes.over),
     ]
 }

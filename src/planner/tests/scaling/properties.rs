@@ -1,10 +1,10 @@
-//! What holds for any load. `SEEDS` sets the number of random cases.
+//! Properties that hold for any load. `SEEDS` sets the number of random cases.
 
 use std::time::Duration;
 
-use crate::loads::{Dice, noisy};
+use crate::loads::{Rng, noisy};
 use crate::rules::{Kind, LIMITS};
-use crate::run::{SHOWN, WARM_UP, changes, follow};
+use crate::run::{SATURATION, WARM_UP, changes, simulate};
 use crate::scale::{Demand, Limits, Sample, Share, TICK, Why, share};
 
 fn seeds() -> std::ops::Range<u64> {
@@ -14,20 +14,20 @@ fn seeds() -> std::ops::Range<u64> {
 #[test]
 fn any_load_keeps_the_range_and_shrinks_only_for_a_reason() {
     for seed in seeds() {
-        let mut dice = Dice(seed);
-        let min = dice.below(4);
+        let mut rng = Rng(seed);
+        let min = rng.below(4);
         let limits = Limits {
             min,
-            max: min + 1 + dice.below(30),
-            calm: TICK * dice.below(12) as u32,
+            max: min + 1 + rng.below(30),
+            calm: TICK * rng.below(12) as u32,
         };
         let mut both = [0, 1].map(|_| Demand::new(limits, Duration::ZERO));
         let (mut replicas, mut level) = (min, 0.0);
         for now in (1..40).map(|tick| TICK * tick) {
-            if dice.below(8) == 0 {
-                level = dice.between(-10.0, 50.0).max(0.0);
+            if rng.below(8) == 0 {
+                level = rng.between(-10.0, 50.0).max(0.0);
             }
-            let (is_complete, is_updating) = (dice.below(10) > 0, dice.below(10) == 0);
+            let (is_complete, is_updating) = (rng.below(10) > 0, rng.below(10) == 0);
             for (demand, needed) in both.iter_mut().zip([level, level * 1.3]) {
                 demand.record(
                     now,
@@ -60,17 +60,17 @@ fn any_load_keeps_the_range_and_shrinks_only_for_a_reason() {
 }
 
 #[test]
-fn room_is_never_exceeded_and_is_shared_fairly() {
+fn capacity_is_never_exceeded_and_is_shared_fairly() {
     for seed in seeds() {
-        let mut dice = Dice(seed);
-        let before = [0; 3].map(|_| dice.below(6));
+        let mut rng = Rng(seed);
+        let before = [0; 3].map(|_| rng.below(6));
         let mut all = before.map(|granted| Share {
             granted,
-            wanted: granted + 1 + dice.below(12),
+            wanted: granted + 1 + rng.below(12),
             obstacle: None,
         });
-        let room = dice.below(30);
-        let mut left = room;
+        let capacity = rng.below(30);
+        let mut left = capacity;
         share(&mut all, |_| {
             left.checked_sub(1).map(|rest| left = rest).ok_or(())
         });
@@ -79,7 +79,7 @@ fn room_is_never_exceeded_and_is_shared_fairly() {
             .fold((0, 0), |sum, one| (sum.0 + one.granted, sum.1 + one.wanted));
         assert_eq!(
             granted,
-            wanted.min(before.iter().sum::<u64>() + room),
+            wanted.min(before.iter().sum::<u64>() + capacity),
             "seed {seed}"
         );
         for (one, had) in all.iter().zip(before) {
@@ -99,7 +99,7 @@ fn room_is_never_exceeded_and_is_shared_fairly() {
 }
 
 #[test]
-fn a_persons_number_holds_for_the_calm_time() {
+fn manual_scaling_holds_for_the_stabilisation_window() {
     let check = |from: u64, to: u64, load: [f64; 2], expected: [u64; 2]| {
         let mut demand = Demand::new(LIMITS, Duration::ZERO);
         let mut wanted = Vec::new();
@@ -124,18 +124,20 @@ fn a_persons_number_holds_for_the_calm_time() {
 }
 
 #[test]
-fn a_step_is_answered_within_15_seconds() {
+fn load_step_triggers_scaling_within_15_seconds() {
     let mut slowest = 0;
-    for (step, shown) in (600..700).flat_map(|step| SHOWN.map(|shown| (step, shown))) {
+    for (step, saturation) in
+        (600..700).flat_map(|step| SATURATION.map(|saturation| (step, saturation)))
+    {
         for times in [2.0, 5.0, 20.0] {
             let load: Vec<_> = (0..800)
                 .map(|at| if at < step { 4.3 } else { 4.3 * times })
                 .collect();
-            let course = &follow(Kind::Flotilla, &load, 5, shown)[step..];
+            let timeline = &simulate(Kind::Flotilla, &load, 5, saturation)[step..];
             slowest = slowest.max(
-                course
+                timeline
                     .iter()
-                    .position(|now| now.0 > course[0].0)
+                    .position(|now| now.0 > timeline[0].0)
                     .expect("it grows"),
             );
         }
@@ -149,8 +151,8 @@ fn bursts_count_once_they_repeat() {
     let most = |period: usize| {
         let is_high = |at: usize| at > 400 && at % period < 5;
         let load = Vec::from_iter((0..900).map(|at| if is_high(at) { 20.0 } else { 1.0 }));
-        let course = follow(Kind::Flotilla, &load, 5, f64::INFINITY);
-        course.iter().map(|now| now.0).max()
+        let timeline = simulate(Kind::Flotilla, &load, 5, f64::INFINITY);
+        timeline.iter().map(|now| now.0).max()
     };
     assert_eq!(most(600), Some(2));
     assert!(most(10) > Some(10));
@@ -158,20 +160,20 @@ fn bursts_count_once_they_repeat() {
 
 #[test]
 fn flat_load_does_not_flap() {
-    let count = |kind, load: &[f64]| changes(&follow(kind, load, 5, f64::INFINITY)[WARM_UP..]);
-    let (mut ours, mut theirs, mut most) = (0, 0, 0);
+    let count = |kind, load: &[f64]| changes(&simulate(kind, load, 5, f64::INFINITY)[WARM_UP..]);
+    let (mut flotilla, mut kubernetes, mut most) = (0, 0, 0);
     for level in (20..320).map(|tenths| f64::from(tenths) / 10.0) {
         assert_eq!(count(Kind::Flotilla, &[level; 900]), 0, "at {level}");
         let load = noisy(1, |_| level);
         let own = count(Kind::Flotilla, &load);
-        (ours, theirs, most) = (
-            ours + own,
-            theirs + count(Kind::Kubernetes, &load),
+        (flotilla, kubernetes, most) = (
+            flotilla + own,
+            kubernetes + count(Kind::Kubernetes, &load),
             most.max(own),
         );
     }
     println!(
-        "300 levels with noise, an hour each: {ours} changes, at most {most} at one level; Kubernetes: {theirs}"
+        "300 levels with noise, an hour each: {flotilla} changes, at most {most} at one level; Kubernetes: {kubernetes}"
     );
     assert!(most <= 1);
 }

@@ -1,18 +1,18 @@
-//! The rules that are compared. Those of others follow their defaults, and get their figures without delay.
+//! The algorithms under comparison. Third-party ones use their defaults and receive metrics without delay.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::scale::{Demand, Limits, Sample, TICK};
 
-const CALM: usize = 300;
+const WINDOW: usize = 300;
 pub(crate) const LIMITS: Limits = Limits {
     min: 2,
     max: 40,
-    calm: Duration::from_secs(CALM as u64),
+    calm: Duration::from_secs(WINDOW as u64),
 };
 
-/// What a rule knows in one second.
+/// The input of an algorithm in one second.
 pub(crate) struct Moment<'a> {
     pub(crate) at: usize,
     pub(crate) replicas: u64,
@@ -21,8 +21,8 @@ pub(crate) struct Moment<'a> {
     pub(crate) seen: &'a [f64],
     /// The load until a replica that starts now is ready. For the oracle.
     pub(crate) future: &'a [f64],
-    /// There are no figures now.
-    pub(crate) is_blind: bool,
+    /// Metrics are unavailable.
+    pub(crate) lacks_metrics: bool,
 }
 
 impl Moment<'_> {
@@ -52,7 +52,7 @@ impl Kind {
         Self::Oracle,
     ];
 
-    /// The seconds between two decisions, and the rule.
+    /// Returns the seconds between two decisions, and the rule.
     pub(crate) fn rule(self) -> (usize, Rule) {
         match self {
             Self::Flotilla => (TICK.as_secs() as usize, flotilla()),
@@ -70,51 +70,51 @@ impl Kind {
 fn flotilla() -> Rule {
     let mut demand = Demand::new(LIMITS, Duration::ZERO);
     Box::new(move |now| {
-        let needed = if now.is_blind { 0.0 } else { now.mean(5) };
+        let needed = if now.lacks_metrics { 0.0 } else { now.mean(5) };
         demand.record(
             Duration::from_secs(now.at as u64),
             Sample {
                 needed,
-                is_complete: !now.is_blind,
+                is_complete: !now.lacks_metrics,
             },
         );
         Some(demand.decide(now.replicas, false).0)
     })
 }
 
-/// An autoscaler without the field `behavior`: nothing within 10 %, else the highest wish of 5 minutes, but no more than twice the
-/// pods or 4. Pods that start count as idle.
+/// Models an autoscaler without `behavior`: a 10 % tolerance, the highest recommendation of 5 minutes, and at most
+/// twice the pods or 4. Starting pods count as idle.
 fn kubernetes() -> Rule {
-    let mut wishes = VecDeque::new();
+    let mut recommendations = VecDeque::new();
     Box::new(move |now| {
-        let load = (!now.is_blind).then(|| now.mean(15))?;
+        let load = (!now.lacks_metrics).then(|| now.mean(15))?;
         let is_near = (0.9 * now.ready as f64..=1.1 * now.replicas as f64).contains(&load);
-        let wish = if is_near {
+        let desired = if is_near {
             now.replicas
         } else {
             load.ceil() as u64
         };
-        wishes.push_back((now.at, wish));
-        wishes.retain(|(at, _)| now.at < at + CALM);
-        let highest = wishes.iter().map(|(_, wish)| *wish).max()?;
+        recommendations.push_back((now.at, desired));
+        recommendations.retain(|(at, _)| now.at < at + WINDOW);
+        let highest = recommendations.iter().map(|(_, desired)| *desired).max()?;
         Some(highest.min((2 * now.replicas).max(4)))
     })
 }
 
-/// Nothing within 1 %, and nothing for 5 minutes after a change.
+/// Models a 1 % tolerance and a 5-minute cooldown after each change.
 fn nomad() -> Rule {
-    let mut rests_until = 0;
+    let mut cooldown_until = 0;
     Box::new(move |now| {
         let factor = now.mean(10) / now.ready as f64;
-        let wish = ((now.replicas as f64 * factor).ceil() as u64).clamp(LIMITS.min, LIMITS.max);
-        if now.is_blind
-            || now.at < rests_until
+        let desired = ((now.replicas as f64 * factor).ceil() as u64).clamp(LIMITS.min, LIMITS.max);
+        if now.lacks_metrics
+            || now.at < cooldown_until
             || (factor - 1.0).abs() <= 0.01
-            || wish == now.replicas
+            || desired == now.replicas
         {
             return None;
         }
-        rests_until = now.at + CALM;
-        Some(wish)
+        cooldown_until = now.at + WINDOW;
+        Some(desired)
     })
 }

@@ -1,5 +1,5 @@
-//! Services on two or three small engines that do what they are told at once. After each step it is checked that no slot has two
-//! tasks that run, unless one replaces the other.
+//! Tests services on a few fake engines that execute actions instantly. A slot must never have two running tasks,
+//! except during a replacement.
 
 mod moves;
 
@@ -38,11 +38,11 @@ struct World {
     settings: view::Settings,
     now: Timestamp,
     made: u64,
-    /// The number of tasks for which each node has room.
-    room: usize,
-    /// The tasks for which no node had room.
-    without_room: BTreeSet<TaskId>,
-    /// The most containers of one slot that ran at once.
+    /// The capacity of each node, in tasks.
+    capacity: usize,
+    /// The tasks that found no capacity.
+    unschedulable: BTreeSet<TaskId>,
+    /// The peak number of running containers in one slot.
     most_at_once: usize,
 }
 
@@ -60,8 +60,8 @@ impl World {
             },
             now: Timestamp::from_second(1_000).expect("a time"),
             made: 0,
-            room: 99,
-            without_room: BTreeSet::new(),
+            capacity: 99,
+            unschedulable: BTreeSet::new(),
             most_at_once: 0,
         };
         world.apply(Command::InitCluster {
@@ -91,14 +91,14 @@ impl World {
     }
 
     fn apply(&mut self, command: Command) {
-        let said = format!("{command:?}");
+        let description = format!("{command:?}");
         let request = RequestId::from_bytes([0; 16]);
         let envelope = Envelope::new(request, Caller::local(), self.now, command);
         if let Err(why) = self.cluster.apply(envelope) {
-            panic!("{why}: {said}");
+            panic!("{why}: {description}");
         }
         let broken = audit(&self.cluster);
-        assert!(broken.is_empty(), "{broken:?} after {said}");
+        assert!(broken.is_empty(), "{broken:?} after {description}");
     }
 
     fn is_up(&mut self, number: u8, is_up: bool) {
@@ -133,9 +133,9 @@ impl World {
 
     /// Lists a container, with its status as an engine shows it.
     fn lists(&mut self, request: RequestId, state: &str, status: &str) {
-        let placement = self.cluster.placement(request).expect("there");
+        let placement = self.cluster.placement(request).expect("exists");
         let id = container(request);
-        let info = Arc::clone(&self.inventory.node(placement.node).expect("there").info);
+        let info = Arc::clone(&self.inventory.node(placement.node).expect("exists").info);
         let item = json!({
             "Id": id,
             "Names": [format!("/{}", placement.name)],
@@ -144,13 +144,13 @@ impl World {
             "State": state,
             "Status": status,
         });
-        let mut seen = Container::read(item.to_string().as_bytes(), &info).expect("reads");
+        let mut seen = Container::read(item.to_string().as_bytes(), &info).expect("parses");
         seen.details = Some(Details::default());
         self.inventory.put(Arc::new(seen));
     }
 
-    fn view<T>(&self, look: impl FnOnce(&View<'_>) -> T) -> T {
-        look(&View {
+    fn view<T>(&self, query: impl FnOnce(&View<'_>) -> T) -> T {
+        query(&View {
             cluster: &Arc::new(self.cluster.clone()),
             inventory: &self.inventory,
             settings: &self.settings,
@@ -162,7 +162,7 @@ impl World {
         let progress = Progress {
             is_busy: &|_| false,
             was_tried: &|_, _| false,
-            lacks_room: &|_, task| self.without_room.contains(&task),
+            lacks_room: &|_, task| self.unschedulable.contains(&task),
             in_use: &BTreeSet::new(),
             stale_tags: &BTreeSet::new(),
         };
@@ -177,7 +177,7 @@ impl World {
         })
     }
 
-    /// Does what follows until nothing does.
+    /// Reconciles until the state converges.
     fn settle(&mut self) {
         for _ in 0..2_000 {
             let actions = self.actions();
@@ -193,10 +193,10 @@ impl World {
                 return;
             }
         }
-        panic!("no rest: {}: {:?}", self.shown(), self.actions());
+        panic!("did not converge: {}: {:?}", self.shown(), self.actions());
     }
 
-    /// Does one thing as engines would. Returns false if it has to wait.
+    /// Executes an action as an engine would. Returns false if it made no progress.
     fn act(&mut self, action: Action) -> bool {
         match action {
             Action::Commit(command) => self.apply(command),
@@ -206,13 +206,13 @@ impl World {
                     .into_iter()
                     .filter(|task| !self.place(*task))
                     .collect();
-                let has_news = !left.is_subset(&self.without_room) || left.len() < count;
-                self.without_room = left;
-                return has_news;
+                let has_progressed = !left.is_subset(&self.unschedulable) || left.len() < count;
+                self.unschedulable = left;
+                return has_progressed;
             }
             Action::Run(_, Job::MakeAnew(request)) => self.make(request),
             Action::Run(_, Job::Start(id)) => {
-                let request = self.cluster.placement_of(id).expect("there").request;
+                let request = self.cluster.placement_of(id).expect("exists").request;
                 let (state, status) = match self.image_of(request).as_str() {
                     "crashes" => ("exited", "Exited (1) 1 second ago"),
                     "sick" => ("running", "Up 1 second (unhealthy)"),
@@ -221,11 +221,11 @@ impl World {
                 self.lists(request, state, status);
             }
             Action::Run(_, Job::StopTask(id)) => {
-                let request = self.cluster.placement_of(id).expect("there").request;
+                let request = self.cluster.placement_of(id).expect("exists").request;
                 self.lists(request, "exited", "Exited (143) 1 second ago");
             }
             Action::Run(_, Job::RemoveTask(id)) => {
-                let request = self.cluster.placement_of(id).expect("there").request;
+                let request = self.cluster.placement_of(id).expect("exists").request;
                 self.inventory.remove(&id);
                 self.apply(Command::Remove { request });
             }
@@ -240,28 +240,28 @@ impl World {
             | Action::ShowAgain(_)
             | Action::ReadRecipe(_)
             | Action::MoveAway(..)
-            | Action::LookAgain(_) => panic!("nothing like this follows here"),
+            | Action::LookAgain(_) => panic!("unexpected action"),
         }
         true
     }
 
     fn image_of(&self, request: RequestId) -> String {
-        let placement = self.cluster.placement(request).expect("there");
+        let placement = self.cluster.placement(request).expect("exists");
         let Owner::Task { service, task, .. } = &placement.owner else {
-            panic!("of a task");
+            panic!("not a task");
         };
-        let task = self.cluster.task(*service, *task).expect("there");
+        let task = self.cluster.task(*service, *task).expect("exists");
         let spec = ServiceSpec::parse(self.cluster.spec_of(task).expect("a spec"));
-        spec.expect("reads").task.container.image
+        spec.expect("parses").task.container.image
     }
 
     fn make(&mut self, request: RequestId) {
         if self.image_of(request) == "missing" {
-            let placement = self.cluster.placement(request).expect("there").clone();
+            let placement = self.cluster.placement(request).expect("exists").clone();
             let Owner::Task { service, task, .. } = placement.owner else {
-                panic!("of a task");
+                panic!("not a task");
             };
-            let task = Arc::clone(self.cluster.task(service, task).expect("there"));
+            let task = Arc::clone(self.cluster.task(service, task).expect("exists"));
             let why = "No such image: missing".to_owned();
             let command = self.view(|view| failed_task(view, &task, TaskState::Rejected, why));
             return self.apply(command);
@@ -274,7 +274,7 @@ impl World {
     }
 
     fn place(&mut self, task: TaskId) -> bool {
-        let task = Arc::clone(self.cluster.task(web(), task).expect("there"));
+        let task = Arc::clone(self.cluster.task(web(), task).expect("exists"));
         let load = |node: NodeId| {
             let placements = self.cluster.placements_on(node);
             placements.filter(|one| one.holds_resources).count()
@@ -285,7 +285,7 @@ impl World {
             .filter(|node| !matches!(task.slot, Slot::OnNode(only) if only != node.id))
             .map(|node| node.id)
             .filter(|node| task.respread_target().is_none_or(|to| to == *node))
-            .filter(|node| load(*node) < self.room)
+            .filter(|node| load(*node) < self.capacity)
             .collect();
         fit.sort_by_key(|node| load(*node));
         let Some(chosen) = fit.first().copied() else {
@@ -333,7 +333,7 @@ impl World {
         }
     }
 
-    /// The latest task of each slot: `1@n1 running`.
+    /// Returns the latest task of each slot: `1@n1 running`.
     fn shown(&self) -> String {
         let tasks: Vec<_> = self.cluster.tasks_of(web()).collect();
         let mut slots: BTreeMap<Slot, Vec<&Task>> = BTreeMap::new();
@@ -367,7 +367,7 @@ impl World {
     }
 
     fn change(&mut self, change: ServiceChangeOf, spec: &str) {
-        let version = self.cluster.service(web()).expect("there").version;
+        let version = self.cluster.service(web()).expect("exists").version;
         self.apply(Command::UpdateService {
             service: web(),
             version,
@@ -403,7 +403,8 @@ fn container(request: RequestId) -> ContainerId {
     ContainerId::from_bytes(id)
 }
 
-/// A spec from words: `3 image`, `global image`, `job 2 5 image`, followed by JSON for the service, and for its template.
+/// Returns a spec from words: `3 image`, `global image`, `job 2 5 image`, followed by JSON for the service, and for its
+/// template.
 fn wanted(words: &str) -> WantedService {
     let (words, more) = words.split_once(" + ").unwrap_or((words, "{}"));
     let mut spec: serde_json::Value = serde_json::from_str(more).expect(more);
@@ -429,11 +430,11 @@ fn wanted(words: &str) -> WantedService {
 }
 
 #[test]
-fn a_service_has_as_many_tasks_as_it_asks_for() {
+fn task_count_follows_the_replica_count() {
     let mut world = World::new(2);
     world.create("3 it");
     assert_eq!(world.shown(), "1@n1 running, 2@n2 running, 3@n1 running");
-    // The fuller node gives one up.
+    // The fuller node loses a task.
     world.change(SETTINGS, "2 it");
     assert_eq!(world.shown(), "1@n1 running, 2@n2 running");
     world.change(SETTINGS, "0 it");
@@ -448,7 +449,7 @@ fn a_service_has_as_many_tasks_as_it_asks_for() {
 }
 
 #[test]
-fn the_tasks_of_a_huge_service_come_in_commands_that_the_log_takes() {
+fn task_steps_are_batched_to_fit_a_log_entry() {
     let mut world = World::new(1);
     world.apply(Command::AddService {
         service: web(),
@@ -484,7 +485,7 @@ fn a_service_has_one_address_in_a_network_for_as_long_as_it_joins_it() {
         }),
     });
     let address = |world: &World| {
-        let service = world.cluster.service(web()).expect("there");
+        let service = world.cluster.service(web()).expect("exists");
         service.addresses.values().next().copied()
     };
     world.create("1 it");
@@ -503,7 +504,7 @@ fn a_service_has_one_address_in_a_network_for_as_long_as_it_joins_it() {
     // It finds the same address again, unless another service has it by now.
     world.change(TASKS, &format!("2 new + {joined}"));
     assert_eq!(address(&world), first);
-    // A small network has addresses for few services. The names of others lead to their tasks.
+    // A small network has few virtual IPs. The names of the other services resolve to their tasks.
     for number in 2..=20 {
         world.apply(Command::AddService {
             service: ServiceId::from_number(number),
@@ -552,13 +553,13 @@ fn a_global_service_has_a_task_on_each_node() {
 }
 
 #[test]
-fn what_ends_is_restarted_by_its_policy() {
+fn tasks_restart_according_to_their_policy() {
     let check = |policy: &str, image: &str, seconds: u64, expected: usize| {
         let mut world = World::new(1);
         let more = format!(r#"{{"TaskTemplate":{{"RestartPolicy":{policy}}}}}"#);
         world.create(&format!("1 {image} + {more}"));
         world.pass(seconds);
-        let made = world.cluster.service(web()).expect("there").tasks_made;
+        let made = world.cluster.service(web()).expect("exists").tasks_made;
         assert_eq!(made, expected as u64, "{policy} {image}");
         let kept = world.cluster.tasks_of(web()).count();
         assert!(kept <= 6, "{kept} tasks are kept");
@@ -583,7 +584,7 @@ fn what_ends_is_restarted_by_its_policy() {
 }
 
 #[test]
-fn a_policy_holds_if_no_ended_task_is_to_be_kept() {
+fn restart_policy_applies_without_task_history() {
     let mut world = World::new(1);
     let version = world.cluster.swarm().map(|swarm| swarm.version);
     world.apply(Command::SetSwarm {
@@ -593,7 +594,7 @@ fn a_policy_holds_if_no_ended_task_is_to_be_kept() {
     world.create(r#"1 crashes + {"TaskTemplate":{"RestartPolicy":{"Condition":"none"}}}"#);
     world.pass(20);
     assert_eq!(world.shown(), "1@n1 failed");
-    assert_eq!(world.cluster.service(web()).expect("there").tasks_made, 1);
+    assert_eq!(world.cluster.service(web()).expect("exists").tasks_made, 1);
     world.change(TASKS, "1 it");
     world.pass(20);
     assert_eq!(world.shown(), "1@n1 running");
@@ -601,16 +602,16 @@ fn a_policy_holds_if_no_ended_task_is_to_be_kept() {
 }
 
 #[test]
-fn a_task_that_ends_again_and_again_is_started_less_often() {
+fn crash_loop_backs_off() {
     let mut world = World::new(1);
     world.create(r#"1 crashes + {"TaskTemplate":{"RestartPolicy":{"Delay":1000000000}}}"#);
     world.pass(600);
-    let made = world.cluster.service(web()).expect("there").tasks_made;
+    let made = world.cluster.service(web()).expect("exists").tasks_made;
     assert!((15..=25).contains(&made), "{made}");
 }
 
 #[test]
-fn tasks_of_a_lost_node_run_elsewhere_and_what_comes_back_is_removed() {
+fn lost_tasks_are_replaced_and_removed_when_the_node_returns() {
     let mut world = World::new(2);
     world.create("2 it");
     assert_eq!(world.shown(), "1@n1 running, 2@n2 running");
@@ -627,7 +628,7 @@ fn tasks_of_a_lost_node_run_elsewhere_and_what_comes_back_is_removed() {
 #[test]
 fn a_drained_node_keeps_its_tasks_until_others_run() {
     let mut world = World::new(2);
-    (world.room, world.most_at_once) = (1, 0);
+    (world.capacity, world.most_at_once) = (1, 0);
     world.create("2 it");
     world.apply(Command::UpdateNode {
         node: node(1),
@@ -643,7 +644,7 @@ fn a_drained_node_keeps_its_tasks_until_others_run() {
         live.filter(|one| one.holds_resources).count()
     };
     assert_eq!(placed(&world), 1, "{}", world.shown());
-    world.room = 2;
+    world.capacity = 2;
     world.settle();
     assert_eq!(placed(&world), 0, "{}", world.shown());
     assert_eq!(world.shown(), "1@n2 running, 2@n2 running");
@@ -672,7 +673,7 @@ fn an_update_replaces_one_task_after_the_other() {
 }
 
 #[test]
-fn a_task_stops_once_the_next_one_is_made_or_has_no_other_room() {
+fn task_stops_once_its_successor_exists_or_needs_its_capacity() {
     let mut world = World::new(1);
     world.create("1 old");
     world.change(TASKS, "1 new");
@@ -686,14 +687,14 @@ fn a_task_stops_once_the_next_one_is_made_or_has_no_other_room() {
         .find_map(|task| task.request.filter(|_| task.number == 2));
     assert!(made.is_some() && old(&world).state == TaskState::Shutdown);
     // The next one fits only once this one is gone.
-    (world.room, world.most_at_once) = (1, 0);
+    (world.capacity, world.most_at_once) = (1, 0);
     world.change(TASKS, "1 newer");
     assert_eq!(world.images(), "new");
     world.pass(2);
     assert_eq!(world.images(), "newer");
     assert_eq!(world.most_at_once, 1);
-    // What cannot be made replaces nothing, and is forgotten when the service goes back.
-    world.room = 2;
+    // A task that cannot be created replaces nothing, and is dropped on rollback.
+    world.capacity = 2;
     world.change(TASKS, "1 missing");
     world.pass(20);
     assert_eq!(world.images(), "newer");
@@ -701,7 +702,7 @@ fn a_task_stops_once_the_next_one_is_made_or_has_no_other_room() {
 }
 
 #[test]
-fn an_update_that_fails_does_what_its_spec_says() {
+fn failed_update_applies_its_failure_action() {
     let check = |config: &str, image: &str, expected: (&str, UpdateState)| {
         let mut world = World::new(2);
         let more = format!(r#"{{"UpdateConfig":{config}}}"#);
@@ -749,7 +750,7 @@ fn a_job_runs_until_it_is_done() {
     assert_eq!(world.shown(), "1@n1 complete, 2@n2 complete, 3@n1 complete");
     world.change(JOB_RUN, "job 3 3 it");
     assert_eq!(world.shown(), "1@n1 running, 2@n2 running, 3@n1 running");
-    // The output of the first run can still be read. The second one is given up.
+    // The first run's logs are still available. The second run is abandoned.
     assert_eq!(world.cluster.tasks_of(web()).count(), 6);
     world.change(JOB_RUN, "job 3 3 it");
     assert_eq!(world.shown(), "1@n1 running, 2@n2 running, 3@n1 running");
@@ -795,8 +796,8 @@ impl World {
         };
         let nth = |world: &Self, at: usize| {
             let running = world.inventory.containers().filter(|one| one.state.is_up());
-            let there = running.filter(|one| world.view(|view| view.is_up(one.host.id)));
-            let ids: Vec<_> = there.collect();
+            let on_node = running.filter(|one| world.view(|view| view.is_up(one.host.id)));
+            let ids: Vec<_> = on_node.collect();
             let id = ids.get(at).map(|one| one.id);
             id.filter(|id| world.cluster.placement_of(*id).is_some())
         };
@@ -829,13 +830,13 @@ impl World {
             }),
             Event::Kill(at) => {
                 if let Some(id) = nth(self, at) {
-                    let request = self.cluster.placement_of(id).expect("there").request;
+                    let request = self.cluster.placement_of(id).expect("exists").request;
                     self.lists(request, "exited", "Exited (137) 1 second ago");
                 }
             }
             Event::Removed(at) => {
                 if let Some(id) = nth(self, at) {
-                    let request = self.cluster.placement_of(id).expect("there").request;
+                    let request = self.cluster.placement_of(id).expect("exists").request;
                     self.inventory.remove(&id);
                     self.apply(Command::Remove { request });
                 }
@@ -849,9 +850,9 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// Whatever happens: no slot has three tasks that run, and in the end the service is as it should be.
+    /// After any sequence of events the service converges, and no slot ever has three running tasks.
     #[test]
-    fn a_service_always_gets_where_it_should(events in prop::collection::vec(any_event(), 1..12)) {
+    fn service_always_converges(events in prop::collection::vec(any_event(), 1..12)) {
         let mut world = World::new(3);
         let (mut replicas, mut image) = (2, "it");
         world.create("2 it");
@@ -864,10 +865,10 @@ proptest! {
             world.happens(event, &mut replicas, &mut image);
             world.happens(Event::Up(number), &mut replicas, &mut image);
         }
-        // A failed update stays as it is until somebody changes the service.
+        // A failed update stays as it is until a user changes the service.
         world.change(TASKS, &format!("{replicas} last"));
         world.pass(200);
-        let expected = vec!["last"; usize::try_from(replicas).expect("few")];
+        let expected = vec!["last"; usize::try_from(replicas).expect("a small number")];
         prop_assert_eq!(world.images(), expected.join(" "));
         let running = world.inventory.containers().filter(|one| one.state.is_up()).count();
         prop_assert_eq!(running as u64, replicas);

@@ -15,15 +15,15 @@ impl World {
     }
 
     fn tasks_made(&self) -> u64 {
-        self.cluster.service(web()).expect("there").tasks_made
+        self.cluster.service(web()).expect("exists").tasks_made
     }
 
     fn task(&self, number: u64) -> Arc<Task> {
         let task = self.cluster.task(web(), TaskId::nth(web(), number));
-        Arc::clone(task.expect("there"))
+        Arc::clone(task.expect("exists"))
     }
 
-    /// The number of live tasks on each node.
+    /// Returns the number of live tasks on each node.
     fn counts(&self) -> Vec<u64> {
         let live = self.cluster.live_tasks_by_node(web());
         let nodes = self.cluster.nodes();
@@ -33,7 +33,7 @@ impl World {
     }
 }
 
-/// A service on three nodes, of which the third was lost and has just returned.
+/// Returns a service on three nodes, of which the third was lost and has just returned.
 fn after_a_loss(spec: &str) -> World {
     let mut world = World::new(3);
     world.create(spec);
@@ -94,7 +94,7 @@ fn an_exclusive_task_waits_until_its_node_is_confirmed_lost() {
 #[test]
 fn a_pending_replacement_is_cancelled_when_the_node_returns() {
     let mut world = World::new(3);
-    world.room = 1;
+    world.capacity = 1;
     world.create("3 it");
     world.set_up(3, false);
     assert_eq!(world.shown(), "1@n1 running, 2@n2 running, 3@- pending");
@@ -107,7 +107,7 @@ fn a_pending_replacement_is_cancelled_when_the_node_returns() {
 #[test]
 fn a_pending_replacement_starts_if_the_original_did_not_survive() {
     let mut world = World::new(3);
-    world.room = 1;
+    world.capacity = 1;
     world.create("3 it");
     world.set_up(3, false);
     let request = world.task(3).request.expect("placed");
@@ -120,7 +120,7 @@ fn a_pending_replacement_starts_if_the_original_did_not_survive() {
 #[test]
 fn a_job_that_completed_on_a_lost_node_is_not_repeated() {
     let mut world = World::new(3);
-    world.room = 1;
+    world.capacity = 1;
     world.create("job 3 3 it");
     world.set_up(3, false);
     let request = world.task(3).request.expect("placed");
@@ -170,13 +170,13 @@ fn tasks_return_later_to_a_flapping_node() {
 
 #[test]
 fn a_displaced_task_stays_if_the_service_is_spread_already() {
-    for (spec, made) in [("1 it", 2), ("2 it", 3)] {
+    for (spec, created) in [("1 it", 2), ("2 it", 3)] {
         let mut world = World::new(3);
         world.create(spec);
         world.set_up(1, false);
         world.set_up(1, true);
         world.pass(70);
-        assert_eq!(world.tasks_made(), made, "{spec}");
+        assert_eq!(world.tasks_made(), created, "{spec}");
         assert!(world.cluster.tasks().all(|task| task.home().is_none()));
     }
 }
@@ -184,9 +184,9 @@ fn a_displaced_task_stays_if_the_service_is_spread_already() {
 #[test]
 fn a_return_that_cannot_be_placed_is_abandoned() {
     let mut world = after_a_loss("3 it");
-    world.room = 0;
+    world.capacity = 0;
     world.pass(100);
-    world.room = 9;
+    world.capacity = 9;
     world.pass(100);
     assert_eq!((world.counts(), world.tasks_made()), (vec![2, 1, 0], 5));
     assert!(world.task(4).is_live());
@@ -220,7 +220,7 @@ fn placement_preferences_decide_whether_a_move_improves_the_spread() {
         });
     }
     world.view(|view| {
-        let service = view.cluster.service(web()).expect("there");
+        let service = view.cluster.service(web()).expect("exists");
         let spec = service.spec.read().expect("a spec");
         let mut spread = crate::scheduler::Distribution::new(view, &spec.task.placement);
         [1, 1, 2].into_iter().for_each(|on| spread.add(node(on)));
