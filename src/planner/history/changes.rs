@@ -163,7 +163,7 @@ impl StateDiff<'_> {
             return None;
         }
         let requested = self.why_left(one.from).filter(|_| one.is_drain);
-        let requested = requested.unwrap_or_else(|| format!("{} asked for it", one.by));
+        let requested = requested.unwrap_or_else(|| format!("requested by {}", one.by));
         let (kind, verb, why) = match &one.phase {
             VolumeMovePhase::Copying => (Kind::Move, "began to move", &requested),
             VolumeMovePhase::Moved => (Kind::Move, "moved", &requested),

@@ -49,7 +49,7 @@ impl StateDiff<'_> {
             ),
             false => {
                 let why = self.why_left(new.node?).or_else(|| new.error.clone())?;
-                (Kind::Move, "was given up", why)
+                (Kind::Move, "was evicted", why)
             }
         };
         let service = self.now.service(new.service)?.name.clone();

@@ -26,13 +26,13 @@ pub struct SwitchImage {
 
 /// The file is not a valid switch executable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it is no program for Linux on a known architecture")]
-pub struct NoProgram;
+#[error("not a Linux executable for a supported architecture")]
+pub struct InvalidExecutable;
 
 impl SwitchImage {
     /// Creates an image from an executable.
-    pub fn new(program: Arc<[u8]>) -> Result<Self, NoProgram> {
-        let architecture = architecture(&program).ok_or(NoProgram)?;
+    pub fn new(program: Arc<[u8]>) -> Result<Self, InvalidExecutable> {
+        let architecture = architecture(&program).ok_or(InvalidExecutable)?;
         let hash = digest(&SHA256, &program);
         let mut tag = String::new();
         for byte in &hash.as_ref()[..HASH_BYTES] {
@@ -168,7 +168,7 @@ mod tests {
         assert_eq!(name(own.architecture()), Some(own.name()));
         assert_eq!(name("mips"), None);
         let script = b"#!/bin/sh\nexec flotilla-switch\n";
-        assert_eq!(SwitchImage::new(script[..].into()), Err(NoProgram));
+        assert_eq!(SwitchImage::new(script[..].into()), Err(InvalidExecutable));
     }
 
     #[test]

@@ -16,7 +16,7 @@ mod switch;
 
 pub use bridge::bridge;
 pub use flotilla_switch as protocol;
-pub use image::{NoProgram, SwitchImage};
+pub use image::{InvalidExecutable, SwitchImage};
 pub use problems::{problems, warnings};
 pub use resolution::{Attached, Attachment, Plan, switches_before};
 pub use response::Answer;

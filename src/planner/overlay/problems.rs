@@ -72,21 +72,21 @@ fn node_problem(one: &NetworkNode) -> Option<NetworkProblem> {
         ),
         SwitchState::Stopped if switch.is_empty() => problem(
             format!("node {node} has no switch"),
-            "the cluster makes it; if that takes longer than some seconds, the manager's log says why",
+            "the cluster creates it; if that takes more than a few seconds, see the manager's log",
         ),
         SwitchState::Stopped => problem(
             format!("the switch on {node} does not run"),
             format!(
-                "the cluster starts it; if that takes longer than some seconds, `docker logs {switch}` on {node} says why"
+                "the cluster starts it; if that takes more than a few seconds, see `docker logs {switch}` on {node}"
             ),
         ),
         SwitchState::Silent => problem(
             format!("the switch on {node} does not answer"),
-            format!("`docker rm -f {switch}` on {node}: the cluster makes a new one"),
+            format!("`docker rm -f {switch}` on {node}: the cluster recreates it"),
         ),
         SwitchState::NotConnected => problem(
             format!("the switch on {node} is not connected: {message}"),
-            "it tries again each second, and needs nothing once the reason is gone",
+            "it retries every second, and recovers once the cause is fixed",
         ),
     })
 }
@@ -127,7 +127,7 @@ fn link_problems(check: &NetworkCheck) -> Vec<NetworkProblem> {
             None => "open it between them, in both directions".to_owned(),
         };
         problem(
-            format!("no way {}: UDP port {port} is closed", phrase.text),
+            format!("no connectivity {}: UDP port {port} is closed", phrase.text),
             to_do,
         )
     });
@@ -136,15 +136,15 @@ fn link_problems(check: &NetworkCheck) -> Vec<NetworkProblem> {
         problem(
             format!("packets of {mtu} bytes are lost {}", phrase.text),
             format!(
-                "the hosts' own network takes less than {needed} bytes: create this one again with `--opt \
-                 com.docker.network.driver.mtu=`, and {OVERHEAD_BYTES} less than that takes"
+                "the MTU of the host network is below {needed} bytes: recreate this network with `--opt \
+                 com.docker.network.driver.mtu=` set to that MTU minus {OVERHEAD_BYTES}"
             ),
         )
     });
     let lossy = phrases(lossy, nodes.len()).into_iter().map(|phrase| {
         problem(
             format!("some packets are lost {}", phrase.text),
-            "look at the hosts' own network: `ping` from one to the other loses some too",
+            "check the host network: `ping` between the hosts should also show loss",
         )
     });
     closed.chain(small).chain(lossy).collect()
@@ -161,7 +161,7 @@ fn dns_problem(check: &NetworkCheck) -> Option<NetworkProblem> {
     };
     (!without.is_empty() && check.nodes.len() > 1).then(|| {
         problem(
-            format!("no names of other hosts for {names}{more}: their resolv.conf could not be updated"),
+            format!("names on other hosts do not resolve for {names}{more}: their resolv.conf could not be updated"),
             "the manager's log has the reason; recreate them in this network, for example with `docker compose up --force-recreate`",
         )
     })
@@ -241,17 +241,19 @@ mod tests {
         table(
             "a b c",
             "a>b silent, b>a silent deaf",
-            &["no way from a to b: UDP port 4793 is closed | let b receive it from address-of-a"],
+            &[
+                "no connectivity from a to b: UDP port 4793 is closed | let b receive it from address-of-a",
+            ],
         );
         table(
             "a b c",
             "a>b silent deaf, b>a silent deaf",
-            &["no way between a and b: UDP port 4793 is closed | open it between them"],
+            &["no connectivity between a and b: UDP port 4793 is closed | open it between them"],
         );
         table(
             "a b c",
             "a>b silent deaf, b>a silent deaf, c>b silent deaf, b>c silent deaf",
-            &["no way between b and all other nodes: UDP port 4793 is closed"],
+            &["no connectivity between b and all other nodes: UDP port 4793 is closed"],
         );
         // The fault is new, so its direction is still unknown.
         table("a b", "a>b silent, b>a silent", &[]);
@@ -259,7 +261,7 @@ mod tests {
             "a b c",
             "a>b small_only",
             &[
-                "packets of 1450 bytes are lost from a to b | the hosts' own network takes less than 1500 bytes",
+                "packets of 1450 bytes are lost from a to b | the MTU of the host network is below 1500 bytes",
             ],
         );
         table(
@@ -290,7 +292,7 @@ mod tests {
         };
         check.without_names = (1..=7).map(member).collect();
         let messages = messages(&check);
-        let expected = "no names of other hosts for c1, c2, c3, c4, c5 and 2 more: their resolv.conf could not";
+        let expected = "names on other hosts do not resolve for c1, c2, c3, c4, c5 and 2 more: their resolv.conf could not";
         assert!(messages[0].starts_with(expected), "{messages:?}");
         assert_eq!(messages.len(), 1);
     }

@@ -64,7 +64,7 @@ fn without_container(view: &View<'_>, placement: &Placement) -> Action {
 }
 
 fn has_to_wait(view: &View<'_>, placement: &Placement) -> bool {
-    view.waits_for_former(placement) || view.cluster.volumes_leave(placement).is_some()
+    view.waits_for_predecessor(placement) || view.cluster.volumes_leave(placement).is_some()
 }
 
 /// Reconciles an unrecorded container that could not be adopted while its name was taken.

@@ -41,6 +41,7 @@ pub(super) fn must_keep_running(view: &View<'_>, node: NodeId, job: &DeferredJob
     let never_ran = seen.is_some_and(|seen| seen.state == RunState::Created);
     is_ready
         && !never_ran
-        && new
-            .is_some_and(|new| new.is_meant_to_run() && !view.leaves_first(new) && !view.runs(new))
+        && new.is_some_and(|new| {
+            new.is_meant_to_run() && !view.predecessor_stops_first(new) && !view.runs(new)
+        })
 }

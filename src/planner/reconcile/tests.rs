@@ -449,7 +449,7 @@ fn node_becomes_ready_once_synced() {
     assert_eq!(world.action_names(key), "MarkNodeReady");
 }
 
-/// `web` was moved off node 1, which answers again. Its replacement is not created yet.
+/// `web` was moved off node 1, which is reachable again. Its replacement is not created yet.
 fn with_returned_node() -> World {
     let mut world = World::new();
     world.apply(Command::RaiseFeatureLevel { level: SAFE_MOVES });

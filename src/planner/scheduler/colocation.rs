@@ -168,7 +168,7 @@ impl Scheduler {
         }
         (!nodes.is_empty()).then(|| Pin {
             nodes,
-            why: "what it belongs to".to_owned(),
+            why: "the location of its project".to_owned(),
         })
     }
 }

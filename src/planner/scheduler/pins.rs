@@ -67,7 +67,7 @@ impl View<'_> {
                 let nodes = self.inventory.nodes().map(|node| node.info.id);
                 Pin {
                     nodes: nodes.filter(|node| !unable.contains(node)).collect(),
-                    why: format!("network {}, which crosses hosts: {why}", network.name),
+                    why: format!("overlay network {}: {why}", network.name),
                 }
             })
         });
@@ -169,7 +169,7 @@ impl View<'_> {
         let (node, again) = to_recreate(&needs, &other_pins)?;
         let node = self.inventory.node(node).filter(|node| node.is_up())?;
         Some(format!(
-            "to have them on one node make {} again there: docker run --name {} -e constraint:node=={} ...",
+            "to put them on one node, recreate {} there: docker run --name {} -e constraint:node=={} ...",
             again.join(" and "),
             again.first()?,
             node.info.name
@@ -225,7 +225,7 @@ impl View<'_> {
             nodes: others.iter().map(|node| node.info.id).collect(),
             why: format!(
                 "volume {name}, of which it has a superseded one: `docker volume rm {node}/{name}` removes that, `docker \
-                 volume create {node}/{name}` has it used again"
+                 volume create {node}/{name}` reuses it"
             ),
         })
     }

@@ -214,7 +214,7 @@ impl Scheduler {
                 Some(advice) => Unplaceable::Apart { refusal, advice },
                 None => Unplaceable::NoNode(refusal),
             },
-            None => Unplaceable::Conflict("nothing was asked for".to_owned()),
+            None => Unplaceable::Conflict("no placement was attempted".to_owned()),
         })
     }
 
@@ -237,7 +237,7 @@ impl Scheduler {
                 .map(|claim| claim.port)
                 .collect(),
             image: order.wanted.image.to_string(),
-            bring_image: true,
+            can_transfer_image: true,
             platform: Platform::asked(order.query.text("platform")),
             constraints: order.policies.constraints.clone(),
             pins: [view.pins(order.wanted, joins)?, order.pins.clone()].concat(),

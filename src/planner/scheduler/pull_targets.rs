@@ -118,7 +118,7 @@ mod tests {
         check("x r p", &["amd64"], &[0]);
         check("x r", &["amd64", "arm64"], &[0, 1]);
         check("x r", &["arm"], &[1]);
-        // No node can run the image. All nodes are asked, and their engines report the error.
+        // No node can run the image. All nodes are tried, and their engines report the error.
         check("x x", &["arm64"], &[0, 1]);
         check("", &[], &[]);
     }

@@ -19,7 +19,7 @@ pub struct Request {
     /// The image, as the user wrote it.
     pub image: String,
     /// A node without the image is allowed if another node has the image.
-    pub bring_image: bool,
+    pub can_transfer_image: bool,
     /// The platform that the user requested.
     pub platform: Option<Platform>,
     /// The user's constraints. All hard ones must hold.

@@ -18,7 +18,7 @@ impl View<'_> {
         named
     }
 
-    /// Returns true if a container is listed with this name, while the state says that it was removed or has another
+    /// Returns true if a container is listed with this name, while the state records that it was removed or has another
     /// name.
     pub fn is_former_holder(&self, container: &Container, name: &str) -> bool {
         is_listed_as(container, name)
@@ -28,7 +28,7 @@ impl View<'_> {
             }
     }
 
-    /// Returns true if the state says that a container was removed, or that nothing replaces it and its removal is
+    /// Returns true if the state records that a container was removed, or that nothing replaces it and its removal is
     /// deferred.
     pub fn is_removed(&self, container: &Container) -> bool {
         let tombstone = container.request.and_then(|id| self.cluster.tombstone(id));

@@ -52,7 +52,7 @@ impl View<'_> {
 
     /// Returns true if the former container must be gone before this one starts: two would write to the same volume,
     /// have the same address, must not run at once, or have one name on one engine.
-    pub fn leaves_first(&self, new: &Placement) -> bool {
+    pub fn predecessor_stops_first(&self, new: &Placement) -> bool {
         !new.volumes.is_empty()
             || new.if_lost.exclusive.is_some()
             || self.keeps_address(new)
@@ -122,13 +122,13 @@ impl View<'_> {
     }
 
     /// Returns true while the container that this one replaces runs and has to leave first.
-    pub fn waits_for_former(&self, new: &Placement) -> bool {
+    pub fn waits_for_predecessor(&self, new: &Placement) -> bool {
         if self.node_of_former(new).is_some() {
             return true;
         }
         let former = new.past.last().and_then(|id| self.inventory.get(id));
         let former = former.filter(|former| former.superseded.is_none());
-        self.leaves_first(new)
+        self.predecessor_stops_first(new)
             && former.is_some_and(|former| former.state.is_up() && self.is_up(former.host.id))
     }
 

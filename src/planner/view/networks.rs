@@ -54,7 +54,7 @@ impl View<'_> {
 
     /// Resolves `reference` to one of the placement's networks. Returns `None` if it resolves to another, which may
     /// have reused the name.
-    pub fn promised_network(&self, placement: &Placement, reference: &str) -> Option<NetworkId> {
+    pub fn committed_network(&self, placement: &Placement, reference: &str) -> Option<NetworkId> {
         let id = self.network(reference)?.id;
         placement.networks.contains(&id).then_some(id)
     }
@@ -62,7 +62,7 @@ impl View<'_> {
     /// Returns the cluster networks that a recreated container joins: those of its placement.
     pub fn joins_again(&self, wanted: &Create<'_>, placement: &Placement) -> Joins {
         let committed = wanted.networks.iter().filter_map(|reference| {
-            let id = self.promised_network(placement, reference)?;
+            let id = self.committed_network(placement, reference)?;
             Some((reference.to_string(), id))
         });
         Joins(committed.collect())
@@ -89,7 +89,7 @@ impl View<'_> {
         };
         placement.is_meant_to_run()
             && (is_known || is_probable())
-            && self.promised_network(placement, reference).is_none()
+            && self.committed_network(placement, reference).is_none()
             && !is_unmanaged()
     }
 
@@ -100,7 +100,7 @@ impl View<'_> {
         let mut nodes = self.inventory.nodes();
         there.is_none_or(|there| there.networks.items.is_empty())
             && placement.is_meant_to_run()
-            && self.promised_network(placement, reference).is_none()
+            && self.committed_network(placement, reference).is_none()
             && !self.has_left(placement, reference)
             && self.bridge_by_id(reference).is_none()
             && !nodes.any(|node| node.networks.has_unmanaged(reference))

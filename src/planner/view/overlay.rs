@@ -159,8 +159,8 @@ impl View<'_> {
         let unknown = own.or(unknown)?;
         let name = &unknown.info.name;
         Some(format!(
-            "no IPv4 address of node {name} is known, by which others reach it: `flotilla node update {name} --address IP` \
-             says it"
+            "no IPv4 address of node {name} is known: `flotilla node update {name} --address IP` \
+             sets it"
         ))
     }
 
@@ -190,7 +190,7 @@ impl View<'_> {
         }
     }
 
-    /// Returns the nodes that need a part of an overlay network: those with placements in it, and those on which
+    /// Returns the nodes that need a bridge for an overlay network: those with placements in it, and those on which
     /// unmanaged containers still run in it.
     pub fn overlay_nodes(&self, network: &Network) -> BTreeSet<NodeId> {
         let mut nodes: BTreeSet<_> = self.cluster.network_nodes(network.id).collect();
@@ -371,11 +371,11 @@ impl View<'_> {
         }
         let remedy = match overlay.range {
             Some(range) => format!("choose one outside of its range {range}"),
-            None => "make the network with a --subnet of /25 or larger, and choose addresses of its lower half"
+            None => "create the network with a --subnet of /25 or larger, and choose addresses of its lower half"
                 .to_owned(),
         };
         Some(format!(
-            "address {address} of network {name} is one that nodes give out by themselves: {remedy}"
+            "address {address} of network {name} is reserved for dynamic allocation: {remedy}"
         ))
     }
 
@@ -744,7 +744,7 @@ mod tests {
                 "{why}"
             );
         };
-        check(&world, 1, "10.128.0.9", "nodes give out by themselves");
+        check(&world, 1, "10.128.0.9", "reserved for dynamic allocation");
         let ranged = overlay("10.9.0.0/16", Some("10.9.128.0/17"));
         world.adds_network(2, "ranged", "{}", Some(ranged));
         check(&world, 2, "10.9.0.9", "");

@@ -27,7 +27,9 @@ impl View<'_> {
     pub fn why_not_now(&self, quiet_period: Duration) -> Option<NotNow> {
         let indefinitely = |why: String| Some(NotNow { why, wait: None });
         if self.cluster.feature_level() < MOVES {
-            return indefinitely("a manager of an older version would not follow".to_owned());
+            return indefinitely(
+                "a manager runs an older version that does not support moves".to_owned(),
+            );
         }
         let mut nodes: Vec<_> = self.cluster.nodes().collect();
         nodes.sort_by(|one, other| one.name.cmp(&other.name));
@@ -52,7 +54,7 @@ impl View<'_> {
     }
 
     /// Returns true if the container was started or moved a short time ago.
-    pub fn moved_lately(&self, placement: &Placement) -> bool {
+    pub fn moved_recently(&self, placement: &Placement) -> bool {
         let seen = placement.container.and_then(|id| self.inventory.get(&id));
         let started = seen.and_then(|container| container.since.started);
         let started = started.and_then(|at| Timestamp::from_nanosecond(at.into()).ok());

@@ -22,7 +22,7 @@ pub enum Sight {
     /// The task has no node.
     Unplaced,
     /// Its node has been chosen, and has no container yet.
-    Unmade,
+    NotCreated,
     /// The container was never started.
     Made,
     /// It runs, and its health check has not passed yet.
@@ -79,7 +79,7 @@ impl View<'_> {
     /// Returns the placement of a task's container. Returns `None` before it has a node, and once the container is
     /// removed.
     pub fn placement_of_task(&self, task: &Task) -> Option<&Arc<Placement>> {
-        // A container that a node has brought back is adopted under the same request, but not as the task's.
+        // A container that reappears with its node is adopted under the same request, but not as the task's.
         let placement = self.cluster.placement(task.request?);
         placement.filter(|placement| placement.is_of_task())
     }
@@ -127,7 +127,7 @@ impl View<'_> {
             return Sight::Unseen;
         }
         let Some(id) = placement.container else {
-            return Sight::Unmade;
+            return Sight::NotCreated;
         };
         match self.inventory.get(&id) {
             Some(container) => seen(container),
@@ -216,7 +216,7 @@ impl View<'_> {
         }
         match self.sight(task) {
             Sight::Unplaced => TaskState::Pending,
-            Sight::Unmade => TaskState::Preparing,
+            Sight::NotCreated => TaskState::Preparing,
             Sight::Made if task.desired < TaskState::Running => TaskState::Ready,
             Sight::Made | Sight::Starting => TaskState::Starting.max(task.state),
             Sight::Running => TaskState::Running,

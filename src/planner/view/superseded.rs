@@ -56,7 +56,7 @@ impl View<'_> {
         let had = &superseded.name;
         if superseded.is_of_project && **had != *new_name {
             return Some(format!(
-                "compose would take {new_name} for the {had} of its project: leave it {}, or call it {had} once there is no other",
+                "compose would mistake {new_name} for the {had} of its project: leave it {}, or call it {had} once there is no other",
                 container.name()
             ));
         }

@@ -1,4 +1,4 @@
-//! Finds the nodes that have a volume, and the volumes that tie a container to its node.
+//! Finds the nodes that have a volume, and the volumes that pin a container to its node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -92,7 +92,7 @@ impl View<'_> {
         };
         if spec.kind() != VolumeKind::OneNode {
             return Err(format!(
-                "volume {name}, which each node has that needs it, moves nowhere, and what containers have of it"
+                "volume {name}, which is shared or per-node, is never moved, and its local mount"
             ));
         }
         if spec.driver != LOCAL_DRIVER {
@@ -109,7 +109,7 @@ impl View<'_> {
             .filter(|one| one.request.is_none() && self.kept(one).is_none());
         match unmanaged.next() {
             Some(other) => Err(format!(
-                "volume {name}, which {} mounts, a container that was made on its node itself,",
+                "volume {name}, which the unmanaged container {} mounts,",
                 other.name()
             )),
             None => Ok(()),

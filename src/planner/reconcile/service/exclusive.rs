@@ -5,7 +5,7 @@
 use super::ObservedTask;
 use crate::view::{Sight, View};
 
-/// Returns the tasks of a slot that are to stop, and whose containers may run or may still be started by a delayed
+/// Returns the tasks of a slot that should stop, and whose containers may run or may still be started by a delayed
 /// request.
 pub(super) fn unconfirmed<'a>(
     view: &'a View<'a>,
@@ -24,7 +24,7 @@ pub(super) fn unconfirmed<'a>(
                     last_run.is_none_or(|last| *at >= last)
                         && view.node_with_leftover(seen.task).is_some()
                 }
-                Sight::Unplaced | Sight::Unmade | Sight::Ended(_) | Sight::Lost => false,
+                Sight::Unplaced | Sight::NotCreated | Sight::Ended(_) | Sight::Lost => false,
             }
     });
     unconfirmed.map(|(_, seen)| seen)

@@ -111,7 +111,7 @@ fn end(view: &View<'_>, seen: &ObservedTask<'_>) -> Option<Outcome> {
     let stopped = |code| Some((TaskState::Shutdown, None, code));
     let failed = |why: String, code| Some((TaskState::Failed, Some(why), code));
     match (seen.sight, task.is_wanted()) {
-        (Sight::Unplaced | Sight::Unmade | Sight::Made | Sight::Gone | Sight::Lost, false) => {
+        (Sight::Unplaced | Sight::NotCreated | Sight::Made | Sight::Gone | Sight::Lost, false) => {
             stopped(None)
         }
         (Sight::Ended(code), false) => stopped(code),
@@ -139,7 +139,7 @@ fn end(view: &View<'_>, seen: &ObservedTask<'_>) -> Option<Outcome> {
             let why = format!("node {} is lost", node());
             Some((TaskState::Orphaned, Some(why), None))
         }
-        (Sight::Unplaced | Sight::Unmade | Sight::Made, true)
+        (Sight::Unplaced | Sight::NotCreated | Sight::Made, true)
         | (Sight::Starting | Sight::Running | Sight::Unseen, _)
         | (Sight::Unhealthy, false) => None,
     }

@@ -161,7 +161,7 @@ fn planned_workload(
     }
 }
 
-/// Returns the volumes that no node has yet. They tie all further containers to the node of the first one.
+/// Returns the volumes that no node has yet. They pin all further containers to the node of the first one.
 fn volumes_with_first(view: &View<'_>, order: &CreateOrder<'_>, first: &Chosen) -> Vec<Pin> {
     let volumes = view.new_volumes(order.wanted, first.node).into_iter();
     let bound = volumes.filter(|new| new.spec.kind() == VolumeKind::OneNode);
@@ -169,7 +169,7 @@ fn volumes_with_first(view: &View<'_>, order: &CreateOrder<'_>, first: &Chosen) 
     pins.collect()
 }
 
-/// Returns the networks that no node has yet. They tie all further containers to the node of the first one.
+/// Returns the networks that no node has yet. They pin all further containers to the node of the first one.
 fn networks_with_first(view: &View<'_>, joins: &Joins, first: &Chosen) -> Vec<Pin> {
     let networks = joins.ids().into_iter();
     let networks = networks.filter_map(|id| view.cluster.network(id));

@@ -21,7 +21,7 @@ impl Incompatible {
     pub fn remedy(&self) -> String {
         let node = &self.node;
         match &self.reason {
-            Reason::Joining | Reason::Uncounted => "wait until it has joined".to_owned(),
+            Reason::Joining | Reason::Unsynced => "wait until it has joined".to_owned(),
             Reason::Down { .. } => "bring it back".to_owned(),
             Reason::Paused | Reason::Drained => {
                 format!("flotilla node update {node} --availability active")
@@ -33,7 +33,7 @@ impl Incompatible {
             Reason::Affinity { affinity, .. } => format!("drop the affinity {affinity}"),
             Reason::Slots { .. } => "remove a container there, or give it more slots".to_owned(),
             Reason::Feature { .. } => "upgrade its Docker Engine".to_owned(),
-            Reason::Pinned { why } => format!("do without {why}"),
+            Reason::Pinned { why } => format!("remove the dependency on {why}"),
             Reason::Port { by, .. } => format!("publish another port, or stop {by}"),
             Reason::Lacks(short) => capacity_remedy(short),
             Reason::Scarce(scarcity) => {

@@ -87,7 +87,7 @@ pub enum Reason {
     /// The node is being drained.
     Drained,
     /// The resource usage of the node's containers is not known yet.
-    Uncounted,
+    Unsynced,
     /// The node has another platform.
     Platform {
         /// The requested platform.
@@ -240,7 +240,7 @@ fn write_group(f: &mut fmt::Formatter<'_>, group: &[&Incompatible]) -> fmt::Resu
         Reason::Down { reason } => write!(f, " {are} down ({reason})"),
         Reason::Paused => write!(f, " {are} paused"),
         Reason::Drained => write!(f, " {are} drained"),
-        Reason::Uncounted => write!(f, " {are} still being counted"),
+        Reason::Unsynced => write!(f, " {are} still syncing"),
         Reason::Platform { asked, has } => write!(f, " {are} {has}, not {asked}"),
         Reason::Constraint {
             constraint, key, ..
@@ -253,8 +253,8 @@ fn write_group(f: &mut fmt::Formatter<'_>, group: &[&Incompatible]) -> fmt::Resu
         }
         Reason::Affinity { affinity, negated } => {
             let (has, it) = match (negated, many) {
-                (false, false) => ("has", "nothing of the kind"),
-                (false, true) => ("have", "nothing of the kind"),
+                (false, false) => ("has", "no match"),
+                (false, true) => ("have", "no match"),
                 (true, false) => ("has", "it"),
                 (true, true) => ("have", "it"),
             };

@@ -47,7 +47,7 @@ fn kind(reason: &Reason) -> &'static str {
         | Reason::Down { .. }
         | Reason::Paused
         | Reason::Drained
-        | Reason::Uncounted => "unavailable",
+        | Reason::Unsynced => "unavailable",
         Reason::Platform { .. } => "platform",
         Reason::Constraint { .. } => "constraint",
         Reason::Affinity { .. } => "affinity",

@@ -47,7 +47,7 @@ fn platforms(candidates: &[Candidate]) -> Vec<Option<&Platform>> {
 
 pub(crate) fn passes(request: &Request, candidate: &Candidate, sources: &Sources<'_>) -> bool {
     candidate.has_image
-        || request.bring_image && sources.platforms().contains(&candidate.platform.as_ref())
+        || request.can_transfer_image && sources.platforms().contains(&candidate.platform.as_ref())
 }
 
 pub(crate) fn reason(

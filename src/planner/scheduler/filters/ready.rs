@@ -25,5 +25,5 @@ pub(crate) fn reason(candidate: &Candidate) -> Option<Reason> {
         Availability::Pause => return Some(Reason::Paused),
         Availability::Drain => return Some(Reason::Drained),
     }
-    (!candidate.usage_known).then_some(Reason::Uncounted)
+    (!candidate.usage_known).then_some(Reason::Unsynced)
 }

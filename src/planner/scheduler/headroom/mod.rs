@@ -194,7 +194,7 @@ impl Scheduler {
 fn enforce_policy(view: &View<'_>, warning: Option<String>) -> Result<Option<String>, Unplaceable> {
     match (warning, view.policy().survive_node_loss) {
         (Some(why), SurviveNodeLoss::Refuse) => Err(Unplaceable::Conflict(format!(
-            "{why}; the manager's setting survive-node-loss=refuse forbids that: claim less, free something or add a node"
+            "{why}; the manager's setting survive-node-loss=refuse forbids that: request less, free resources or add a node"
         ))),
         (warning, _) => Ok(warning),
     }
@@ -351,7 +351,7 @@ impl<'a> FailoverHeadroom<'a> {
         let stranded = stranded.iter().map(|at| movable[*at].0.as_str());
         let names: Vec<_> = lost.iter().map(|(name, _)| *name).collect();
         Some(format!(
-            "with this container on {}, what runs on {} would find no room elsewhere if that node was lost (on {first}: {})",
+            "with this container on {}, the containers on {} would not fit elsewhere if that node was lost (on {first}: {})",
             name(node).unwrap_or_default(),
             names.join(", "),
             listed(stranded.collect()),

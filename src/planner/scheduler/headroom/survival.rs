@@ -130,7 +130,7 @@ impl Survival {
     }
 
     /// Returns the number of plans made so far.
-    pub fn plans_made(&self) -> u64 {
+    pub fn plans_computed(&self) -> u64 {
         self.plan_count
     }
 }
@@ -352,11 +352,11 @@ mod tests {
                 Vec::<u8>::new(),
                 "{text}"
             );
-            assert_eq!(survival.plans_made(), plans, "{text}");
+            assert_eq!(survival.plans_computed(), plans, "{text}");
         };
         check("3/1 5/1 9/1", &mut survival, 3);
         check("3/1 5/1 9/1", &mut survival, 3);
-        // The third node has a new container: only its own plan is made again.
+        // The third node has a new container: only its own plan is recomputed.
         check("3/1 5/1 8/1+1", &mut survival, 4);
         // The first node has no capacity left, which the plans of the other two used.
         check("0/1+3 5/1 8/1+1", &mut survival, 7);
@@ -380,7 +380,7 @@ mod tests {
         assert_eq!(Pool::read("0/2 2/").at_risk(&mut survival), [] as [u8; 0]);
         assert_eq!(Pool::read("0/2 1/").at_risk(&mut survival), [1]);
         assert_eq!(Pool::read("0/2 2/").at_risk(&mut survival), [] as [u8; 0]);
-        assert_eq!(survival.plans_made(), 3);
+        assert_eq!(survival.plans_computed(), 3);
     }
 
     #[test]

@@ -99,7 +99,7 @@ impl Gauge {
                 percent(all)
             ),
             Self::Unstated => format!(
-                "node {name} runs {} of the {} containers that state neither CPU nor memory",
+                "node {name} runs {} of the {} containers without CPU or memory requests",
                 node.unstated, all.unstated
             ),
         }
@@ -204,7 +204,7 @@ impl View<'_> {
     pub(crate) fn may_move(&self, placement: &Placement) -> bool {
         placement.moves(self.policy().on_node_loss)
             && !must_stop_first(placement)
-            && !self.moved_lately(placement)
+            && !self.moved_recently(placement)
     }
 }
 

@@ -53,7 +53,7 @@ impl Scheduler {
             let mut others = groups.iter().enumerate().filter(|(other, _)| *other != at);
             let reasons = why_all_stay(view, plan, group).or_else(|| {
                 let (_, other) = others.find(|(_, other)| has_affinity_to(other, group))?;
-                let why = format!("{} wants to be with it", other.members[0].name);
+                let why = format!("{} has an affinity to it", other.members[0].name);
                 Some(group.running().map(|one| stays(one, &why)).collect())
             });
             match reasons {
@@ -101,7 +101,7 @@ fn why_it_stays(view: &View<'_>, plan: &NodeLossPlan, member: &Workload) -> Opti
             "it must not run twice, so it would be interrupted"
         }
         _ if must_stop_first(placement) => "it has volumes, so it would be interrupted",
-        _ if view.moved_lately(placement) => "it was started or moved less than 10 minutes ago",
+        _ if view.moved_recently(placement) => "it was started or moved less than 10 minutes ago",
         _ if !view.may_move(placement) => "the setting on-node-loss says hold",
         _ => return None,
     };

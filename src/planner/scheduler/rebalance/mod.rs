@@ -64,9 +64,9 @@ pub fn goal(strategy: Strategy) -> &'static str {
     match strategy {
         Strategy::Spread | Strategy::Random => {
             "no node is reserved 15 points more or less than the average, or runs a quarter more or less of the containers \
-             that state neither CPU nor memory"
+             without CPU or memory requests"
         }
-        Strategy::Binpack => "no node runs only what other nodes in use have room for",
+        Strategy::Binpack => "no node's containers all fit on other nodes in use",
     }
 }
 
@@ -401,7 +401,7 @@ fn why(
     if strategy == Strategy::Binpack {
         let name = view.node_name(*nodes.first()?);
         return Some(format!(
-            "what runs on node {name} has room on other nodes in use"
+            "the containers on node {name} fit on other nodes in use"
         ));
     }
     let all = sum(usage);

@@ -66,7 +66,7 @@ impl View<'_> {
     /// Returns true if the container stops only after its replacement is running.
     fn has_successor_first(&self, container: &Container) -> bool {
         let placement = self.cluster.placement_of(container.id);
-        placement.is_some_and(|placement| !self.leaves_first(placement))
+        placement.is_some_and(|placement| !self.predecessor_stops_first(placement))
     }
 }
 

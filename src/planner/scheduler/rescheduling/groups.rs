@@ -227,7 +227,7 @@ mod tests {
     }
 
     /// Reads `web +x net7 ==db ~!=db stays`: a name, a dependency, a network, affinities, and marks for a container
-    /// that cannot move (`stays`), does not move by itself (`follows`), is to end some day (`job`), has ended
+    /// that cannot move (`stays`), does not move by itself (`follows`), is expected to finish (`job`), has ended
     /// (`ended`), or has an image that no other node has (`lacks`).
     fn read(text: &str) -> Workload {
         let (name, words) = text.split_once(' ').unwrap_or((text, ""));

@@ -413,7 +413,7 @@ fn unmanaged_on(view: &View<'_>, node: NodeId) -> Vec<Stranded> {
         .filter(|container| container.request.is_none() && container.state.is_up())
         .map(|container| Stranded {
             container: container.name(),
-            why: "it was made on that node itself".to_owned(),
+            why: "it was created directly on that node".to_owned(),
             is_job: false,
         })
         .collect()

@@ -154,7 +154,7 @@ impl Scheduler {
         });
         let staying = group.members.iter().find_map(|member| {
             let why = member.stays.as_ref().or(member.lacks.as_ref())?;
-            Some(format!("{} would have to go along, and {why}", member.name))
+            Some(format!("{} would have to move too, and {why}", member.name))
         });
         if let Some(why) = staying {
             return Err(cannot(&why));

@@ -201,14 +201,13 @@ impl Scheduler {
                 .or_else(|| {
                     stored
                         .is_none()
-                        .then(|| "nobody knows how it was made".to_owned())
+                        .then(|| "its create spec is unknown".to_owned())
                 })
                 .or(missing)
                 .or_else(|| pinned_network(view, placement))
                 .or_else(|| {
                     ends.then(|| {
-                        "it was started with --rm, so nothing is left of it once it stops"
-                            .to_owned()
+                        "it was started with --rm, so it is removed when it stops".to_owned()
                     })
                 })
                 .or_else(|| plan.why_it_waits(view, placement)),
@@ -294,7 +293,7 @@ fn image_left_behind(
 /// Returns the pins for unmanaged networks. Another engine may have a network with the same name.
 fn unmanaged_networks(view: &View<'_>, placement: &Placement, references: &[String]) -> Vec<Pin> {
     let references = references.iter();
-    let unmanaged = references.filter(|one| view.promised_network(placement, one).is_none());
+    let unmanaged = references.filter(|one| view.committed_network(placement, one).is_none());
     let pin = |reference: &String| match view.has_unlisted_network(placement, reference) {
         true => Some(Pin {
             nodes: BTreeSet::from([placement.node]),
@@ -314,7 +313,7 @@ fn pinned_network(view: &View<'_>, placement: &Placement) -> Option<String> {
     let mut known = networks.filter_map(|id| view.cluster.network(*id));
     let pinned = known.find(|network| network.pinned)?;
     Some(format!(
-        "its network {} was made for that node only",
+        "its network {} is pinned to that node",
         pinned.name
     ))
 }
@@ -343,7 +342,7 @@ fn local_dependencies(
             }
             (Some(placement), _) => format!("{}, which does not run", placement.name),
             (None, Some(seen)) if seen.host.id == node => {
-                format!("{}, which was made on that node itself", seen.name())
+                format!("{}, which was created directly on that node", seen.name())
             }
             (None, Some(seen)) => format!("{}, which is on another node", seen.name()),
             (None, None) => format!("{reference}, which is gone"),

@@ -24,7 +24,7 @@ use super::volumes::with_own_volumes;
 use crate::scheduler::{CreateOrder, Pin, Random, Scheduler, Unplaceable, constraints};
 use crate::view::{Image, View, with_ingress_network};
 
-const NEEDS_RESERVE: &str = "autoscaling has added it, and with it the pool could not lose any one node: it waits for more room";
+const NEEDS_RESERVE: &str = "added by autoscaling and waiting for capacity: with it, the cluster would not survive the loss of a node";
 
 /// A task that needs a node.
 #[derive(Debug)]
@@ -246,7 +246,7 @@ impl Waiting {
         if let Slot::OnNode(node) = self.task.slot {
             pins.push(Pin {
                 nodes: BTreeSet::from([node]),
-                why: format!("the task's place, which is on {}", view.node_name(node)),
+                why: format!("the task's slot, which is on {}", view.node_name(node)),
             });
         }
         if let Some(node) = self.task.respread_target() {

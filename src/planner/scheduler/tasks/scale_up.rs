@@ -59,7 +59,7 @@ impl MoreReplicas {
         if let Some(node) = self.endangered(view, &next) {
             let node = view.node_name(node);
             return Err(format!(
-                "one more would leave no room for what runs on {node}"
+                "one more would leave no failover capacity for {node}"
             ));
         }
         self.cluster = next;

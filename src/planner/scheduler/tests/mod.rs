@@ -210,7 +210,7 @@ fn each_filter_has_a_message() {
             usage_known: false,
             ..host(1)
         },
-        "host1 is still being counted | host1, host2 are still being counted",
+        "host1 is still syncing | host1, host2 are still syncing",
     );
     check(
         &Request {
@@ -440,7 +440,7 @@ fn missing_image_is_a_distinct_refusal() {
         image: "alpine".to_owned(),
     };
     let bring = Request {
-        bring_image: true,
+        can_transfer_image: true,
         ..request()
     };
     for request in [&request(), &bring] {
@@ -541,7 +541,7 @@ fn nodes_accept_their_32_bit_architecture() {
 #[test]
 fn image_is_copied_only_within_its_platform() {
     let bring = Request {
-        bring_image: true,
+        can_transfer_image: true,
         ..request()
     };
     let arm = Candidate {
@@ -610,12 +610,12 @@ fn affinities_and_anti_affinities_select_nodes() {
     check(&["container!=~web ON 1 2 3", "tier==~front ON 3"], "host3");
     check(
         &["container==web ON"],
-        "no node fits: host1, host2, host3 excluded by affinity container==web (have nothing of the kind)",
+        "no node fits: host1, host2, host3 excluded by affinity container==web (have no match)",
     );
     check(
         &["container!=web ON 1", "image==x ON 1 3", "tier!=front ON 3"],
         "no node fits: host1 excluded by affinity container!=web (has it); host2 excluded by affinity image==x \
-         (has nothing of the kind); host3 excluded by affinity tier!=front (has it)",
+         (has no match); host3 excluded by affinity tier!=front (has it)",
     );
 }
 

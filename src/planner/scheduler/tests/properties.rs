@@ -134,7 +134,7 @@ fn any_request() -> impl Generates<Value = Request> {
                 cpus,
                 gib,
                 ports,
-                bring_image,
+                can_transfer_image,
                 arch,
                 (pins, constraints, affinities, (strategy, seed), amount, features),
             )| Request {
@@ -151,7 +151,7 @@ fn any_request() -> impl Generates<Value = Request> {
                 seed,
                 claim: Resources::new(cpus * 1_000_000_000, gib * GIB),
                 ports,
-                bring_image,
+                can_transfer_image,
                 platform: arch.map(linux),
                 pins: pins
                     .into_iter()
@@ -178,7 +178,7 @@ fn may_run(request: &Request, on: &Candidate, all: &[Candidate]) -> bool {
         need == 0 || used + need <= get(&on.capacity) && need <= get(&on.machine)
     });
     let image = on.has_image
-        || request.bring_image
+        || request.can_transfer_image
             && all.iter().any(|other| {
                 other.has_image
                     && other.status == NodeStatus::Ready

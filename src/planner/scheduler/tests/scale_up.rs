@@ -14,7 +14,7 @@ fn replicas_fill_the_safe_capacity_and_no_more() {
     for digits in 0..125 {
         let cpus = [1, 5, 25].map(|place| 1 + digits / place % 5);
         let safe = cpus.iter().sum::<u64>() - cpus.iter().max().unwrap();
-        check(&cpus, 0, safe, "leave no room for what runs on host");
+        check(&cpus, 0, safe, "leave no failover capacity for host");
     }
 }
 
@@ -22,7 +22,7 @@ fn replicas_fill_the_safe_capacity_and_no_more() {
 fn capacity_is_the_limit_without_headroom() {
     check(&[3], 0, 3, "not fit");
     check(&[2, 2], 3, 4, "not fit");
-    check(&[2, 2], 2, 2, "leave no room");
+    check(&[2, 2], 2, 2, "leave no failover capacity");
 }
 
 fn check(cpus: &[u64], committed: u64, most: u64, words: &str) {

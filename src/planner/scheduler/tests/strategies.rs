@@ -60,7 +60,7 @@ fn ties_go_to_fewer_containers_then_the_image_then_the_id() {
         ..host(2)
     };
     let bring = Request {
-        bring_image: true,
+        can_transfer_image: true,
         ..request()
     };
     assert_eq!(chosen(&bring, &[busy.clone(), bare.clone()]), "host2");
@@ -111,7 +111,7 @@ fn binpack_takes_the_node_with_least_left_that_still_fits() {
         ..host(1)
     };
     let bring = Request {
-        bring_image: true,
+        can_transfer_image: true,
         ..pack(1)
     };
     assert_eq!(chosen(&bring, &[host(2), busy]), "host3");

@@ -312,7 +312,7 @@ impl World {
         true
     }
 
-    /// Counts the containers of each slot that run on nodes that answer.
+    /// Counts the containers of each slot that run on reachable nodes.
     fn count(&mut self) {
         let mut counts: BTreeMap<Slot, usize> = BTreeMap::new();
         self.view(|view| {
