@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(tar.len(), 4 * BLOCK);
         assert_eq!(&tar[..3], b"it\0");
         assert_eq!(&tar[BLOCK..BLOCK + 8], b"content\0");
-        let checksum = std::str::from_utf8(&tar[148..154]).expect("digits");
+        let checksum = std::str::from_utf8(&tar[148..155]).expect("digits");
         let checksum = u32::from_str_radix(checksum, 8).expect("octal");
         let others = tar[..148].iter().chain(&tar[156..BLOCK]);
         let sum: u32 = others.map(|byte| u32::from(*byte)).sum();
