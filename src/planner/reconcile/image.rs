@@ -30,9 +30,9 @@ fn is_due(view: &View<'_>, stale: &StaleTag) -> bool {
     let Some(node) = view.inventory.node(stale.node) else {
         return false;
     };
-    let there = node.images.named(&stale.tag).map(|image| &image.id);
+    let current = node.images.named(&stale.tag).map(|image| &image.id);
     // The node's tag already points at another image. The job only records that.
-    if there != Some(&stale.former) {
+    if current != Some(&stale.former) {
         return true;
     }
     let resolved = view.image(&stale.tag);

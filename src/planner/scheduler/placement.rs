@@ -103,13 +103,13 @@ fn if_lost(view: &View<'_>, order: &CreateOrder<'_>) -> IfLost {
 
 /// Returns the rescheduling policy of a create request.
 pub fn wishes_if_lost(wanted: &Create<'_>, policies: &Policies) -> IfLost {
-    let asked = |moves| match moves {
+    let policy = |moves| match moves {
         true => OnNodeLoss::Move,
         false => OnNodeLoss::Hold,
     };
     IfLost {
         restarts: !matches!(wanted.restart_policy.as_ref(), "" | "no"),
-        asked: policies.moves.map(asked),
+        asked: policies.moves.map(policy),
         exclusive: wanted.exclusive,
         ..IfLost::default()
     }
@@ -261,7 +261,7 @@ pub(super) fn relax(request: Request, colocation: Option<Pin>) -> Vec<Request> {
         platform: None,
         ..request.clone()
     });
-    let mut asked = Vec::new();
+    let mut attempts = Vec::new();
     for request in [request].into_iter().chain(any_platform) {
         let grouped = colocation.clone().map(|colocation| {
             let mut grouped = request.clone();
@@ -273,11 +273,11 @@ pub(super) fn relax(request: Request, colocation: Option<Pin>) -> Vec<Request> {
                 ports: Vec::new(),
                 ..request.clone()
             });
-            asked.push(request);
-            asked.extend(without_ports);
+            attempts.push(request);
+            attempts.extend(without_ports);
         }
     }
-    asked
+    attempts
 }
 
 /// Returns the image's name as an engine writes it when it does not have the image: `busybox:latest`.

@@ -73,11 +73,11 @@ impl View<'_> {
     /// or has been down since the manager started. `reference` is a name, `node/name`, an ID or a prefix of one.
     pub fn last_known(&self, reference: &str) -> Option<(Arc<Node>, Arc<Placement>)> {
         let placement = self.recorded(reference)?;
-        let there = self.inventory.node(placement.node)?;
+        let host = self.inventory.node(placement.node)?;
         let is_shown = |id| self.inventory.get(&id).is_some();
         let is_unseen = !placement.container.is_some_and(is_shown);
-        let is_silent = !there.is_up() || !there.is_listed;
-        (is_unseen && is_silent).then(|| (Arc::clone(there), placement))
+        let is_silent = !host.is_up() || !host.is_listed;
+        (is_unseen && is_silent).then(|| (Arc::clone(host), placement))
     }
 
     /// Returns the container's node if it is not in the inventory yet, because this manager has just started or just
@@ -121,8 +121,8 @@ impl View<'_> {
             .or_else(by_id)?
             .clone();
         let is_on = |node: &str| {
-            let there = self.cluster.node(placement.node);
-            there.is_some_and(|there| there.name.as_str() == node || there.id.to_string() == node)
+            let host = self.cluster.node(placement.node);
+            host.is_some_and(|host| host.name.as_str() == node || host.id.to_string() == node)
         };
         node.is_none_or(is_on).then_some(placement)
     }

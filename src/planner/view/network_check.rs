@@ -21,10 +21,10 @@ impl View<'_> {
     /// Returns the switches of a network, or `None` if it is not an overlay.
     pub fn switches_of(&self, network: &Network) -> Option<Switches> {
         let overlay = network.overlay.as_ref()?;
-        let mut there: Vec<NodeId> = self.overlay_nodes(network).into_iter().collect();
-        there.sort_by_key(|node| self.node_name(*node));
+        let mut members: Vec<NodeId> = self.overlay_nodes(network).into_iter().collect();
+        members.sort_by_key(|node| self.node_name(*node));
         let mut running = Vec::new();
-        let nodes = there.iter().map(|node| {
+        let nodes = members.iter().map(|node| {
             let switch = self.inventory.switches.of(*node, network.id);
             let state = match switch {
                 _ if !self.is_up(*node) => SwitchState::NodeDown,
@@ -44,7 +44,7 @@ impl View<'_> {
             }
         });
         let nodes: Vec<_> = nodes.collect();
-        let mut devices = there.iter().filter_map(|node| {
+        let mut devices = members.iter().filter_map(|node| {
             let configuration = self.configuration_without_members(network, *node, &[])?;
             Some(configuration.device)
         });

@@ -71,9 +71,9 @@ impl View<'_> {
     /// Returns true if a running container was disconnected from the network that its create spec calls `reference`. A
     /// stopped container may name a network that does not exist yet.
     pub fn has_left(&self, placement: &Placement, reference: &str) -> bool {
-        let there = self.inventory.node(placement.node);
+        let host = self.inventory.node(placement.node);
         // Every engine has networks, so an empty list has not been fetched yet.
-        let is_known = there.is_some_and(|there| !there.networks.items.is_empty());
+        let is_known = host.is_some_and(|host| !host.networks.items.is_empty());
         // Without that list, only a recorded disconnect counts. Any other network may be an unmanaged one of that node.
         let is_probable = || {
             let mut nodes = self.inventory.nodes();
@@ -81,7 +81,7 @@ impl View<'_> {
                 && !nodes.any(|node| node.networks.has_unmanaged(reference))
         };
         let is_unmanaged = || {
-            let has_it = there.is_some_and(|there| there.networks.has_unmanaged(reference));
+            let has_it = host.is_some_and(|host| host.networks.has_unmanaged(reference));
             has_it
                 || self
                     .unmanaged_network_on(placement.node, reference)
@@ -96,9 +96,9 @@ impl View<'_> {
     /// Returns true if a running container depends on a network that only its own node can have: this manager has never
     /// listed the networks of that node, and knows no other network by this reference.
     pub fn has_unlisted_network(&self, placement: &Placement, reference: &str) -> bool {
-        let there = self.inventory.node(placement.node);
+        let host = self.inventory.node(placement.node);
         let mut nodes = self.inventory.nodes();
-        there.is_none_or(|there| there.networks.items.is_empty())
+        host.is_none_or(|host| host.networks.items.is_empty())
             && placement.is_meant_to_run()
             && self.committed_network(placement, reference).is_none()
             && !self.has_left(placement, reference)
@@ -116,8 +116,8 @@ impl View<'_> {
     /// Returns the name that the engine of `node` knows for an unmanaged network. The client called it `node/name`, or
     /// named `bridge` by the ID that it has on some node.
     pub fn unmanaged_network_on(&self, node: NodeId, reference: &str) -> Option<Joined> {
-        if let Some((there, name)) = self.network_of_node(reference) {
-            let is_here = there.info.id == node;
+        if let Some((host, name)) = self.network_of_node(reference) {
+            let is_here = host.info.id == node;
             return is_here.then(|| Joined {
                 name: name.to_owned(),
                 // An engine accepts a name in place of an ID.
@@ -176,8 +176,8 @@ impl View<'_> {
     /// have connected them.
     pub fn promised_in(&self, id: NetworkId) -> Vec<Arc<Placement>> {
         let nodes = self.cluster.network_nodes(id);
-        let there = nodes.flat_map(|node| self.cluster.placements_on(node));
-        there
+        let placements = nodes.flat_map(|node| self.cluster.placements_on(node));
+        placements
             .filter(|placement| placement.networks.contains(&id))
             .cloned()
             .collect()

@@ -85,7 +85,7 @@ struct ServiceContext<'a> {
     unwanted: BTreeSet<NodeId>,
 }
 
-/// The output of a reconciliation pass.
+/// The steps planned in one reconciliation pass.
 #[derive(Debug, Default)]
 struct Plan {
     steps: Vec<TaskStep>,

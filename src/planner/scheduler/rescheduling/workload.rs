@@ -107,9 +107,9 @@ impl Scheduler {
             let tied = volumes.as_ref().err().cloned();
             tied.or_else(unseen).or_else(path)
         };
-        let asked = placement.if_lost.asked.filter(|_| !plan.is_requested());
+        let requested = placement.if_lost.asked.filter(|_| !plan.is_requested());
         let has_label = |name: &str| spec.labels.iter().any(|(key, _)| key == name);
-        let tie = match asked {
+        let tie = match requested {
             // A hook's data is its service's, so the service's container decides for both.
             _ if api_compat::compose::is_hook(has_label) => None,
             // It would normally move without its data, but a volume move was in progress.
@@ -177,7 +177,7 @@ impl Scheduler {
             id: placement.container,
             placement: Some(placement.request),
             is_running,
-            is_job: placement.holds_resources && !placement.if_lost.restarts && asked.is_none(),
+            is_job: placement.holds_resources && !placement.if_lost.restarts && requested.is_none(),
             follows: match plan.is_requested() {
                 true => None,
                 false => why_not_rescheduled(placement, is_running, plan.setting(view)),
@@ -187,7 +187,7 @@ impl Scheduler {
             needs,
             volumes,
             stays: tie
-                .map(|what| match (plan.because, asked) {
+                .map(|what| match (plan.because, requested) {
                     (MoveReason::Lost, None | Some(OnNodeLoss::Hold)) => format!(
                         "{what} is on that node only, and it has no label {}=move",
                         labels::ON_NODE_LOSS
@@ -195,7 +195,7 @@ impl Scheduler {
                     _ => format!("{what} is on that node only"),
                 })
                 .or_else(|| {
-                    let is_held = asked == Some(OnNodeLoss::Hold);
+                    let is_held = requested == Some(OnNodeLoss::Hold);
                     is_held.then(|| format!("its label {} says hold", labels::ON_NODE_LOSS))
                 })
                 .or_else(|| {

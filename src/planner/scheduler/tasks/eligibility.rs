@@ -48,17 +48,17 @@ fn has_platform(platforms: &[RequestedPlatform], node: &Candidate) -> bool {
     let Some(has) = &node.platform else {
         return true;
     };
-    let is_it = |asked: &RequestedPlatform| {
+    let is_it = |requested: &RequestedPlatform| {
         let or = |text: &str, has: &str| match text {
             "" => has.to_owned(),
             text => text.to_owned(),
         };
-        let asked = format!(
+        let requested = format!(
             "{}/{}",
-            or(&asked.os, &has.os),
-            or(&asked.architecture, &has.arch)
+            or(&requested.os, &has.os),
+            or(&requested.architecture, &has.arch)
         );
-        Platform::asked(&asked).is_none_or(|asked| has.runs(&asked))
+        Platform::asked(&requested).is_none_or(|requested| has.runs(&requested))
     };
     platforms.is_empty() || platforms.iter().any(is_it)
 }
