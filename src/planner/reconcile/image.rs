@@ -13,7 +13,7 @@ pub struct StaleTag {
     pub node: NodeId,
     /// The tag: `busybox:latest`.
     pub tag: String,
-    /// The former image, by its id on the node.
+    /// The former image, by its ID on the node.
     pub former: String,
 }
 
@@ -30,13 +30,13 @@ fn is_due(view: &View<'_>, stale: &StaleTag) -> bool {
     let Some(node) = view.inventory.node(stale.node) else {
         return false;
     };
-    let there = node.images.named(&stale.tag).map(|image| &image.id);
+    let current = node.images.named(&stale.tag).map(|image| &image.id);
     // The node's tag already points at another image. The job only records that.
-    if there != Some(&stale.former) {
+    if current != Some(&stale.former) {
         return true;
     }
-    let meant = view.image(&stale.tag);
-    meant.is_some_and(|meant| !meant.ids.contains(&stale.former))
+    let resolved = view.image(&stale.tag);
+    resolved.is_some_and(|resolved| !resolved.ids.contains(&stale.former))
 }
 
 /// Returns true if the deferred removal of an image is obsolete, because the cluster has the image again.

@@ -1,0 +1,152 @@
+//! Detects finished tasks and their outcomes from the observed containers.
+//!
+//! **Invariant**: a task ends only when its engine reports it or its node is lost, not when the node is merely
+//! unreachable. A task stopped by an engine shutdown has neither completed nor failed.
+
+use std::time::Duration;
+
+use api_compat::swarm::task_state::TaskState;
+use flotilla_model::{RequestId, Task};
+use flotilla_state::{SAFE_MOVES, TaskStep};
+
+use super::{ObservedTask, Plan, ServiceContext, after, failover, update};
+use crate::reconcile::Progress;
+use crate::view::{ExitCause, Sight, View};
+
+/// A task's final state, error and exit code.
+type Outcome = (TaskState, Option<String>, Option<i32>);
+
+pub(super) fn detect(
+    view: &View<'_>,
+    progress: &Progress<'_>,
+    context: Option<&ServiceContext<'_>>,
+    seen: &[ObservedTask<'_>],
+    next: &mut Plan,
+) {
+    for seen in seen.iter().filter(|seen| !seen.task.has_ended()) {
+        let task = seen.task;
+        let is_busy = task
+            .request
+            .is_some_and(|request| (progress.is_busy)(request));
+        if seen.sight == Sight::Running && task.state < TaskState::Running && task.is_wanted() {
+            next.step(TaskStep::Runs { task: task.id });
+        }
+        let is_kept = seen.sight == Sight::Lost
+            && task.is_wanted()
+            && context.is_some_and(|context| failover::keeps(context, task));
+        let end = end(view, seen).filter(|_| !is_busy && !is_kept);
+        if let (Some(context), Some((TaskState::Complete, ..))) = (context, &end) {
+            failover::cancel_after_completion(context, task, next);
+        }
+        match end {
+            Some((state, error, exit_code)) => next.step(TaskStep::Ended {
+                task: task.id,
+                state,
+                error,
+                exit_code,
+                still_runs: seen.sight.is_up(),
+                is_observed: is_observed(view, seen),
+                fails_update: state != TaskState::Shutdown
+                    && context.is_some_and(|context| update::is_failed_by(context, task)),
+            }),
+            None => {
+                let remaining = task.node.and_then(|node| view.lost_in(node));
+                let remaining = remaining.filter(|remaining| *remaining > Duration::ZERO);
+                remaining
+                    .into_iter()
+                    .for_each(|remaining| next.requeue_in(remaining));
+            }
+        }
+    }
+}
+
+/// Returns true if the task's engine shows that its container has run. A node that returns is marked ready only later.
+fn is_observed(view: &View<'_>, seen: &ObservedTask<'_>) -> bool {
+    let has_run = seen.sight.is_up() || matches!(seen.sight, Sight::Ended(_));
+    has_run && view.cluster.feature_level() >= SAFE_MOVES
+}
+
+/// Returns the requests of ended tasks whose nodes were lost before their containers stopped. These are removed before
+/// the nodes take work again, so that their slots need not wait for them.
+pub(super) fn abandoned(
+    view: &View<'_>,
+    seen: &[ObservedTask<'_>],
+    next: &mut Plan,
+) -> Vec<RequestId> {
+    let is_kept = |seen: &&ObservedTask<'_>| seen.task.desired != TaskState::Remove;
+    let mut abandoned = Vec::new();
+    for seen in seen.iter().filter(is_kept).filter(|seen| seen.may_linger()) {
+        let remaining = seen.task.node.and_then(|node| view.lost_in(node));
+        if seen.sight == Sight::Lost {
+            abandoned.extend(seen.task.request);
+        } else if let Some(remaining) = remaining.filter(|remaining| !remaining.is_zero()) {
+            next.requeue_in(remaining);
+        }
+    }
+    abandoned
+}
+
+fn end(view: &View<'_>, seen: &ObservedTask<'_>) -> Option<Outcome> {
+    let task = seen.task;
+    let node = || {
+        task.node
+            .map_or_else(String::new, |node| view.node_name(node))
+    };
+    let still_serves = || {
+        let placement = view.placement_of_task(task);
+        placement.is_some_and(|placement| view.still_serves(placement))
+    };
+    // A successor may be waiting for this task to stop, so a node that is down but not lost is not enough.
+    let is_abandoned = || {
+        let is_gone = |node| match task.desired == TaskState::Remove {
+            true => view.cluster.is_down(node),
+            false => view.lost_in(node) == Some(Duration::ZERO) && !still_serves(),
+        };
+        task.node.is_some_and(is_gone) && !view.awaits_confirmed_loss(task)
+    };
+    let has_left = || {
+        let node = task.node.and_then(|node| view.cluster.node(node));
+        node.is_none()
+    };
+    let stopped = |code| Some((TaskState::Shutdown, None, code));
+    let failed = |why: String, code| Some((TaskState::Failed, Some(why), code));
+    match (seen.sight, task.is_wanted()) {
+        (Sight::Unplaced | Sight::NotCreated | Sight::Made | Sight::Gone | Sight::Lost, false) => {
+            stopped(None)
+        }
+        (Sight::Ended(code), false) => stopped(code),
+        // Its container is removed once the node is back.
+        (Sight::Unseen, false) if is_abandoned() => stopped(None),
+        (Sight::Ended(Some(code)), true) => match view.exit_cause(view.container_of_task(task)?) {
+            ExitCause::Own if code == 0 => Some((TaskState::Complete, None, Some(0))),
+            ExitCause::Own => failed(format!("task: non-zero exit ({code})"), Some(code)),
+            ExitCause::EngineShutdown => {
+                let why = format!("the engine of node {} was restarted", node());
+                Some((TaskState::Shutdown, Some(why), Some(code)))
+            }
+            ExitCause::Unknown => None,
+        },
+        (Sight::Ended(None), true) => {
+            failed(format!("node {} has lost its container", node()), None)
+        }
+        (Sight::Unhealthy, true) => failed("unhealthy container".to_owned(), None),
+        (Sight::Gone, true) if has_left() => {
+            let why = "its node has left the cluster".to_owned();
+            Some((TaskState::Orphaned, Some(why), None))
+        }
+        (Sight::Gone, true) => failed("its container was removed".to_owned(), None),
+        (Sight::Lost, true) => {
+            let why = format!("node {} is lost", node());
+            Some((TaskState::Orphaned, Some(why), None))
+        }
+        (Sight::Unplaced | Sight::NotCreated | Sight::Made, true)
+        | (Sight::Starting | Sight::Running | Sight::Unseen, _)
+        | (Sight::Unhealthy, false) => None,
+    }
+}
+
+/// Returns true if the task ended within the monitor period, so that its spec may be the cause.
+pub(super) fn is_early(task: &Task, now: jiff::Timestamp, monitor: Duration) -> bool {
+    task.ran_at
+        .is_none_or(|ran_at| now <= after(ran_at, monitor))
+}

@@ -1,0 +1,236 @@
+//! Lets the replicas of a service share a published port through the ingress. A node can bind a port only once, so
+//! further replicas there get other ports, to which the managers forward.
+//!
+//! **Invariant**: only replicas of the same service share a port.
+
+use api_compat::create::{Create, HostPort, Wanted};
+use api_compat::ingress::IngressPort;
+use api_compat::labels::is_service_group;
+use flotilla_model::{NodeId, PortClaim, PortOrigin, Protocol, PublishedPort, RequestId};
+
+use super::host::{Number, address};
+use crate::scheduler::Random;
+use crate::view::View;
+
+impl View<'_> {
+    /// Allocates substitute host ports if another replica holds the requested ones on the node. Ignores `replaced`,
+    /// which is about to be removed.
+    pub(crate) fn share_ports(
+        &self,
+        wanted: &Create<'_>,
+        node: NodeId,
+        replaced: Option<RequestId>,
+        ports: &mut [PortClaim],
+        random: &Random<'_>,
+    ) -> Vec<Number> {
+        let is_held = |claim: &PortClaim| {
+            let holder = self.cluster.ports().holder_on(node, &claim.port);
+            holder.is_some_and(|holder| {
+                can_be_shared(claim)
+                    && holder.group == claim.group
+                    && Some(holder.request) != replaced
+            })
+        };
+        let is_shared = ports.iter().any(is_held);
+        let is_forwarded = || {
+            let requested = ports.iter();
+            let mut requested = requested.filter(|claim| claim.origin != PortOrigin::Chosen);
+            requested.all(|claim| self.a_manager_can_listen(claim.port))
+        };
+        if !is_shared || !wanted.host_ports.iter().all(can_be_forwarded) || !is_forwarded() {
+            return Vec::new();
+        }
+        let mut shared = Vec::new();
+        for (binding, requested) in fixed(wanted) {
+            let Some(protocol) = Protocol::read(&binding.protocol) else {
+                continue;
+            };
+            let range = self.policy().random_ports;
+            let number = self.free_number(node, protocol, None, range, ports, random);
+            let (Some(number), Some(claim)) = (number, claim_of(requested, protocol, ports)) else {
+                return Vec::new();
+            };
+            claim.port.number = number;
+            claim.origin = PortOrigin::Chosen;
+            shared.push(Number {
+                key: binding.key.to_string(),
+                index: Some(binding.index),
+                number,
+            });
+        }
+        shared
+    }
+
+    /// Returns false if a container already publishes the port on every manager's host.
+    fn a_manager_can_listen(&self, port: PublishedPort) -> bool {
+        let nodes = self.cluster.nodes();
+        let mut beside = nodes.filter(|node| !node.managers.is_empty()).peekable();
+        let port_table = self.cluster.ports();
+        let has_it = |node: NodeId| {
+            let mut publishers = port_table.published_on(port.protocol, port.number);
+            publishers.any(|publisher| publisher == node)
+        };
+        beside.peek().is_none() || beside.any(|node| !has_it(node.id))
+    }
+}
+
+/// Returns true if replicas may share this port. A task's port with `mode=host` has to keep its number on the node.
+pub(crate) fn can_be_shared(claim: &PortClaim) -> bool {
+    let group = claim.group.as_deref();
+    group.is_some_and(|group| !is_service_group(group))
+}
+
+/// Returns the substitute ports that a container already has. `take` yields the next host port for a container port.
+pub(crate) fn substitute_ports(
+    wanted: &Create<'_>,
+    ports: &[PortClaim],
+    take: &mut impl FnMut(u16, Protocol) -> Option<u16>,
+) -> Vec<Number> {
+    let numbers = fixed(wanted).filter_map(|(binding, requested)| {
+        let protocol = Protocol::read(&binding.protocol)?;
+        let has_it =
+            |claim: &PortClaim| claim.port.protocol == protocol && claim.port.number == requested;
+        let number = match ports.iter().any(has_it) {
+            true => return None,
+            false => take(binding.private, protocol)?,
+        };
+        Some(Number {
+            key: binding.key.to_string(),
+            index: Some(binding.index),
+            number,
+        })
+    });
+    numbers.collect()
+}
+
+/// Returns the ingress ports of a container with substitute host ports. Empty if it has the requested ports.
+pub fn ports_at_managers(wanted: &Create<'_>, numbers: &[Number]) -> Vec<IngressPort> {
+    let has = |binding: &HostPort<'_>| {
+        let mut numbers = numbers.iter();
+        numbers.find(|number| number.key == binding.key && number.index == Some(binding.index))
+    };
+    if !fixed(wanted).any(|(binding, _)| has(binding).is_some()) {
+        return Vec::new();
+    }
+    let ports = wanted.host_ports.iter().filter_map(|binding| {
+        let published = match binding.wanted {
+            Wanted::Number(number) => number,
+            Wanted::Random | Wanted::Range(..) => has(binding)?.number,
+        };
+        Some(IngressPort {
+            published,
+            target: binding.private,
+            protocol: binding.protocol.clone(),
+        })
+    });
+    ports.collect()
+}
+
+/// Returns the bindings with a fixed host port, each with that port.
+fn fixed<'a>(wanted: &'a Create<'_>) -> impl Iterator<Item = (&'a HostPort<'a>, u16)> {
+    wanted
+        .host_ports
+        .iter()
+        .filter_map(|binding| match binding.wanted {
+            Wanted::Number(number) => Some((binding, number)),
+            Wanted::Random | Wanted::Range(..) => None,
+        })
+}
+
+/// Returns true if the ingress can forward the binding: TCP or UDP on all addresses.
+fn can_be_forwarded(binding: &HostPort<'_>) -> bool {
+    let protocol = Protocol::read(&binding.protocol);
+    address(binding).is_none() && matches!(protocol, Some(Protocol::Tcp | Protocol::Udp))
+}
+
+fn claim_of(number: u16, protocol: Protocol, ports: &mut [PortClaim]) -> Option<&mut PortClaim> {
+    let port = PublishedPort {
+        protocol,
+        address: None,
+        number,
+    };
+    ports.iter_mut().find(|claim| claim.port == port)
+}
+
+#[cfg(test)]
+mod tests {
+    use api_compat::create::Body;
+    use api_compat::ingress;
+
+    use super::*;
+    use crate::scheduler::ports::host::{numbers_kept, port_claims};
+    use crate::view::testing::{World, node};
+    use flotilla_model::{Owner, Resources};
+    use flotilla_state::{Command, Reservation};
+
+    fn body(service: &str, bindings: &str) -> String {
+        let labels = format!(
+            r#"{{"com.docker.compose.project":"shop","com.docker.compose.service":"{service}"}}"#
+        );
+        format!(r#"{{"Image":"i","Labels":{labels},"HostConfig":{{"PortBindings":{bindings}}}}}"#)
+    }
+
+    fn request(number: u8) -> RequestId {
+        RequestId::from_bytes([number; 16])
+    }
+
+    /// Node 1, where the first replica of `web` holds port 8080.
+    fn world() -> World {
+        let mut world = World::new(1);
+        let body = body("web", r#"{"80/tcp":[{"HostPort":"8080"}]}"#);
+        let body = Body::parse(body.as_bytes()).expect("a body");
+        world.apply(Command::Reserve(Reservation {
+            request: request(1),
+            name: "shop-web-1".to_owned(),
+            node: node(1),
+            owner: Owner::Plain,
+            claim: Resources::ZERO,
+            generic: Default::default(),
+            ports: port_claims(&body.read().expect("readable")),
+            networks: Default::default(),
+            volumes: Default::default(),
+            new_volumes: Vec::new(),
+            replaces: None,
+            recipe: None,
+            if_lost: Default::default(),
+        }));
+        world
+    }
+
+    #[test]
+    fn additional_replica_is_published_through_the_ingress() {
+        let world = world();
+        let check = |service: &str, bindings: &str, replaced: Option<u8>, expected: &str| {
+            let body = body(service, bindings);
+            let body = Body::parse(body.as_bytes()).expect("a body");
+            let wanted = body.read().expect("readable");
+            let mut ports = port_claims(&wanted);
+            let random = Random {
+                number: 0,
+                is_port_avoided: &|_, _| false,
+            };
+            let replaced = replaced.map(request);
+            let numbers = world
+                .view(|view| view.share_ports(&wanted, node(1), replaced, &mut ports, &random));
+            let at_managers = ingress::write(&ports_at_managers(&wanted, &numbers));
+            assert_eq!(at_managers, expected, "{service} {bindings}");
+            // A recreated container keeps its ports.
+            assert_eq!(numbers_kept(&wanted, &ports), numbers);
+        };
+        let port = r#"{"80/tcp":[{"HostPort":"8080"}]}"#;
+        check("web", port, None, "8080:80/tcp");
+        // A different service, or the replica being replaced.
+        check("api", port, None, "");
+        check("web", port, Some(1), "");
+        // A free port needs no sharing, and a binding to one address cannot be forwarded.
+        check("web", r#"{"80/tcp":[{"HostPort":"8081"}]}"#, None, "");
+        let on_one = r#"{"80/tcp":[{"HostIp":"127.0.0.1","HostPort":"8080"}]}"#;
+        check("web", on_one, None, "");
+        // Two host ports map to one container port.
+        let both = r#"{"80/tcp":[{"HostPort":"8080"},{"HostPort":"8081"}]}"#;
+        check("web", both, None, "8080:80/tcp 8081:80/tcp");
+        // All of its ports go through the ingress.
+        let two = r#"{"80/tcp":[{"HostPort":"8080"}],"443/tcp":[{"HostPort":"8443"}]}"#;
+        check("web", two, None, "8080:80/tcp 8443:443/tcp");
+    }
+}
