@@ -10,83 +10,19 @@
 //!
 //! **Invariant**: no engine is asked to create, rename or start a container before the reservation is committed.
 
-mod asked;
-mod attempts;
-mod autoscale;
-mod being_moved;
-mod certificates;
-mod cold_boot;
-mod confirmed_loss;
-mod connections;
+mod autoscaling;
+mod cleanup;
 mod containers;
-mod continued_create;
-mod create;
-mod engine_create;
-mod engine_tls;
 mod error;
-mod expected;
-mod file_upload;
-mod files;
-mod follow_nodes;
-mod generated_names;
-mod history;
-mod host_checks;
 mod images;
-mod jobs;
-mod join_tokens;
-mod leadership;
-mod log;
-mod lost_nodes;
-mod made_anew;
-mod membership;
+mod leader;
+mod manager;
 pub mod metrics;
-mod missing_volume;
-mod moved_tags;
-mod name_in_use;
-mod network_checks;
 mod networks;
-mod new_node;
-mod node_addresses;
-mod node_change;
-mod node_endpoints;
-mod node_reach;
 mod nodes;
-mod other_managers;
-mod own_node;
-mod paths;
-mod ports;
-mod rebalance;
-mod recipe;
-mod recipes;
-mod recipes_due;
-mod reconciler;
-mod redirects;
-mod replaced;
-mod restarts;
-mod room;
-mod rotation;
-mod rotation_plan;
-mod second_copies;
-mod service_change;
-mod service_images;
-mod service_sockets;
-mod service_tasks;
+mod rescheduling;
 mod services;
-mod stray_volumes;
-mod superseded;
-mod switch_round;
-mod switches;
-mod switches_told;
-mod tag_pulls;
-mod task_containers;
-mod task_files;
-mod term;
-mod transfer;
-mod under_way;
-mod volume_moves;
 mod volumes;
-mod waiting;
-mod work_queue;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -106,31 +42,31 @@ use flotilla_transport::PeerDialer;
 use parking_lot::Mutex;
 use raft_store::{ProposeError, Store, watch};
 
+use crate::leader::log::Proposal;
+use crate::leader::term::Term;
 use crate::metrics::Metrics;
-use log::Proposal;
-use term::Term;
 
-pub use autoscale::{TRAFFIC_PATH, WAKE_PATH};
-pub use being_moved::BeingMoved;
-pub use connections::CONNECTIONS_PATH;
-pub use create::Created;
-pub use engine_tls::FilesInState;
+pub use crate::autoscaling::{TRAFFIC_PATH, WAKE_PATH};
+pub use crate::containers::create::Created;
+pub use crate::containers::create_spec::{Error as RecipeError, Recipe};
+pub use crate::containers::ports::PORTS_PATH;
+pub use crate::images::moved_tags::TagMove;
+pub use crate::leader::in_progress::{Mark, UnderWay};
+pub use crate::leader::peers::{APPLIED, COMMANDS_PATH, HINTS_PATH, Leader, as_forwarded};
+pub use crate::manager::jobs::is_at_it;
+pub use crate::nodes::admission::Member;
+pub use crate::nodes::engine_tls::FilesInState;
+pub use crate::nodes::lost_containers::BeingMoved;
+pub use crate::nodes::reachability::REACHED_PATH;
+pub use crate::nodes::update::NodeChange;
+pub use crate::rescheduling::volume_moves::{Copied, VolumeMoveOrder};
+pub use crate::rescheduling::wait_reasons::Waiting;
+pub use crate::services::connections::CONNECTIONS_PATH;
+pub use crate::services::sockets::{ENGINE_SOCKET, NODE_MARK, NODE_SOCKET, SOCKET};
+pub use crate::services::spec_change::ServiceOrder;
+pub use crate::volumes::operations::{RemovalTurn, VolumeRemoval, VolumeRemovalOrder};
 pub use error::Error;
-pub use jobs::is_at_it;
-pub use moved_tags::TagMove;
 pub use networks::{Joining, Lent, NewNetwork};
-pub use new_node::Member;
-pub use node_change::NodeChange;
-pub use node_reach::REACHED_PATH;
-pub use other_managers::{APPLIED, COMMANDS_PATH, HINTS_PATH, Leader, as_forwarded};
-pub use ports::PORTS_PATH;
-pub use recipe::{Error as RecipeError, Recipe};
-pub use service_change::ServiceOrder;
-pub use service_sockets::{ENGINE_SOCKET, NODE_MARK, NODE_SOCKET, SOCKET};
-pub use under_way::{Mark, UnderWay};
-pub use volume_moves::{Copied, VolumeMoveOrder};
-pub use volumes::{RemovalTurn, VolumeRemoval, VolumeRemovalOrder};
-pub use waiting::Waiting;
 
 /// The log of a manager.
 #[derive(Debug)]
@@ -153,36 +89,36 @@ pub struct Manager {
     store: Store<Cluster>,
     fleet: Arc<Fleet>,
     me: ManagerId,
-    others: other_managers::Others,
+    others: crate::leader::peers::Others,
     seal: Arc<Seal>,
     settings: Settings,
     term: ArcSwap<Term>,
     tags: Mutex<TagCache>,
     history: Mutex<History>,
-    transfers: transfer::Transfers,
+    transfers: crate::images::transfer::Transfers,
     networks: networks::Turns,
-    volume_turns: volumes::Turns,
-    volume_moves: volume_moves::UnderWay,
-    tag_turns: moved_tags::Turns,
-    pulls: service_images::Pulls,
+    volume_turns: crate::volumes::operations::Turns,
+    volume_moves: crate::rescheduling::volume_moves::UnderWay,
+    tag_turns: crate::images::moved_tags::Turns,
+    pulls: crate::services::images::Pulls,
     /// Host ports that the cluster must not choose. See [`Manager::avoid_ports`].
     avoided: OnceLock<Avoided>,
     /// Why containers wait for lost nodes. See [`Manager::waiting_for`].
-    waiting: waiting::Answers,
+    waiting: crate::rescheduling::wait_reasons::Answers,
     /// What is wrong with networks that cross hosts. See [`Manager::network_warnings`].
     network_warnings: Mutex<Vec<String>>,
     /// See [`Manager::why_task_waits`].
-    why_tasks_wait: service_tasks::Reasons,
+    why_tasks_wait: crate::services::task_placement::Reasons,
     /// See [`Manager::being_moved`].
-    last_seen: being_moved::LastSeen,
+    last_seen: crate::nodes::lost_containers::LastSeen,
     /// Whether it would pay to move containers. See [`Manager::rebalance_advice`].
-    advice: rebalance::Advice,
+    advice: crate::rescheduling::rebalance::Advice,
     /// Stops listening on ports of this machine. See [`Manager::listens_on`].
-    listening: OnceLock<ports::Listening>,
+    listening: OnceLock<crate::containers::ports::Listening>,
     /// The containers to which this manager leads clients. See [`Manager::leads_by`].
-    leads: OnceLock<connections::Leads>,
+    leads: OnceLock<crate::services::connections::Leads>,
     /// The clients of autoscaled services.
-    clients: autoscale::Clients,
+    clients: crate::autoscaling::Clients,
     /// See [`Manager::was_missing_after_cold_boot`].
     missing_after_cold_boot: OnceLock<BTreeSet<NodeId>>,
     /// Held while nodes are added, changed or removed.
@@ -218,26 +154,26 @@ impl Manager {
             store: log.store,
             fleet,
             me: log.member,
-            others: other_managers::Others::new(log.managers),
+            others: crate::leader::peers::Others::new(log.managers),
             seal: log.seal,
             settings: settings.clone(),
             tags: Mutex::default(),
             history: Mutex::default(),
-            transfers: transfer::Transfers::default(),
+            transfers: crate::images::transfer::Transfers::default(),
             networks: networks::Turns::default(),
-            volume_turns: volumes::Turns::default(),
-            volume_moves: volume_moves::UnderWay::default(),
-            tag_turns: moved_tags::Turns::default(),
-            pulls: service_images::Pulls::default(),
+            volume_turns: crate::volumes::operations::Turns::default(),
+            volume_moves: crate::rescheduling::volume_moves::UnderWay::default(),
+            tag_turns: crate::images::moved_tags::Turns::default(),
+            pulls: crate::services::images::Pulls::default(),
             avoided: OnceLock::new(),
-            waiting: waiting::Answers::default(),
+            waiting: crate::rescheduling::wait_reasons::Answers::default(),
             network_warnings: Mutex::default(),
-            why_tasks_wait: service_tasks::Reasons::default(),
-            last_seen: being_moved::LastSeen::default(),
-            advice: rebalance::Advice::default(),
+            why_tasks_wait: crate::services::task_placement::Reasons::default(),
+            last_seen: crate::nodes::lost_containers::LastSeen::default(),
+            advice: crate::rescheduling::rebalance::Advice::default(),
             listening: OnceLock::new(),
             leads: OnceLock::new(),
-            clients: autoscale::Clients::default(),
+            clients: crate::autoscaling::Clients::default(),
             missing_after_cold_boot: OnceLock::new(),
             joining: tokio::sync::Mutex::default(),
             tasks,

@@ -24,10 +24,15 @@
 //! network.
 
 mod creation;
+mod disconnection;
 mod engines;
-mod leaving;
+pub(crate) mod health;
 mod name_servers;
-mod parts;
+mod overlay;
+pub(crate) mod redirects;
+pub(crate) mod switch_round;
+pub(crate) mod switch_updates;
+pub(crate) mod switches;
 mod unmanaged;
 
 pub(super) use name_servers::DefaultOptions;
@@ -47,7 +52,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use self::creation::creation;
 use self::unmanaged::Inspected;
-use crate::log::Proposal;
+use crate::leader::log::Proposal;
 use crate::{Error, Manager};
 
 /// Time limit for an engine to create or remove a network, or to disconnect a container.

@@ -23,7 +23,7 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
-use super::parts::{import_image, remove_switch, switch_name};
+use super::overlay::{import_image, remove_switch, switch_name};
 use crate::{Error, Manager};
 
 /// The time limit for a read and for a rewrite.

@@ -1,0 +1,145 @@
+//! Measures the load of a service: the CPU of the replicas that can serve, and the clients of all managers.
+//!
+//! **Invariant**: a figure that should be there and is not is a gap, never a zero.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use flotilla_model::{ManagerId, Measure, ScaleSpec, ServiceId, Task, Traffic};
+use flotilla_planner::view::{Sight, View};
+use flotilla_runtime::clock;
+use flotilla_transport::full;
+use futures_util::future::join_all;
+use http::Request;
+use http_body_util::{BodyExt as _, Limited};
+
+use super::scaled_service::Load;
+use crate::Manager;
+
+/// The path by which the leader asks a manager for the traffic at its entry point.
+pub const TRAFFIC_PATH: &str = "/flotilla/v1/managers/traffic";
+/// Time limit for an answer.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// Largest answer in bytes.
+const ANSWER_BYTES: usize = 8 << 20;
+/// The age from which a replica's figure counts as missing.
+const STALE: Duration = Duration::from_secs(30);
+
+type Counts = BTreeMap<ServiceId, Traffic>;
+
+/// Reads the counters of this manager's entry point.
+pub(super) struct Counting(Box<dyn Fn() -> Counts + Send + Sync>);
+
+impl std::fmt::Debug for Counting {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Counting")
+    }
+}
+
+/// The clients of all managers between the last two counts.
+#[derive(Debug, Default)]
+pub(super) struct Meter {
+    last: BTreeMap<ManagerId, (Instant, Counts)>,
+    loads: BTreeMap<ServiceId, Load>,
+    has_gaps: bool,
+}
+
+impl Meter {
+    fn add(&mut self, manager: ManagerId, at: Instant, counts: Counts) {
+        let before = self.last.remove(&manager).filter(|(then, _)| *then < at);
+        self.has_gaps |= before.is_none();
+        for (service, now) in &counts {
+            let load = self.loads.entry(*service).or_default();
+            load.connections += now.open as f64;
+            if let Some((then, before)) = &before {
+                let before = before.get(service).map_or(0, |before| before.requests);
+                // A manager that has restarted counts from 0.
+                let new = now.requests.checked_sub(before).unwrap_or(now.requests);
+                load.requests_per_second += new as f64 / (at - *then).as_secs_f64();
+            }
+        }
+        self.last.insert(manager, (at, counts));
+    }
+}
+
+impl Manager {
+    /// Sets how this manager reads the traffic at its entry point. Call it only once.
+    pub fn counts_by(&self, count: impl Fn() -> Counts + Send + Sync + 'static) {
+        let said_before = self.clients.counting.set(Counting(Box::new(count)));
+        debug_assert!(said_before.is_ok(), "said twice");
+    }
+
+    /// Counts at all managers. One that is gone has no clients.
+    pub(super) async fn count_clients(&self, before: Meter) -> Meter {
+        let mut managers = self.other_managers();
+        managers.retain(|manager| self.hears(*manager));
+        managers.push(self.me);
+        let mut meter = Meter {
+            last: before.last,
+            ..Meter::default()
+        };
+        meter.last.retain(|manager, _| managers.contains(manager));
+        let at = clock::instant();
+        let asked: Vec<_> = managers
+            .iter()
+            .map(|one| tokio::time::timeout(PATIENCE, self.counts_at(*one)))
+            .collect();
+        let answers = join_all(asked).await;
+        for (manager, answer) in managers.into_iter().zip(answers) {
+            match answer {
+                Ok(Some(counts)) => meter.add(manager, at, counts),
+                _ => meter.has_gaps = true,
+            }
+        }
+        meter
+    }
+
+    async fn counts_at(&self, manager: ManagerId) -> Option<Counts> {
+        if manager == self.me {
+            return self.clients.counting.get().map(|counting| counting.0());
+        }
+        let request = Request::new(full(Bytes::new()));
+        let reply = self
+            .ask_manager(manager, TRAFFIC_PATH, request)
+            .await
+            .ok()?;
+        let body = Limited::new(reply.into_body(), ANSWER_BYTES).collect();
+        serde_json::from_slice(&body.await.ok()?.to_bytes()).ok()
+    }
+
+    /// The load of a service. Engines are asked only for a target of CPU.
+    pub(super) fn load_of(&self, service: ServiceId, spec: &ScaleSpec, meter: &Meter) -> Load {
+        let mut load = meter.loads.get(&service).copied().unwrap_or_default();
+        load.has_gaps = meter.has_gaps && spec.counts_clients();
+        if spec
+            .targets
+            .iter()
+            .any(|(measure, _)| *measure == Measure::Cpu)
+        {
+            self.view(|view| {
+                for task in view.cluster.tasks_of(service).filter(|task| task.is_live()) {
+                    let cores = self.cores_of(view, task);
+                    load.cores += cores.unwrap_or_default();
+                    load.has_gaps |= cores.is_none();
+                }
+            });
+        }
+        load
+    }
+
+    /// The CPU with which a task serves. What it burns while it starts is no load.
+    fn cores_of(&self, view: &View<'_>, task: &Task) -> Option<f64> {
+        match view.sight(task) {
+            Sight::Running => {
+                let used = self.fleet.used_by(view.container_of_task(task)?)?;
+                let nanos = used
+                    .cpu_nanos
+                    .filter(|_| clock::instant() < used.at + STALE)?;
+                Some(nanos as f64 / 1e9)
+            }
+            Sight::Unseen => None,
+            _ => Some(0.0),
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! TODO
+
+pub(crate) mod replaced;
+pub(crate) mod superseded;

@@ -1,0 +1,234 @@
+//! Keeps rescheduled containers on their former nodes, so that their logs and files can be recovered.
+//!
+//! | step | after a crash |
+//! | --- | --- |
+//! | confirm the move | the move can no longer be cancelled |
+//! | the engine stops the container, clears its restart policy and disconnects it from the cluster's networks | repeated |
+//! | the engine renames it to `NAME.superseded` | the name shows that the steps above are done |
+//! | commit: the retention time begins | the next leader waits for the rest of it |
+//! | the engine removes it, but not its volumes | repeated |
+//!
+//! **Invariant**: a container that a user has started or renamed through the cluster is never removed.
+
+use std::time::Duration;
+
+use api_compat::json_view::View as Json;
+use api_compat::route::Operation;
+use bytes::Bytes;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_model::inventory::{Container, superseded};
+use flotilla_model::{ContainerId, Realm, RequestId};
+use flotilla_state::{Command, Refusal};
+use http::StatusCode;
+use serde_json::json;
+
+use crate::manager::jobs::{STOP_PATIENCE, stop};
+use crate::{Error, Manager};
+
+/// Time limit for one request that does not wait for the container's process.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What an engine reports about a replaced container.
+struct Inspected {
+    name: String,
+    /// False if it never ran, is being removed, or was created with `--rm`.
+    can_be_kept: bool,
+    /// The names of the cluster's networks that it is connected to.
+    networks: Vec<String>,
+}
+
+impl Manager {
+    /// Makes the move of a container final before a client changes it. Returns false if the move has been cancelled, so that the
+    /// client's request is about the original.
+    pub async fn confirm_move_of(&self, container: &Container) -> Result<bool, Error> {
+        let Some(request) = container.request else {
+            return Ok(true);
+        };
+        let cluster = self.cluster();
+        match cluster.placement(request) {
+            Some(placement) if placement.original.is_some() => self.confirm_move(request).await,
+            Some(_) => Ok(true),
+            None => {
+                let has_ended = cluster.tombstone(request).is_some();
+                let holder = cluster.placement_named(Realm::DEFAULT, &container.name());
+                Ok(!has_ended || holder.is_none())
+            }
+        }
+    }
+
+    /// Makes the move of a replacement final. Returns false if the replacement has no placement any more.
+    pub(crate) async fn confirm_move(&self, request: RequestId) -> Result<bool, Error> {
+        match self.commit(Command::ConfirmMove { request }).await {
+            Ok(_) => Ok(true),
+            Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Stops and renames a container that was called `name` and has been replaced. One that cannot be kept is removed. `is_graceful`
+    /// gives it its stop timeout. Returns false if another attempt is needed.
+    pub(crate) async fn retire_replaced(
+        &self,
+        host: &Host,
+        id: ContainerId,
+        name: &str,
+        is_graceful: bool,
+    ) -> bool {
+        let seen = match inspect(host, id).await {
+            Ok(seen) => seen,
+            Err(error) => return self.is_gone_after(host, id, &error),
+        };
+        if !seen.can_be_kept {
+            if is_graceful {
+                stop(host, id).await;
+            }
+            return self.remove_for_good(host, id, true).await;
+        }
+        if seen.name != name && superseded::name_before(&seen.name).is_some() {
+            host.change(id).await.finish(None).await;
+            return true;
+        }
+        match disable(host, id, &seen, is_graceful).await {
+            Ok(()) => self.rename_superseded(host, id, name).await,
+            Err(error) => self.is_gone_after(host, id, &error),
+        }
+    }
+
+    /// Removes a kept container that has expired, forgets one that is gone, and takes one out of networks that it has joined
+    /// since. Returns false if another attempt is needed.
+    pub(crate) async fn check_replaced(&self, host: &Host, request: RequestId) -> bool {
+        let node = host.info.id;
+        let Some(id) = self
+            .cluster()
+            .replaced(node, request)
+            .map(|it| it.container)
+        else {
+            return true;
+        };
+        let inspected = inspect(host, id).await;
+        // A user may have taken the container over meanwhile.
+        let cluster = self.term().log.expected();
+        let Some(record) = cluster.replaced(node, request) else {
+            return true;
+        };
+        let has_expired = self.view(|view| view.expires_in(record)) == Some(Duration::ZERO);
+        let is_over = match inspected {
+            Err(error) => self.is_gone_after(host, id, &error),
+            // It was renamed on its engine.
+            Ok(seen) if has_expired && superseded::name_before(&seen.name).is_none() => true,
+            Ok(_) if has_expired => self.remove_for_good(host, id, false).await,
+            Ok(seen) => {
+                let change = host.change(id).await;
+                let disconnected = disconnect(host, id, &seen.networks).await;
+                change.finish(None).await;
+                return disconnected.is_ok();
+            }
+        };
+        is_over
+            && self
+                .commit(Command::ForgetReplaced { node, request })
+                .await
+                .is_ok()
+    }
+
+    /// Exempts a kept container from removal. Call it before a client starts or renames the container.
+    pub(crate) async fn take_over_replaced(&self, container: &Container) -> Result<(), Error> {
+        let Some(record) = self.view(|view| view.kept(container).copied()) else {
+            return Ok(());
+        };
+        let (node, request) = (record.node, record.request);
+        self.commit(Command::ForgetReplaced { node, request })
+            .await?;
+        self.commit(Command::ForgetTombstone { request }).await?;
+        Ok(())
+    }
+
+    /// Removes the kept containers that mount a volume, which a user removes. Returns false if one is left.
+    pub(crate) async fn remove_kept_users(&self, host: &Host, volume: &str) -> bool {
+        let mut are_gone = true;
+        for user in self.view(|view| view.kept_users(host.info.id, volume)) {
+            are_gone &= self.remove_for_good(host, user.id, true).await;
+        }
+        are_gone
+    }
+
+    /// Returns true if an engine's error means that the container is gone. Logs any other.
+    fn is_gone_after(&self, host: &Host, id: ContainerId, error: &flotilla_engine::Error) -> bool {
+        if error.is_not_found() {
+            self.fleet.inventory.remove(&id);
+        } else {
+            tracing::warn!(container = %id, node = %host.info.name, %error, "request for a replaced container failed");
+        }
+        error.is_not_found()
+    }
+}
+
+async fn inspect(host: &Host, id: ContainerId) -> Result<Inspected, flotilla_engine::Error> {
+    let call = EngineCall::get(format!("/containers/{id}/json"));
+    let body = host.within(TIMEOUT, host.ask(call)).await?.body;
+    let root = Json::parse(&body).map_err(|error| flotilla_engine::Error::InvalidResponse {
+        node: host.info.name.clone(),
+        why: error.to_string(),
+    })?;
+    let status = root.at(&["State", "Status"]).and_then(|it| it.str());
+    let auto_remove = root
+        .at(&["HostConfig", "AutoRemove"])
+        .and_then(|it| it.bool());
+    let networks = root.at(&["NetworkSettings", "Networks"]);
+    let networks = networks
+        .iter()
+        .flat_map(Json::members)
+        .filter_map(|member| {
+            let engine_id = member.value.text_of("NetworkID");
+            host.info.networks.joined(&member.key, &engine_id)?;
+            Some(member.key.to_string())
+        });
+    Ok(Inspected {
+        name: root.text_of("Name").trim_start_matches('/').to_owned(),
+        can_be_kept: auto_remove != Some(true)
+            && !matches!(status.as_deref(), Some("created" | "removing" | "dead")),
+        networks: networks.collect(),
+    })
+}
+
+/// Stops a container so that it does not start with its engine, and holds no network of the cluster.
+async fn disable(
+    host: &Host,
+    id: ContainerId,
+    seen: &Inspected,
+    is_graceful: bool,
+) -> Result<(), flotilla_engine::Error> {
+    let (query, timeout) = match is_graceful {
+        true => ("", STOP_PATIENCE),
+        false => ("?t=0", TIMEOUT),
+    };
+    let call = EngineCall::post(format!("/containers/{id}/stop{query}"), None);
+    match host.within(timeout, host.ask(call)).await {
+        Ok(_) => {}
+        Err(flotilla_engine::Error::Refused { status, .. })
+            if status == StatusCode::NOT_MODIFIED => {}
+        Err(error) => return Err(error),
+    }
+    let policy = Bytes::from_static(br#"{"RestartPolicy":{"Name":"no"}}"#);
+    let call = EngineCall::post(format!("/containers/{id}/update"), Some(policy));
+    host.within(TIMEOUT, host.ask(call)).await?;
+    disconnect(host, id, &seen.networks).await
+}
+
+async fn disconnect(
+    host: &Host,
+    id: ContainerId,
+    networks: &[String],
+) -> Result<(), flotilla_engine::Error> {
+    for network in networks {
+        let body = json!({ "Container": id, "Force": true }).to_string();
+        let target = Operation::NetworkDisconnect.target(&[network.as_str()]);
+        let call = EngineCall::post(target, Some(body.into()));
+        match host.within(TIMEOUT, host.ask(call)).await {
+            // The network is gone, which says nothing about the container.
+            Err(error) if !error.is_not_found() => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,125 @@
+//! Renames and stops superseded containers. The cluster replaced or removed them while their node was down, and the
+//! node brought them back. Nobody must take them for the current ones.
+//!
+//! A container is *superseded* if another container has its name, or a volume that it mounts is on another node, by
+//! the time its node joins again. The engine renames it to `NAME.superseded`, so every later manager recognises it.
+//! The container is stopped and shows none of the cluster's labels. If a user renames it, it belongs to the cluster
+//! again.
+//!
+//! | step | after a crash |
+//! | --- | --- |
+//! | list the node, and show superseded containers as such | the node was not ready yet, so it is checked again |
+//! | commit the tombstone | the container stays superseded, whatever happens to its replacement |
+//! | the engine renames the container | the same |
+//! | forget the tombstone, since the name is enough | the same |
+//! | the engine stops the container | it is stopped when the node is listed again |
+//!
+//! **Invariant**: nothing here removes or starts a container.
+
+use std::time::Duration;
+
+use api_compat::ApiVersion;
+use api_compat::json_view::View;
+use flotilla_engine::{EngineCall, EngineReply, Host};
+use flotilla_model::ContainerId;
+use flotilla_model::inventory::superseded;
+use http::StatusCode;
+
+use crate::Manager;
+use crate::manager::jobs::rename;
+
+/// Time limit for one stop. For a container that takes longer, the stop is repeated.
+const STOP_PATIENCE: Duration = Duration::from_secs(60);
+/// Limit for the number of names to try.
+const NAMES: usize = 100;
+
+impl Manager {
+    /// Gives a superseded container the first free name that says so. Returns false if another attempt is needed.
+    pub(crate) async fn name_superseded(&self, host: &Host, id: ContainerId) -> bool {
+        // The container may have been renamed since it was listed.
+        let container = self.fleet.inventory.get(&id);
+        let superseded = container.as_ref().and_then(|one| one.superseded.as_ref());
+        let Some(superseded) = superseded.filter(|superseded| !superseded.is_renamed) else {
+            return true;
+        };
+        self.rename_superseded(host, id, &superseded.name).await
+    }
+
+    /// Renames a container that was called `name` to the first superseded name that no other container of the cluster has.
+    /// Returns false if another attempt is needed.
+    pub(crate) async fn rename_superseded(&self, host: &Host, id: ContainerId, name: &str) -> bool {
+        let is_free = |new_name: &String| {
+            let holders = self.fleet.inventory.named(new_name);
+            holders.iter().all(|holder| holder.id == id)
+        };
+        let names = (1..u32::MAX).map(|attempt| superseded::name(name, attempt));
+        for new_name in names.filter(is_free).take(NAMES) {
+            match rename(host, id, &new_name).await {
+                Ok(()) => {
+                    tracing::warn!(
+                        container = name, node = %host.info.name, new_name,
+                        "a superseded container is stopped and kept under another name"
+                    );
+                    return true;
+                }
+                // The container is gone.
+                Err(error) if error.is_not_found() => return true,
+                Err(flotilla_engine::Error::Refused { status, .. })
+                    if status == StatusCode::CONFLICT => {}
+                Err(error) => {
+                    tracing::warn!(container = %id, node = %host.info.name, %error, "a superseded container was not renamed");
+                    return false;
+                }
+            }
+        }
+        false
+    }
+
+    /// Stops a superseded container. An engine removes a container with `--rm` and its data when it stops, so such a
+    /// container is paused. Returns false if another attempt is needed.
+    pub(crate) async fn stop_superseded(&self, host: &Host, id: ContainerId) -> bool {
+        let stop = async {
+            let inspect = EngineCall::get(format!("/containers/{id}/json"));
+            let known = host.ask(inspect).await?.body;
+            let config = View::parse(&known).ok();
+            let is_removed =
+                config.and_then(|known| known.at(&["HostConfig", "AutoRemove"])?.bool());
+            let (verb, last) = match is_removed {
+                Some(true) => ("pause", "pause"),
+                _ => ("stop", "die"),
+            };
+            let change = host.change(id).await;
+            let call = EngineCall::post(format!("/containers/{id}/{verb}"), None);
+            let stopped = host.call(call.at(ApiVersion::MAX)).await;
+            let is_stopped = |reply: &EngineReply| reply.status.is_success();
+            let has_event = stopped.as_ref().is_ok_and(is_stopped);
+            change.finish(has_event.then_some(last)).await;
+            stopped
+        };
+        match host.within(STOP_PATIENCE, stop).await {
+            // The container may have exited or disappeared by itself.
+            Ok(reply) if !reply.status.is_client_error() && !reply.status.is_server_error() => true,
+            Ok(reply) if reply.status == StatusCode::NOT_FOUND => true,
+            Ok(reply) => {
+                tracing::warn!(container = %id, node = %host.info.name, message = reply.message(), "a superseded container was not stopped");
+                false
+            }
+            Err(error) => {
+                tracing::warn!(container = %id, %error, "a superseded container was not stopped");
+                false
+            }
+        }
+    }
+
+    /// Records whether a client has started a superseded container to look at its data.
+    pub(crate) fn note_use(&self, id: ContainerId) {
+        let now = self.fleet.inventory.get(&id);
+        let runs = now.is_some_and(|now| now.superseded.is_some() && now.state.is_up());
+        let term = self.term();
+        let mut in_use = term.in_use.lock();
+        match runs {
+            true => in_use.insert(id),
+            false => in_use.remove(&id),
+        };
+    }
+}

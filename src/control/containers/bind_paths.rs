@@ -1,0 +1,89 @@
+//! Checks that a node has the paths that a container binds.
+//!
+//! If a bound path does not exist, an engine creates an empty directory. On a single machine, the user notices that
+//! at once. In a cluster, the path most likely exists only on the client's machine, and the container would run with
+//! an empty directory. Docker's API has no operation to look for a path. But for a create, an engine first checks the
+//! mounts, which must exist if they are given as `Mounts`, and only then looks for the image. So the manager sends a
+//! create with these mounts and an image that cannot exist. The error shows which of the two is missing.
+//!
+//! **Invariant**: this request never creates a container, since no engine has an image whose id is all zeros.
+
+use std::borrow::Cow;
+
+use api_compat::ApiVersion;
+use bytes::Bytes;
+use flotilla_engine::{EngineCall, EngineReply};
+use flotilla_model::NodeName;
+use http::StatusCode;
+
+use crate::Error;
+
+/// An engine's message for a missing path.
+const MISSING: &str = "bind source path does not exist";
+
+/// The question whether a node has these paths.
+pub(crate) fn question(paths: &[Cow<'_, str>]) -> EngineCall {
+    let body = Bytes::from(body(paths));
+    EngineCall::post("/containers/create", Some(body)).at(ApiVersion::MAX)
+}
+
+/// Fails if the engine's answer says that its node lacks one of the paths. The engine repeats any other error when the
+/// container itself is created.
+pub(crate) fn check_answer(answer: &EngineReply, node: &NodeName) -> Result<(), Error> {
+    let message = answer.message();
+    if answer.status == StatusCode::BAD_REQUEST && message.contains(MISSING) {
+        let node = node.clone();
+        return Err(Error::NoSuchPath { message, node });
+    }
+    Ok(())
+}
+
+/// The body of the create that cannot succeed.
+fn body(paths: &[Cow<'_, str>]) -> Vec<u8> {
+    let mounts: Vec<_> = paths
+        .iter()
+        .enumerate()
+        .map(|(number, path)| {
+            serde_json::json!({"Type": "bind", "Source": path, "Target": format!("/{number}"), "ReadOnly": true})
+        })
+        .collect();
+    let body = serde_json::json!({
+        "Image": format!("sha256:{}", "0".repeat(64)),
+        "Cmd": ["true"],
+        "HostConfig": {"Mounts": mounts},
+    });
+    body.to_string().into_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api_compat::create::Body;
+
+    #[test]
+    fn every_path_is_asked_for_once_and_strictly() {
+        let asked = body(&["/a \"b\"".into(), "/c".into()]);
+        let body = Body::parse(&asked).expect("a body");
+        let read = body.read().expect("reads");
+        assert_eq!(read.host_paths, ["/a \"b\"", "/c"]);
+        assert_eq!(read.image, format!("sha256:{}", "0".repeat(64)));
+        assert!(!String::from_utf8_lossy(&asked).contains("CreateMountpoint"));
+    }
+
+    #[test]
+    fn only_a_missing_path_counts() {
+        let check = |status: StatusCode, message: &str, expected: bool| {
+            let refusal = api_compat::error::ApiError {
+                status,
+                message: message.to_owned(),
+            };
+            let answer = EngineReply::refusal(&refusal);
+            let node = "host1".parse().expect("a name");
+            assert_eq!(check_answer(&answer, &node).is_err(), expected, "{message}");
+        };
+        let missing = "invalid mount config for type \"bind\": bind source path does not exist: /x";
+        check(StatusCode::BAD_REQUEST, missing, true);
+        check(StatusCode::NOT_FOUND, "No such image: sha256:0", false);
+        check(StatusCode::BAD_REQUEST, "invalid reference format", false);
+    }
+}

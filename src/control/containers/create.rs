@@ -1,0 +1,513 @@
+//! Creates a container: chooses a node, commits the reservation, creates the container on the engine, and binds it.
+//!
+//! | step | after a crash |
+//! | --- | --- |
+//! | choose the node | nothing has happened |
+//! | commit the reservation | no container exists: the reservation is given up when the node is listed again |
+//! | ask the node for the paths that the container binds (`paths`) | the same |
+//! | bring the image to the node, if it lacks it (`images`) | the same; the image stays |
+//! | create the networks that the container joins | the same; see `networks` |
+//! | create the volumes that the container mounts | see `volumes` |
+//! | the engine creates the container, with the cluster's labels | the manager finds it by its labels and adopts it |
+//! | reply to the client, and commit the binding in the background (first, with several managers or a new volume) | the same |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::container_dns::ContainerDns;
+use flotilla_engine::{EngineReply, Host};
+use flotilla_model::inventory::Details;
+use flotilla_model::{BlobId, Caller, ContainerId, NodeId, NodeName, PortClaim, Realm, RequestId};
+use flotilla_planner::scheduler::{Choice, CreateOrder, PendingContainer, Scheduler, Unplaceable};
+use flotilla_planner::view::Image;
+use flotilla_runtime::clock;
+use flotilla_state::{Cause, Cluster, Command, Refusal};
+use http::StatusCode;
+use parking_lot::Mutex;
+use raft_store::ProposeError;
+
+use crate::containers::engine_create::{
+    self, Prepared, created, is_name_taken, is_worth_another_node, why_not,
+};
+use crate::containers::resumed_create::{UNTIL_KNOWN, id_of_attempt};
+use crate::containers::{bind_paths, name_generator};
+use crate::leader::log::Proposal;
+use crate::leader::term::Term;
+use crate::{Error, Manager};
+
+/// Time limit for one create. Engines answer within seconds, unless a disk is very slow.
+pub(crate) const CREATE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The longest time that a create waits until the usage of new nodes is known.
+const COUNTING_PATIENCE: Duration = Duration::from_secs(10);
+/// Time limit for an engine to check the paths that a container binds.
+const PATHS_PATIENCE: Duration = Duration::from_secs(30);
+/// The pause before a repeated create asks for a name again that its engine has given away.
+const NAME_PATIENCE: Duration = Duration::from_millis(250);
+/// The interval at which a starting manager checks for its first ready node.
+const LOOK_AGAIN: Duration = Duration::from_millis(20);
+
+/// The result of a create.
+#[derive(Debug)]
+pub struct Created {
+    /// The node.
+    pub node: NodeName,
+    /// The host ports that the container holds on the node.
+    pub ports: Vec<PortClaim>,
+    /// The engine's reply.
+    pub reply: EngineReply,
+    /// A warning for the client.
+    pub warning: Option<String>,
+}
+
+/// A committed reservation.
+struct Reserved {
+    choice: Choice,
+    /// Keeps the container known to the scheduler until the inventory lists it.
+    _pending: Pending,
+    warning: Option<String>,
+}
+
+/// Makes a container known to the scheduler until it is dropped.
+struct Pending {
+    scheduler: Arc<Mutex<Scheduler>>,
+    request: RequestId,
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        self.scheduler.lock().pending.remove(self.request);
+    }
+}
+
+impl Manager {
+    /// Creates a container on the best node. When this returns, the manager's inventory shows the container.
+    pub async fn create(self: &Arc<Self>, order: CreateOrder<'_>) -> Result<Created, Error> {
+        self.until_a_node_is_counted().await;
+        if order.is_repeated {
+            self.until_log_is_applied().await?;
+        }
+        // A create that waits for its name must not go on in a later term: another leader may have refused it meanwhile.
+        let term = self.term();
+        let mut attempt = match self.continued(&order).await {
+            Ok(created) => return Ok(created),
+            Err(next) => next,
+        };
+        self.expect_decided(&order, attempt)?;
+        let mut not_on = BTreeSet::new();
+        let mut earlier = None;
+        let mut was_discarded = false;
+        let deadline = clock::deadline(UNTIL_KNOWN);
+        loop {
+            let name = match &order.name {
+                Some(name) => match self.expect_free_name(name, None).await {
+                    Ok(()) => name.clone(),
+                    Err(Error::NameInUse { holder, .. })
+                        if self.is_held_by_late_create(&order, holder, deadline).await =>
+                    {
+                        continue;
+                    }
+                    Err(error) => return self.unless_own(&order, error),
+                },
+                None => self.free_name(),
+            };
+            let request = id_of_attempt(order.request, attempt);
+            term.expect_to_last()?;
+            let _busy = term.busy_with(request);
+            let reserved = self.reserve(&term, &order, &name, request, &not_on);
+            let reserved = match reserved.await {
+                Ok(reserved) => reserved,
+                // The name was generated, so another one will do.
+                Err(Error::NameInUse { .. }) if order.name.is_none() => continue,
+                Err(Error::NameInUse { holder, .. })
+                    if self.is_held_by_late_create(&order, holder, deadline).await =>
+                {
+                    continue;
+                }
+                Err(error) => return self.unless_own(&order, error),
+            };
+            // Only a reservation leaves a trace, by which a later leader counts the attempts.
+            attempt = attempt.wrapping_add(1);
+            let choice = &reserved.choice;
+            let Some(host) = self.fleet.host(&choice.node) else {
+                self.release(request, &order.caller).await?;
+                let gone = "the chosen node has just left the cluster: try again";
+                return Err(Error::Conflict(gone.to_owned()));
+            };
+            let image = self.image(&order.wanted.image);
+            let made = async {
+                self.until_name_released(&host, &name, None).await?;
+                self.prepare_and_make(&order, &name, request, choice, &host)
+                    .await
+            };
+            let made = made.await;
+            let made = made.map_err(|error| error.after(earlier.take()));
+            let container = made.as_ref().ok().and_then(created);
+            let is_outdated = match container.zip(image).filter(|_| !was_discarded) {
+                Some((container, image)) => self.has_outdated_image(&host, container, &image).await,
+                None => false,
+            };
+            // A new term may have found the reservation without a container, and given it up.
+            term.expect_to_last()?;
+            match container {
+                Some(container) if is_outdated => {
+                    self.discard(&host, request, container, &order.caller)
+                        .await?;
+                    was_discarded = true;
+                    continue;
+                }
+                Some(container) if self.must_bind_first(request, container) => {
+                    self.commit_binding(&term, request, container, &order.caller)
+                        .await?;
+                }
+                Some(container) => self.bind(&term, request, container, &order.caller).await,
+                None => self.release(request, &order.caller).await?,
+            }
+            if order.is_repeated && is_name_taken(&made) && clock::instant() < deadline {
+                // The engine may still be at the create of an earlier leader. The inventory soon shows who has the name.
+                tokio::time::sleep(NAME_PATIENCE).await;
+                continue;
+            }
+            not_on.insert(choice.node);
+            if is_worth_another_node(&made, not_on.len()) && self.place(&order, &not_on).is_ok() {
+                let reason = why_not(&made);
+                tracing::warn!(node = %host.info.name, name, reason, "a container could not be created, trying another node");
+                earlier = made.err();
+                continue;
+            }
+            return made.map(|reply| Created {
+                node: host.info.name.clone(),
+                ports: choice.ports.clone(),
+                reply,
+                warning: reserved.warning.clone(),
+            });
+        }
+    }
+
+    /// Checks that a node fits, without remembering the decision.
+    fn place(&self, order: &CreateOrder<'_>, not_on: &BTreeSet<NodeId>) -> Result<Choice, Error> {
+        let image = self.image(&order.wanted.image);
+        let choice = self.with_random(|random| {
+            self.schedule(|scheduler, view| {
+                scheduler.place(view, order, image.as_deref(), not_on, None, random)
+            })
+        });
+        Ok(choice?)
+    }
+
+    /// Chooses a node and commits the reservation.
+    async fn reserve(
+        &self,
+        term: &Term,
+        order: &CreateOrder<'_>,
+        name: &str,
+        request: RequestId,
+        not_on: &BTreeSet<NodeId>,
+    ) -> Result<Reserved, Error> {
+        let mut was_refused = false;
+        loop {
+            let image = self.image(&order.wanted.image);
+            let reserved = term.log.decide(|cluster| {
+                // A manager that leads again may still be handling an earlier copy of the request. This error has the request
+                // repeated, and then it finds that copy's container.
+                if cluster.placement(request).is_some() {
+                    return Err(Error::Commit(ProposeError::NotLeader { hint: None }));
+                }
+                let image = image.as_deref();
+                Ok(self.reservation(term, cluster, order, image, (request, name), not_on)?)
+            });
+            match reserved.await {
+                Ok((_, reserved)) => return Ok(reserved),
+                Err(Error::Refused(Refusal::NameTaken { .. })) => {
+                    self.expect_free_name(name, None).await?;
+                }
+                // The exit of another container may be observed and not committed yet. It could make room.
+                Err(Error::Unplaceable(why)) if !was_refused => {
+                    was_refused = true;
+                    if !self.flush_observations().await? {
+                        return Err(self.refuse(name, why));
+                    }
+                }
+                Err(Error::Unplaceable(why)) => return Err(self.refuse(name, why)),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// The reservation to commit, and the choice behind it.
+    fn reservation(
+        &self,
+        term: &Term,
+        cluster: &Arc<Cluster>,
+        order: &CreateOrder<'_>,
+        image: Option<&Image>,
+        named: (RequestId, &str),
+        not_on: &BTreeSet<NodeId>,
+    ) -> Result<(Proposal, Reserved), Unplaceable> {
+        let (request, name) = named;
+        let recipe = self.sealed_recipe(order, image, request);
+        self.schedule_on(term, cluster, |scheduler, view| {
+            let (choice, warning) = self.with_random(|random| {
+                scheduler.place_with_headroom(view, order, image, not_on, named, random)
+            })?;
+            let blob = recipe.as_ref().map(|blob| BlobId::from_bytes(blob.id.0));
+            let mut reservation = choice.reservation(view, order, named, blob);
+            self.volume_turns.discount_listed(&mut reservation);
+            let pending = PendingContainer::new(order.wanted, name, choice.node);
+            scheduler.pending.add(request, pending);
+            let proposal = Proposal {
+                request,
+                caller: order.caller.clone(),
+                command: Command::Reserve(reservation),
+                blobs: recipe.into_iter().collect(),
+            };
+            let reserved = Reserved {
+                choice,
+                _pending: Pending {
+                    scheduler: Arc::clone(&term.scheduler),
+                    request,
+                },
+                warning,
+            };
+            Ok((proposal, reserved))
+        })
+    }
+
+    /// Prepares the node for the container, then creates it there.
+    pub(crate) async fn prepare_and_make(
+        self: &Arc<Self>,
+        order: &CreateOrder<'_>,
+        name: &str,
+        request: RequestId,
+        choice: &Choice,
+        host: &Arc<Host>,
+    ) -> Result<EngineReply, Error> {
+        let paths = &order.wanted.host_paths;
+        if order.paths_must_exist && !paths.is_empty() {
+            let answer = host.within(PATHS_PATIENCE, host.call(bind_paths::question(paths)));
+            bind_paths::check_answer(&answer.await?, &host.info.name)?;
+        }
+        if choice.foreign.is_some() {
+            self.check_platform(&order.wanted.image, order.query.text("platform"), host)
+                .await?;
+        }
+        let mut known = BTreeMap::new();
+        let mut making = Vec::new();
+        let mounted = order.wanted.mounted_images.iter();
+        for image in std::iter::once(&order.wanted.image).chain(mounted) {
+            making.push(self.tag_turns.making(host.info.id, image));
+            if self.view(|view| view.keeps_its_image(order.wanted, image, host.info.id)) {
+                continue;
+            }
+            if let Some(there) = self.ensure_image(image, host, &order.caller).await? {
+                known.insert(&**image, there);
+            }
+        }
+        let reply = self
+            .make(order, name, &known, request, choice, host)
+            .await?;
+        match &choice.foreign {
+            // The engine reports an image of another platform. A pull would not help the client.
+            Some(refusal)
+                if reply.status == StatusCode::NOT_FOUND && refusal.is_for_lack_of_room() =>
+            {
+                Err(Unplaceable::NoNode(refusal.clone()).into())
+            }
+            _ => Ok(reply),
+        }
+    }
+
+    /// Creates the container on the engine. After a success, the inventory shows it before this returns. `images`
+    /// maps references to the ids that the engine knows, where the engine does not know the client's own reference.
+    async fn make(
+        self: &Arc<Self>,
+        order: &CreateOrder<'_>,
+        name: &str,
+        images: &BTreeMap<&str, String>,
+        request: RequestId,
+        choice: &Choice,
+        host: &Arc<Host>,
+    ) -> Result<EngineReply, Error> {
+        let networks = self.joined_on(host, &choice.joins).await?;
+        let dns_options = self.default_dns_options(host, choice.joins.ids()).await?;
+        let prepared = Prepared {
+            name,
+            request,
+            choice,
+            images,
+            networks: &networks,
+            dns_options: &dns_options,
+        };
+        let call = self.view(|view| engine_create::call(view, order, &prepared))?;
+        let dns = call.body.as_deref().and_then(ContainerDns::of_create);
+        let (_turn, refused) = self.make_volumes(order.wanted, host).await?;
+        if let Some(refused) = refused {
+            return Ok(refused);
+        }
+        let creation = host.creation(request).await;
+        let reply = tokio::time::timeout(CREATE_TIMEOUT, host.call(call)).await;
+        // The engine may still create the container, so this is not an error that leads to another node.
+        let late = |_| Err(self.invalid_response(host, "it did not answer the create in time"));
+        let reply = reply.unwrap_or_else(late)?;
+        if reply.status != StatusCode::CREATED {
+            return Ok(reply);
+        }
+        let container = created(&reply).ok_or_else(|| {
+            self.invalid_response(host, "its answer to the create names no container")
+        })?;
+        creation
+            .finish(
+                container,
+                Details {
+                    claim: self.view(|view| view.claim(order.wanted)),
+                    generic: order.wanted.generic.clone(),
+                    exposed: choice.exposed(),
+                    needs: order.wanted.needed().collect(),
+                    dns: dns.map(Arc::new),
+                    stop_timeout: None,
+                    auto_remove: order.wanted.auto_remove,
+                    outdated: false,
+                },
+                order.wanted.linked().collect(),
+            )
+            .await;
+        Ok(reply)
+    }
+
+    /// Commits the binding without making the client wait. If that fails, reconciliation does it.
+    pub(crate) async fn bind(
+        &self,
+        term: &Term,
+        request: RequestId,
+        container: ContainerId,
+        caller: &Caller,
+    ) {
+        let bind = Command::Bind { request, container };
+        let bind = Proposal::new(request, caller.clone(), bind);
+        if let Ok(place) = term.log.place().await {
+            drop(term.log.submit(place, bind));
+        }
+    }
+
+    /// Returns true if a create must not be acknowledged before its binding is committed:
+    ///
+    /// - Another manager may become the leader without having listed the container. It would give the reservation up.
+    /// - The container is the first to mount a volume. If it were removed without a binding, the volume would count as a stray.
+    /// - Its node fell silent before the container was listed. Nothing else would resolve its ID.
+    fn must_bind_first(&self, request: RequestId, container: ContainerId) -> bool {
+        !self.is_alone()
+            || self.cluster().has_unconfirmed_volumes(request)
+            || self.fleet.inventory.get(&container).is_none()
+    }
+
+    /// Commits the binding, and waits for the outcome.
+    async fn commit_binding(
+        &self,
+        term: &Term,
+        request: RequestId,
+        container: ContainerId,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let bind = Command::Bind { request, container };
+        let bind = Proposal::new(request, caller.clone(), bind);
+        // The container exists, and reconciliation will bind it. So the error must not say that nothing was done.
+        let error = match term.log.commit(bind).await {
+            Err(Error::Commit(ProposeError::NoRoom { .. })) => {
+                ProposeError::NoRoom { logged: true }
+            }
+            Err(Error::Commit(ProposeError::Expired)) => ProposeError::Unknown,
+            Err(Error::Commit(error)) => error,
+            // The next leader has released the reservation and will remove the container, so the request must be repeated.
+            Err(Error::Refused(_)) if self.is_released(request) => {
+                ProposeError::NotLeader { hint: None }
+            }
+            _ => return Ok(()),
+        };
+        Err(Error::Commit(error))
+    }
+
+    fn is_released(&self, request: RequestId) -> bool {
+        let cluster = self.cluster();
+        let tombstone = cluster.tombstone(request);
+        tombstone.is_some_and(|tombstone| tombstone.cause == Cause::Released)
+    }
+
+    /// Gives up a reservation. Fails if that is not committed: the name and resources stay taken until reconciliation releases
+    /// them, so the create must neither try another node nor report a refusal.
+    async fn release(&self, request: RequestId, caller: &Caller) -> Result<(), Error> {
+        let release = Command::Release { request };
+        match self.commit_for(request, caller.clone(), release).await {
+            Err(error @ Error::Commit(_)) => {
+                tracing::warn!(%error, "a reservation could not be given up yet");
+                Err(error)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Gives up a reservation whose container has the wrong image, and removes that container.
+    async fn discard(
+        &self,
+        host: &Host,
+        request: RequestId,
+        container: ContainerId,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        tracing::warn!(node = %host.info.name, %container, "a container has an outdated image; recreating it");
+        self.release(request, caller).await?;
+        if self.remove_for_good(host, container, false).await {
+            return Ok(());
+        }
+        let why = "it created the container from an outdated image: try again";
+        Err(self.invalid_response(host, why).into())
+    }
+
+    fn invalid_response(&self, host: &Host, why: &str) -> flotilla_engine::Error {
+        flotilla_engine::Error::InvalidResponse {
+            node: host.info.name.clone(),
+            why: why.to_owned(),
+        }
+    }
+
+    /// Generates a name that no container has.
+    fn free_name(&self) -> String {
+        let cluster = self.cluster();
+        let mut attempt = 0;
+        loop {
+            let name = name_generator::name(clock::random_bytes(), attempt);
+            let taken = cluster.placement_named(Realm::DEFAULT, &name).is_some()
+                || !self.fleet.inventory.named(&name).is_empty();
+            if !taken {
+                return name;
+            }
+            attempt += 1;
+        }
+    }
+
+    /// Waits until at least one node is ready, if the manager has just started and some nodes are up. Until then it
+    /// knows no free resources anywhere.
+    async fn until_a_node_is_counted(&self) {
+        let counted = async {
+            while self.is_just_starting() {
+                tokio::time::sleep(LOOK_AGAIN).await;
+            }
+        };
+        let _ = tokio::time::timeout(COUNTING_PATIENCE, counted).await;
+    }
+
+    fn is_just_starting(&self) -> bool {
+        let hosts = self.fleet.hosts();
+        let mut up = hosts.values().filter(|host| host.is_up()).peekable();
+        clock::instant().duration_since(self.began) < COUNTING_PATIENCE
+            && up.peek().is_some()
+            && !up.any(|host| self.takes_work(host))
+    }
+
+    /// Returns true if the node accepts containers: its containers are listed, their usage is known, and its deferred
+    /// jobs have been tried.
+    pub fn takes_work(&self, host: &Host) -> bool {
+        let cluster = self.cluster();
+        let node = cluster.node(host.info.id);
+        host.usage_known() && node.is_some_and(|node| node.is_ready())
+    }
+}

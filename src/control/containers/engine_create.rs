@@ -1,0 +1,280 @@
+//! A create as one engine gets it, and the meaning of the engine's answer.
+//!
+//! **Invariant**: the client's body is edited in place. No field that nobody here knows is lost.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use api_compat::container_dns::NodeOptions;
+use api_compat::create::{Body, Joined};
+use api_compat::json_view::View as Json;
+use api_compat::network_overlay::{keep_hardware_addresses, static_addresses};
+use api_compat::requested::Requested;
+use api_compat::{ApiVersion, asked_names, ingress, internal_objects, labels};
+use bytes::Bytes;
+use flotilla_engine::{EngineCall, EngineReply};
+use flotilla_model::{ContainerId, Division, RequestId};
+use flotilla_planner::overlay::protocol::Subnet;
+use flotilla_planner::overlay::switches_before;
+use flotilla_planner::scheduler::{Choice, CreateOrder, ports_at_managers};
+use flotilla_planner::view::{View, is_internal, precedence};
+use http::StatusCode;
+
+use crate::Error;
+
+/// The number of nodes that are tried if engines fail.
+const ATTEMPTS: usize = 3;
+
+/// The container's place, and what its node has for it.
+#[derive(Debug)]
+pub(crate) struct Prepared<'a> {
+    /// The container's name.
+    pub(crate) name: &'a str,
+    /// The request id that the container carries as a label.
+    pub(crate) request: RequestId,
+    /// The node and the ports.
+    pub(crate) choice: &'a Choice,
+    /// The ids that the engine knows for the client's images, where it does not know the client's own reference.
+    pub(crate) images: &'a BTreeMap<&'a str, String>,
+    /// The node's networks by the client's references.
+    pub(crate) networks: &'a BTreeMap<String, Joined>,
+    /// The resolver options that the node gives a container without any.
+    pub(crate) dns_options: &'a [String],
+}
+
+/// The request to the engine.
+pub(crate) fn call(
+    view: &View<'_>,
+    order: &CreateOrder<'_>,
+    prepared: &Prepared<'_>,
+) -> Result<EngineCall, Error> {
+    let with_needs = with_needs(view, order.body, prepared)?;
+    let mut body = parsed(with_needs.as_deref().unwrap_or(order.body))?;
+    let (request, cluster) = (
+        prepared.request.to_string(),
+        view.settings.cluster.to_string(),
+    );
+    let restart = order.wanted.exclusive.map(|policy| policy.to_string());
+    let mut ours = vec![(labels::ID, &*request), (labels::CLUSTER, &*cluster)];
+    if let Some(restart) = &restart {
+        ours.push((labels::RESTART, restart));
+        body.never_restart();
+    }
+    let at_managers = ports_at_managers(order.wanted, &prepared.choice.numbers);
+    let at_managers = ingress::write(&at_managers);
+    if !at_managers.is_empty() {
+        ours.push((labels::INGRESS, &at_managers));
+    }
+    for label in inherited_labels(view, order, prepared, &mut body) {
+        if ours.iter().all(|(own, _)| *own != label) {
+            ours.push((label, ""));
+        }
+    }
+    body.add_labels(&ours);
+    if let Some(image) = prepared.images.get(&*order.wanted.image) {
+        body.set_image(image);
+    }
+    body.set_mounted_images(|named| prepared.images.get(named).cloned());
+    set_ports(&mut body, prepared.choice);
+    body.set_networks(|reference| {
+        let ours = prepared.networks.get(reference).cloned();
+        ours.or_else(|| view.unmanaged_network_on(prepared.choice.node, reference))
+    });
+    let body = with_cluster_names(view, body.finish(), prepared, order.version)?;
+    let body = Requested::record_more(order.body, body, Some(&request));
+    let mut query = order.query.clone();
+    query.set("name", prepared.name);
+    let target = format!("/containers/create?{}", query.encode());
+    Ok(EngineCall::post(target, Some(Bytes::from(body))).at(order.version))
+}
+
+/// The reserved labels that the container would inherit, for example from an image that was committed from a task.
+fn inherited_labels(
+    view: &View<'_>,
+    order: &CreateOrder<'_>,
+    prepared: &Prepared<'_>,
+    body: &mut Body<'_>,
+) -> Vec<&'static str> {
+    let reference = &*order.wanted.image;
+    let reference = prepared
+        .images
+        .get(reference)
+        .map_or(reference, String::as_str);
+    let node = view.inventory.node(prepared.choice.node);
+    let image = node.and_then(|node| node.images.find(reference));
+    let image = image.and_then(|image| Json::parse(image.with_cluster_labels()?).ok());
+    image.map_or_else(Vec::new, |image| internal_objects::inherited(image, body))
+}
+
+/// The body with the switches as name servers, if the container joins networks that cross hosts. An engine would know the
+/// aliases of its own containers only.
+fn with_cluster_names(
+    view: &View<'_>,
+    body: Vec<u8>,
+    prepared: &Prepared<'_>,
+    version: ApiVersion,
+) -> Result<Vec<u8>, Error> {
+    let joins = prepared.choice.joins.ids().into_iter();
+    let joins = joins.filter_map(|id| view.cluster.network(id));
+    let mut crossing: Vec<_> = joins.filter(|network| network.crosses_hosts()).collect();
+    if crossing.is_empty() {
+        return Ok(body);
+    }
+    crossing.sort_by_key(|&network| precedence(is_internal(network), network));
+    let names: Vec<_> = crossing.iter().map(|network| &*network.name).collect();
+    let blocks = crossing
+        .iter()
+        .filter_map(|network| Division::block_of(network.overlay.as_ref()?, prepared.choice.node));
+    let mut servers: Vec<_> = blocks.map(Subnet::switch).collect();
+    for (name, address) in static_addresses(&body) {
+        let network = crossing.iter().find(|network| network.name == name);
+        if let Some(why) = network.and_then(|network| view.why_no_address(network, address)) {
+            return Err(Error::Conflict(why));
+        }
+    }
+    let mut edited = parsed(&body)?;
+    keep_hardware_addresses(&mut edited, &names, version);
+    servers.truncate(switches_before(asked_names::own_servers(&mut edited)));
+    let node = view.inventory.node(prepared.choice.node);
+    let options = NodeOptions {
+        defaults: prepared.dns_options,
+        version: node.map_or(ApiVersion::MAX, |node| node.facts.window.max),
+    };
+    asked_names::take_for_node(&mut edited, &names, &servers, &options);
+    Ok(edited.finish())
+}
+
+/// The body with the node's own names for the containers that the new one needs. `None` if the client gave those. The
+/// other changes come after it, because they may move an endpoint with its links.
+fn with_needs(
+    view: &View<'_>,
+    body: &[u8],
+    prepared: &Prepared<'_>,
+) -> Result<Option<Vec<u8>>, Error> {
+    let mut body = parsed(body)?;
+    let is_renamed = Cell::new(false);
+    body.set_needs(|reference| {
+        let known = view.needed_on(prepared.choice.node, reference)?;
+        is_renamed.set(true);
+        Some(known)
+    });
+    Ok(is_renamed.get().then(|| body.finish()))
+}
+
+/// Writes the host ports that the cluster chose.
+fn set_ports(body: &mut Body<'_>, choice: &Choice) {
+    let mut besides = Vec::new();
+    for port in &choice.numbers {
+        match port.index {
+            Some(index) => body.set_host_port(&port.key, index, port.number),
+            None => besides.push((&*port.key, port.number)),
+        }
+    }
+    body.bind_ports(&besides);
+}
+
+fn parsed(body: &[u8]) -> Result<Body<'_>, Error> {
+    Body::parse(body).map_err(|error| Error::Conflict(error.message))
+}
+
+/// Returns true if another node may succeed after this result, the last of `tried` nodes: the engine failed, not the
+/// request.
+pub(crate) fn is_worth_another_node(made: &Result<EngineReply, Error>, tried: usize) -> bool {
+    // An engine without free network addresses refuses at once, so such a node does not count as an attempt.
+    is_of_its_node(made) && (tried < ATTEMPTS || lacks_addresses(made))
+}
+
+/// Returns true if a create failed for a reason that may not apply on another node.
+fn is_of_its_node(made: &Result<EngineReply, Error>) -> bool {
+    match made {
+        Ok(reply) => reply.status.is_server_error(),
+        Err(Error::Engine(error)) => error.is_transient(),
+        Err(Error::NetworkNotMade { status, .. }) => {
+            status.is_server_error() || lacks_addresses(made)
+        }
+        // Another node may have the missing path or image, and may not have the orphaned network or the name's former holder.
+        Err(
+            Error::NotBrought { .. }
+            | Error::NameNotReleased { .. }
+            | Error::NoSuchPath { .. }
+            | Error::NetworkNotGone { .. },
+        ) => true,
+        // A node that fell silent while it created a network with a subnet is not such a reason: the subnet might
+        // silence the next node too.
+        Err(_) => false,
+    }
+}
+
+/// Returns true if the engine has another container with the name, or is creating one.
+pub(crate) fn is_name_taken(made: &Result<EngineReply, Error>) -> bool {
+    made.as_ref().is_ok_and(|reply| {
+        reply.status == StatusCode::CONFLICT
+            && reply.message().contains("is already in use by container")
+    })
+}
+
+/// The reason why a create failed, in words.
+pub(crate) fn why_not(made: &Result<EngineReply, Error>) -> String {
+    match made {
+        Ok(reply) => reply.message(),
+        Err(error) => error.to_string(),
+    }
+}
+
+fn lacks_addresses(made: &Result<EngineReply, Error>) -> bool {
+    matches!(
+        made,
+        Err(Error::NetworkNotMade {
+            lacks_addresses: true,
+            ..
+        })
+    )
+}
+
+/// The id of the container that an engine has created.
+pub(crate) fn created(reply: &EngineReply) -> Option<ContainerId> {
+    #[derive(serde::Deserialize)]
+    struct Created {
+        #[serde(rename = "Id")]
+        id: String,
+    }
+    if reply.status != StatusCode::CREATED {
+        return None;
+    }
+    let created: Created = serde_json::from_slice(&reply.body).ok()?;
+    created.id.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use api_compat::error::ApiError;
+
+    use super::*;
+
+    #[test]
+    fn another_node_is_asked_if_the_engine_failed_and_not_the_request() {
+        let said = |status| {
+            let message = String::new();
+            Ok(EngineReply::refusal(&ApiError { status, message }))
+        };
+        let unmade = |status, lacks_addresses| {
+            Err(Error::NetworkNotMade {
+                network: "n".to_owned(),
+                status,
+                why: String::new(),
+                lacks_addresses,
+            })
+        };
+        let check = |made: Result<EngineReply, Error>, expected: [bool; 2]| {
+            let is_worth = [1, ATTEMPTS].map(|tried| is_worth_another_node(&made, tried));
+            assert_eq!(is_worth, expected, "{made:?}");
+        };
+        check(said(StatusCode::CREATED), [false, false]);
+        check(said(StatusCode::CONFLICT), [false, false]);
+        check(said(StatusCode::INTERNAL_SERVER_ERROR), [true, false]);
+        check(unmade(StatusCode::BAD_REQUEST, false), [false, false]);
+        check(unmade(StatusCode::BAD_REQUEST, true), [true, true]);
+        check(unmade(StatusCode::BAD_GATEWAY, false), [true, false]);
+        check(Err(Error::Conflict(String::new())), [false, false]);
+    }
+}

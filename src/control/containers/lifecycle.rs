@@ -1,0 +1,581 @@
+//! Changes to existing containers: the commands before the engine is asked, and after it has answered.
+
+use std::sync::Arc;
+
+use flotilla_engine::Host;
+use flotilla_model::generic::Amount;
+use flotilla_model::inventory::{Container, RunState, Standing};
+use flotilla_model::{Caller, ContainerId, NetworkId, Placement, RequestId, Resources};
+use flotilla_planner::reconcile::{
+    after_start, after_stop, end_of_rename, is_late_create, is_made_for,
+};
+use flotilla_planner::scheduler::Scheduler;
+use flotilla_planner::view::View;
+use flotilla_runtime::clock;
+use flotilla_state::{Change, Cluster, Command, Refusal};
+use raft_store::ProposeError;
+
+use crate::containers::capacity;
+use crate::leader::in_progress::Mark;
+use crate::leader::log::{COMMIT_TIMEOUT, Proposal};
+use crate::leader::term::Busy;
+use crate::{Error, Manager};
+
+/// Returns true if the container's create was given up, and it joins a single-node network of the cluster. It would run there without
+/// a reservation, so the network could be removed or bound to another node while its node is out of sight.
+fn is_late_network_member(view: &View<'_>, container: &Container, request: RequestId) -> bool {
+    let stone = view.cluster.tombstone(request);
+    let mut networks = container.networks.iter();
+    view.cluster.placement(request).is_none()
+        && stone.is_some_and(|stone| is_late_create(container, stone))
+        && networks.any(|id| {
+            view.cluster
+                .network(*id)
+                .is_some_and(|it| !it.crosses_hosts())
+        })
+}
+
+/// A start that is in progress. Until this is dropped, the container's networks are not removed.
+#[derive(Debug)]
+pub struct Starting {
+    _mark: Option<Mark<RequestId>>,
+}
+
+/// A change of a container that is in progress.
+#[derive(Debug)]
+pub struct Changing {
+    busy: Option<Busy>,
+    container: Arc<Container>,
+}
+
+impl Changing {
+    /// Fails if a new term has begun since, which may have undone what was reserved for the change.
+    pub fn expect_same_term(&self) -> Result<(), Error> {
+        self.busy.as_ref().map_or(Ok(()), Busy::expect_to_last)
+    }
+}
+
+impl Manager {
+    /// Stops reconciliation and rescheduling of a container until [`Self::changed_by_us`]. Fails if its move has been proposed
+    /// already, because the change would be lost with the original. Fails between two terms too: the next one would ignore it.
+    pub fn changing(&self, container: &Arc<Container>) -> Result<Changing, Error> {
+        let term = self.term();
+        term.expect_to_last()?;
+        // Comes first: a move that is decided from now on sees the mark, and the state below shows all others.
+        let busy = container.request.map(|request| term.busy_with(request));
+        self.expect_not_moved(&term.log.expected(), container)?;
+        if container.superseded.is_some() {
+            term.in_use.lock().insert(container.id);
+        }
+        Ok(Changing {
+            busy,
+            container: Arc::clone(container),
+        })
+    }
+
+    /// Fails if the container has been rescheduled in this state.
+    fn expect_not_moved(&self, cluster: &Arc<Cluster>, container: &Container) -> Result<(), Error> {
+        self.view_of(cluster, |view| match view.replacement(container) {
+            Some(new) => Err(has_moved(&new.name)),
+            None => Ok(()),
+        })
+    }
+
+    /// Fails unless the term has lasted until now, as confirmed by a quorum. Call it after the engine's response: a term that began
+    /// earlier may have released what was reserved for the change, while a later one finds the change on the engine.
+    pub async fn confirm_term(&self, changing: &Changing) -> Result<(), Error> {
+        if changing.busy.is_some() {
+            self.confirm_leadership().await?;
+        }
+        changing.expect_same_term()
+    }
+
+    /// Ends a change, once the engine has answered and the inventory shows the result. Returns when the resulting
+    /// commands are committed.
+    pub async fn changed_by_us(self: &Arc<Self>, changing: Changing) {
+        let Changing { busy, container } = changing;
+        if container.superseded.is_some() {
+            self.note_use(container.id);
+        }
+        drop(busy);
+        self.wait_until_reconciled(container.id).await;
+    }
+
+    /// Takes resources again for a container that has exited. Call it before a start. Fails if the cluster has removed
+    /// a network of the container, or bound it to another node.
+    pub async fn claim_for_start(
+        &self,
+        container: &Container,
+        caller: &Caller,
+    ) -> Result<Starting, Error> {
+        let Some(request) = container.request else {
+            self.take_over_replaced(container).await?;
+            return Ok(Starting { _mark: None });
+        };
+        self.expect_volumes_stay(container)?;
+        if let Some(why) = self.view(|view| view.why_not_started(container))
+            && !container.state.is_up()
+        {
+            return Err(Error::Conflict(why));
+        }
+        let term = self.term();
+        // Comes first: a removal that is decided from now on sees the mark, and the state below shows all others.
+        let starting = Starting {
+            _mark: Some(term.starting.mark(request)),
+        };
+        self.check_former_gone(request)?;
+        self.note_back(container.host.id).await?;
+        self.settle_removals(container, request, caller).await?;
+        self.refresh_missing_networks(container).await?;
+        let gone = |view: &View<'_>| {
+            let runs_on = container.state.is_up() && !view.runs_in_stale_network(container);
+            view.stale_network(container).filter(|_| !runs_on)
+        };
+        if let Some(network) = self.view_of(&term.log.expected(), gone) {
+            return Err(Error::NetworkGone {
+                network: network.name,
+            });
+        }
+        if self.view(|view| is_late_network_member(view, container, request)) {
+            return Err(Error::Conflict(format!(
+                "container {} is being removed because its create failed: create it again",
+                container.name()
+            )));
+        }
+        // With its resources reserved, the container would be started on another node.
+        if let Some(host) = self.fleet.host(&container.host.id) {
+            host.ready()?;
+        }
+        self.claim_if_ended(container, request, caller).await?;
+        Ok(starting)
+    }
+
+    /// Records a start that the engine has confirmed. Call it before the response: once the node is lost, the state alone decides
+    /// whether a replacement is started. Fails if a new term has rescheduled the container meanwhile.
+    pub async fn record_start(&self, changing: &Changing) -> Result<(), Error> {
+        self.record_change(changing, after_start).await
+    }
+
+    /// Records a stop that the engine has confirmed, like [`Self::record_start`]. A start in progress keeps its resources.
+    pub async fn record_stop(&self, changing: &Changing) -> Result<(), Error> {
+        let term = self.term();
+        self.record_change(changing, |view, seen, placement| {
+            let is_starting = term.starting.contains(&placement.request);
+            after_stop(view, seen, placement).filter(|_| !is_starting)
+        })
+        .await
+    }
+
+    async fn record_change(
+        &self,
+        changing: &Changing,
+        decide: impl FnOnce(&View<'_>, &Container, &Placement) -> Option<Command>,
+    ) -> Result<(), Error> {
+        let container = &changing.container;
+        let command = self.promised_for(container).and_then(|request| {
+            self.view(|view| {
+                let seen = view.inventory.get(&container.id)?;
+                decide(view, seen, view.cluster.placement(request)?)
+            })
+        });
+        if let Some(command) = command {
+            let recording = async {
+                self.ensure_bound(container).await?;
+                self.commit(command).await
+            };
+            match recording.await {
+                // The placement has ended, or a later start has taken effect.
+                Ok(_) | Err(Error::Refused(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.expect_not_moved(&self.cluster(), container)
+    }
+
+    /// Fails if a container mounts volumes that are on their way to another node.
+    pub fn expect_volumes_stay(&self, container: &Container) -> Result<(), Error> {
+        let cluster = self.cluster();
+        let request = container.request;
+        let placement = request.and_then(|request| cluster.placement(request));
+        let Some(moving) = placement.and_then(|placement| cluster.volumes_leave(placement)) else {
+            return Ok(());
+        };
+        Err(Error::Refused(Refusal::VolumeMoves {
+            volume: moving.volumes.first().cloned().unwrap_or_default(),
+            node: self.view(|view| view.node_name(moving.to)),
+        }))
+    }
+
+    /// Waits for the log if the removal of one of the container's networks may yet take effect. Whatever was logged
+    /// before the claim has its outcome once the claim is committed.
+    async fn settle_removals(
+        &self,
+        container: &Container,
+        request: RequestId,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let term = self.term();
+        let is_open = |id: &&NetworkId| term.perhaps_removed.lock().contains(*id);
+        let open: Vec<_> = container.networks.iter().filter(is_open).copied().collect();
+        if open.is_empty() {
+            return Ok(());
+        }
+        match self.claim_again(request, caller).await {
+            Ok(()) | Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => {}
+            Err(error) => return Err(error),
+        }
+        let mut perhaps_removed = term.perhaps_removed.lock();
+        perhaps_removed.retain(|id| !open.contains(id));
+        Ok(())
+    }
+
+    async fn claim_if_ended(
+        &self,
+        container: &Container,
+        request: RequestId,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let ended = matches!(container.state, RunState::Exited | RunState::Dead);
+        let claims = |placement: &Placement| {
+            placement.holds_resources && !ended && !placement.restarts.is_stopped
+        };
+        // The exit may be observed and not committed yet. Taking the resources again makes that later command stale.
+        if self
+            .cluster()
+            .placement(request)
+            .is_none_or(|one| claims(one))
+        {
+            return Ok(());
+        }
+        self.generic_anew(container, request).await?;
+        match self.claim_again(request, caller).await {
+            // The exit of another container may be observed and not committed yet. It could make room.
+            Err(Error::Refused(_) | Error::Conflict(_)) if self.flush_observations().await? => {
+                self.claim_again(request, caller).await
+            }
+            claimed => claimed,
+        }
+    }
+
+    /// Recomputes generic resources for containers that want all of a kind, since the node's number may have changed.
+    async fn generic_anew(&self, container: &Container, request: RequestId) -> Result<(), Error> {
+        let cluster = self.cluster();
+        let wishes = container.details.as_ref().map(|details| &details.generic);
+        let (Some(wishes), Some(placement)) = (wishes, cluster.placement(request)) else {
+            return Ok(());
+        };
+        if placement.holds_resources || !wishes.iter().any(|(_, amount)| amount == Amount::All) {
+            return Ok(());
+        }
+        let generic = self.view(|view| view.generic_claim(wishes, placement.node));
+        if generic == placement.generic {
+            return Ok(());
+        }
+        self.commit(Command::SetGeneric { request, generic })
+            .await
+            .map(drop)
+    }
+
+    async fn claim_again(&self, request: RequestId, caller: &Caller) -> Result<(), Error> {
+        let reclaim = Command::AcquireResources {
+            request,
+            running: false,
+        };
+        let reclaim = Proposal::new(request, caller.clone(), reclaim);
+        let term = self.term();
+        let decide = |scheduler: &mut Scheduler, view: &View<'_>| {
+            let placement = view.cluster.placement(request);
+            let warning = match placement.filter(|placement| !placement.holds_resources) {
+                Some(placement) => capacity::check_start(scheduler, view, placement)?,
+                None => None,
+            };
+            Ok::<_, Error>((reclaim.clone(), warning))
+        };
+        let decided = term
+            .log
+            .decide(|cluster| self.schedule_on(&term, cluster, decide));
+        let (_, warning) = decided.await?;
+        warn(request, warning);
+        Ok(())
+    }
+
+    /// Reserves the new amounts for a container. Call it before an update. Fails if the node lacks room.
+    pub async fn claim_for_update(
+        &self,
+        container: &Container,
+        claim: Resources,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let Some(request) = container.request else {
+            return Ok(());
+        };
+        let set = Command::SetClaim {
+            request,
+            claim,
+            observed: false,
+        };
+        let set = Proposal::new(request, caller.clone(), set);
+        let term = self.term();
+        let decide = |scheduler: &mut Scheduler, view: &View<'_>| {
+            let before = view.cluster.placement(request);
+            let warning = match before.filter(|placement| placement.holds_resources) {
+                Some(before) => capacity::check_update(scheduler, view, before, claim)?,
+                None => None,
+            };
+            Ok::<_, Error>((set.clone(), warning))
+        };
+        let decided = term
+            .log
+            .decide(|cluster| self.schedule_on(&term, cluster, decide));
+        match decided.await {
+            Ok((_, warning)) => warn(request, warning),
+            Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Restores the former amounts after a failed update. The engine still grants them, so lack of room is no reason
+    /// to refuse.
+    pub async fn claims_as_before(&self, container: &Container, claim: Resources, caller: &Caller) {
+        let Some(request) = container.request else {
+            return;
+        };
+        let before = Command::SetClaim {
+            request,
+            claim,
+            observed: true,
+        };
+        match self.commit_for(request, caller.clone(), before).await {
+            Ok(_) | Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => {}
+            Err(error) => {
+                tracing::warn!(%error, container = %container.id, "a claim could not be taken back");
+            }
+        }
+    }
+
+    /// Reserves the new name. Call it before a rename.
+    pub async fn begin_rename(
+        &self,
+        container: &Container,
+        new_name: &str,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        self.expect_free_name(new_name, Some(container)).await?;
+        if let Some(why) = self.view(|view| view.why_not_taken_back(container, new_name)) {
+            return Err(Error::Conflict(why));
+        }
+        if let Some(host) = self.fleet.host(&container.host.id) {
+            self.until_name_released(&host, new_name, Some(container.id))
+                .await?;
+        }
+        self.take_over_replaced(container).await?;
+        let Some(request) = container
+            .request
+            .filter(|request| self.cluster().placement(*request).is_some())
+        else {
+            return Ok(());
+        };
+        let new_name = new_name.to_owned();
+        match self
+            .commit_for(
+                request,
+                caller.clone(),
+                Command::BeginRename {
+                    request,
+                    new_name: new_name.clone(),
+                },
+            )
+            .await
+        {
+            Err(Error::Refused(Refusal::NameTaken { container, .. })) => Err(Error::NameInUse {
+                name: new_name,
+                holder: container,
+            }),
+            other => other.map(drop),
+        }
+    }
+
+    /// Releases one of a container's two names after a rename. Reconciliation would do so only when no other change of the
+    /// container is in progress, and a stop may take minutes. Fails if both names stay taken for now.
+    pub async fn end_rename(&self, container: &Container, caller: &Caller) -> Result<(), Error> {
+        let cluster = self.term().log.expected();
+        let placement = cluster.placement_of(container.id);
+        let seen = self.fleet.inventory.get(&container.id);
+        let end = seen
+            .zip(placement)
+            .and_then(|(seen, placement)| end_of_rename(&seen, placement));
+        let (Some(end), Some(placement)) = (end, placement) else {
+            return Ok(());
+        };
+        match self
+            .commit_for(placement.request, caller.clone(), end)
+            .await
+        {
+            // The container is gone, or its rename has been ended already.
+            Ok(_) | Err(Error::Refused(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Frees the container's name and resources. Call it after a removal. Fails if a new term has rescheduled the container
+    /// meanwhile: its replacement stays.
+    pub async fn removed(&self, container: &Container, caller: &Caller) -> Result<(), Error> {
+        let Some(request) = self.promised_for(container) else {
+            return Ok(());
+        };
+        let past = self.cluster().placement(request).map(|it| it.past.clone());
+        let remove = Command::Remove { request };
+        match self.commit_for(request, caller.clone(), remove).await {
+            Ok(_)
+            | Err(Error::Refused(Refusal::NoSuchPlacement { .. } | Refusal::Tombstoned { .. })) => {
+            }
+            Err(error) => return Err(error),
+        }
+        self.expect_not_moved(&self.cluster(), container)?;
+        for former in past.into_iter().flatten() {
+            self.remove_former(former).await;
+        }
+        Ok(())
+    }
+
+    /// Waits until the placement of a removed container has ended, so that its name and resources are free. Call it if the
+    /// manager that removed the container may have failed to commit that. Reconciliation commits it then.
+    pub async fn wait_until_released(&self, request: RequestId) -> Result<(), Error> {
+        let mut applied = self.store.watch();
+        let deadline = clock::deadline(COMMIT_TIMEOUT);
+        while self.cluster().placement(request).is_some() {
+            let changed = tokio::time::timeout_at(deadline.into(), applied.changed()).await;
+            if !matches!(changed, Ok(Ok(()))) {
+                return Err(Error::Commit(ProposeError::Unknown));
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes what is left on a drained node of a container that a client has removed. If that fails, clients see it no more, and
+    /// its deferred job goes on.
+    async fn remove_former(&self, id: ContainerId) {
+        let former = self.fleet.inventory.get(&id);
+        let is_due = |it: &Arc<Container>| self.view(|view| view.standing(it)) == Standing::Removed;
+        let Some(former) = former.filter(is_due) else {
+            return;
+        };
+        if let Some(host) = self.fleet.host(&former.host.id) {
+            self.remove_for_good(&host, id, true).await;
+        }
+        self.fleet.hide_lost(&id);
+    }
+
+    /// Removes a container of a node that is down. Its name is free at once, and the engine removes the container
+    /// once the node is back.
+    pub async fn remove_later(
+        self: &Arc<Self>,
+        host: &Host,
+        container: &Container,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let cluster = self.cluster();
+        if let Some(placement) = cluster.placement_of(container.id) {
+            self.check_gone(placement)?;
+        }
+        self.note_down(host).await?;
+        self.ensure_bound(container).await?;
+        let removed = match self.promised_for(container) {
+            Some(request) => Some(self.remove_from_lost(host, request, caller).await?),
+            None => None,
+        };
+        match removed {
+            Some(Change::Removed { deferred: true, .. }) => Ok(()),
+            // The container has no placement, so nothing would remember the removal.
+            _ => Err(host.ready().map_or_else(Error::from, |()| is_back(host))),
+        }
+    }
+
+    /// Makes up for a binding that was not committed. Without it, a deferred removal would spare a container that has been started,
+    /// the volumes of a removed container would be taken for strays, and a connect or rename would not be recorded.
+    pub async fn ensure_bound(&self, container: &Container) -> Result<(), Error> {
+        let cluster = self.cluster();
+        let placement = container.request.and_then(|id| cluster.placement(id));
+        let is_unbound =
+            |it: &&Arc<Placement>| it.container.is_none() && is_made_for(container, it);
+        let Some(request) = placement.filter(is_unbound).map(|it| it.request) else {
+            return Ok(());
+        };
+        let container = container.id;
+        self.commit(Command::Bind { request, container })
+            .await
+            .map(drop)
+    }
+
+    /// Removes a container that is only [last known](Self::last_known). Its name is free at once, and the engine
+    /// removes the container once the node is back.
+    pub async fn remove_last_known(
+        self: &Arc<Self>,
+        host: &Host,
+        placement: &Placement,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        self.check_gone(placement)?;
+        if placement.original.is_some() && !self.confirm_move(placement.request).await? {
+            return Err(has_moved(&placement.name));
+        }
+        self.note_down(host).await?;
+        let removed = self.remove_from_lost(host, placement.request, caller);
+        removed.await.map(drop)
+    }
+
+    /// Ends the placement of a container whose node is down, and defers the removal. Fails if the node is back: its container would
+    /// run on, and nothing would remember the removal. Fails too if the container has just been rescheduled: its replacement
+    /// would stay.
+    async fn remove_from_lost(
+        &self,
+        host: &Host,
+        request: RequestId,
+        caller: &Caller,
+    ) -> Result<Change, Error> {
+        let remove = Proposal::new(request, caller.clone(), Command::Remove { request });
+        let decide = |cluster: &Arc<Cluster>| match cluster.node(host.info.id) {
+            Some(node) if !node.is_down() => Err(is_back(host)),
+            _ if let Some(new) = cluster.successor_of(request) => Err(has_moved(&new.name)),
+            _ => Ok((remove.clone(), ())),
+        };
+        let (change, ()) = self.term().log.decide(decide).await?;
+        Ok(change)
+    }
+
+    /// The request that a container was made for. `None` if it only carries copies of another one's labels.
+    pub fn promised_for(&self, container: &Container) -> Option<RequestId> {
+        let request = container.request?;
+        let bound = self.cluster().placement(request).and_then(|p| p.container);
+        bound
+            .is_none_or(|bound| bound == container.id)
+            .then_some(request)
+    }
+
+    /// Records that an engine removed a container during a prune. Returns once its placement has ended, because the
+    /// client prunes networks and volumes next.
+    pub async fn observed_removal(self: &Arc<Self>, id: &str) {
+        let Ok(id) = id.parse() else { return };
+        self.fleet.inventory.remove(&id);
+        self.wait_until_reconciled(id).await;
+    }
+}
+
+fn has_moved(name: &str) -> Error {
+    Error::Rescheduled {
+        name: name.to_owned(),
+    }
+}
+
+fn is_back(host: &Host) -> Error {
+    let node = &host.info.name;
+    Error::Conflict(format!("node {node} has just come back: try again"))
+}
+
+/// Logs a warning, because the answer to a start or update has no place for it.
+fn warn(request: RequestId, warning: Option<String>) {
+    if let Some(warning) = warning {
+        tracing::warn!(%request, "{warning}");
+    }
+}

@@ -1,0 +1,309 @@
+//! Removes a moved tag from its former image, on all nodes that still have it there. The former image then looks as
+//! on a single engine: it has no name, a prune removes it, and no build uses it as a base.
+//!
+//! No engine can remove the last name of an image and keep the image. So the tag first goes to an empty image, which
+//! is then removed by its id. The empty image has a label, by which lists of images leave it out
+//! (`inventory::Images`).
+//!
+//! | step | after a crash |
+//! | --- | --- |
+//! | commit the tag's new image | nodes keep the tag on the former image, until a container there needs it |
+//! | point the tag at an empty image | nobody sees the empty image, so the tag seems to be gone there |
+//! | remove the empty image | nothing else was reserved |
+//!
+//! **Invariant**: an image loses a tag only if the cluster itself had pointed the tag at it, and has moved the tag
+//! since. Images that a user has just built, and images that differ between nodes, stay untouched. So does a tag that
+//! a create on the node is using.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use api_compat::image_ref::ImageRef;
+use api_compat::json_view::View;
+use api_compat::labels;
+use api_compat::query::Query;
+use api_compat::route::Operation;
+use bytes::Bytes;
+use dashmap::DashMap;
+use flotilla_engine::{EngineCall, Error as EngineError, Host, ListKind};
+use flotilla_model::inventory::tag_name;
+use flotilla_model::{Caller, NodeId, Realm, Tag};
+use flotilla_planner::reconcile::StaleTag;
+use futures_util::future::join_all;
+use http::HeaderValue;
+use parking_lot::Mutex;
+
+use crate::leader::in_progress::{Mark, UnderWay};
+use crate::leader::term::Term;
+use crate::{Error, Manager};
+
+/// Time limit for creating and removing an empty image.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// An empty tar archive.
+const NOTHING: Bytes = Bytes::from_static(&[0; 1024]);
+
+/// Locks for moving tags, one per node.
+#[derive(Debug, Default)]
+pub(crate) struct Turns {
+    turns: DashMap<NodeId, Arc<tokio::sync::Mutex<()>>>,
+    /// The tags that running creates use.
+    making: UnderWay<(NodeId, String)>,
+    /// The tags that clients are moving, each with the flag that its [`TagMove`]s share.
+    moving: Mutex<BTreeMap<String, Weak<AtomicBool>>>,
+}
+
+/// A client's move of a tag that is in progress.
+#[derive(Debug)]
+pub struct TagMove {
+    /// The tag's record before the move.
+    pub before: Option<Arc<Tag>>,
+    /// Set once two moves of the tag have overlapped.
+    is_contended: Arc<AtomicBool>,
+}
+
+/// The next step for a stale tag.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    /// Forget it: the node's tag points at another image now.
+    Forget,
+    /// Keep it for now and check again later.
+    Keep,
+    Untag,
+}
+
+/// Decides the next step. `there` is the node's image under the tag, and `meant` has the ids of the cluster's image.
+fn step(former: &str, there: Option<&str>, meant: &[String], is_making: bool) -> Step {
+    if there != Some(former) {
+        return Step::Forget;
+    }
+    // No ready node has the new image, or the tag has moved back to the former one.
+    let is_meant = meant.is_empty() || meant.iter().any(|id| id == former);
+    if is_meant || is_making {
+        Step::Keep
+    } else {
+        Step::Untag
+    }
+}
+
+impl Turns {
+    /// The lock of a node.
+    pub(crate) fn of(&self, node: NodeId) -> Arc<tokio::sync::Mutex<()>> {
+        Arc::clone(&self.turns.entry(node).or_default())
+    }
+
+    /// Marks `image` as used by a create on a node, until the result is dropped.
+    pub(crate) fn making(&self, node: NodeId, image: &str) -> Option<Mark<(NodeId, String)>> {
+        tag_name(image).map(|tag| self.making.mark((node, tag)))
+    }
+}
+
+impl Manager {
+    /// Begins the move of a tag that may have to be undone.
+    pub fn begin_tag_move(&self, tag: &str) -> TagMove {
+        let mut moving = self.tag_turns.moving.lock();
+        moving.retain(|_, flag| flag.strong_count() > 0);
+        let shared = moving.entry(tag_name(tag).unwrap_or_default()).or_default();
+        let other = shared.upgrade();
+        let other = other.inspect(|flag| flag.store(true, Ordering::Relaxed));
+        let is_contended = other.unwrap_or_default();
+        *shared = Arc::downgrade(&is_contended);
+        TagMove {
+            before: self.tag_before(tag),
+            is_contended,
+        }
+    }
+
+    /// Undoes the move of a tag to `image` after a failure, unless that could undo another request's move too.
+    pub async fn undo_tag_move(
+        &self,
+        tag: &str,
+        image: &str,
+        moved: TagMove,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let now = self.tag_before(tag);
+        let is_unchanged = now.is_some_and(|now| now.ids().any(|id| id == image));
+        if !is_unchanged || moved.is_contended.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        self.restore_tag(tag, moved.before, caller).await
+    }
+
+    /// [`Self::point_tag`] at the image that an engine now has under the tag. Removes the tag from its former image
+    /// on all nodes.
+    pub async fn move_tag(&self, tag: &str, image: &str, caller: &Caller) -> Result<(), Error> {
+        let before = self.tag_before(tag);
+        self.point_tag(tag, image, caller).await?;
+        self.untag_former(tag, before).await;
+        Ok(())
+    }
+
+    /// Removes a moved tag from its former image on all nodes. Nodes that are down follow once they are back.
+    pub async fn untag_former(&self, tag: &str, before: Option<Arc<Tag>>) {
+        let (Some(tag), Some(before)) = (tag_name(tag), before) else {
+            return;
+        };
+        if self.fleet.only().is_some() {
+            return;
+        }
+        let hosts = self.fleet.hosts();
+        let ids = self.view(|view| view.image_ids());
+        let before: BTreeSet<_> = before.ids().flat_map(|id| ids.all(id)).collect();
+        let mut having = Vec::new();
+        for (node, host) in hosts.iter() {
+            let images = host.images();
+            let there = images.named(&tag).map(|image| &image.id);
+            if let Some(former) = there.filter(|there| before.contains(there.as_str())) {
+                let (node, tag, former) = (*node, tag.clone(), former.clone());
+                having.push((host, StaleTag { node, tag, former }));
+            }
+        }
+        {
+            let term = self.term();
+            let mut stale = term.stale_tags.lock();
+            stale.retain(|stale| hosts.contains_key(&stale.node));
+            stale.extend(having.iter().map(|(_, stale)| stale.clone()));
+        }
+        join_all(having.iter().map(|(host, _)| self.untag_moved(host))).await;
+    }
+
+    /// Removes the stale tags of a node.
+    pub async fn untag_moved(&self, host: &Host) {
+        let term = self.term();
+        let all = term.stale_tags.lock().clone();
+        let here = all.iter().filter(|stale| stale.node == host.info.id);
+        for stale in here.filter(|_| host.is_up()) {
+            self.untag(&term, host, stale).await;
+        }
+    }
+
+    /// Removes a stale tag from its former image, unless a create is using it. Returns true if nothing is left to do.
+    pub(crate) async fn untag(&self, term: &Term, host: &Host, stale: &StaleTag) -> bool {
+        let turns = self.tag_turns.of(host.info.id);
+        let _turn = turns.lock().await;
+        host.reread(ListKind::Images).await;
+        let remove_stale_tag = self.remove_stale_tag(stale, host).await;
+        if remove_stale_tag {
+            term.stale_tags.lock().remove(stale);
+        }
+        remove_stale_tag
+    }
+
+    async fn remove_stale_tag(&self, stale: &StaleTag, host: &Host) -> bool {
+        let StaleTag { node, tag, former } = stale;
+        let there = host.images().named(tag).map(|image| image.id.clone());
+        // The order matters: the tag's image is read before the running creates. A create that starts later uses the
+        // tag's new image.
+        let meant = self.image(tag);
+        let meant = meant.as_ref().map_or(&[][..], |image| &image.ids);
+        let is_making = self.tag_turns.making.contains(&(*node, tag.clone()));
+        match step(former, there.as_deref(), meant, is_making) {
+            Step::Forget => return true,
+            Step::Keep => return false,
+            Step::Untag => {}
+        }
+        let change = host.change_images().await;
+        let untagged = host.within(PATIENCE, untag(host, tag)).await;
+        change.finish(vec![former.clone()], "delete").await;
+        if let Err(error) = untagged {
+            tracing::warn!(node = %host.info.name, tag, %error, "a tag that was moved could not be taken from what it meant");
+            return false;
+        }
+        tracing::info!(node = %host.info.name, tag, image = former, "what a tag meant has lost it");
+        // The tag has moved back in the meantime, and its engine had done so before the tag was removed here.
+        let cluster = self.cluster();
+        let tag_now = cluster.tag(Realm::DEFAULT, tag);
+        if tag_now.is_some_and(|now| now.ids().any(|id| id == former)) {
+            self.log_failure(self.tag_in_turn(host, former, tag).await);
+        }
+        true
+    }
+}
+
+/// Removes a tag from its image. The image stays.
+async fn untag(host: &Host, tag: &str) -> Result<(), EngineError> {
+    let id = import_nothing(host, ImageRef::parse(tag).ok()).await?;
+    // The removal is by id. If a user has moved the tag in the meantime, it stays.
+    let removed = host.ask(EngineCall::delete(Operation::ImageRemove.target(&[&id])));
+    removed.await.map(drop)
+}
+
+/// Makes an empty image that lists leave out, and returns its id.
+pub(crate) async fn import_nothing(
+    host: &Host,
+    name: Option<ImageRef>,
+) -> Result<String, EngineError> {
+    let mut query = Query::default();
+    query.set("fromSrc", "-");
+    if let Some(name) = name {
+        query.set("repo", &name.familiar_name());
+        query.set("tag", name.tag.as_deref().unwrap_or("latest"));
+    }
+    query.set("changes", &format!("LABEL {}=1", labels::NOTHING));
+    let target = format!("{}?{}", Operation::ImageCreate.target(&[]), query.encode());
+    let call = EngineCall {
+        content_type: Some(HeaderValue::from_static("application/x-tar")),
+        ..EngineCall::post(target, Some(NOTHING))
+    };
+    let imported = host.ask(call).await?;
+    imported_id(&imported.body).ok_or_else(|| EngineError::InvalidResponse {
+        node: host.info.name.clone(),
+        why: String::from_utf8_lossy(&imported.body).into_owned(),
+    })
+}
+
+/// The id at the end of an engine's answer to an import.
+fn imported_id(told: &[u8]) -> Option<String> {
+    let lines = told.rsplit(|byte| *byte == b'\n');
+    let mut ids = lines.filter_map(|line| {
+        let view = View::parse(line.trim_ascii()).ok()?;
+        let status = view.text_of("status").into_owned();
+        status.starts_with("sha256:").then_some(status)
+    });
+    ids.next()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_is_meant_no_more_loses_its_tag() {
+        let check = |there: &str, meant: &str, is_making: bool, wanted: Step| {
+            let there = Some(there).filter(|there| !there.is_empty());
+            let meant: Vec<_> = meant.split_whitespace().map(str::to_owned).collect();
+            let step = step("old", there, &meant, is_making);
+            assert_eq!(step, wanted, "{there:?} {meant:?} {is_making}");
+        };
+        check("old", "new", false, Step::Untag);
+        check("old", "new twin", false, Step::Untag);
+        // A create on the node is using the tag.
+        check("old", "new", true, Step::Keep);
+        // The tag has moved back, or no ready node has the new image.
+        check("old", "old", false, Step::Keep);
+        check("old", "shown old", false, Step::Keep);
+        check("old", "", false, Step::Keep);
+        // The node has the new image, one that a user has just built, or none.
+        check("new", "new", false, Step::Forget);
+        check("just-made", "new", false, Step::Forget);
+        check("", "new", false, Step::Forget);
+    }
+
+    #[test]
+    fn an_import_tells_the_id() {
+        let check = |told: &str, wanted: Option<&str>| {
+            assert_eq!(imported_id(told.as_bytes()).as_deref(), wanted, "{told}");
+        };
+        check(
+            "{\"status\":\"Importing\"}\r\n{\"status\":\"sha256:ab\"}\r\n",
+            Some("sha256:ab"),
+        );
+        check(
+            "{\"errorDetail\":{\"message\":\"no\"},\"error\":\"no\"}\r\n",
+            None,
+        );
+        check("", None);
+    }
+}

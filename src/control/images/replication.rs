@@ -1,0 +1,48 @@
+//! Copies images to a second node in the background, so that containers can be made anew elsewhere when their node is lost.
+//!
+//! **Invariant**: one image is copied at a time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_runtime::clock;
+
+use crate::Manager;
+
+/// The pause between two looks at the images. It also leaves the network to others after each copy.
+const LOOK_AGAIN: Duration = Duration::from_secs(10);
+
+impl Manager {
+    /// Copies what needs a copy, until the term ends.
+    pub(crate) async fn keep_second_copies(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(LOOK_AGAIN).await;
+            for name in self.view(|view| view.images_that_move()) {
+                self.copy_if_needed(&name).await;
+            }
+        }
+    }
+
+    async fn copy_if_needed(self: &Arc<Self>, name: &str) {
+        let Some(image) = self.image(name) else {
+            return;
+        };
+        let holder = self.view(|view| view.second_holder(name, &image));
+        let Some(host) = holder.and_then(|holder| self.fleet.host(&holder)) else {
+            return;
+        };
+        let began = clock::instant();
+        let node = &host.info.name;
+        match self.ensure_image(name, &host, &self.as_caller()).await {
+            Ok(_) => tracing::info!(
+                image = name, %node,
+                "a second node has the image now, in case the first one is lost"
+            ),
+            Err(error) => {
+                tracing::warn!(image = name, %node, %error, "an image is on one node only")
+            }
+        }
+        // A slow copy means that the network or a disk is busy.
+        tokio::time::sleep(began.elapsed()).await;
+    }
+}

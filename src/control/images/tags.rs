@@ -1,0 +1,317 @@
+//! Makes sure that a node has the right image before a container is created from it.
+//!
+//! The image of a reference follows from the tags in the state and from the images on ready nodes (`state::meant`).
+//! Before a container is created, the manager brings the image to its node if needed (`transfer`). It also moves the
+//! tag if it points at another image there.
+//!
+//! | step | after a crash |
+//! | --- | --- |
+//! | commit the reservation | it is given up at the next start, since it has no container |
+//! | commit the tag's image | the next create continues from there |
+//! | the node pulls or loads the image | the engine drops a partial image, or keeps the image without a name |
+//! | move the tag on the node | the node agrees with the state; nothing else was reserved |
+//!
+//! **Invariant**: a node that has the right image under the tag gets no requests, and no create waits for an image
+//! that its node has.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::image_ref::ImageRef;
+use api_compat::json_view::View;
+use bollard::query_parameters::TagImageOptions;
+use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
+use flotilla_model::inventory::tag_name;
+use flotilla_model::{Caller, ContainerId, NodeId, Platform, Realm, RequestId, Tag};
+use flotilla_planner::view::Image;
+use flotilla_runtime::clock;
+use flotilla_state::{Change, Command, ImageRemoval};
+
+use crate::{Error, Manager};
+
+/// Time limit for moving a tag.
+const TAG_PATIENCE: Duration = Duration::from_secs(30);
+/// Time limit for inspecting an image.
+const LOOK_PATIENCE: Duration = Duration::from_secs(2);
+
+impl Manager {
+    /// Inspects an image on one of the nodes that have it. Returns `None` if the node does not answer in time.
+    async fn inspect_image(&self, image: &Image) -> Option<EngineReply> {
+        let mut holders = self.fleet.hosts_of(&image.holders).into_iter();
+        let (host, id) = holders.find_map(|host| {
+            let id = image.id_on(&host.images())?;
+            Some((host, id))
+        })?;
+        let call = EngineCall::get(format!("/images/{id}/json"));
+        let reply = tokio::time::timeout(LOOK_PATIENCE, host.call(call)).await;
+        reply.ok()?.ok().filter(|reply| reply.status.is_success())
+    }
+
+    /// Fails if `host` lacks the image and the image has another platform than `asked`. Called before the image is
+    /// brought there.
+    pub(crate) async fn check_platform(
+        &self,
+        reference: &str,
+        asked: &str,
+        host: &Host,
+    ) -> Result<(), Error> {
+        let (Some(image), Some(wanted)) = (self.image(reference), Platform::asked(asked)) else {
+            return Ok(());
+        };
+        if image.id_on(&host.images()).is_some() {
+            return Ok(());
+        }
+        let inspected = self.inspect_image(&image).await;
+        match inspected.and_then(|reply| sole_platform(&reply.body)) {
+            Some(made_for) if !wanted.runs(&made_for) => Err(Error::OtherPlatform {
+                image: reference.to_owned(),
+                made_for,
+                asked: asked.to_owned(),
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    /// The ports that an image exposes, such as `80/tcp`. Empty if no node answers in time.
+    pub async fn exposed_by(&self, reference: &str) -> Vec<String> {
+        let Some(image) = self.image(reference) else {
+            return Vec::new();
+        };
+        let Some(reply) = self.inspect_image(&image).await else {
+            return Vec::new();
+        };
+        let Ok(inspected) = View::parse(&reply.body) else {
+            return Vec::new();
+        };
+        let exposed = inspected
+            .get("Config")
+            .and_then(|config| config.get("ExposedPorts"));
+        let members = exposed.into_iter().flat_map(|ports| ports.members());
+        members.map(|port| port.key.into_owned()).collect()
+    }
+
+    /// Points a tag at an image. `tag` may be any reference that a client wrote; one that is not a tag is ignored.
+    pub async fn point_tag(&self, tag: &str, image: &str, caller: &Caller) -> Result<(), Error> {
+        let Some(tag) = tag_name(tag) else {
+            return Ok(());
+        };
+        let cluster = self.cluster();
+        let known = cluster.tag(Realm::DEFAULT, &tag);
+        if known.is_some_and(|known| known.ids().any(|id| id == image)) {
+            return Ok(());
+        }
+        let image = image.to_owned();
+        self.commit_tag(Command::PointTag { tag, image }, caller)
+            .await
+            .map(drop)
+    }
+
+    /// [`Self::point_tag`] with all known ids of the image.
+    pub async fn point_tag_at(
+        &self,
+        tag: &str,
+        image: &Image,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        self.point_tag(tag, &image.id, caller).await?;
+        self.add_alternate_ids(tag, &image.ids, caller).await
+    }
+
+    /// Records the `ids` of one image with a tag, unless another request has moved the tag to a different image.
+    pub async fn add_alternate_ids(
+        &self,
+        tag: &str,
+        ids: &[String],
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        for alternate_id in ids {
+            let cluster = self.cluster();
+            let known = tag_name(tag).and_then(|tag| cluster.tag(Realm::DEFAULT, &tag).cloned());
+            let known = known.filter(|known| known.ids().any(|id| ids.iter().any(|it| it == id)));
+            if let Some(known) = known.filter(|known| known.ids().all(|id| id != alternate_id)) {
+                let noted = Command::AddAlternateId {
+                    tag: known.name.clone(),
+                    image: known.image.clone(),
+                    alternate_id: alternate_id.clone(),
+                };
+                self.commit_tag(noted, caller).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The record of a tag before it is moved.
+    pub fn tag_before(&self, tag: &str) -> Option<Arc<Tag>> {
+        let cluster = self.cluster();
+        cluster.tag(Realm::DEFAULT, &tag_name(tag)?).cloned()
+    }
+
+    /// Undoes the move of a tag after a failure.
+    pub(crate) async fn restore_tag(
+        &self,
+        tag: &str,
+        before: Option<Arc<Tag>>,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        match (before, tag_name(tag)) {
+            (Some(before), _) => self.point_tag(tag, &before.image, caller).await,
+            (None, Some(tag)) => {
+                let dropped = self.commit_tag(Command::DropTag { tag }, caller).await;
+                dropped.map(drop)
+            }
+            (None, None) => Ok(()),
+        }
+    }
+
+    /// Forgets removed tags, except those that a ready node still has.
+    pub async fn drop_tags(&self, tags: Vec<String>, caller: &Caller) -> Result<(), Error> {
+        let hosts = self.fleet.hosts();
+        for tag in tags {
+            let is_left = |host: &Arc<Host>| host.is_up() && host.images().named(&tag).is_some();
+            let is_known = self.cluster().tag(Realm::DEFAULT, &tag).is_some();
+            if is_known && !hosts.values().any(is_left) {
+                self.commit_tag(Command::DropTag { tag }, caller).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Defers the removal of an image, or of one of its names, on nodes that are down.
+    pub async fn defer_image_removal(
+        &self,
+        image: String,
+        nodes: Vec<NodeId>,
+        removal: ImageRemoval,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let deferred = Command::DeferImageRemoval {
+            image: image.clone(),
+            nodes: nodes.clone(),
+            removal,
+        };
+        self.commit_tag(deferred, caller).await?;
+        let hosts = nodes.iter().filter_map(|node| self.fleet.host(node));
+        hosts.for_each(|host| host.forget_image(&image));
+        Ok(())
+    }
+
+    /// Returns true if the node has a deferred removal of this name.
+    pub fn image_is_due(&self, host: &Host, name: &str) -> bool {
+        let cluster = self.cluster();
+        let mut due = cluster.deferred_images_on(host.info.id);
+        due.any(|(image, _)| image == name)
+    }
+
+    pub(crate) async fn commit_tag(
+        &self,
+        command: Command,
+        caller: &Caller,
+    ) -> Result<Change, Error> {
+        let request = RequestId::from_bytes(clock::random_bytes());
+        self.commit_for(request, caller.clone(), command).await
+    }
+
+    /// Makes sure that `host` has the image of `reference`. Returns the image's id if the engine does not know the
+    /// reference itself. Examples are a digest whose image did not come from a registry there, or an ambiguous id.
+    pub async fn ensure_image(
+        self: &Arc<Self>,
+        reference: &str,
+        host: &Arc<Host>,
+        caller: &Caller,
+    ) -> Result<Option<String>, Error> {
+        // If no node has the image, the engine refuses the create with its own message.
+        let Some(image) = self.image(reference) else {
+            return Ok(None);
+        };
+        if image.is_meant_on(&host.images(), reference) {
+            return Ok(None);
+        }
+        if let Some(tag) = image
+            .tag
+            .as_ref()
+            .filter(|tag| !self.may_be_out_of_sight(tag, &image))
+        {
+            self.point_tag(tag, &image.id, caller).await?;
+        }
+        let id = match image.id_on(&host.images()) {
+            Some(id) => id,
+            None => self.bring(&image, reference, host).await?,
+        };
+        if let Some(tag) = &image.tag {
+            self.tag_on(host, &id, tag).await?;
+        }
+        let images = host.images();
+        let is_known = images.find(reference).is_some_and(|image| image.id == id);
+        Ok((!is_known).then_some(id))
+    }
+
+    /// Returns true if the tag's record names another image than `resolved`, which a node that is down may still have. The tag
+    /// resolves to that image again once the node is back.
+    fn may_be_out_of_sight(&self, tag: &str, resolved: &Image) -> bool {
+        let is_away = |host: &Arc<Host>| !host.is_up() || !host.is_synced();
+        self.is_substitute(tag, resolved) && self.fleet.hosts().values().any(is_away)
+    }
+
+    /// Returns true if the tag's record names another image than `resolved`, because no node that is up lists that one.
+    pub fn is_substitute(&self, tag: &str, resolved: &Image) -> bool {
+        let record = self.tag_before(tag);
+        record.is_some_and(|record| !resolved.ids.contains(&record.image))
+    }
+
+    /// Returns true if the engine has created a container from another image than its tag resolves to, either `before` the create
+    /// or now. A delayed request may have moved the node's tag without the manager having seen that yet.
+    pub(crate) async fn has_outdated_image(
+        &self,
+        host: &Host,
+        container: ContainerId,
+        before: &Image,
+    ) -> bool {
+        // A tag without a record may resolve to another image on each node.
+        let is_recorded = |tag: &&String| self.cluster().tag(Realm::DEFAULT, tag).is_some();
+        let Some(tag) = before.tag.as_ref().filter(is_recorded) else {
+            return false;
+        };
+        let used = self.image_id_of(container);
+        let Some(used) = used.filter(|used| !before.ids.contains(used)) else {
+            return false;
+        };
+        host.reread(ListKind::Images).await;
+        self.image(tag).is_some_and(|now| !now.ids.contains(&used))
+    }
+
+    /// Points a tag at an image on the node.
+    async fn tag_on(&self, host: &Host, id: &str, tag: &str) -> Result<(), Error> {
+        let turns = self.tag_turns.of(host.info.id);
+        let _turn = turns.lock().await;
+        self.tag_in_turn(host, id, tag).await
+    }
+
+    /// [`Self::tag_on`] for callers that hold the node's lock.
+    pub(crate) async fn tag_in_turn(&self, host: &Host, id: &str, tag: &str) -> Result<(), Error> {
+        if host.images().named(tag).is_some_and(|image| image.id == id) {
+            return Ok(());
+        }
+        let options = ImageRef::parse(tag).ok().map(|name| TagImageOptions {
+            repo: Some(name.familiar_name()),
+            tag: Some(name.tag.unwrap_or_else(|| "latest".to_owned())),
+        });
+        let docker = host.docker();
+        let change = host.change_images().await;
+        host.answer(TAG_PATIENCE, docker.tag_image(id, options))
+            .await?;
+        tracing::info!(node = %host.info.name, tag, image = id, "a tag was moved to what it means in the cluster");
+        change.finish(vec![id.to_owned()], "tag").await;
+        Ok(())
+    }
+}
+
+/// The platform of an inspected image. `None` if the image may have several, as in containerd's image store.
+fn sole_platform(inspected: &[u8]) -> Option<Platform> {
+    let view = View::parse(inspected).ok()?;
+    let platform = Platform {
+        os: view.text_of("Os").into_owned(),
+        arch: view.text_of("Architecture").into_owned(),
+    };
+    let is_said = !platform.os.is_empty() && !platform.arch.is_empty();
+    (is_said && view.get("Descriptor").is_none()).then_some(platform)
+}

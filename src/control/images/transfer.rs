@@ -1,0 +1,513 @@
+//! Brings an image to a node that lacks it. The node pulls it from the registry if it can do so by digest and without a
+//! password. Otherwise the manager streams it from another node.
+//!
+//! Callers that want the same image on the same node share one transfer. A node receives at most two images at a time;
+//! further transfers wait. A transfer continues even if all its callers leave. If a source fails, the next one is tried.
+//! A partial image never has a name.
+//!
+//! **Invariant**: the manager never stores an image. It reads from one engine only as fast as the other accepts. Every
+//! wait has a time limit.
+
+use std::fmt::Display;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use api_compat::image_ref::ImageRef;
+use api_compat::json_view::View;
+use api_compat::query::Query;
+use api_compat::route::Operation;
+use api_compat::version::ApiVersion;
+use bytes::BytesMut;
+use dashmap::{DashMap, Entry};
+use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
+use flotilla_model::{Caller, NodeId};
+use flotilla_planner::view::Image;
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::spawn_stream;
+use flotilla_state::Command;
+use flotilla_transport::{Body, empty};
+use futures_util::stream;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Method, Request, StatusCode};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, Limited, StreamBody};
+use hyper::body::Incoming;
+use raft_store::watch;
+use tokio::sync::Semaphore;
+
+use crate::{Error, Manager};
+
+/// Limit for the number of images that a node receives at a time.
+const AT_ONCE: usize = 2;
+/// Time limit for a registry's first answer to a pull.
+const PULL_BEGINS: Duration = Duration::from_secs(3);
+/// Time limit for a pull without any progress.
+const PULL_STALLS: Duration = Duration::from_secs(20);
+/// The pause after a registry has not answered.
+const REGISTRY_PAUSE: Duration = Duration::from_secs(60);
+/// Time limit for the first bytes of a saved image. An engine may have to unpack a large image first.
+const SAVE_BEGINS: Duration = Duration::from_secs(300);
+/// Time limit for a source that sends nothing.
+const SAVE_STALLS: Duration = Duration::from_secs(60);
+/// Time limit for one transfer, whatever the image's size.
+const LONGEST: Duration = Duration::from_secs(2 * 3600);
+/// Size limit for one line of an engine's progress messages.
+const LINE_MAX_BYTES: usize = 1 << 20;
+
+/// The image's id on the node, or one reason per failed source.
+type Outcome = Result<String, Vec<Reason>>;
+
+/// The reason why one source did not provide the image.
+#[derive(Debug, Clone)]
+pub(crate) struct Reason {
+    pub(crate) text: String,
+    /// A connection to an engine failed. No engine has refused anything.
+    pub(crate) is_transient: bool,
+}
+
+impl Reason {
+    pub(crate) fn permanent(text: impl Into<String>) -> Self {
+        Self {
+            text: text.into(),
+            is_transient: false,
+        }
+    }
+
+    fn transient(text: impl Into<String>) -> Self {
+        Self {
+            text: text.into(),
+            is_transient: true,
+        }
+    }
+
+    /// Adds the source that the reason is about.
+    pub(crate) fn about(self, source: impl Display) -> Self {
+        let text = format!("{source}: {}", self.text);
+        Self { text, ..self }
+    }
+
+    pub(crate) fn of(error: &flotilla_engine::Error) -> Self {
+        Self {
+            text: error.to_string(),
+            is_transient: error.is_transient(),
+        }
+    }
+}
+
+/// The running transfers, and the limit for each node.
+#[derive(Debug, Default)]
+pub(crate) struct Transfers {
+    under_way: DashMap<(NodeId, String), watch::Receiver<Option<Outcome>>>,
+    turns: DashMap<NodeId, Arc<Semaphore>>,
+    /// Registries that did not answer, each with the end of its pause.
+    paused: DashMap<String, Instant>,
+}
+
+impl Transfers {
+    fn turns(&self, node: NodeId) -> Arc<Semaphore> {
+        let turns = self.turns.entry(node);
+        Arc::clone(&turns.or_insert_with(|| Arc::new(Semaphore::new(AT_ONCE))))
+    }
+
+    fn is_paused(&self, registry: &str) -> bool {
+        let paused = self.paused.get(registry);
+        paused.is_some_and(|until| clock::instant() < *until)
+    }
+
+    fn pause(&self, registry: &str) {
+        let now = clock::instant();
+        self.paused.retain(|_, until| *until > now);
+        let until = clock::deadline(REGISTRY_PAUSE);
+        self.paused.insert(registry.to_owned(), until);
+    }
+}
+
+impl Manager {
+    /// Brings an image to a node and returns its id there. `reference` is the client's name for the image.
+    pub(crate) async fn bring(
+        self: &Arc<Self>,
+        image: &Image,
+        reference: &str,
+        host: &Arc<Host>,
+    ) -> Result<String, Error> {
+        let key = (host.info.id, image.id.clone());
+        let mut flight = match self.transfers.under_way.entry(key.clone()) {
+            Entry::Occupied(flight) => flight.get().clone(),
+            Entry::Vacant(place) => {
+                let told = watch::Sender::new(None);
+                let flight = told.subscribe();
+                place.insert(flight.clone());
+                let manager = Arc::clone(self);
+                let (image, host) = (image.clone(), Arc::clone(host));
+                let span = tracing::info_span!("bring", image = image.id, node = %host.info.name);
+                spawn_stream(span, async move {
+                    let guard = TransferGuard { manager, key };
+                    let outcome = guard.manager.run_transfer(&image, &host).await;
+                    drop(guard);
+                    told.send_replace(Some(outcome));
+                });
+                flight
+            }
+        };
+        let landed = flight.wait_for(Option::is_some).await;
+        let outcome = landed.ok().and_then(|outcome| outcome.clone());
+        let broken = || {
+            Err(vec![Reason::permanent(
+                "the manager failed: its log says why",
+            )])
+        };
+        outcome.unwrap_or_else(broken).map_err(|reasons| {
+            let texts: Vec<_> = reasons.iter().map(|reason| reason.text.as_str()).collect();
+            Error::NotBrought {
+                image: reference.to_owned(),
+                node: host.info.name.clone(),
+                why: texts.join("; "),
+                // Without a reason, no source was left to ask.
+                is_transient: reasons.is_empty()
+                    || !host.is_up()
+                    || reasons.iter().any(|reason| reason.is_transient),
+            }
+        })
+    }
+
+    async fn run_transfer(&self, image: &Image, host: &Arc<Host>) -> Outcome {
+        let turns = self.transfers.turns(host.info.id);
+        // This cannot fail, since nobody closes the semaphore.
+        let _turn = turns.acquire().await;
+        let began = clock::instant();
+        let mut reasons = Vec::new();
+        if let Some(id) = image.id_on(&host.images()) {
+            return Ok(id);
+        }
+        let pulled = match self.pullable(image) {
+            Some(name) => Some(self.pull(image, &name, host).await.map(|()| name)),
+            None => None,
+        };
+        match pulled {
+            Some(Ok(name)) => match self.arrived(image, host, Some(&name)).await {
+                Some(id) => {
+                    tracing::info!(from = %name, ms = millis(began), "an image was pulled to a node that lacked it");
+                    return Ok(id);
+                }
+                None => reasons.push(Reason::permanent(format!(
+                    "from {name}: it brought another image"
+                ))),
+            },
+            Some(Err(why)) => reasons.push(why.about("from its registry")),
+            None => {}
+        }
+        for source in &self.fleet.hosts_of(&image.holders) {
+            if source.info.id == host.info.id {
+                continue;
+            }
+            let from = &source.info.name;
+            let why = match transfer(image, source, host).await {
+                Ok(()) => match self.arrived(image, host, None).await {
+                    Some(id) => {
+                        tracing::info!(%from, ms = millis(began), "an image was brought to a node that lacked it");
+                        return Ok(id);
+                    }
+                    None => Reason::permanent(format!(
+                        "it has another id there: {from} and {} keep images in different kinds of stores; give it a tag",
+                        host.info.name
+                    )),
+                },
+                Err(Failure::Source(why)) => why,
+                // The target failed, so another source would not help.
+                Err(Failure::Target(why)) => {
+                    reasons.push(why);
+                    break;
+                }
+            };
+            tracing::warn!(%from, why = why.text, "an image could not be brought");
+            reasons.push(why.about(format_args!("from {from}")));
+        }
+        Err(reasons)
+    }
+
+    /// The name to pull the image by: a digest in a registry that answers.
+    fn pullable(&self, image: &Image) -> Option<ImageRef> {
+        let digests = self.fleet.hosts_of(&image.holders);
+        let digests = digests.iter().flat_map(|holder| {
+            let images = holder.images();
+            let found = image.ids.iter().find_map(|id| images.with_id(id));
+            found.map(|found| found.digests.clone()).unwrap_or_default()
+        });
+        let wanted = image.tag.as_ref().and_then(|tag| ImageRef::parse(tag).ok());
+        let is_wanted = |name: &ImageRef| {
+            let wanted = wanted.as_ref().map(ImageRef::repository);
+            wanted.is_none_or(|wanted| wanted == name.repository())
+        };
+        digests
+            .filter_map(|digest| ImageRef::parse(&digest).ok())
+            .find(|name| is_wanted(name) && !self.transfers.is_paused(&name.domain))
+    }
+
+    /// Pulls the image by digest. Gives up quickly if the registry does not answer.
+    async fn pull(&self, image: &Image, name: &ImageRef, host: &Arc<Host>) -> Result<(), Reason> {
+        let digest = name.digest.as_deref().unwrap_or_default();
+        let silent = || {
+            self.transfers.pause(&name.domain);
+            let seconds = PULL_BEGINS.as_secs();
+            Reason::permanent(format!("{} did not answer within {seconds}s", name.domain))
+        };
+        let tag = match image.tag.as_deref().map(ImageRef::parse) {
+            // In containerd's image store, a digest is a name like any other and would keep the image from being
+            // pruned. Also, every image there has a digest, even if no registry has the image.
+            Some(Ok(tag)) if host.facts().images_in_containerd => {
+                let meant = tokio::time::timeout(PULL_BEGINS, in_registry(&tag, host)).await;
+                let meant = meant.map_err(|_| silent())?.map_err(Reason::permanent)?;
+                tag.tag.filter(|_| meant == digest)
+            }
+            _ => None,
+        };
+        let mut query = Query::default();
+        query.set("fromImage", &name.familiar_name());
+        query.set("tag", tag.as_deref().unwrap_or(digest));
+        let target = format!("{}?{}", Operation::ImageCreate.target(&[]), query.encode());
+        let mut request = Request::new(empty());
+        *request.method_mut() = Method::POST;
+        let begun = host.send(ApiVersion::MAX, &target, request);
+        let reply = match tokio::time::timeout(PULL_BEGINS, begun).await {
+            Ok(reply) => reply.map_err(|error| Reason::of(&error))?,
+            Err(_) => return Err(silent()),
+        };
+        finished(reply, host, PULL_STALLS).await
+    }
+
+    /// The image's id on the node after a transfer. If the node's image store uses another id, that one is recorded
+    /// with the tag.
+    async fn arrived(
+        &self,
+        image: &Image,
+        host: &Arc<Host>,
+        pulled: Option<&ImageRef>,
+    ) -> Option<String> {
+        host.reread(ListKind::Images).await;
+        if let Some(id) = image.id_on(&host.images()) {
+            return Some(id);
+        }
+        let tag = image.tag.clone()?;
+        let images = host.images();
+        let alternate_id = match pulled {
+            Some(name) => images.named(&name.familiar()),
+            None => images.named(&tag),
+        };
+        let holders = self.fleet.hosts_of(&image.holders);
+        let alternate_id =
+            alternate_id.filter(|_| holders.iter().any(|holder| differ(holder, host)))?;
+        let noted = Command::AddAlternateId {
+            tag,
+            image: image.id.clone(),
+            alternate_id: alternate_id.id.clone(),
+        };
+        let caller = Caller::manager(self.me);
+        self.log_failure(self.commit_tag(noted, &caller).await);
+        Some(alternate_id.id.clone())
+    }
+}
+
+/// The digest that a tag has in its registry now.
+async fn in_registry(tag: &ImageRef, host: &Host) -> Result<String, String> {
+    let target = Operation::DistributionInspect.target(&[&tag.familiar()]);
+    let reply = host.ask(EngineCall::get(target)).await;
+    let reply = reply.map_err(|error| error.to_string())?;
+    let view = View::parse(&reply.body).map_err(|error| error.to_string())?;
+    let descriptor = view.get("Descriptor");
+    let digest = descriptor.map(|descriptor| descriptor.text_of("digest").into_owned());
+    Ok(digest.unwrap_or_default())
+}
+
+/// Removes a transfer from the list, even if it panicked.
+struct TransferGuard {
+    manager: Arc<Manager>,
+    key: (NodeId, String),
+}
+
+impl Drop for TransferGuard {
+    fn drop(&mut self) {
+        self.manager.transfers.under_way.remove(&self.key);
+    }
+}
+
+/// Returns true if two engines have different kinds of image stores, which give one image different ids.
+pub(crate) fn differ(one: &Host, other: &Host) -> bool {
+    one.facts().images_in_containerd != other.facts().images_in_containerd
+}
+
+fn millis(since: Instant) -> u64 {
+    let passed = clock::instant().duration_since(since).as_millis();
+    u64::try_from(passed).unwrap_or(u64::MAX)
+}
+
+/// The side that failed, with the reason.
+enum Failure {
+    Source(Reason),
+    Target(Reason),
+}
+
+/// Streams an image from one engine to another.
+async fn transfer(image: &Image, source: &Arc<Host>, host: &Arc<Host>) -> Result<(), Failure> {
+    let whole = stream_image(image, source, host);
+    let late = || format!("it took longer than {}h", LONGEST.as_secs() / 3600);
+    tokio::time::timeout(LONGEST, whole)
+        .await
+        .unwrap_or_else(|_| Err(Failure::Target(Reason::permanent(late()))))
+}
+
+async fn stream_image(image: &Image, source: &Arc<Host>, host: &Arc<Host>) -> Result<(), Failure> {
+    let gone = || Failure::Source(Reason::permanent("it has the image no more"));
+    let name = name_on(image, source, host).ok_or_else(gone)?;
+    let target = Operation::ImageSave.target(&[&name]);
+    let saved = source.send(ApiVersion::MAX, &target, Request::new(empty()));
+    let saved = source
+        .within(SAVE_BEGINS, saved)
+        .await
+        .map_err(|error| Failure::Source(Reason::of(&error)))?;
+    if !saved.status().is_success() {
+        return Err(Failure::Source(Reason::permanent(refusal(saved).await)));
+    }
+    let broken = Arc::new(OnceLock::new());
+    let mut request = Request::new(archive(
+        saved.into_body(),
+        Arc::clone(source),
+        Arc::clone(&broken),
+    ));
+    *request.method_mut() = Method::POST;
+    let tar = HeaderValue::from_static("application/x-tar");
+    request.headers_mut().insert(CONTENT_TYPE, tar);
+    let target = format!("{}?quiet=1", Operation::ImageLoad.target(&[]));
+    let loaded = host.send_long(ApiVersion::MAX, &target, request).await;
+    let outcome = match loaded {
+        Ok(reply) => finished(reply, host, SAVE_BEGINS).await,
+        Err(error) => Err(Reason::of(&error)),
+    };
+    // If the source broke off, the target only reports missing data. The source's reason is better.
+    match broken.get() {
+        Some(why) => Err(Failure::Source(Reason::transient(why))),
+        None => outcome.map_err(Failure::Target),
+    }
+}
+
+/// The name to save the image by. With an id, the source sends only the image, and no tag moves before the image is
+/// complete. If the target's store is of another kind, the image gets another id there, and only the tag finds it.
+fn name_on(image: &Image, source: &Host, host: &Host) -> Option<String> {
+    let id = image.id_on(&source.images())?;
+    let tag = image.tag.as_ref().filter(|tag| {
+        let images = source.images();
+        differ(source, host) && images.named(tag).is_some_and(|named| named.id == id)
+    });
+    Some(tag.cloned().unwrap_or(id))
+}
+
+/// The source's archive as the body for the target. Fails when the source stops sending, and keeps the reason in
+/// `broken`.
+pub(crate) fn archive(body: Incoming, source: Arc<Host>, broken: Arc<OnceLock<String>>) -> Body {
+    let parts = stream::try_unfold((body, source, broken), |(mut body, source, broken)| async {
+        let part = loop {
+            let frame = tokio::select! {
+                biased;
+                frame = tokio::time::timeout(SAVE_STALLS, body.frame()) => match frame {
+                    Ok(None) => break None,
+                    Ok(Some(Ok(frame))) => Ok(frame),
+                    Ok(Some(Err(error))) => Err(format!("it broke off: {error}")),
+                    Err(_) => Err(format!("it sent nothing for {}s", SAVE_STALLS.as_secs())),
+                },
+                lost = source.lost() => Err(lost.to_string()),
+            };
+            match frame.map(Frame::into_data) {
+                Ok(Ok(part)) => break Some(part),
+                // Trailers. An archive has none.
+                Ok(Err(_)) => {}
+                Err(why) => {
+                    let error = std::io::Error::other(why.clone());
+                    // This is set only once.
+                    let _ = broken.set(why);
+                    return Err(error.into());
+                }
+            }
+        };
+        Ok(part.map(|part| (Frame::data(part), (body, source, broken))))
+    });
+    StreamBody::new(parts).boxed_unsync()
+}
+
+/// Reads an engine's progress messages to the end. Fails with the error that they contain.
+pub(crate) async fn finished(
+    reply: http::Response<Incoming>,
+    host: &Host,
+    patience: Duration,
+) -> Result<(), Reason> {
+    if reply.status() != StatusCode::OK {
+        return Err(Reason::permanent(refusal(reply).await));
+    }
+    let mut body = reply.into_body();
+    let mut kept = BytesMut::new();
+    loop {
+        let frame = tokio::select! {
+            biased;
+            frame = tokio::time::timeout(patience, body.frame()) => {
+                // The engine still answers probes, so the source of the image has stalled.
+                frame.map_err(|_| Reason::permanent(host.no_answer(patience).to_string()))?
+            }
+            lost = host.lost() => return Err(Reason::of(&lost)),
+        };
+        let Some(frame) = frame else {
+            return failure(&kept).map_or(Ok(()), |why| Err(Reason::permanent(why)));
+        };
+        let frame = frame.map_err(|error| {
+            Reason::transient(format!("the engine's answer broke off: {error}"))
+        })?;
+        let Ok(part) = frame.into_data() else {
+            continue;
+        };
+        kept.extend_from_slice(&part);
+        while let Some(end) = memchr::memchr(b'\n', &kept) {
+            if let Some(why) = failure(&kept.split_to(end + 1)) {
+                return Err(Reason::permanent(why));
+            }
+        }
+        if kept.len() > LINE_MAX_BYTES {
+            return Err(Reason::permanent(
+                "the engine's answer has a line that does not end",
+            ));
+        }
+    }
+}
+
+/// The error in a progress message, if it has one.
+fn failure(line: &[u8]) -> Option<String> {
+    let view = View::parse(line.trim_ascii()).ok()?;
+    let error = view.get("error")?;
+    error.str().map(std::borrow::Cow::into_owned)
+}
+
+/// The message of an engine that refused.
+pub(crate) async fn refusal(reply: http::Response<Incoming>) -> String {
+    let (parts, body) = reply.into_parts();
+    let body = Limited::new(body, LINE_MAX_BYTES).collect().await;
+    let reply = EngineReply {
+        status: parts.status,
+        headers: parts.headers,
+        body: body.map(|whole| whole.to_bytes()).unwrap_or_default(),
+    };
+    reply.message()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_of_progress_may_say_what_went_wrong() {
+        let check = |line: &str, expected: Option<&str>| {
+            assert_eq!(failure(line.as_bytes()).as_deref(), expected, "{line}");
+        };
+        check(r#"{"stream":"Loaded image: it:1\n"}"#, None);
+        check(
+            "{\"errorDetail\":{\"message\":\"no space left on device\"},\"error\":\"no space left on device\"}\r\n",
+            Some("no space left on device"),
+        );
+        check("", None);
+    }
+}

@@ -1,0 +1,54 @@
+//! Keeps this manager's history.
+//!
+//! **Invariant**: no commit waits for the history.
+
+use std::sync::Arc;
+
+use flotilla_planner::history::{Entry, Kind, Subject, changes};
+use flotilla_planner::scheduler::Unplaceable;
+use flotilla_runtime::clock;
+
+use crate::{Error, Manager};
+
+impl Manager {
+    /// Adds an entry to the history of this manager.
+    pub fn record(&self, entry: Entry) {
+        self.history.lock().add(entry);
+    }
+
+    /// The wanted entries of the history, newest first.
+    pub fn history(&self, is_wanted: impl Fn(&Entry) -> bool) -> Vec<Arc<Entry>> {
+        self.history.lock().newest(is_wanted)
+    }
+
+    /// Records the changes of the state, until the manager stops.
+    pub async fn keep_history(self: Arc<Self>) {
+        let (mut news, mut stopping) = (self.watch(), self.tasks.stopping());
+        let mut before = self.cluster();
+        loop {
+            tokio::select! {
+                biased;
+                () = stopping.wait() => return,
+                changed = news.changed() => if changed.is_err() { return },
+            }
+            let now = self.cluster();
+            let why_there = |request| self.term().scheduler.lock().recent.summary(request);
+            for entry in changes(&before, &now, why_there) {
+                self.record(entry);
+            }
+            before = now;
+        }
+    }
+
+    /// Records that no node fits a new container, and returns the error. A missing image is no refusal: the client pulls it
+    /// and asks again.
+    pub(crate) fn refuse(&self, name: &str, why: Unplaceable) -> Error {
+        if !matches!(why, Unplaceable::NoImage { .. }) {
+            self.metrics.refused(&why);
+            let entry = Entry::new(clock::now(), Kind::Failure, &format!("{name} was refused"));
+            let subject = Subject::Container(name.to_owned());
+            self.record(entry.because(&why.to_string()).about([subject]));
+        }
+        why.into()
+    }
+}

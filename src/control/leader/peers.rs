@@ -1,0 +1,257 @@
+//! Reaches the manager that leads, for commands and requests that only a leader can carry out.
+//!
+//! A manager is asked by HTTP over a connection on which both ends have proved which manager they are.
+//!
+//! **Invariant**: a command that is passed on more than once takes effect once, because its request id stays the same.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dashmap::DashMap;
+use flotilla_engine::Client;
+use flotilla_model::{Caller, ManagerId, RequestId};
+use flotilla_planner::scheduler::Shared;
+use flotilla_runtime::clock;
+use flotilla_state::{Change, Command};
+use flotilla_transport::{Dial, PeerDialer, full};
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+use hyper::body::Incoming;
+use raft_store::ProposeError;
+use serde::{Deserialize, Serialize};
+
+use crate::leader::log::{COMMIT_TIMEOUT, Proposal};
+use crate::{Error, Manager};
+
+/// The path by which a manager passes a command on to the leader.
+pub const COMMANDS_PATH: &str = "/flotilla/v1/managers/commands";
+/// The path by which a manager tells the leader what a Compose project shares.
+pub const HINTS_PATH: &str = "/flotilla/v1/managers/hints";
+/// The header with the index of the log that a manager has applied when it answers.
+pub const APPLIED: &str = "flotilla-applied";
+/// The pause before the next attempt to find the leader.
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// Largest answer to a command in bytes.
+const OUTCOME_BYTES: usize = 1 << 20;
+
+tokio::task_local! {
+    /// Set while a change is handled that another manager has forwarded.
+    static FORWARDED: ();
+}
+
+/// Handles a change that another manager has forwarded. That manager repeats it at the next leader, so this one does not pass the
+/// client's commands on if it loses the leadership: they could take effect after the client has its response.
+pub fn as_forwarded<F: Future>(handling: F) -> impl Future<Output = F::Output> {
+    FORWARDED.scope((), handling)
+}
+
+/// The connections to other managers.
+#[derive(Debug)]
+pub(crate) struct Others {
+    managers: Arc<dyn PeerDialer>,
+    clients: DashMap<ManagerId, Arc<Client>>,
+}
+
+impl Others {
+    pub(crate) fn new(managers: Arc<dyn PeerDialer>) -> Self {
+        Self {
+            managers,
+            clients: DashMap::new(),
+        }
+    }
+
+    /// The newest feature level that all managers understand.
+    pub(crate) fn feature_level(&self) -> u32 {
+        self.managers.feature_level()
+    }
+
+    pub(crate) fn addresses(&self) -> Vec<Ipv4Addr> {
+        self.managers.addresses()
+    }
+
+    fn client(&self, manager: ManagerId) -> Arc<Client> {
+        let client = self.clients.entry(manager).or_insert_with(|| {
+            let name = "manager".parse().expect("a valid name");
+            Arc::new(Client::new(name, Arc::clone(&self.managers).dial(manager)))
+        });
+        Arc::clone(&client)
+    }
+}
+
+/// The manager that leads, as this one sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Leader {
+    /// This manager.
+    Me,
+    /// Another one.
+    Other(ManagerId),
+    /// Nobody: an election is under way, or most managers are gone.
+    Nobody,
+}
+
+/// A command on its way to the leader.
+#[derive(Debug, Serialize, Deserialize)]
+struct PassedOn {
+    request: RequestId,
+    caller: Caller,
+    command: Command,
+}
+
+impl Manager {
+    /// The manager that leads now.
+    pub fn leader(&self) -> Leader {
+        let status = self.store.status();
+        let status = status.borrow();
+        match status.leader {
+            Some(leader) if leader == status.member => Leader::Me,
+            Some(leader) => Leader::Other(ManagerId::from_bytes(leader.0)),
+            None => Leader::Nobody,
+        }
+    }
+
+    /// The addresses at which hosts reach the managers. No network of containers may hold one.
+    pub fn manager_addresses(&self) -> Vec<Ipv4Addr> {
+        self.others.addresses()
+    }
+
+    /// The managers besides this one.
+    pub fn other_managers(&self) -> Vec<ManagerId> {
+        let status = self.store.status();
+        let status = status.borrow();
+        let others = status.members.keys().filter(|id| **id != status.member);
+        others.map(|id| ManagerId::from_bytes(id.0)).collect()
+    }
+
+    /// Resolves once another manager than `leader` leads, or nobody.
+    pub async fn until_not_led_by(&self, leader: Leader) {
+        let mut status = self.store.status();
+        while self.leader() == leader {
+            if status.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Sends a request to another manager.
+    pub async fn ask_manager(
+        &self,
+        manager: ManagerId,
+        target: &str,
+        request: Request<flotilla_transport::Body>,
+    ) -> Result<Response<Incoming>, flotilla_engine::Error> {
+        self.others.client(manager).send_bare(target, request).await
+    }
+
+    /// Waits until this manager's state shows what another one had applied when it gave this answer.
+    pub async fn catch_up_with(&self, reply: &Response<impl Sized>) {
+        let index = reply.headers().get(APPLIED);
+        let index = index.and_then(|index| index.to_str().ok()?.parse().ok());
+        if let Some(index) = index {
+            let deadline = clock::deadline(COMMIT_TIMEOUT);
+            // Without a leader, the state may stay behind. The client has its answer all the same.
+            let _ = self.store.at_least(index, deadline).await;
+        }
+    }
+
+    /// Tells the leader what a Compose project shares, without waiting. The project's first container comes later.
+    pub(crate) fn pass_on_hint(&self, leader: ManagerId, group: &str, shared: &Shared) {
+        let Ok(hint) = serde_json::to_vec(&(group, shared)) else {
+            return;
+        };
+        let mut request = Request::new(full(hint));
+        *request.method_mut() = Method::POST;
+        let client = self.others.client(leader);
+        let hinting = async move {
+            if let Err(error) = client.send_bare(HINTS_PATH, request).await {
+                tracing::debug!(%error, "the leader was not told what a project shares");
+            }
+        };
+        self.tasks.spawn(tracing::debug_span!("hint"), hinting);
+    }
+
+    /// Notes what another manager has told of a Compose project.
+    pub fn take_hint(&self, body: &[u8]) -> Result<(), Error> {
+        let (group, shared): (String, Shared) = serde_json::from_slice(body)
+            .map_err(|error| Error::Conflict(format!("the hint cannot be read: {error}")))?;
+        // Whoever led a moment ago does not pass it on again.
+        if self.leader() == Leader::Me {
+            self.looked_for(&group, shared);
+        }
+        Ok(())
+    }
+
+    /// The index of the last command that the state shows.
+    pub fn applied(&self) -> u64 {
+        self.store.applied()
+    }
+
+    /// Has the leader commit a command that needs no decision.
+    pub(crate) async fn commit_at_leader(&self, proposal: Proposal) -> Result<Change, Error> {
+        let passed_on = PassedOn {
+            request: proposal.request,
+            caller: proposal.caller.clone(),
+            command: proposal.command.clone(),
+        };
+        let body = Bytes::from(serde_json::to_vec(&passed_on).map_err(Error::Outcome)?);
+        let deadline = clock::deadline(COMMIT_TIMEOUT);
+        let is_forwarded =
+            FORWARDED.try_with(|_| ()).is_ok() && proposal.caller != Caller::manager(self.me);
+        loop {
+            let outcome = match self.leader() {
+                Leader::Other(_) | Leader::Nobody if is_forwarded => {
+                    return Err(Error::Commit(ProposeError::NotLeader { hint: None }));
+                }
+                Leader::Me => match self.term().log.commit(proposal.clone()).await {
+                    Err(Error::Commit(ProposeError::NotLeader { .. })) => None,
+                    outcome => return outcome,
+                },
+                Leader::Other(leader) => tokio::select! {
+                    biased;
+                    outcome = self.outcome_at(leader, &body) => outcome,
+                    () = self.until_not_led_by(Leader::Other(leader)) => None,
+                },
+                Leader::Nobody => None,
+            };
+            if let Some(outcome) = outcome {
+                let outcome = flotilla_state::read_outcome(&outcome).map_err(Error::Outcome)?;
+                return outcome.map_err(Error::Refused);
+            }
+            if clock::instant() >= deadline {
+                return Err(Error::Commit(ProposeError::NotLeader { hint: None }));
+            }
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+    }
+
+    /// The outcome of a command that another manager has committed. `None` if it did not, or did not say.
+    async fn outcome_at(&self, leader: ManagerId, body: &Bytes) -> Option<Bytes> {
+        let mut request = Request::new(full(body.clone()));
+        *request.method_mut() = Method::POST;
+        let reply = self.ask_manager(leader, COMMANDS_PATH, request).await;
+        let reply = reply.inspect_err(|error| tracing::debug!(%error, "the leader did not answer"));
+        let reply = reply
+            .ok()
+            .filter(|reply| reply.status() == StatusCode::OK)?;
+        self.catch_up_with(&reply).await;
+        let body = Limited::new(reply.into_body(), OUTCOME_BYTES).collect();
+        Some(body.await.ok()?.to_bytes())
+    }
+
+    /// Commits a command that another manager has passed on. Returns its outcome as the log has it.
+    pub async fn commit_passed_on(&self, body: &[u8]) -> Result<flotilla_state::Outcome, Error> {
+        let PassedOn {
+            request,
+            caller,
+            command,
+        } = serde_json::from_slice(body)
+            .map_err(|error| Error::Conflict(format!("the command cannot be read: {error}")))?;
+        let proposal = Proposal::new(request, caller, command);
+        match self.term().log.commit(proposal).await {
+            Ok(change) => Ok(Ok(change)),
+            Err(Error::Refused(refusal)) => Ok(Err(refusal)),
+            Err(error) => Err(error),
+        }
+    }
+}

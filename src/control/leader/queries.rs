@@ -1,0 +1,55 @@
+//! Answers questions to the scheduler: why a container is on its node, and the results of dry runs.
+//!
+//! **Invariant**: nothing here commits a command or asks an engine.
+
+use std::sync::Arc;
+
+use flotilla_engine::Host;
+use flotilla_model::admin_api::{Decision, Plan};
+use flotilla_model::{NodeId, Placement};
+use flotilla_planner::scheduler::{CreateOrder, NodeLossPlan, Shared};
+use flotilla_state::MoveReason;
+
+use crate::rescheduling::evacuation::loss_plan;
+use crate::{Error, Leader, Manager};
+
+impl Manager {
+    /// The decision about a container, found by name, id or prefix. Also finds containers that were refused.
+    pub fn explain(&self, reference: &str) -> Option<Decision> {
+        self.schedule(|scheduler, view| scheduler.recent.about(view, reference))
+    }
+
+    /// Plans the nodes of `count` containers like this one, and then the loss of the node `lose`.
+    pub fn plan(
+        &self,
+        order: Option<(&CreateOrder<'_>, u32)>,
+        lose: Option<&NodeLossPlan>,
+    ) -> Result<Plan, Error> {
+        let image = order.and_then(|(order, _)| self.image(&order.wanted.image));
+        let plan = self.with_random(|random| {
+            self.schedule(|scheduler, view| {
+                scheduler.plan(view, order, image.as_deref(), lose, random)
+            })
+        });
+        Ok(plan?)
+    }
+
+    /// Reads the stored create requests of a node's containers, for a plan of the node's loss or drain.
+    pub async fn node_loss_plan(&self, node: NodeId, because: MoveReason) -> NodeLossPlan {
+        loss_plan(node, because, &self.recipes_on(node).await)
+    }
+
+    /// Records that the client of a Compose project looked up a network or volume that it may share with others.
+    pub fn looked_for(&self, group: &str, shared: Shared) {
+        if let Leader::Other(leader) = self.leader() {
+            return self.pass_on_hint(leader, group, &shared);
+        }
+        self.schedule(|scheduler, view| scheduler.hints.looked_for(view, group, shared));
+    }
+
+    /// Finds a placement whose container the manager has not seen since its node went down; see `View::last_known`.
+    pub fn last_known(&self, reference: &str) -> Option<(Arc<Host>, Arc<Placement>)> {
+        let (node, placement) = self.view(|view| view.last_known(reference))?;
+        Some((self.fleet.host(&node.info.id)?, placement))
+    }
+}

@@ -1,0 +1,4 @@
+//! TODO
+
+pub(crate) mod jobs;
+pub(crate) mod reconciler;

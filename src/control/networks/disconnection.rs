@@ -1,0 +1,123 @@
+//! Takes containers out of networks after the fact: when their node is back, or when a delayed request has taken effect.
+
+use bollard::models::NetworkDisconnectRequest;
+use flotilla_engine::Host;
+use flotilla_model::inventory::OwnNetwork;
+use flotilla_model::{Caller, ContainerId, NetworkId, Placement, RequestId};
+use flotilla_state::{Command, DeferredJob};
+
+use super::PATIENCE;
+use crate::manager::jobs::stop;
+use crate::{Error, Manager};
+
+impl Manager {
+    /// Disconnects a container from a network while its node is down. The state changes at once, and the engine is
+    /// told once the node is back.
+    pub async fn leave_network_later(
+        &self,
+        id: NetworkId,
+        placement: &Placement,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let request = placement.request;
+        let later = Command::LeaveNetworkLater {
+            request,
+            network: id,
+        };
+        self.commit_for(request, caller.clone(), later).await?;
+        if let Some(container) = placement.container {
+            self.fleet.inventory.leave_network(&container, id);
+        }
+        Ok(())
+    }
+
+    /// Runs a deferred disconnect. Returns false if another attempt is needed.
+    pub(crate) async fn disconnect_deferred(
+        &self,
+        host: &Host,
+        request: RequestId,
+        network: NetworkId,
+    ) -> bool {
+        let cut_off = self.cut_off(host, request, network).await;
+        if let Err(error) = &cut_off {
+            tracing::warn!(%error, node = %host.info.name, "a container could not be cut off from a network yet");
+        }
+        cut_off.is_ok()
+    }
+
+    /// Stops a container that runs in a stale network or with the port of a replacement. Its start would have been refused.
+    /// Returns false if another attempt is needed.
+    pub(crate) async fn revert_start(&self, host: &Host, id: ContainerId) -> bool {
+        let is_due = || {
+            let container = self.fleet.inventory.get(&id);
+            container.filter(|it| self.view(|view| view.must_revert_start(it)))
+        };
+        // The removal may not be committed yet.
+        let Some(container) = is_due() else {
+            return false;
+        };
+        let caller = Caller::manager(self.me);
+        if self.stays_stopped(&container, &caller).await.is_err() {
+            return false;
+        }
+        tracing::warn!(container = %id, node = %host.info.name, "stopping a container that was started in a network that is not available on its node, or with a reserved port");
+        let change = host.change(id).await;
+        stop(host, id).await;
+        change.finish(None).await;
+        is_due().is_none()
+    }
+
+    pub(super) async fn cut_off(
+        &self,
+        host: &Host,
+        request: RequestId,
+        network: NetworkId,
+    ) -> Result<(), Error> {
+        let node = host.info.id;
+        let job = DeferredJob::Disconnect { request, network };
+        let is_due = || self.cluster().deferred_on(node).any(|due| *due == job);
+        if !is_due() {
+            return Ok(());
+        }
+        let _turn = self.networks.turn(network).await;
+        // Another caller may have done it while this one waited.
+        if !is_due() {
+            return Ok(());
+        }
+        let cluster = self.cluster();
+        let container = cluster.placement(request).and_then(|one| one.container);
+        // If the container or the network is gone, there is nothing to disconnect.
+        if let Some(container) = container
+            && let Some(own) = host.info.networks.of(network)
+        {
+            disconnect(host, container, &own).await?;
+        }
+        self.commit(Command::JobDone { node, job }).await.map(drop)
+    }
+}
+
+/// Disconnects a container on its engine. Succeeds if the container is not connected or gone. Returns once the
+/// inventory shows it.
+async fn disconnect(
+    host: &Host,
+    container: ContainerId,
+    own: &OwnNetwork,
+) -> Result<(), flotilla_engine::Error> {
+    let request = NetworkDisconnectRequest {
+        container: container.to_string(),
+        force: Some(true),
+    };
+    let (docker, id) = (host.docker(), own.engine_id.to_string());
+    let change = host.change(container).await;
+    let answer = host.answer(PATIENCE, docker.disconnect_network(&id, request));
+    if let Err(error) = answer.await
+        && !error.is_not_found()
+        && !error.to_string().contains("is not connected to")
+    {
+        return Err(error);
+    }
+    // An engine sends no event for a stopped container, so this wait may end only by its time limit.
+    change.finish(Some("disconnect")).await;
+    tracing::info!(%container, network = own.name, node = %host.info.name, "container cut off from a network");
+    Ok(())
+}

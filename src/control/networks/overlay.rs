@@ -1,0 +1,356 @@
+//! A node's part of a network that crosses hosts: a bridge, and the switch that joins it to those of other nodes.
+//!
+//! | step | after a crash |
+//! | --- | --- |
+//! | make the bridge | the part is completed, or removed if the node does not need it |
+//! | import the switch's image, if the engine lacks it | the same |
+//! | create the switch, and start it | the same: its name follows from the network, so there is never a second one |
+//!
+//! **Invariant**: a switch begins with a whole configuration, so a part works without any manager.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::container_item::Head;
+use api_compat::filters::Filters;
+use api_compat::internal_objects::{SWITCH_NAME_PREFIX, is_switch_image, is_switch_item};
+use api_compat::json_view::View as Json;
+use api_compat::labels;
+use api_compat::query::Query;
+use bytes::Bytes;
+use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
+use flotilla_model::inventory::OwnNetwork;
+use flotilla_model::{ContainerId, Division, Network, NetworkId, Overlay};
+use flotilla_planner::overlay::{Switch, SwitchImage, UPLINK, bridge};
+use flotilla_planner::reconcile::is_switch_image_unused;
+use flotilla_planner::view::{View, has_its_addresses, is_internal};
+use http::{HeaderValue, StatusCode};
+
+use super::PATIENCE;
+use super::engines::refused;
+use crate::manager::jobs::until_gone;
+use crate::{Error, Manager};
+
+/// The time until the inventory shows a switch that was started.
+const UNTIL_SHOWN: Duration = Duration::from_secs(2);
+/// The pause between two looks at the inventory.
+const LOOK_AGAIN: Duration = Duration::from_millis(5);
+
+impl Manager {
+    /// The node's part of a network that crosses hosts. Completes it if something is missing.
+    pub(super) async fn part_on(
+        &self,
+        host: &Arc<Host>,
+        network: &Network,
+    ) -> Result<OwnNetwork, Error> {
+        let (id, node) = (network.id, host.info.id);
+        // Also if it is complete: its removal may have begun before this container was promised.
+        let turn = self.networks.turn_on(id, node).await;
+        // Another caller may have made or removed the part while this one waited.
+        let network = self.expect_network(id)?;
+        if let Some(own) = self.view(|view| view.network_part(&network, node)) {
+            return Ok(own);
+        }
+        self.expect_able(host, &network)?;
+        let earlier = host.info.networks.of(id);
+        if let Some(earlier) = earlier.filter(|own| !has_its_addresses(&network, own, node))
+            // As long as containers run in it, its switch goes on as it is.
+            && (self.view(|view| view.runs_in(id, node)) || !self.delete_network(host, &earlier).await)
+        {
+            return Err(Error::Conflict(format!(
+                "network {} on node {} has the addresses of another node, and containers that run with them: remove these first",
+                network.name, host.info.name
+            )));
+        }
+        let own = self.ensure_network(host, &network, &turn).await?;
+        let switch = self.ensure_switch(host, &network);
+        host.within(PATIENCE, switch).await?;
+        let is_shown = async {
+            while self
+                .view(|view| view.network_part(&network, node))
+                .is_none()
+            {
+                tokio::time::sleep(LOOK_AGAIN).await;
+            }
+        };
+        // If it takes longer, the next look finds the part complete.
+        let _ = tokio::time::timeout(UNTIL_SHOWN, is_shown).await;
+        Ok(own)
+    }
+
+    /// Completes a part that a node needs. Returns false if another attempt is needed.
+    pub(crate) async fn complete_part(&self, host: &Arc<Host>, id: NetworkId) -> bool {
+        let needed = self.cluster().network(id).cloned();
+        let needed =
+            needed.filter(|it| self.view(|view| view.is_network_needed_on(it, host.info.id)));
+        let Some(network) = needed else { return true };
+        let part = self.part_on(host, &network).await;
+        if let Err(error) = &part {
+            tracing::warn!(network = network.name, node = %host.info.name, %error, "a node has no part of a network yet");
+        }
+        part.is_ok()
+    }
+
+    /// Replaces a switch by one with this manager's program. The bridge and its containers stay. Returns false if another attempt is
+    /// needed. If that fails after the removal, the part is incomplete and is completed as any other.
+    pub(crate) async fn replace_switch(
+        &self,
+        host: &Host,
+        id: NetworkId,
+        old: ContainerId,
+    ) -> bool {
+        let _lock = self.networks.turn_on(id, host.info.id).await;
+        let Some(network) = self.cluster().network(id).cloned() else {
+            return true;
+        };
+        let is_replaceable = |view: &View<'_>| {
+            view.inventory.switches.contains(&old)
+                && view.is_network_needed_on(&network, host.info.id)
+        };
+        if !self.view(is_replaceable) {
+            return true;
+        }
+        let replacement = async {
+            // The old switch runs on until the new one can be created.
+            self.expect_able(host, &network)?;
+            let image = self.view(|view| view.switch_image(&host.observed()).cloned());
+            let image = image.map_err(|why| unable(host, &network, &why))?;
+            let inspect = EngineCall::get(format!("/images/{}/json", image.name()));
+            if host.call(inspect).await?.status == StatusCode::NOT_FOUND {
+                import_image(host, &image).await?;
+            }
+            // By id, since the name may belong to its replacement by now.
+            let target = format!("/containers/{old}?force=1&v=1");
+            until_gone(|| host.ask(EngineCall::delete(target.as_str()))).await?;
+            self.ensure_switch(host, &network).await?;
+            Ok::<_, Error>(prune_images(host).await?)
+        };
+        let replaced = host.within(PATIENCE, replacement).await;
+        if let Err(error) = &replaced {
+            tracing::warn!(network = network.name, node = %host.info.name, %error, "cannot upgrade a switch");
+        }
+        replaced.is_ok()
+    }
+
+    fn expect_able(&self, host: &Host, network: &Network) -> Result<(), Error> {
+        let obstacle = self.view(|view| view.overlay_obstacle(network, &host.observed()));
+        obstacle.map_or(Ok(()), |why| Err(unable(host, network, &why)))
+    }
+
+    /// The body that creates the bridge.
+    pub(super) fn bridge_body(
+        &self,
+        host: &Host,
+        network: &Network,
+        overlay: &Overlay,
+        labels: &[(&str, &str)],
+    ) -> Result<Vec<u8>, Error> {
+        let (node, name) = (host.info.id, &network.name);
+        let division = Division::of(overlay).zip(Division::block_of(overlay, node));
+        let (division, block) = division.ok_or_else(|| no_addresses(host, network))?;
+        let mut own = overlay.clone();
+        own.numbers.retain(|id, _| *id == node);
+        own.former.clear();
+        let own = serde_json::to_string(&own).expect("addresses are plain data");
+        let labels: Vec<_> = labels
+            .iter()
+            .copied()
+            .chain([(labels::NETWORK_OVERLAY, &*own)])
+            .collect();
+        let spec = network.spec.as_bytes();
+        bridge(spec, name, &labels, &division, block, overlay.mtu)
+            .map_err(|error| Error::Conflict(format!("network {name}: {error}")))
+    }
+
+    /// Starts the switch, and creates it if there is none that can be started.
+    async fn ensure_switch(&self, host: &Host, network: &Network) -> Result<(), Error> {
+        let name = switch_name(network.id);
+        let start = || EngineCall::post(format!("/containers/{name}/start"), None);
+        let started = host.call(start()).await?;
+        if is_done(&started) {
+            return Ok(());
+        }
+        // The status is 404 also if the switch is there and its network is not.
+        if !started.message().starts_with("No such container") {
+            // Its network was made anew, or the engine has lost a part of it.
+            remove_switch(host, network.id).await?;
+        }
+        let image = self.view(|view| view.switch_image(&host.observed()).cloned());
+        let image = image.map_err(|why| unable(host, network, &why))?;
+        let call = self.switch_create(host, network, &image)?;
+        let mut created = host.call(call.clone()).await?;
+        if created.status == StatusCode::NOT_FOUND {
+            import_image(host, &image).await?;
+            created = host.call(call).await?;
+        }
+        // The engine may have carried out an earlier create just now.
+        let is_there = created.status.is_success() || created.status == StatusCode::CONFLICT;
+        if is_there && is_internal(network) {
+            join_uplink(host, &name).await?;
+        }
+        let started = match is_there {
+            true => host.call(start()).await?,
+            false => created,
+        };
+        match is_done(&started) {
+            true => {
+                tracing::info!(network = network.name, node = %host.info.name, "switch made");
+                Ok(())
+            }
+            false => Err(refused(&network.name, &host.info.name, &started)),
+        }
+    }
+
+    fn switch_create(
+        &self,
+        host: &Host,
+        network: &Network,
+        image: &SwitchImage,
+    ) -> Result<EngineCall, Error> {
+        let configuration = self.view(|view| {
+            let located = view.located(network.id);
+            view.switch_configuration(network, host.info.id, &located)
+        });
+        let configuration = configuration.ok_or_else(|| no_addresses(host, network))?;
+        let switch = Switch {
+            image: &image.name(),
+            network: &network.name,
+            id: &network.id.to_string(),
+            cluster: &self.settings.cluster.to_string(),
+            configuration: &configuration,
+        };
+        let body = Bytes::from(switch.body().to_string());
+        let target = format!("/containers/create?name={}", switch_name(network.id));
+        Ok(EngineCall::post(target, Some(body)))
+    }
+
+    /// Removes the switch of a part that goes, and the image if no other switch is there.
+    pub(crate) async fn remove_switch_of(&self, host: &Host, id: NetworkId) -> bool {
+        let removal = async {
+            remove_switch(host, id).await?;
+            match has_switches(host).await? {
+                true => Ok(()),
+                false => prune_images(host).await,
+            }
+        };
+        let removed = host.within(PATIENCE, removal).await;
+        if let Err(error) = &removed {
+            tracing::warn!(node = %host.info.name, %error, "a switch could not be removed");
+        }
+        removed.is_ok()
+    }
+
+    /// Removes the switches' image from a node that needs it no more.
+    pub(crate) async fn remove_switch_image(&self, host: &Host) -> bool {
+        let removal = async {
+            // A bridge is made before the image is imported, but its event may be read later.
+            host.reread(ListKind::Networks).await;
+            if self.view(|view| is_switch_image_unused(view, host.info.id)) {
+                prune_images(host).await?;
+                host.reread(ListKind::Images).await;
+            }
+            Ok::<_, flotilla_engine::Error>(())
+        };
+        host.within(PATIENCE, removal).await.is_ok()
+    }
+}
+
+/// The name of a network's switches, the same on all nodes.
+pub(super) fn switch_name(network: NetworkId) -> String {
+    format!("{SWITCH_NAME_PREFIX}{}", &network.to_string()[..12])
+}
+
+/// Returns true if the container runs now. It may have run before.
+fn is_done(started: &EngineReply) -> bool {
+    started.status.is_success() || started.status == StatusCode::NOT_MODIFIED
+}
+
+fn unable(host: &Host, network: &Network, why: &str) -> Error {
+    Error::Conflict(format!(
+        "node {} cannot take part in network {}, which crosses hosts: {why}",
+        host.info.name, network.name
+    ))
+}
+
+fn no_addresses(host: &Host, network: &Network) -> Error {
+    Error::Conflict(format!(
+        "network {} has no addresses for node {}: no container of it is there any more",
+        network.name, host.info.name
+    ))
+}
+
+pub(super) async fn remove_switch(
+    host: &Host,
+    network: NetworkId,
+) -> Result<(), flotilla_engine::Error> {
+    let target = format!("/containers/{}?force=1&v=1", switch_name(network));
+    until_gone(|| host.ask(EngineCall::delete(target.as_str()))).await
+}
+
+/// Has the switch of an internal network join another one. Its engine finds no names from outside for it otherwise, and some of the
+/// network's containers may have another way out.
+async fn join_uplink(host: &Host, switch: &str) -> Result<(), flotilla_engine::Error> {
+    let body = serde_json::json!({"Container": switch}).to_string();
+    let target = format!("/networks/{UPLINK}/connect");
+    let joined = host
+        .call(EngineCall::post(target, Some(body.into())))
+        .await?;
+    if !joined.status.is_success() {
+        let (node, why) = (&host.info.name, joined.message());
+        tracing::warn!(%node, why, "an internal network has no names from outside");
+    }
+    Ok(())
+}
+
+pub(super) async fn import_image(
+    host: &Host,
+    image: &SwitchImage,
+) -> Result<(), flotilla_engine::Error> {
+    let call = EngineCall {
+        content_type: Some(HeaderValue::from_static("application/x-tar")),
+        ..EngineCall::post(image.import(), Some(image.archive().into()))
+    };
+    host.ask(call).await.map(drop)
+}
+
+/// Returns true if the engine has switches. Only it knows that for sure: several may be removed at the same time.
+async fn has_switches(host: &Host) -> Result<bool, flotilla_engine::Error> {
+    let mut filters = Filters::default();
+    filters.add("label", labels::SWITCH);
+    let mut query = Query::default();
+    query.set("all", "1");
+    query.set("filters", &filters.to_json());
+    let target = format!("/containers/json?{}", query.encode());
+    let listed = host.ask(EngineCall::get(target)).await?;
+    let listed = Json::parse(&listed.body).map_err(|why| host.client.invalid_response(why))?;
+    Ok(listed
+        .elements()
+        .any(|item| is_switch_item(&Head::of(item))))
+}
+
+/// Removes the switches' images, also those of earlier versions, unless a container has them.
+async fn prune_images(host: &Host) -> Result<(), flotilla_engine::Error> {
+    let mut filters = Filters::default();
+    filters.add("label", labels::SWITCH);
+    let mut query = Query::default();
+    query.set("filters", &filters.to_json());
+    let list = EngineCall::get(format!("/images/json?{}", query.encode()));
+    let listed = host.ask(list).await?;
+    let listed = Json::parse(&listed.body).map_err(|why| host.client.invalid_response(why))?;
+    // A prune by label would also take the images of users that have it.
+    let ours = listed.elements().filter(|image| is_switch_image(*image));
+    let targets: Vec<_> = ours
+        .map(|image| format!("/images/{}", image.text_of("Id")))
+        .collect();
+    for target in targets {
+        match host.ask(EngineCall::delete(target)).await {
+            Err(flotilla_engine::Error::Refused {
+                status: StatusCode::CONFLICT,
+                ..
+            }) => {}
+            Err(error) if !error.is_not_found() => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}

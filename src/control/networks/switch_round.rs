@@ -1,0 +1,173 @@
+//! Computes what switches have to know, for the networks that are due at one moment.
+//!
+//! A switch also has the names of its clients' other networks. So a change in one network is due in the networks whose switches
+//! resolve for its containers.
+//!
+//! **Invariant**: the names of a network are computed once in a round, however many switches get them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+
+use flotilla_model::{ContainerId, NetworkId, NodeId};
+use flotilla_planner::overlay::protocol::{Configuration, Resolution, Zone};
+use flotilla_planner::view::{DnsClient, View, other_zones};
+use serde::Serialize;
+
+use crate::networks::redirects::Target;
+
+/// The results that the networks of a round share.
+#[derive(Debug, Default)]
+pub(crate) struct Round {
+    clients: BTreeMap<NetworkId, Arc<[DnsClient]>>,
+    /// Each zone with its hash.
+    zones: BTreeMap<NetworkId, (Arc<Zone>, u64)>,
+}
+
+/// What one switch has to know.
+#[derive(Debug)]
+pub(crate) struct Update {
+    pub(crate) network: NetworkId,
+    pub(crate) node: NodeId,
+    pub(crate) switch: ContainerId,
+    /// The configuration without any zone.
+    pub(crate) configuration: Configuration,
+    /// The hash of the whole configuration, without its revision.
+    pub(crate) content: u64,
+    own_zone: Arc<Zone>,
+    other_zones: Vec<Arc<Zone>>,
+}
+
+impl Update {
+    /// The whole configuration.
+    pub(crate) fn complete(&self) -> Configuration {
+        let mut configuration = Configuration {
+            members: self.own_zone.members.clone(),
+            virtual_addresses: self.own_zone.virtual_addresses.clone(),
+            ..self.configuration.clone()
+        };
+        let zones = self.other_zones.iter().map(|zone| Zone::clone(zone));
+        configuration.resolution.get_or_insert_default().zones = zones.collect();
+        configuration
+    }
+}
+
+impl Round {
+    /// These networks, and those whose switches resolve for their containers.
+    pub(crate) fn with_resolvers(
+        &mut self,
+        view: &View<'_>,
+        due: &BTreeSet<NetworkId>,
+    ) -> BTreeSet<NetworkId> {
+        let mut all = due.clone();
+        for id in due {
+            all.extend(self.clients(view, *id).iter().map(|one| one.resolver));
+        }
+        all
+    }
+
+    /// Returns false while containers are unknown whose names the network's switches need. Those names would disappear.
+    pub(crate) fn is_known(&mut self, view: &View<'_>, id: NetworkId) -> bool {
+        let mut zones = other_zones(self.clients(view, id).iter());
+        zones.insert(id);
+        zones.into_iter().all(|id| view.knows_members(id))
+    }
+
+    /// What the running switches of a network have to know now.
+    pub(crate) fn updates(&mut self, view: &View<'_>, id: NetworkId) -> Vec<Update> {
+        let (Some(network), Some((own_zone, own_hash))) =
+            (view.cluster.network(id), self.zone(view, id))
+        else {
+            return Vec::new();
+        };
+        let (located, clients) = (view.located(id), self.clients(view, id));
+        let mut by_node: BTreeMap<NodeId, Vec<&DnsClient>> = BTreeMap::new();
+        for one in clients.iter() {
+            by_node.entry(one.container.host.id).or_default().push(one);
+        }
+        let update = |node: NodeId| {
+            let switch = view.inventory.switches.of(node, id)?.id;
+            // One with other addresses than its node has now goes on as it is.
+            view.network_part(network, node)?;
+            let mut configuration = view.configuration_without_members(network, node, &located)?;
+            let clients = by_node.remove(&node).unwrap_or_default();
+            configuration.resolution = Some(Resolution {
+                clients: clients.iter().map(|one| one.client.clone()).collect(),
+                zones: Vec::new(),
+            });
+            let zones = other_zones(clients).into_iter();
+            let (other_zones, hashes): (Vec<_>, Vec<_>) =
+                zones.filter_map(|id| self.zone(view, id)).unzip();
+            let without_revision = Configuration {
+                revision: 0,
+                ..configuration.clone()
+            };
+            Some(Update {
+                network: id,
+                node,
+                switch,
+                content: hash(&(without_revision, own_hash, hashes)),
+                configuration,
+                own_zone: Arc::clone(&own_zone),
+                other_zones,
+            })
+        };
+        let nodes = view.overlay_nodes(network).into_iter();
+        let nodes = nodes.filter(|node| view.is_up(*node));
+        nodes.filter_map(update).collect()
+    }
+
+    /// What the `resolv.conf` files should say that lead to a network's switches, or did: those of `redirected`. `None` for a
+    /// container that needs nothing from this network any more.
+    pub(crate) fn redirects(
+        &mut self,
+        view: &View<'_>,
+        id: NetworkId,
+        redirected: Vec<ContainerId>,
+    ) -> BTreeMap<ContainerId, Option<Target>> {
+        let mut targets = BTreeMap::new();
+        for container in redirected {
+            let running = view.inventory.get(&container).filter(|it| it.state.is_up());
+            let target = running.and_then(|running| {
+                let first = running.crossing.first();
+                let clients = first.map(|membership| self.clients(view, membership.network));
+                let mut clients = clients.iter().flat_map(|clients| clients.iter());
+                let is_restored = match clients.find(|one| one.container.id == container) {
+                    Some(client) => client.redirect.is_none(),
+                    None => first.is_none(),
+                };
+                is_restored.then(Target::original)
+            });
+            targets.insert(container, target);
+        }
+        for one in self.clients(view, id).iter() {
+            if let Some(servers) = one.redirect.clone().filter(|_| one.resolver == id) {
+                let started = one.container.since.started;
+                targets.insert(one.container.id, Some(Target { servers, started }));
+            }
+        }
+        targets
+    }
+
+    fn clients(&mut self, view: &View<'_>, id: NetworkId) -> Arc<[DnsClient]> {
+        let clients = self.clients.entry(id);
+        Arc::clone(clients.or_insert_with(|| view.dns_clients(id).into()))
+    }
+
+    fn zone(&mut self, view: &View<'_>, id: NetworkId) -> Option<(Arc<Zone>, u64)> {
+        if let Some(known) = self.zones.get(&id) {
+            return Some(known.clone());
+        }
+        let zone = view.zone(id)?;
+        let hash = hash(&zone);
+        let zone = (Arc::new(zone), hash);
+        self.zones.insert(id, zone.clone());
+        Some(zone)
+    }
+}
+
+fn hash(value: &impl Serialize) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    serde_json::to_string(value).ok().hash(&mut hasher);
+    hasher.finish()
+}

@@ -1,0 +1,81 @@
+//! Containers whose nodes are lost and that are being made anew: lists go on showing them.
+//!
+//! **Invariant**: what is shown is never more than a picture. What becomes of the container follows from the state.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flotilla_model::inventory::{Container, Unlisted};
+use flotilla_model::{ContainerId, NodeId, Placement};
+use parking_lot::Mutex;
+
+use crate::Manager;
+
+/// Containers as they were when their nodes were lost.
+#[derive(Debug, Default)]
+pub(crate) struct LastSeen(Mutex<BTreeMap<ContainerId, Arc<Container>>>);
+
+/// A container that is being made anew.
+#[derive(Debug)]
+pub struct BeingMoved {
+    /// The container as it was.
+    pub container: Arc<Container>,
+    /// Its new node.
+    pub to: NodeId,
+}
+
+impl Manager {
+    /// Hides a container of a lost node, and remembers it if another one takes its place.
+    pub(crate) fn hide_lost(&self, id: ContainerId) {
+        if self.is_superseded(id) {
+            return;
+        }
+        let hidden = self.fleet.hide_lost(&id);
+        if let Some(container) = hidden.filter(|_| self.cluster().replacement_of(id).is_some()) {
+            self.last_seen.0.lock().insert(id, container);
+        }
+    }
+
+    /// The containers that are being made anew, without those that are still listed themselves.
+    pub fn being_moved(&self) -> Vec<BeingMoved> {
+        let cluster = self.cluster();
+        let mut last_seen = self.last_seen.0.lock();
+        let is_made = |id: &ContainerId| {
+            let new = cluster.replacement_of(*id);
+            new.is_none_or(|new| new.container.is_some())
+        };
+        last_seen.retain(|id, _| !is_made(id));
+        let moving = cluster.being_made().filter_map(|new| {
+            let id = new.past.last()?;
+            if self.fleet.inventory.get(id).is_some() && !self.is_superseded(*id) {
+                return None;
+            }
+            let had = last_seen.get(id).cloned();
+            let container = had.or_else(|| self.as_promised(new))?;
+            let to = new.node;
+            Some(BeingMoved { container, to })
+        });
+        moving.collect()
+    }
+
+    fn is_superseded(&self, id: ContainerId) -> bool {
+        let seen = self.fleet.inventory.get(&id);
+        seen.is_some_and(|seen| seen.superseded.is_some())
+    }
+
+    /// A container that this manager has not seen since it started.
+    fn as_promised(&self, new: &Placement) -> Option<Arc<Container>> {
+        let host = self.fleet.host(&new.node)?;
+        let promised = Unlisted {
+            id: *new.past.last()?,
+            name: new.name.clone(),
+            request: new.request,
+            created: new.at,
+            runs: new.holds_resources,
+            networks: Vec::new(),
+            volumes: new.volumes.clone(),
+        };
+        let container = Container::unlisted(&promised, &host.info).ok()?;
+        Some(Arc::new(container))
+    }
+}

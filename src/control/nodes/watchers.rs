@@ -1,0 +1,223 @@
+//! Watches the engines of all nodes in the state, whichever manager has added them.
+//!
+//! **Invariant**: the fleet has the nodes and the node timeout of the state, a moment later.
+
+use std::sync::Arc;
+
+use flotilla_engine::Host;
+use flotilla_model::{ContainerId, Endpoint, Node, NodeId};
+use flotilla_runtime::spawn::Stopping;
+use flotilla_state::{Cause, Cluster, Tombstone};
+
+use crate::Manager;
+use crate::nodes::admission::Member;
+use crate::nodes::registration::START_PATIENCE;
+
+impl Manager {
+    /// Keeps the fleet as the state has the nodes, until the manager stops.
+    pub(crate) async fn follow_nodes(self: Arc<Self>, mut stopping: Stopping) {
+        let mut applied = self.store.watch();
+        let mut seen = Arc::<Cluster>::default();
+        loop {
+            let now = self.cluster();
+            self.fleet.set_node_timeout(now.policy().node_timeout);
+            let updated = now.nodes_updated_since(&seen);
+            for node in &updated {
+                self.follow_node(*node, seen.node(*node)).await;
+            }
+            // Whether a node that was never reached is part of an outage depends on its status in the state.
+            let is_missing = |host: Arc<Host>| !host.is_synced() && !host.is_up();
+            if updated
+                .iter()
+                .filter_map(|node| self.fleet.host(node))
+                .any(is_missing)
+            {
+                self.update_outage();
+            }
+            self.hide_removed(&seen, &now);
+            self.hide_outdated(&seen, &now);
+            self.show_restored(&seen, &now);
+            self.reclassify(&seen, &now);
+            seen = now;
+            tokio::select! {
+                biased;
+                () = stopping.wait() => return,
+                changed = applied.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+
+    /// Hides containers that were removed or moved and whose node is down, whichever manager was asked.
+    fn hide_removed(&self, before: &Cluster, now: &Cluster) {
+        let changed = now.placements_changed_since(before);
+        let ended = changed.filter_map(|placement| now.tombstone(placement.request));
+        // A node can also fall silent before it has removed what left it.
+        let nodes = now.nodes_updated_since(before).into_iter();
+        let left = nodes.flat_map(|node| now.deferred_removals_on(node));
+        let hidden = ended.chain(left).filter(|stone| is_hidden(now, stone));
+        // The original of an unconfirmed move stays listed once its node answers again.
+        let hidden = hidden.filter(|stone| {
+            now.unconfirmed_replacement(stone.request).is_none()
+                || !self.view(|view| view.is_in_sight(stone.node))
+        });
+        // A container that its engine has just renamed stays listed too: no later event would bring it back.
+        let is_kept = |id: &ContainerId| {
+            let seen = self.fleet.inventory.get(id);
+            seen.is_some_and(|seen| self.view(|view| view.kept(&seen).is_some()))
+        };
+        let hidden = hidden.filter_map(|stone| stone.container);
+        for container in hidden.filter(|id| !is_kept(id)) {
+            self.hide_lost(container);
+        }
+        for placement in now.placements_changed_since(before) {
+            if placement.if_lost.exclusive.is_some() && placement.container.is_some() {
+                for replaced in &placement.past {
+                    self.hide_lost(*replaced);
+                }
+            }
+        }
+    }
+
+    /// Hides containers that their engines have removed, if this manager has missed the event and can no longer reach the node.
+    fn hide_outdated(&self, before: &Cluster, now: &Cluster) {
+        let outdated: Vec<_> = self.view(|view| {
+            let changed = now.placements_changed_since(before);
+            let ended = changed.filter_map(|placement| now.tombstone(placement.request));
+            let ended = ended.filter(|tombstone| !view.is_up(tombstone.node));
+            let ended = ended.filter_map(|tombstone| view.inventory.get(&tombstone.container?));
+            let nodes = now.nodes_updated_since(before);
+            let down = nodes.iter().filter(|node| !view.is_up(**node));
+            let listed = ended.chain(down.flat_map(|node| view.inventory.on_node(node)));
+            let removed = listed.filter(|container| view.is_removed(container));
+            removed.map(|container| container.id).collect()
+        });
+        for container in outdated {
+            self.hide_lost(container);
+        }
+    }
+
+    /// Lists the containers again whose moves were cancelled, and announces them to clients that follow events.
+    fn show_restored(self: &Arc<Self>, before: &Cluster, now: &Cluster) {
+        for placement in now.placements_changed_since(before) {
+            let request = placement.request;
+            if before.unconfirmed_replacement(request).is_none() {
+                continue;
+            }
+            let (Some(id), Some(host)) = (placement.container, self.fleet.host(&placement.node))
+            else {
+                continue;
+            };
+            tracing::info!(name = placement.name, node = %host.info.name, "move cancelled: the node returned before the replacement started");
+            let fleet = Arc::clone(&self.fleet);
+            let span = tracing::info_span!(parent: None, "restore", container = %id);
+            self.tasks.spawn(span, async move {
+                if fleet.inventory.get(&id).is_none() {
+                    host.change(id).await.finish(None).await;
+                }
+                fleet.announce_restored(&id);
+            });
+        }
+    }
+
+    /// Reads containers again that were listed before this manager had applied the commits about them. Otherwise a kept container
+    /// would stay listed under its engine's id, which refers to its replacement, or stay hidden.
+    fn reclassify(&self, before: &Cluster, now: &Cluster) {
+        let placed = now.placements_changed_since(before);
+        let placed = placed.filter_map(|placement| placement.container);
+        let replaced = now.replaced_changed_since(before);
+        let changed = placed.chain(replaced.map(|record| record.container));
+        let misclassified = changed.filter_map(|id| {
+            let seen = self.fleet.inventory.get(&id)?;
+            let is_wrong = self.view(|view| view.is_misclassified(&seen));
+            is_wrong.then_some((seen.host.id, id))
+        });
+        let missing = now.replaced_changed_since(before).filter_map(|record| {
+            let record = now.replaced(record.node, record.request)?;
+            let is_listed = self.fleet.inventory.get(&record.container).is_some();
+            (record.since.is_some() && !is_listed).then_some((record.node, record.container))
+        });
+        for (node, id) in misclassified.chain(missing) {
+            let host = self.fleet.host(&node);
+            // A node that is down is listed again when it is back.
+            if let Some(host) = host.filter(|host| host.is_up()) {
+                let span = tracing::info_span!(parent: None, "reclassify", container = %id);
+                self.tasks.spawn(span, async move {
+                    host.change(id).await.finish(None).await;
+                });
+            }
+        }
+    }
+
+    /// Begins to watch a node, ends it, gives up one whose machine is off, or watches it with its new endpoint or address.
+    async fn follow_node(self: &Arc<Self>, id: NodeId, before: Option<&Arc<Node>>) {
+        if let (Some(node), Some(host)) = (self.cluster().node(id), self.fleet.host(&id)) {
+            host.give_up(node.confirmed_lost);
+        }
+        let is_as_known = |cluster: &Cluster| match (cluster.node(id), self.fleet.host(&id)) {
+            (Some(node), Some(host)) => {
+                node.address == host.info.configured_address
+                    && !has_moved(node, before, &host.info.endpoint)
+            }
+            (None, None) => true,
+            _ => false,
+        };
+        if is_as_known(&self.cluster()) {
+            return;
+        }
+        // Whoever adds, changes or removes a node here adapts the fleet before this lock is free.
+        let _joining = self.joining.lock().await;
+        let cluster = self.cluster();
+        if is_as_known(&cluster) {
+            return;
+        }
+        match (cluster.node(id), self.fleet.host(&id)) {
+            (Some(node), Some(host)) if !has_moved(node, before, &host.info.endpoint) => {
+                let address = node.address.clone();
+                self.watch_anew(&host, address).await;
+            }
+            (Some(node), _) => self.watch_node(node).await,
+            (None, _) => self.fleet.remove(&id).await,
+        }
+    }
+
+    async fn watch_node(self: &Arc<Self>, node: &Node) {
+        let endpoint = match node.endpoint.parse() {
+            Ok(endpoint) => endpoint,
+            Err(error) => {
+                tracing::warn!(node = %node.name, %error, "node cannot be reached");
+                return;
+            }
+        };
+        let member = Member::at(endpoint);
+        let (met, address) = tokio::join!(
+            biased;
+            tokio::time::timeout(START_PATIENCE, self.meet(&member)),
+            self.resolve_address(&member.endpoint, node.address.as_deref(), None),
+        );
+        let met = met.unwrap_or_else(|_| Err("no answer".to_owned()));
+        self.fleet.remove(&node.id).await;
+        self.resume(node.id, &member, met, address);
+        self.fleet.note_joining(&member.endpoint, None);
+    }
+}
+
+/// Returns true if the node's endpoint is not the one that is `watched`. This manager's settings may name another directory of TLS
+/// files than the state, so the directory counts only when the state's endpoint has just changed.
+fn has_moved(node: &Node, before: Option<&Arc<Node>>, watched: &Endpoint) -> bool {
+    match before.is_some_and(|before| before.endpoint != node.endpoint) {
+        true => node.endpoint != watched.to_string(),
+        false => Endpoint::text_as_shown(&node.endpoint) != watched.shown(),
+    }
+}
+
+/// Returns true if lists leave out the container that a request had: its node is down and removes it once it is back.
+fn is_hidden(cluster: &Cluster, over: &Tombstone) -> bool {
+    let is_down = cluster.node(over.node).is_none_or(|node| node.is_down());
+    // What waits for this node is shown until it runs elsewhere.
+    let is_awaited = over.container.is_some_and(|id| {
+        let new = cluster.replacement_of(id);
+        // In this order, because the second look goes through all removals that are due.
+        new.is_some_and(|new| new.must_be_gone()) && cluster.node_to_remove_from(id).is_some()
+    });
+    over.cause == Cause::RemovalDeferred && is_down && !is_awaited
+}

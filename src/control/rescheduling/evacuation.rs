@@ -1,0 +1,295 @@
+//! Moves containers off lost nodes.
+//!
+//! | step | after a crash |
+//! | --- | --- |
+//! | read how the node's containers were made | nothing has happened |
+//! | choose a node for each group that stays together | the same |
+//! | commit: the old placements end, the new ones reserve their nodes | the new containers are made from their recipes |
+//! | each new node makes its containers ([`made_anew`](crate::rescheduling::recreation)) | the same |
+//!
+//! If the node returns before a replacement has started, the move is cancelled. Otherwise the old containers are stopped before the
+//! node takes new work, and [kept](crate::cleanup::replaced) for a while. Their volumes stay.
+//!
+//! **Invariant**: a container leaves its node in the same commit in which it gets another one.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::create::Body;
+use flotilla_model::{BlobId, Key, NodeId, Placement, RequestId};
+use flotilla_planner::scheduler::{Departure, Departures, NodeLossPlan, Unplaceable, WithVolumes};
+use flotilla_runtime::clock;
+use flotilla_state::{Cluster, Command, Envelope, Move, MoveReason, Reservation, SAFE_MOVES};
+use raft_store::Blob;
+
+use crate::containers::create_spec::Recipe;
+use crate::leader::log::Proposal;
+use crate::leader::term::Term;
+use crate::{Error, Manager};
+
+/// The pause before containers are looked at again for which no node had room.
+const ROOM_AGAIN: Duration = Duration::from_secs(2);
+/// The pause after a move could not be committed.
+const COMMIT_AGAIN: Duration = Duration::from_secs(1);
+
+impl Manager {
+    /// Moves containers off a node. If that is under way, it is looked at once more afterwards: the decision may have been made
+    /// before the change that led here.
+    pub(crate) fn move_away(self: &Arc<Self>, term: &Arc<Term>, node: NodeId, because: MoveReason) {
+        if let Some(changed) = term.moving.lock().get_mut(&node) {
+            *changed = true;
+            return;
+        }
+        term.moving.lock().insert(node, false);
+        let (manager, term) = (Arc::clone(self), Arc::clone(term));
+        let span = tracing::info_span!(parent: None, "move", %node);
+        let tasks = term.tasks.clone();
+        tasks.spawn(span, async move {
+            let again = match manager.move_all(&term, node, because).await {
+                Ok(departures) => {
+                    let waits = manager.drain_volumes(node, &departures).await;
+                    (waits || departures.waits_for_room).then_some(ROOM_AGAIN)
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "containers do not leave their node yet");
+                    Some(COMMIT_AGAIN)
+                }
+            };
+            let changed = term.moving.lock().remove(&node);
+            if changed == Some(true) {
+                term.queue.add([Key::Node(node)]);
+            }
+            if let Some(again) = again {
+                term.queue.add_at(Key::Node(node), clock::deadline(again));
+            }
+        });
+    }
+
+    /// Reserves new nodes for the containers of a node.
+    async fn move_all(
+        &self,
+        term: &Term,
+        node: NodeId,
+        because: MoveReason,
+    ) -> Result<Departures, Error> {
+        let before = self.cluster();
+        let recipes = self.recipes_on(node).await;
+        let drains_volumes = self
+            .cluster()
+            .node(node)
+            .is_some_and(|one| one.drains_volumes);
+        let volumes = match drains_volumes && because == MoveReason::Planned {
+            true => WithVolumes::Leave,
+            false => WithVolumes::Stay,
+        };
+        let plan = loss_plan(node, because, &recipes).with_volumes(volumes);
+        let mut stays = None;
+        let decided = term.log.decide(|cluster| {
+            // An earlier decision may have rested on a command that failed.
+            stays = None;
+            let mut departures = self.schedule_on(term, cluster, |scheduler, view| {
+                let mut departures = scheduler.departures(view, &plan)?;
+                // A client's change comes first: after a removal nothing may be left that moves, and what was changed has to be in
+                // the recipe. An engine that is lost cannot be asked for that.
+                let is_busy = |one: &Departure| {
+                    let [had, has] = [&before, cluster].map(|state| state.placement(one.request));
+                    let is_outdated = has.is_some_and(|has| has.lacks_recipe());
+                    term.busy.contains(&one.request)
+                        || (is_outdated && because == MoveReason::Planned)
+                        || had.map(|had| had.recipe) != has.map(|has| has.recipe)
+                };
+                let groups = departures.leaving.len();
+                departures
+                    .leaving
+                    .retain(|group| !group.iter().any(is_busy));
+                departures.waits_for_room |= departures.leaving.len() < groups;
+                Ok::<_, Unplaceable>(match because {
+                    MoveReason::Lost => departures,
+                    MoveReason::Planned => view.next_to_leave(node, departures),
+                })
+            })?;
+            let proposal = self.moves(cluster, because, &departures, &recipes, None);
+            let leaving = departures.leaving.iter().map(Vec::len).sum::<usize>();
+            departures.waits_for_room |= proposal.as_ref().map_or(0, number_of_moves) < leaving;
+            let is_back = because == MoveReason::Lost && self.reaches(node);
+            match proposal.filter(|_| !is_back) {
+                Some(proposal) => Ok((proposal, departures)),
+                None => {
+                    stays = Some(departures);
+                    Err(Error::Conflict("nothing moves".to_owned()))
+                }
+            }
+        });
+        let decided = decided.await;
+        if let Some(departures) = stays {
+            return Ok(departures);
+        }
+        let (_, departures) = decided?;
+        let moved = departures.leaving.iter().map(Vec::len).sum::<usize>();
+        let held = departures.held.len();
+        match because {
+            MoveReason::Lost => tracing::warn!(
+                moved,
+                held,
+                "the node is lost: its containers are made anew on other nodes"
+            ),
+            MoveReason::Planned => tracing::info!(moved, held, "containers leave a drained node"),
+        }
+        Ok(departures)
+    }
+
+    /// The command that moves these containers, with the volumes of a move. `None` if there is nothing to move.
+    pub(crate) fn moves(
+        &self,
+        cluster: &Arc<Cluster>,
+        because: MoveReason,
+        departures: &Departures,
+        recipes: &BTreeMap<RequestId, Recipe>,
+        volumes: Option<RequestId>,
+    ) -> Option<Proposal> {
+        let mut blobs = Vec::new();
+        let mut moves = Vec::new();
+        let mut next = Cluster::clone(cluster);
+        let can_be_cancelled = because == MoveReason::Lost && cluster.feature_level() >= SAFE_MOVES;
+        for group in &departures.leaving {
+            let mut theirs = Vec::new();
+            let members = group.iter();
+            let members = members.map(|one| self.one_move(cluster, one, recipes, &mut theirs));
+            let id = group.first().map(|first| first.request);
+            let group = id.filter(|_| can_be_cancelled);
+            let members = members.map(|one| one.map(|one| Move { group, ..one }));
+            match members.collect::<Option<Vec<_>>>() {
+                Some(members)
+                    if volumes.is_some() || self.is_accepted(&mut next, because, &members) =>
+                {
+                    moves.extend(members);
+                    blobs.extend(theirs);
+                }
+                None if volumes.is_some() => return None,
+                Some(_) | None => {}
+            }
+        }
+        (!moves.is_empty() || volumes.is_some()).then(|| Proposal {
+            request: RequestId::from_bytes(clock::random_bytes()),
+            caller: self.as_caller(),
+            command: Command::Move {
+                because,
+                moves,
+                volumes,
+            },
+            blobs,
+        })
+    }
+
+    /// Returns true if the state accepts the move of a group. One that it refuses must not keep the others on their node.
+    fn is_accepted(&self, next: &mut Cluster, because: MoveReason, group: &[Move]) -> bool {
+        let command = Command::Move {
+            because,
+            moves: group.to_vec(),
+            volumes: None,
+        };
+        let request = RequestId::from_bytes(clock::random_bytes());
+        let moved = next.apply(Envelope::new(
+            request,
+            self.as_caller(),
+            clock::now(),
+            command,
+        ));
+        if let Err(why) = &moved {
+            tracing::warn!(%why, "containers do not leave their node yet");
+        }
+        moved.is_ok()
+    }
+
+    /// The move of one container. `None` if it could not be made anew, so that it has to stay.
+    fn one_move(
+        &self,
+        cluster: &Arc<Cluster>,
+        departure: &Departure,
+        recipes: &BTreeMap<RequestId, Recipe>,
+        blobs: &mut Vec<Blob>,
+    ) -> Option<Move> {
+        let replaced = departure.request;
+        let placement = cluster.placement(replaced)?;
+        let Some(to) = departure.to else {
+            let reservation = None;
+            return Some(Move {
+                replaced,
+                reservation,
+                group: None,
+            });
+        };
+        let request = RequestId::from_bytes(clock::random_bytes());
+        let recipe = self.recipe_by_now(cluster, placement, recipes.get(&replaced)?);
+        let mut recipe = recipe.into_owned();
+        // The stored id is what the name resolved to before the create. The engine may have used another image.
+        let seen = placement.container.and_then(|id| self.image_id_of(id));
+        recipe.image = seen.or(recipe.image);
+        let blob = self.seal_recipe(&recipe, request)?;
+        let recipe = BlobId::from_bytes(blob.id.0);
+        blobs.push(blob);
+        let mut reserved = Reservation::elsewhere(cluster, placement, request, to, recipe);
+        reserved.if_lost.was_started |= departure.is_needed;
+        Some(Move {
+            replaced,
+            reservation: Some(reserved),
+            group: None,
+        })
+    }
+
+    /// The recipe without the networks that the container was disconnected from while its engine could not be asked.
+    fn recipe_by_now<'a>(
+        &self,
+        cluster: &Arc<Cluster>,
+        placement: &Placement,
+        recipe: &'a Recipe,
+    ) -> Cow<'a, Recipe> {
+        let body = Body::parse(&recipe.body).ok();
+        let wanted = body.as_ref().and_then(|body| body.read().ok());
+        let references = wanted.iter().flat_map(|wanted| &wanted.networks);
+        let left = self.view_of(cluster, |view| {
+            let left = references.filter(|reference| view.has_left(placement, reference));
+            left.map(ToString::to_string).collect::<BTreeSet<_>>()
+        });
+        let changed = (!left.is_empty()).then(|| recipe.without_networks(&left).ok());
+        changed.flatten().map_or(Cow::Borrowed(recipe), Cow::Owned)
+    }
+
+    /// How the containers of a node were made.
+    pub(crate) async fn recipes_on(&self, node: NodeId) -> BTreeMap<RequestId, Recipe> {
+        let cluster = self.cluster();
+        let mut recipes = BTreeMap::new();
+        for placement in cluster.placements_on(node) {
+            let request = placement.request;
+            match self.recipe(request).await {
+                Ok(recipe) => recipes.extend(recipe.map(|recipe| (request, recipe))),
+                Err(error) => {
+                    tracing::warn!(%error, "it is not known how a container was made");
+                }
+            }
+        }
+        recipes
+    }
+}
+
+/// The plan for the loss or drain of a node whose containers have these recipes.
+pub(crate) fn loss_plan(
+    node: NodeId,
+    because: MoveReason,
+    recipes: &BTreeMap<RequestId, Recipe>,
+) -> NodeLossPlan {
+    let bodies = recipes.iter();
+    let bodies = bodies.map(|(request, recipe)| (*request, recipe.body.clone()));
+    let images = recipes.iter();
+    let images = images.filter_map(|(request, recipe)| Some((*request, recipe.image.clone()?)));
+    NodeLossPlan::new(node, because, bodies).with_images(images.collect())
+}
+
+fn number_of_moves(proposal: &Proposal) -> usize {
+    match &proposal.command {
+        Command::Move { moves, .. } => moves.len(),
+        _ => 0,
+    }
+}

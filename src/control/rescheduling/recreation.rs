@@ -1,0 +1,473 @@
+//! Makes containers anew whose nodes were lost, from their recipes, and starts them.
+//!
+//! **Invariant**: both steps can be repeated by any later leader. The engine refuses a second container of the same name, and
+//! the inventory then shows whose it is. A request id is sent by one term only, so a late create is always recognised.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::create::Body;
+use api_compat::filters::Filters;
+use api_compat::json_view::Malformed;
+use api_compat::network_members;
+use api_compat::policies::Policies;
+use api_compat::recreate::{Endpoint, with_one_network};
+use api_compat::requested::Requested;
+use api_compat::swarm::task_state::TaskState;
+use flotilla_engine::{EngineCall, EngineReply, Host};
+use flotilla_model::inventory::{Container, tag_name};
+use flotilla_model::{BlobId, ContainerId, NetworkId, Placement, Realm, RequestId};
+use flotilla_planner::reconcile::{Job, unchecked_replacement};
+use flotilla_planner::scheduler::{Choice, CreateOrder, numbers_kept};
+use flotilla_planner::view::{Joins, OriginalImage};
+use flotilla_runtime::clock;
+use flotilla_state::Command;
+use http::StatusCode;
+
+use crate::containers::create_spec::{Recipe, SEVERAL_NETWORKS};
+use crate::containers::engine_create::{created, why_not};
+use crate::leader::log::Proposal;
+use crate::leader::term::Term;
+use crate::{Error, Manager};
+
+/// Time limit for one start.
+const START_PATIENCE: Duration = Duration::from_secs(60);
+/// The time for which requests, and containers that need it, wait for a container that is being made anew.
+const UNTIL_MADE: Duration = Duration::from_secs(20);
+/// The pause between two looks at the state.
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
+
+impl Manager {
+    /// Makes a container anew on the node that the state has for it. Returns true if there is nothing left to do.
+    pub(crate) async fn make_anew(
+        self: &Arc<Self>,
+        term: &Arc<Term>,
+        host: &Arc<Host>,
+        request: RequestId,
+    ) -> bool {
+        let cluster = term.log.expected();
+        let placement = cluster.placement(request);
+        let Some(placement) = placement.filter(|placement| placement.container.is_none()) else {
+            return true;
+        };
+        // The recipe can be read once the reservation is committed, and that commit leads here again.
+        if self.cluster().placement(request).is_none() {
+            return true;
+        }
+        let _busy = term.busy_with(request);
+        let unknown = || Error::Conflict("it is not known how it was made".to_owned());
+        let recipe = self.recipe(request).await.map_err(Error::from);
+        let is_unanswered = term.unanswered.lock().contains(&request);
+        let (recipe, made) = match recipe.and_then(|recipe| recipe.ok_or_else(unknown)) {
+            Ok(recipe) if is_unanswered => {
+                let again = RequestId::from_bytes(clock::random_bytes());
+                let renewed = self.renew_request(term, request, again, &recipe).await;
+                let is_renewed = renewed.is_ok();
+                self.log_failure(renewed);
+                return is_renewed;
+            }
+            Ok(recipe) => {
+                let made = self.make_from(&recipe, placement, host).await;
+                (Some(recipe), made)
+            }
+            Err(error) => (None, Err(error)),
+        };
+        let container = made.as_ref().ok().and_then(created);
+        let (name, node) = (&placement.name, &host.info.name);
+        match container {
+            Some(container) if !term.log.is_over() => {
+                self.bind_or_discard(term, placement, recipe.as_ref(), container)
+                    .await
+            }
+            Some(_) => false,
+            None if self
+                .is_refused(term, placement, TaskState::Rejected, &made)
+                .await =>
+            {
+                true
+            }
+            None => {
+                let reason = why_not(&made);
+                tracing::warn!(name, %node, reason, "a container was not made anew yet");
+                if let (Err(Error::Engine(_)), Some(recipe)) = (&made, &recipe) {
+                    let asked = self.ask_again(term, placement, recipe).await;
+                    self.log_failure(asked);
+                }
+                false
+            }
+        }
+    }
+
+    /// Completes the create of a replacement that was interrupted before its binding. Returns true if there is nothing left to do.
+    pub(crate) async fn check_replacement(&self, term: &Arc<Term>, id: ContainerId) -> bool {
+        let cluster = term.log.expected();
+        let container = self.fleet.inventory.get(&id);
+        let Some(placement) = container.and_then(|it| unchecked_replacement(&cluster, &it)) else {
+            return true;
+        };
+        let _busy = term.busy_with(placement.request);
+        let recipe = match self.recipe(placement.request).await.map_err(Error::from) {
+            Err(Error::Late(_)) => return false,
+            // If the recipe is damaged, no other container can be created.
+            recipe => recipe.ok().flatten(),
+        };
+        self.bind_or_discard(term, placement, recipe.as_ref(), id)
+            .await
+    }
+
+    /// Binds a container that the cluster has created, unless it is a replacement with another image than its original had.
+    /// Returns true if it was bound.
+    async fn bind_or_discard(
+        &self,
+        term: &Term,
+        placement: &Placement,
+        recipe: Option<&Recipe>,
+        container: ContainerId,
+    ) -> bool {
+        let name = &placement.name;
+        if let Some(recipe) = recipe.filter(|_| !placement.is_of_task()) {
+            // Its image is unknown until its node lists it.
+            if self.fleet.inventory.get(&container).is_none() {
+                return false;
+            }
+            if let Some(pinned) = self.pinned_recipe(recipe, container) {
+                tracing::warn!(name, %container, "a replacement has the wrong image; recreating it by image id");
+                self.log_failure(self.ask_again(term, placement, &pinned).await);
+                return false;
+            }
+        }
+        self.bind(term, placement.request, container, &self.as_caller())
+            .await;
+        tracing::info!(name, %container, "a container was made anew");
+        true
+    }
+
+    /// Has the next attempt use another request id, since an engine that did not answer may still make the container. Then
+    /// that one is removed.
+    async fn ask_again(
+        &self,
+        term: &Term,
+        placement: &Placement,
+        recipe: &Recipe,
+    ) -> Result<(), Error> {
+        let (request, again) = (
+            placement.request,
+            RequestId::from_bytes(clock::random_bytes()),
+        );
+        let (job, next) = (Job::MakeAnew(request), Job::MakeAnew(again));
+        let now = clock::instant();
+        term.attempts
+            .lock()
+            .replace(placement.node, &job, next, now);
+        self.renew_request(term, request, again, recipe).await
+    }
+
+    /// Moves a reservation to the request id `again`.
+    async fn renew_request(
+        &self,
+        term: &Term,
+        request: RequestId,
+        again: RequestId,
+        recipe: &Recipe,
+    ) -> Result<(), Error> {
+        let Some(blob) = self.seal_recipe(recipe, again) else {
+            return Ok(());
+        };
+        let proposal = Proposal {
+            request: again,
+            caller: self.as_caller(),
+            command: Command::AskAgain {
+                request,
+                again,
+                recipe: BlobId::from_bytes(blob.id.0),
+            },
+            blobs: vec![blob],
+        };
+        term.unanswered.lock().insert(request);
+        term.log.commit(proposal).await?;
+        term.unanswered.lock().remove(&request);
+        Ok(())
+    }
+
+    async fn make_from(
+        self: &Arc<Self>,
+        recipe: &Recipe,
+        placement: &Placement,
+        host: &Arc<Host>,
+    ) -> Result<EngineReply, Error> {
+        let unreadable = |error: api_compat::error::ApiError| Error::Conflict(error.message);
+        let mut body = Body::parse(&recipe.body).map_err(unreadable)?;
+        let named = body.read().map_err(unreadable)?.image.to_string();
+        if let Some(image) = self.image_before(recipe, placement, &named)? {
+            body.set_image(&image);
+        }
+        let made_of = Requested::record_more(&recipe.body, body.finish(), None);
+        let body = Body::parse(&made_of).map_err(unreadable)?;
+        let mut wanted = body.read().map_err(unreadable)?;
+        wanted.exclusive = placement.if_lost.exclusive;
+        if wanted.publish_all || wanted.network_mode.is_the_hosts() {
+            let exposed = self.exposed_by(&wanted.image).await;
+            wanted.exposed.extend(exposed.into_iter().map(Into::into));
+        }
+        for needed in wanted.needed() {
+            self.until_made_anew(&needed).await;
+        }
+        let takes_several = host.facts().window.max >= SEVERAL_NETWORKS;
+        let unsplit = |error: Malformed| Error::Conflict(error.to_string());
+        let (first, others) = match takes_several {
+            true => (made_of.clone(), Vec::new()),
+            false => with_one_network(&made_of).map_err(unsplit)?,
+        };
+        let first = self.with_files(first, placement)?;
+        let first = self.with_node_socket(first, placement, host).await?;
+        let order = CreateOrder {
+            name: Some(placement.name.clone()),
+            wanted: &wanted,
+            policies: &Policies::default(),
+            strategy: None,
+            features: Vec::new(),
+            pins: Vec::new(),
+            body: &first,
+            paths_must_exist: false,
+            query: recipe.query.clone(),
+            version: recipe.version,
+            caller: self.as_caller(),
+            request: placement.request,
+            is_repeated: false,
+        };
+        let choice = Choice {
+            node: placement.node,
+            numbers: numbers_kept(&wanted, &placement.ports),
+            ports: placement.ports.clone(),
+            joins: self.view(|view| view.joins_again(&wanted, placement)),
+            foreign: None,
+        };
+        let (name, request) = (&placement.name, placement.request);
+        let made = self.prepare_and_make(&order, name, request, &choice, host);
+        let made = made.await?;
+        if let Some(container) = created(&made).filter(|_| !others.is_empty()) {
+            let joined = self.join_others(host, container, request, &choice.joins, others);
+            if let Err(error) = joined.await {
+                self.remove_for_good(host, container, true).await;
+                return Err(error);
+            }
+        }
+        Ok(made)
+    }
+
+    /// Joins the networks that an old engine does not take in a create.
+    async fn join_others(
+        &self,
+        host: &Arc<Host>,
+        container: ContainerId,
+        request: RequestId,
+        joins: &Joins,
+        others: Vec<Endpoint>,
+    ) -> Result<(), Error> {
+        let known = self.joined_on(host, joins).await?;
+        let change = host.change(container).await;
+        for Endpoint { network, settings } in others {
+            let id = known.get(&network).map_or(&network, |joined| &joined.id);
+            let body = format!(r#"{{"Container":"{container}","EndpointConfig":{settings}}}"#);
+            if let Some(network) = joins.0.get(&network) {
+                self.record_names(request, *network, &body).await?;
+            }
+            let call = EngineCall::post(format!("/networks/{id}/connect"), Some(body.into()));
+            host.ask(call).await?;
+        }
+        change.finish(None).await;
+        Ok(())
+    }
+
+    /// Records the names that a container gets in a network that it joins after its create.
+    async fn record_names(
+        &self,
+        request: RequestId,
+        network: NetworkId,
+        connect: &str,
+    ) -> Result<(), Error> {
+        let cluster = self.cluster();
+        let crosses_hosts = cluster
+            .network(network)
+            .is_some_and(|it| it.crosses_hosts());
+        let member = network_members::Change::Connect.read(connect.as_bytes());
+        let aliases = member.map_or_else(|_| Vec::new(), |member| member.aliases);
+        if !crosses_hosts || aliases.is_empty() {
+            return Ok(());
+        }
+        let join = Command::JoinNetwork {
+            request,
+            network,
+            aliases,
+            observed: false,
+        };
+        self.commit(join).await.map(drop)
+    }
+
+    /// The id of the image that a container had, if `name` no longer resolves to it. Fails if no node that is up has the image,
+    /// except for a task, which follows its service.
+    fn image_before(
+        &self,
+        recipe: &Recipe,
+        placement: &Placement,
+        name: &str,
+    ) -> Result<Option<String>, Error> {
+        let Some(had) = &recipe.image else {
+            return Ok(None);
+        };
+        if self.image(name).is_some_and(|it| it.ids.contains(had)) {
+            return Ok(None);
+        }
+        match self.view(|view| view.original_image(name, had)) {
+            OriginalImage::ById(id) => Ok(Some(id)),
+            OriginalImage::Missing if !placement.is_of_task() => Err(Error::Conflict(format!(
+                "no node that is up has its image {had} ({name})"
+            ))),
+            OriginalImage::ByName | OriginalImage::Missing => Ok(None),
+        }
+    }
+
+    /// The id of the image of an observed container.
+    pub(crate) fn image_id_of(&self, container: ContainerId) -> Option<String> {
+        let (_, id) = self.fleet.inventory.get(&container)?.image()?;
+        (!id.is_empty()).then_some(id)
+    }
+
+    /// The recipe with the image's id in place of its tag, if the engine has created `container` from another image. That happens
+    /// if the tag moves during the create.
+    fn pinned_recipe(&self, recipe: &Recipe, container: ContainerId) -> Option<Recipe> {
+        let had = recipe.image.as_ref()?;
+        let has = self.image_id_of(container).filter(|has| has != had)?;
+        let mut body = Body::parse(&recipe.body).ok()?;
+        tag_name(&body.read().ok()?.image)?;
+        let may_be_same = self.view(|view| {
+            view.has_mixed_image_stores() || view.image_ids().all(had).any(|id| id == has)
+        });
+        if may_be_same {
+            return None;
+        }
+        body.set_image(had);
+        Some(Recipe {
+            body: Requested::record_more(&recipe.body, body.finish(), None).into(),
+            ..recipe.clone()
+        })
+    }
+
+    /// The container that was made anew, or is being made, and that `reference` means: a name, or an id that it had
+    /// before. `None` if it was never moved.
+    pub fn made_anew(&self, reference: &str) -> Option<Arc<Placement>> {
+        let cluster = self.cluster();
+        let name = reference.strip_prefix('/').unwrap_or(reference);
+        let named = cluster.placement_named(Realm::DEFAULT, name);
+        let named = named.filter(|placement| placement.is_made_anew());
+        let had_id = || self.view(|view| view.moved(name).cloned());
+        named.cloned().or_else(had_id)
+    }
+
+    /// Fails if the container has moved together with another one that does not exist yet, and cannot be made without it.
+    pub async fn check_no_move_needs(&self, container: &Container) -> Result<(), Error> {
+        let cluster = self.cluster();
+        let Some(own) = container
+            .request
+            .and_then(|id| cluster.placement(id))
+            .filter(|own| own.is_made_anew())
+        else {
+            return Ok(());
+        };
+        let others: Vec<_> = cluster
+            .being_made()
+            .filter(|other| other.node == own.node)
+            .cloned()
+            .collect();
+        for other in others {
+            let recipe = self.recipe(other.request).await?;
+            if recipe.is_some_and(|recipe| self.is_needed_by(&recipe, own.request)) {
+                return Err(Error::Conflict(format!(
+                    "container {} needs {} and is being made anew beside it: try again in a moment",
+                    other.name, own.name
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn is_needed_by(&self, recipe: &Recipe, moved: RequestId) -> bool {
+        let is_it = |needed: String| {
+            self.made_anew(&needed)
+                .is_some_and(|one| one.request == moved)
+        };
+        Body::parse(&recipe.body)
+            .is_ok_and(|body| body.read().is_ok_and(|wanted| wanted.needed().any(is_it)))
+    }
+
+    /// Waits until a container exists that is being made anew.
+    pub async fn until_made_anew(&self, reference: &str) {
+        let deadline = clock::deadline(UNTIL_MADE);
+        let is_seen = |id| self.fleet.inventory.get(&id).is_some();
+        let is_missing = || {
+            let placement = self.made_anew(reference);
+            placement.is_some_and(|placement| !placement.container.is_some_and(is_seen))
+        };
+        while is_missing() && clock::instant() < deadline {
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+    }
+
+    /// Has a filter that names containers by ids of before find them by their new ids as well.
+    pub fn add_new_ids(&self, filters: &mut Filters, key: &str) {
+        let cluster = self.cluster();
+        let moved = filters.get(key);
+        let moved = moved.filter_map(|id| cluster.placement_that_had(id)?.container);
+        for id in moved.collect::<Vec<_>>() {
+            filters.add(key, &id.to_string());
+        }
+    }
+
+    /// Starts a container that was made anew, or that the cluster restarts. Returns true if it was started.
+    pub(crate) async fn start_made_anew(
+        &self,
+        term: &Term,
+        host: &Arc<Host>,
+        id: ContainerId,
+    ) -> bool {
+        let cluster = term.log.expected();
+        let Some(placement) = cluster.placement_of(id) else {
+            return true;
+        };
+        if self.view_of(&cluster, |view| view.must_not_start(placement)) {
+            return false;
+        }
+        let seen = self.fleet.inventory.get(&id);
+        let taken = seen.and_then(|seen| self.view(|view| view.why_not_started(&seen)));
+        if let Some(reason) = taken {
+            tracing::warn!(
+                name = placement.name,
+                reason,
+                "a container was not started yet"
+            );
+            return false;
+        }
+        self.release_ports(host.info.id, &placement.ports).await;
+        let change = host.change(id).await;
+        let starting = self.ask_to_start(&cluster, placement, host, id);
+        let started = host.within(START_PATIENCE, starting).await;
+        let is_started = |reply: &EngineReply| reply.status.is_success();
+        let has_event = started.as_ref().is_ok_and(is_started);
+        change.finish(has_event.then_some("start")).await;
+        let (name, node) = (&placement.name, &host.info.name);
+        let runs_already = |reply: &EngineReply| reply.status == StatusCode::NOT_MODIFIED;
+        if has_event {
+            tracing::info!(name, %node, "a container was started");
+        } else if started.as_ref().is_ok_and(runs_already)
+            || self
+                .is_refused(term, placement, TaskState::Failed, &started)
+                .await
+        {
+            return true;
+        } else {
+            let reason = why_not(&started);
+            tracing::warn!(name, %node, reason, "a container was not started yet");
+        }
+        has_event
+    }
+}

@@ -1,0 +1,167 @@
+//! Streams the data of volumes from one engine to another, and compares what arrived with what was sent.
+//!
+//! **Invariant**: the manager stores nothing. It reads from one engine only as fast as the other one writes.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use api_compat::ApiVersion;
+use flotilla_engine::Host;
+use flotilla_model::ContainerId;
+use flotilla_transport::{Body, empty};
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use parking_lot::Mutex;
+
+use super::digest::{BadArchive, Digest, Reader};
+use crate::images::transfer::{archive, refusal};
+
+/// Time limit for an engine to begin an archive.
+const BEGINS: Duration = Duration::from_secs(120);
+/// Time limit for a copy in which nothing moves. A slow disk may write for long what it took at once.
+const STALLS: Duration = Duration::from_secs(300);
+
+/// How far a copy is.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    /// Bytes that were sent.
+    pub(super) copied: AtomicU64,
+    /// Bytes that were read again at the new place.
+    pub(super) checked: AtomicU64,
+}
+
+/// A volume as a helper sees it.
+pub(super) struct Place<'a> {
+    pub(super) host: &'a Arc<Host>,
+    pub(super) helper: ContainerId,
+}
+
+/// Copies the volume with this number, and checks it.
+pub(super) async fn copy(
+    from: &Place<'_>,
+    to: &Place<'_>,
+    number: usize,
+    progress: &Arc<Progress>,
+) -> Result<(), String> {
+    let sent = stalling(&progress.copied, send(from, to, number, progress)).await?;
+    let arrived = stalling(&progress.checked, read_again(to, number, progress)).await?;
+    if sent == arrived {
+        return Ok(());
+    }
+    Err(format!(
+        "what arrived is not what was sent: {} files, folders and links of {}",
+        arrived.entries, sent.entries
+    ))
+}
+
+async fn send(
+    from: &Place<'_>,
+    to: &Place<'_>,
+    number: usize,
+    progress: &Arc<Progress>,
+) -> Result<Digest, String> {
+    let sent = open(from, number).await?;
+    let broken = Arc::new(OnceLock::new());
+    let body = archive(sent.into_body(), Arc::clone(from.host), Arc::clone(&broken));
+    let (body, tally) = tallied(body, Arc::clone(progress), |progress| &progress.copied);
+    let mut request = Request::new(body);
+    *request.method_mut() = Method::PUT;
+    let tar = HeaderValue::from_static("application/x-tar");
+    request.headers_mut().insert(CONTENT_TYPE, tar);
+    // The archive has the volume's own folder, so that this gets its owner and mode too.
+    let target = format!("/containers/{}/archive?path=%2F", to.helper);
+    let reply = to.host.send_long(ApiVersion::MAX, &target, request).await;
+    if let Some(why) = broken.get() {
+        return Err(format!("{}: {why}", from.host.info.name));
+    }
+    let reply = reply.map_err(|error| error.to_string())?;
+    succeeded(to.host, reply).await?;
+    finish(&tally, from.host)
+}
+
+/// The digest of what the new place has.
+async fn read_again(
+    to: &Place<'_>,
+    number: usize,
+    progress: &Arc<Progress>,
+) -> Result<Digest, String> {
+    let body = open(to, number).await?.into_body();
+    let broken = Arc::new(OnceLock::new());
+    let body = archive(body, Arc::clone(to.host), Arc::clone(&broken));
+    let (mut body, tally) = tallied(body, Arc::clone(progress), |progress| &progress.checked);
+    while let Some(frame) = body.frame().await {
+        frame.map_err(|error| format!("{}: {error}", to.host.info.name))?;
+    }
+    finish(&tally, to.host)
+}
+
+/// Asks an engine for a volume.
+async fn open(place: &Place<'_>, number: usize) -> Result<Response<Incoming>, String> {
+    let Place { host, helper } = place;
+    let target = format!("/containers/{helper}/archive?path=%2F{number}");
+    let asked = host.send(ApiVersion::MAX, &target, Request::new(empty()));
+    let reply = host.within(BEGINS, asked).await;
+    succeeded(host, reply.map_err(|error| error.to_string())?).await
+}
+
+async fn succeeded(host: &Host, reply: Response<Incoming>) -> Result<Response<Incoming>, String> {
+    match reply.status() {
+        StatusCode::OK => Ok(reply),
+        _ => Err(format!("{}: {}", host.info.name, refusal(reply).await)),
+    }
+}
+
+/// What was read of a stream, or why it cannot be read.
+type Tally = Arc<Mutex<Result<Reader, BadArchive>>>;
+
+/// The same body, whose archive is read on its way.
+fn tallied(
+    body: Body,
+    progress: Arc<Progress>,
+    count: fn(&Progress) -> &AtomicU64,
+) -> (Body, Tally) {
+    let tally: Tally = Arc::new(Mutex::new(Ok(Reader::new())));
+    let reader = Arc::clone(&tally);
+    let body = body.map_frame(move |frame| {
+        if let Some(data) = frame.data_ref() {
+            count(&progress).fetch_add(data.len() as u64, Ordering::Relaxed);
+            let mut reader = reader.lock();
+            let read = reader.as_mut().map(|reader| reader.read(data));
+            if let Ok(Err(bad)) = read {
+                *reader = Err(bad);
+            }
+        }
+        frame
+    });
+    (body.boxed_unsync(), tally)
+}
+
+fn finish(tally: &Tally, host: &Host) -> Result<Digest, String> {
+    let read = std::mem::replace(&mut *tally.lock(), Err(BadArchive::CutOff));
+    let digest = read.and_then(Reader::finish);
+    digest.map_err(|bad| format!("{}: {bad}", host.info.name))
+}
+
+/// Gives work up in which nothing moves.
+async fn stalling<T>(
+    moved: &AtomicU64,
+    work: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
+    let watch = async {
+        loop {
+            let before = moved.load(Ordering::Relaxed);
+            tokio::time::sleep(STALLS).await;
+            if moved.load(Ordering::Relaxed) == before {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        done = work => done,
+        () = watch => Err(format!("nothing was copied for {}s", STALLS.as_secs())),
+    }
+}

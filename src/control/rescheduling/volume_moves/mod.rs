@@ -1,0 +1,548 @@
+//! Moves volumes to other nodes, with the containers that mount them.
+//!
+//! | step | after a crash |
+//! | --- | --- |
+//! | commit the move: its containers are to stop | the next leader goes on with the next step |
+//! | bring the images to the new node | the same |
+//! | stop the containers | the same |
+//! | copy each volume, and compare | the same: what has arrived so far is removed, and the copy begins anew |
+//! | commit: volumes and containers are on the new node | the containers are made from their recipes |
+//! | the former node removes containers and volumes | the same |
+//!
+//! If a step fails, the move is given up: the containers run again where they were, with the data that never left.
+//!
+//! **Invariant**: the new copy is used only once it was checked, and only if nobody has run with the old one since.
+
+mod copy;
+mod digest;
+mod helper;
+mod users;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use dashmap::DashMap;
+use flotilla_engine::{EngineCall, Host, ListKind};
+use flotilla_model::{Caller, NodeId, Realm, RequestId, VolumeMove, VolumeMovePhase, VolumeSpec};
+use flotilla_planner::scheduler::{Departures, NodeLossPlan, VolumeDeparture, WithVolumes};
+use flotilla_runtime::clock;
+use flotilla_state::{Cluster, Command, MoveReason};
+use futures_util::future::join_all;
+use http::StatusCode;
+
+use crate::containers::create_spec::Recipe;
+use crate::leader::term::Term;
+use crate::manager::jobs::stop;
+use crate::{Error, Manager};
+use copy::{Place, Progress};
+use helper::{Access, gone, in_time};
+
+/// Time limit for one start.
+const START_PATIENCE: Duration = Duration::from_secs(60);
+/// Time limit for a client's change of a container that goes along.
+const CHANGE_PATIENCE: Duration = Duration::from_secs(10);
+/// The pause between two looks at such changes.
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// The number of times that containers are started again, since one may need another.
+const STARTS: usize = 5;
+
+/// The volume moves that this manager works on.
+#[derive(Debug, Default)]
+pub(crate) struct UnderWay(DashMap<RequestId, Arc<Progress>>);
+
+/// The bytes that a volume move has copied, and those that it has checked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Copied {
+    /// Bytes that were sent to the new node.
+    pub copied: u64,
+    /// Bytes that were compared there.
+    pub checked: u64,
+}
+
+/// A request to move a volume.
+#[derive(Debug, Clone)]
+pub struct VolumeMoveOrder {
+    /// The volume's name.
+    pub volume: String,
+    /// The node that has it.
+    pub from: NodeId,
+    /// The node that gets it.
+    pub to: NodeId,
+}
+
+/// Returns an error if a service mounts one of the volumes. Its tasks are replaced by its own rule, and do not go along.
+fn check_no_service(
+    cluster: &Cluster,
+    from: NodeId,
+    volumes: &BTreeSet<String>,
+) -> Result<(), Error> {
+    let mut there = cluster.placements_on(from).filter(|one| one.is_of_task());
+    let used = there.find_map(|one| {
+        let volume = one.volumes.iter().find(|name| volumes.contains(*name))?;
+        Some((volume, &one.name))
+    });
+    match used {
+        Some((volume, task)) => Err(Error::Conflict(format!(
+            "volume {volume} is mounted by task {task}: remove its service before the move, and create it again after it"
+        ))),
+        None => Ok(()),
+    }
+}
+
+impl Manager {
+    /// Decides what would go along with a volume.
+    pub async fn plan_volume_move(
+        &self,
+        order: &VolumeMoveOrder,
+    ) -> Result<VolumeDeparture, Error> {
+        let plan = self.volume_plan(order).await;
+        let departure = self.schedule(|scheduler, view| scheduler.volume_departure(view, &plan));
+        let departure = departure?;
+        check_no_service(&self.cluster(), order.from, &departure.volumes)?;
+        Ok(departure)
+    }
+
+    async fn volume_plan(&self, order: &VolumeMoveOrder) -> NodeLossPlan {
+        let plan = self.node_loss_plan(order.from, MoveReason::Planned).await;
+        plan.with_volumes(WithVolumes::Asked {
+            volume: order.volume.clone(),
+            to: order.to,
+        })
+    }
+
+    /// Begins to move a volume. Returns the id of the move. The manager goes on with it whether anybody waits or not.
+    pub async fn begin_volume_move(
+        self: &Arc<Self>,
+        order: &VolumeMoveOrder,
+        is_drain: bool,
+        caller: &Caller,
+    ) -> Result<RequestId, Error> {
+        let departure = self.plan_volume_move(order).await?;
+        self.prepare_volume_move(order, &departure, caller).await?;
+        let plan = self.volume_plan(order).await;
+        let id = RequestId::from_bytes(clock::random_bytes());
+        let term = self.term();
+        let begun = term.log.decide(|cluster| {
+            let departure = self.schedule_on(&term, cluster, |scheduler, view| {
+                scheduler.volume_departure(view, &plan)
+            })?;
+            check_no_service(cluster, order.from, &departure.volumes)?;
+            let begin = VolumeMove {
+                id,
+                realm: Realm::DEFAULT,
+                volumes: departure.volumes,
+                from: order.from,
+                to: order.to,
+                running: departure.running,
+                by: caller.to_string(),
+                is_drain,
+                since: clock::now(),
+                phase: VolumeMovePhase::Copying,
+            };
+            let command = Command::BeginVolumeMove(begin);
+            Ok::<_, Error>((
+                crate::leader::log::Proposal::new(id, caller.clone(), command),
+                (),
+            ))
+        });
+        begun.await?;
+        Ok(id)
+    }
+
+    /// Begins to move the next volumes off a drained node, one group at a time. Returns true if that has to be tried again.
+    pub(crate) async fn drain_volumes(
+        self: &Arc<Self>,
+        node: NodeId,
+        departures: &Departures,
+    ) -> bool {
+        let cluster = self.cluster();
+        let mut moves = cluster.volume_moves();
+        let is_busy = moves.any(|one| one.is_open() && one.from == node);
+        let next = departures.with_volumes.first().filter(|_| !is_busy);
+        let Some((next, volume)) = next.and_then(|next| Some((next, next.volumes.first()?))) else {
+            return false;
+        };
+        let order = VolumeMoveOrder {
+            volume: volume.clone(),
+            from: node,
+            to: next.to,
+        };
+        let begun = self
+            .begin_volume_move(&order, true, &self.as_caller())
+            .await;
+        if let Err(error) = &begun {
+            tracing::warn!(volume, %error, "a volume does not leave its drained node yet");
+        }
+        begun.is_err()
+    }
+
+    /// Gives each volume a record, and makes sure that the new node has no other one of its name.
+    async fn prepare_volume_move(
+        self: &Arc<Self>,
+        order: &VolumeMoveOrder,
+        departure: &VolumeDeparture,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let (from, to) = (self.host_of(order.from)?, self.host_of(order.to)?);
+        for volume in &departure.volumes {
+            let lacks = self.cluster().volume(Realm::DEFAULT, volume).is_none();
+            if let Some(spec) = from.volumes().spec(volume).filter(|_| lacks) {
+                self.add_volume(spec, Some(order.from), caller).await?;
+            }
+            let asked = in_time(&to, to.call(EngineCall::get(format!("/volumes/{volume}"))));
+            if asked.await?.status != StatusCode::NOT_FOUND {
+                return Err(Error::Conflict(format!(
+                    "node {} has another volume {volume}: `docker volume rm {}/{volume}` removes that",
+                    to.info.name, to.info.name
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Brings the images of all containers that go along to the new node, while they still run.
+    async fn bring_images(
+        self: &Arc<Self>,
+        moving: &VolumeMove,
+        to: &Arc<Host>,
+    ) -> Result<(), Error> {
+        let cluster = self.cluster();
+        let there = cluster.placements_on(moving.from);
+        let leaving = there.filter(|placement| cluster.volumes_leave(placement).is_some());
+        for placement in leaving {
+            let seen = placement.container;
+            let seen = seen.and_then(|id| self.fleet.inventory.get(&id));
+            let Some((name, id)) = seen.and_then(|seen| seen.image()) else {
+                continue;
+            };
+            let named = self.image(&name);
+            let is_same = named.is_some_and(|image| image.id == id || image.ids.contains(&id));
+            let image = if is_same { &name } else { &id };
+            self.ensure_image(image, to, &self.as_caller()).await?;
+        }
+        Ok(())
+    }
+
+    fn host_of(&self, node: NodeId) -> Result<Arc<Host>, Error> {
+        let gone = || Error::Conflict("the node has just left the cluster".to_owned());
+        let host = self.fleet.host(&node).ok_or_else(gone)?;
+        host.ready()?;
+        Ok(host)
+    }
+
+    /// Gives up a volume move. Fails if it is too late for that.
+    pub async fn give_up_volume_move(&self, id: RequestId, caller: &Caller) -> Result<(), Error> {
+        let why = format!("{caller} has stopped it");
+        let command = Command::GiveUpVolumeMove { id, why };
+        self.commit_for(id, caller.clone(), command).await?;
+        let cluster = self.cluster();
+        match cluster.volume_move(id) {
+            Some(known) if known.phase == VolumeMovePhase::Moved => Err(Error::Conflict(
+                "it is too late to stop the move: the volumes are on their new node".to_owned(),
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// The bytes that a volume move has copied, as far as this manager works on it.
+    pub fn volume_copied(&self, id: RequestId) -> Option<Copied> {
+        let progress = self.volume_moves.0.get(&id)?;
+        Some(Copied {
+            copied: progress.copied.load(Ordering::Relaxed),
+            checked: progress.checked.load(Ordering::Relaxed),
+        })
+    }
+
+    /// Does what a volume move needs now. Returns true if nothing is left to do.
+    pub(crate) async fn move_volumes(
+        self: &Arc<Self>,
+        term: &Arc<Term>,
+        host: &Arc<Host>,
+        id: RequestId,
+    ) -> bool {
+        let known = |cluster: &Cluster| cluster.volume_move(id).cloned();
+        let Some(moving) = known(&term.log.expected()).filter(|one| one.is_open()) else {
+            return true;
+        };
+        if moving.is_copying() {
+            let progress = Arc::new(Progress::default());
+            self.volume_moves.0.insert(id, Arc::clone(&progress));
+            let carried = self.carry(term, &moving, host, &progress).await;
+            self.volume_moves.0.remove(&id);
+            if let Err(why) = carried {
+                // The next leader copies again.
+                if term.log.is_over() {
+                    return false;
+                }
+                tracing::warn!(volumes = ?moving.volumes, why, "volumes stay where they are");
+                let given_up = self.commit(Command::GiveUpVolumeMove { id, why }).await;
+                let is_committed = given_up.is_ok();
+                self.log_failure(given_up);
+                if !is_committed {
+                    return false;
+                }
+            }
+        }
+        let Some(given_up) = known(&self.cluster()).filter(|one| one.failure().is_some()) else {
+            return true;
+        };
+        self.run_again(host, &given_up.running).await
+            && self.commit(Command::EndVolumeMove { id }).await.is_ok()
+    }
+
+    /// Does a part of a move, unless the move is given up meanwhile.
+    async fn unless_given_up(
+        &self,
+        id: RequestId,
+        part: impl Future<Output = Result<(), String>>,
+    ) -> Result<(), String> {
+        tokio::select! {
+            biased;
+            () = self.until_not_copying(id) => Err("the move was given up".to_owned()),
+            done = part => done,
+        }
+    }
+
+    /// Waits until a move is given up, or done by another leader.
+    async fn until_not_copying(&self, id: RequestId) {
+        let mut applied = self.store.watch();
+        let is_copying = || {
+            let cluster = self.cluster();
+            cluster.volume_move(id).is_some_and(|one| one.is_copying())
+        };
+        while is_copying() {
+            if applied.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Stops the containers, copies the volumes and has both begin anew on the other node.
+    async fn carry(
+        self: &Arc<Self>,
+        term: &Arc<Term>,
+        moving: &VolumeMove,
+        from: &Arc<Host>,
+        progress: &Arc<Progress>,
+    ) -> Result<(), String> {
+        let to = self.host_of(moving.to).map_err(|error| error.to_string())?;
+        let bringing = async {
+            let brought = self.bring_images(moving, &to).await;
+            brought.map_err(|error| error.to_string())
+        };
+        self.unless_given_up(moving.id, bringing).await?;
+        // To the end, even if the move is given up: an engine goes on stopping a container, and would not start it before.
+        let users = self.stop_users(moving, from).await?;
+        let copying = self.copy_all(term, moving, [from, &to], &users, progress);
+        self.unless_given_up(moving.id, copying).await
+    }
+
+    /// Copies the volumes, none of which is in use, and commits that they are on the new node.
+    async fn copy_all(
+        &self,
+        term: &Arc<Term>,
+        moving: &VolumeMove,
+        [from, to]: [&Arc<Host>; 2],
+        users: &users::Users,
+        progress: &Arc<Progress>,
+    ) -> Result<(), String> {
+        let failed =
+            |host: &Host, error: flotilla_engine::Error| format!("{}: {error}", host.info.name);
+        // A former leader may have left some.
+        for host in [from, to] {
+            let needed = self.moves_with_helpers(Some(moving.id));
+            let removed = helper::remove_all(host, &needed).await;
+            removed.map_err(|error| failed(host, error))?;
+        }
+        let source = helper::make(from, moving.id, &moving.volumes, Access::Read).await;
+        let source = Place {
+            host: from,
+            helper: source.map_err(|error| failed(from, error))?,
+        };
+        self.make_empty(moving, to).await?;
+        let target = helper::make(to, moving.id, &moving.volumes, Access::Write).await;
+        let target = Place {
+            host: to,
+            helper: target.map_err(|error| failed(to, error))?,
+        };
+        for (number, volume) in moving.volumes.iter().enumerate() {
+            let copied = copy::copy(&source, &target, number, progress).await;
+            copied.map_err(|why| format!("volume {volume}: {why}"))?;
+        }
+        to.reread(ListKind::Volumes).await;
+        if users::of(from, &moving.volumes).await? != *users {
+            return Err(format!(
+                "a container that mounts them has run on {} meanwhile",
+                from.info.name
+            ));
+        }
+        let switched = self.switch_over(term, moving).await;
+        switched.map_err(|error| error.to_string())?;
+        tracing::info!(volumes = ?moving.volumes, from = %from.info.name, to = %to.info.name, "volumes were moved");
+        Ok(())
+    }
+
+    /// Stops the containers of a move. Returns the users of its volumes, none of which runs.
+    async fn stop_users(
+        &self,
+        moving: &VolumeMove,
+        from: &Arc<Host>,
+    ) -> Result<users::Users, String> {
+        let cluster = self.cluster();
+        let placements = moving.running.keys();
+        let placements = placements.filter_map(|request| cluster.placement(*request));
+        let stopping = placements.filter_map(|placement| Some(stop(from, placement.container?)));
+        join_all(stopping).await;
+        let users = users::of(from, &moving.volumes).await?;
+        match users::running(&users) {
+            Some(name) => Err(format!("container {name} runs on with them")),
+            None => Ok(users),
+        }
+    }
+
+    /// Makes the volumes on the new node. What an earlier attempt has left of them goes first.
+    async fn make_empty(&self, moving: &VolumeMove, to: &Arc<Host>) -> Result<(), String> {
+        let cluster = self.cluster();
+        let _turn = self.volume_turns.to_make(to.info.id).await;
+        for name in &moving.volumes {
+            let record = cluster.volume(moving.realm, name);
+            let spec = record.map_or_else(|| VolumeSpec::plain(name), |record| record.spec.clone());
+            let removal = EngineCall::delete(format!("/volumes/{name}"));
+            let removed = gone(in_time(to, to.ask(removal)).await);
+            removed.map_err(|error| format!("{}: {error}", to.info.name))?;
+            match self.make_volume(&spec, to).await {
+                Ok(None) => {}
+                Ok(Some(refused)) => {
+                    return Err(format!("{}: {}", to.info.name, refused.message()));
+                }
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Commits that volumes and containers are on the new node.
+    async fn switch_over(&self, term: &Term, moving: &VolumeMove) -> Result<(), Error> {
+        let until_unchanged = self.until_unchanged(term, moving);
+        let _ = tokio::time::timeout(CHANGE_PATIENCE, until_unchanged).await;
+        let recipes = self.recipes_on(moving.from).await;
+        let bodies = recipes.iter();
+        let bodies = bodies.map(|(request, recipe)| (*request, recipe.body.clone()));
+        let first = moving.volumes.first().cloned().unwrap_or_default();
+        let plan = NodeLossPlan::new(moving.from, MoveReason::Planned, bodies);
+        let plan = plan.with_volumes(WithVolumes::Asked {
+            volume: first,
+            to: moving.to,
+        });
+        let decided = term.log.decide(|cluster| {
+            let departure = self.schedule_on(term, cluster, |scheduler, view| {
+                scheduler.volume_departure(view, &plan)
+            })?;
+            if departure.volumes != moving.volumes {
+                let joined = "other containers with other volumes belong to them by now";
+                return Err(Error::Conflict(joined.to_owned()));
+            }
+            // One that is being removed would come back.
+            let mut leaving = departure.containers.iter();
+            if leaving.any(|one| term.busy.contains(&one.request)) {
+                let busy = "one of the containers is being changed";
+                return Err(Error::Conflict(busy.to_owned()));
+            }
+            let proposal = self.switch(cluster, moving.id, departure, &recipes);
+            Ok((proposal?, ()))
+        });
+        decided.await.map(drop)
+    }
+
+    /// Waits until no client changes a container that goes along.
+    async fn until_unchanged(&self, term: &Term, moving: &VolumeMove) {
+        let is_changed = || {
+            let cluster = self.cluster();
+            let mut there = cluster.placements_on(moving.from);
+            there.any(|placement| {
+                cluster.volumes_leave(placement).is_some() && term.busy.contains(&placement.request)
+            })
+        };
+        while is_changed() {
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+    }
+
+    fn switch(
+        &self,
+        cluster: &Arc<Cluster>,
+        id: RequestId,
+        departure: VolumeDeparture,
+        recipes: &BTreeMap<RequestId, Recipe>,
+    ) -> Result<crate::leader::log::Proposal, Error> {
+        let departures = Departures {
+            leaving: vec![departure.containers],
+            ..Departures::default()
+        };
+        let moved = self.moves(cluster, MoveReason::Planned, &departures, recipes, Some(id));
+        let unknown = || Error::Conflict("a container has just left its node".to_owned());
+        let proposal = moved.ok_or_else(unknown)?;
+        // Without a reservation a container would end here.
+        if let Command::Move { moves, .. } = &proposal.command
+            && moves.iter().any(|one| one.reservation.is_none())
+        {
+            let why = "it is not known how one of the containers was made";
+            return Err(Error::Conflict(why.to_owned()));
+        }
+        Ok(proposal)
+    }
+
+    /// Starts the containers of a move that was given up. Returns false if their engine does not answer.
+    async fn run_again(&self, host: &Arc<Host>, running: &BTreeMap<RequestId, String>) -> bool {
+        let cluster = self.cluster();
+        let placements = running.keys();
+        let placements = placements.filter_map(|request| cluster.placement(*request));
+        let here = placements.filter(|placement| placement.node == host.info.id);
+        let mut left: Vec<_> = here.filter_map(|placement| placement.container).collect();
+        for _ in 0..STARTS {
+            let mut refused = Vec::new();
+            for container in left {
+                let change = host.change(container).await;
+                let call = EngineCall::post(format!("/containers/{container}/start"), None);
+                let started = host.within(START_PATIENCE, host.call(call)).await;
+                let Ok(reply) = started else {
+                    return false;
+                };
+                let is_new = reply.status == StatusCode::NO_CONTENT;
+                change.finish(is_new.then_some("start")).await;
+                if reply.status.is_client_error() || reply.status.is_server_error() {
+                    let (reason, node) = (reply.message(), &host.info.name);
+                    tracing::warn!(%container, %node, reason, "a container whose volumes stay was not started again");
+                    refused.push(container);
+                }
+            }
+            left = refused;
+            if left.is_empty() {
+                break;
+            }
+        }
+        true
+    }
+
+    /// Removes the helpers that no move needs any more.
+    pub(crate) async fn remove_helpers(&self, host: &Host) -> bool {
+        // A volume that nothing mounts could be pruned. Whoever prunes looks first for containers that are being made.
+        let _turn = self.volume_turns.to_remove(host.info.id).await;
+        let needed = self.moves_with_helpers(None);
+        let removed = helper::remove_all(host, &needed).await;
+        if let Err(error) = &removed {
+            tracing::warn!(%error, "a helper was not removed");
+        }
+        removed.is_ok()
+    }
+
+    /// The ids of the moves that copy now, except one.
+    fn moves_with_helpers(&self, except: Option<RequestId>) -> BTreeSet<String> {
+        let cluster = self.cluster();
+        let copying = cluster.volume_moves().filter(|one| one.is_copying());
+        let copying = copying.filter(|one| Some(one.id) != except);
+        copying.map(|one| one.id.to_string()).collect()
+    }
+}

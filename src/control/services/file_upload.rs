@@ -1,0 +1,276 @@
+//! Uploads the secrets and configs of a task, and starts its container with them.
+//!
+//! They are in a volume in the memory of the task's host. Its engine keeps that only as long as something mounts it: a container
+//! that runs, or an upload while it lasts.
+//!
+//! | step | what keeps the volume |
+//! | --- | --- |
+//! | Two helpers are made: containers that mount the volume and are never started | nothing |
+//! | The files are uploaded into one of them, but not the end of the archive | the upload |
+//! | Once the other one shows all files, the container starts | the upload, then the container too |
+//! | The archive ends, and the helpers are removed | the container |
+//!
+//! The container itself is not asked for its files: an engine that finds one missing may keep the others mounted for ever.
+//!
+//! **Invariant**: no file is ever on a disk. If a step fails or the manager dies, the container has not started, and any leader
+//! begins with the first step again.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::ApiVersion;
+use api_compat::container_item::Head;
+use api_compat::filters::Filters;
+use api_compat::internal_objects::is_helper;
+use api_compat::json_view::View;
+use api_compat::labels::HELPER;
+use api_compat::query::Query;
+use api_compat::swarm::{task_archive, task_files};
+use bytes::Bytes;
+use flotilla_engine::{EngineCall, EngineReply, Error, Host};
+use flotilla_model::{ContainerId, TaskId};
+use flotilla_transport::{Body, BoxError};
+use futures_util::stream::{self, StreamExt as _};
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Method, Request, StatusCode};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
+use jiff::Timestamp;
+use tokio::sync::oneshot;
+
+use crate::containers::engine_create::created;
+use crate::images::transfer::refusal;
+
+/// Where a helper has the volume.
+const IN_HELPER: &str = "/flotilla-files";
+/// Time limit for a container to have its files.
+const UNTIL_THERE: Duration = Duration::from_secs(10);
+/// The pause between two looks.
+const LOOK_AGAIN: Duration = Duration::from_millis(10);
+/// Time limit for the end of an upload, and for each removal.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// The age of the files in seconds. It tells a file that is complete from one that is being written.
+const AGE: u64 = 60;
+
+/// The files of one task.
+pub(crate) struct Upload {
+    pub(crate) task: TaskId,
+    /// An archive without its end.
+    pub(crate) archive: Bytes,
+    /// The path of the last file in the volume.
+    pub(crate) last: String,
+    /// The time of the files' last change, in seconds since 1970.
+    pub(crate) modified: u64,
+}
+
+/// An upload that goes on until its end is let go.
+type Sending = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
+
+impl Upload {
+    /// The time of the last change that files get now.
+    pub(crate) fn modified(now: Timestamp) -> u64 {
+        u64::try_from(now.as_second())
+            .unwrap_or_default()
+            .saturating_sub(AGE)
+    }
+
+    /// Starts a container once it has the files. `start` asks the engine to do so.
+    pub(crate) async fn start(
+        self,
+        host: &Arc<Host>,
+        container: ContainerId,
+        start: impl Future<Output = Result<EngineReply, Error>>,
+        cluster: &str,
+    ) -> Result<EngineReply, Error> {
+        let body = self.helper(host, container, cluster).await?;
+        let (written, read) = tokio::try_join!(make(host, &body), make(host, &body))?;
+        let (hold, mut sending) = send(host, written, self.archive.clone());
+        let starting = async {
+            self.until_there(host, read).await?;
+            start.await
+        };
+        let (started, is_sent) = tokio::select! {
+            biased;
+            sent = &mut sending => (Err(sent.err().unwrap_or_else(|| broken_off(host))), true),
+            started = starting => (started, false),
+        };
+        let node = Arc::clone(host);
+        flotilla_runtime::spawn::spawn_stream(tracing::debug_span!("files"), async move {
+            drop(hold);
+            if !is_sent {
+                let _ = tokio::time::timeout(PATIENCE, sending).await;
+            }
+            for helper in [written, read] {
+                remove_helper(&node, helper).await;
+            }
+        });
+        match started {
+            Ok(reply) if lacks_files(&reply) => Err(broken_off(host)),
+            started => started,
+        }
+    }
+
+    /// Replaces files of a container that runs, and so keeps the volume.
+    pub(crate) async fn replace(
+        self,
+        host: &Arc<Host>,
+        container: ContainerId,
+        cluster: &str,
+    ) -> Result<(), Error> {
+        let body = self.helper(host, container, cluster).await?;
+        let helper = make(host, &body).await?;
+        let (hold, sending) = send(host, helper, self.archive);
+        drop(hold);
+        let sent = sending.await;
+        remove_helper(host, helper).await;
+        sent
+    }
+
+    /// The body of a helper's create. It has the image of the task's container, which is there.
+    async fn helper(
+        &self,
+        host: &Host,
+        container: ContainerId,
+        cluster: &str,
+    ) -> Result<Bytes, Error> {
+        let inspect = host.ask(EngineCall::get(format!("/containers/{container}/json")));
+        let inspect = inspect.await?.body;
+        let inspect = View::parse(&inspect).map_err(|why| host.client.invalid_response(why))?;
+        // The engine would make volumes for these paths, and fill them.
+        let volumes = inspect.at(&["Config", "Volumes"]);
+        let volumes = volumes.into_iter().flat_map(|all| all.members());
+        let covered = volumes.map(|volume| (volume.key.into_owned(), String::new().into()));
+        let volume = task_files::volume_of(&self.task.to_string());
+        let body = serde_json::json!({
+            "Image": inspect.text_of("Image"),
+            "Cmd": ["-"],
+            "Labels": {HELPER: self.task},
+            "HostConfig": {
+                "NetworkMode": "none",
+                "Mounts": [task_files::whole(&volume, IN_HELPER, cluster)],
+                "Tmpfs": covered.collect::<serde_json::Map<_, _>>(),
+            },
+        });
+        Ok(Bytes::from(body.to_string()))
+    }
+
+    /// Waits until a helper has all files.
+    async fn until_there(&self, host: &Host, helper: ContainerId) -> Result<(), Error> {
+        let mut query = Query::default();
+        query.set("path", &format!("{IN_HELPER}/{}", self.last));
+        let call = EngineCall {
+            method: Method::HEAD,
+            ..EngineCall::get(format!("/containers/{helper}/archive?{}", query.encode()))
+        };
+        let arriving = async {
+            while !self.is_complete(&host.call(call.clone()).await?) {
+                tokio::time::sleep(LOOK_AGAIN).await;
+            }
+            Ok(())
+        };
+        host.within(UNTIL_THERE, arriving).await
+    }
+
+    /// Returns true if an engine's answer about the last file says that it is complete: its times are set last.
+    fn is_complete(&self, reply: &EngineReply) -> bool {
+        let stat = reply.headers.get(task_archive::STAT);
+        let changed = stat.and_then(|stat| task_archive::changed_at(stat.as_bytes()));
+        changed == Some(self.modified)
+    }
+}
+
+/// Makes a helper.
+async fn make(host: &Host, body: &Bytes) -> Result<ContainerId, Error> {
+    let call = EngineCall::post("/containers/create", Some(body.clone()));
+    let reply = host.ask(call).await?;
+    let unreadable = || {
+        host.client
+            .invalid_response("its answer to a create names no container")
+    };
+    created(&reply).ok_or_else(unreadable)
+}
+
+/// Uploads an archive into a helper. The upload ends once the first value is dropped.
+fn send(host: &Arc<Host>, helper: ContainerId, archive: Bytes) -> (oneshot::Sender<()>, Sending) {
+    let (hold, held) = oneshot::channel::<()>();
+    let end = stream::once(async move {
+        // An error: it is never sent, only dropped.
+        let _ = held.await;
+        Bytes::from_static(&task_archive::END)
+    });
+    let parts = stream::iter([archive]).chain(end);
+    let parts = parts.map(|part| Ok::<_, BoxError>(Frame::data(part)));
+    let body: Body = StreamBody::new(parts).boxed_unsync();
+    let mut request = Request::new(body);
+    *request.method_mut() = Method::PUT;
+    let tar = HeaderValue::from_static("application/x-tar");
+    request.headers_mut().insert(CONTENT_TYPE, tar);
+    let mut query = Query::default();
+    query.set("path", IN_HELPER);
+    let target = format!("/containers/{helper}/archive?{}", query.encode());
+    let host = Arc::clone(host);
+    let sending = async move {
+        let reply = host.send(ApiVersion::MAX, &target, request).await?;
+        match reply.status() {
+            StatusCode::OK => Ok(()),
+            status => Err(Error::Refused {
+                node: host.info.name.clone(),
+                status,
+                message: refusal(reply).await,
+            }),
+        }
+    };
+    (hold, Box::pin(sending))
+}
+
+/// Returns true if the engine did not start a container because its files were gone: the upload had broken off.
+fn lacks_files(reply: &EngineReply) -> bool {
+    reply.status == StatusCode::NOT_FOUND && reply.message().contains("cannot access path")
+}
+
+/// The upload has ended too early. The start is tried again.
+fn broken_off(host: &Host) -> Error {
+    Error::Unreachable {
+        node: host.info.name.clone(),
+        source: std::io::Error::other("the upload of secrets and configs broke off"),
+    }
+}
+
+/// Removes the volume of a task, and the helpers that a manager has left.
+pub(crate) async fn remove_files(host: &Host, task: TaskId) -> Result<(), Error> {
+    let mut filters = Filters::default();
+    filters.add("label", &format!("{HELPER}={task}"));
+    let mut query = Query::default();
+    query.set("all", "1");
+    query.set("filters", &filters.to_json());
+    let list = EngineCall::get(format!("/containers/json?{}", query.encode()));
+    let listed = host.ask(list).await?;
+    let listed = View::parse(&listed.body).map_err(|why| host.client.invalid_response(why))?;
+    for helper in listed.elements() {
+        if is_helper(helper) {
+            remove(host, container_path(&*Head::of(helper).id)).await?;
+        }
+    }
+    let volume = task_files::volume_of(&task.to_string());
+    remove(host, format!("/volumes/{volume}")).await
+}
+
+async fn remove_helper(host: &Host, helper: ContainerId) {
+    if let Err(error) = remove(host, container_path(helper)).await {
+        tracing::debug!(%helper, %error, "a helper stays until its task is removed");
+    }
+}
+
+fn container_path(id: impl std::fmt::Display) -> String {
+    format!("/containers/{id}?force=1&v=1")
+}
+
+/// Removes an object of an engine. What is gone need not be removed.
+async fn remove(host: &Host, target: String) -> Result<(), Error> {
+    let removal = host.ask(EngineCall::delete(target));
+    match host.within(PATIENCE, removal).await {
+        Err(error) if !error.is_not_found() => Err(error),
+        _ => Ok(()),
+    }
+}

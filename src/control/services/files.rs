@@ -1,0 +1,131 @@
+//! Secrets and configs: keeps their data encrypted beside the log, and reads it back.
+//!
+//! **Invariant**: data is in memory only while it is written or read, and nowhere in plain text on a disk.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api_compat::labels::TLS;
+use api_compat::swarm::entry_spec::Tls;
+use api_compat::swarm::file_spec::{FileSpec, Kind};
+use bytes::Bytes;
+use flotilla_model::{BlobId, Caller, FileId, RequestId, ServiceFile};
+use flotilla_runtime::clock;
+use flotilla_state::{Cluster, Command, NewFile, Refusal};
+use raft_store::{Blob, BlobError};
+
+use crate::leader::log::{COMMIT_TIMEOUT, Proposal};
+use crate::{Error, Manager};
+
+/// Refuses the removal of a secret that a service's label names as its TLS certificate. The state checks those that tasks mount.
+fn check_no_service_serves(cluster: &Cluster, id: FileId) -> Result<(), Error> {
+    let Some(secret) = cluster.file(id).filter(|file| file.kind == Kind::Secret) else {
+        return Ok(());
+    };
+    let certificate = Some(Tls::Secret(secret.name.clone()));
+    let mut services: Vec<_> = cluster
+        .services()
+        .filter(|one| one.spec.text.contains(TLS) && one.spec.entry().tls == certificate)
+        .map(|service| service.name.clone())
+        .collect();
+    if services.is_empty() {
+        return Ok(());
+    }
+    services.sort();
+    Err(Error::Refused(Refusal::FileInUse {
+        kind: Kind::Secret,
+        name: secret.name.clone(),
+        services,
+    }))
+}
+
+impl Manager {
+    /// Creates a secret or a config. A repeated request finds the one that it has created.
+    pub async fn create_file(
+        &self,
+        kind: Kind,
+        spec: FileSpec,
+        request: RequestId,
+        caller: &Caller,
+    ) -> Result<FileId, Error> {
+        let id = FileId::from_number(u128::from_be_bytes(*request.as_bytes()));
+        let (new, blob) = self.sealed_file(id, kind, spec);
+        let command = Command::AddFile(new);
+        let proposal = Proposal {
+            blobs: vec![blob],
+            ..Proposal::new(request, caller.clone(), command)
+        };
+        self.term().log.commit(proposal).await?;
+        Ok(id)
+    }
+
+    /// The record of a secret or a config, and its encrypted data.
+    pub(crate) fn sealed_file(&self, id: FileId, kind: Kind, spec: FileSpec) -> (NewFile, Blob) {
+        let sealed = self
+            .seal
+            .seal(&context(id), clock::random_bytes(), &spec.data);
+        let blob = Blob {
+            id: raft_store::BlobId(clock::random_bytes()),
+            bytes: Bytes::from(sealed),
+        };
+        let new = NewFile {
+            id,
+            kind,
+            name: spec.name,
+            labels: spec.labels,
+            is_template: spec.is_template,
+            data: BlobId::from_bytes(blob.id.0),
+        };
+        (new, blob)
+    }
+
+    /// Replaces the labels of a secret or a config that is as the client has seen it.
+    pub async fn label_file(
+        &self,
+        file: FileId,
+        version: u64,
+        labels: BTreeMap<String, String>,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let command = Command::LabelFile {
+            file,
+            version,
+            labels,
+        };
+        self.ask(command, caller).await
+    }
+
+    /// Removes a secret or a config that no service uses.
+    pub async fn remove_file(&self, file: FileId, caller: &Caller) -> Result<(), Error> {
+        let request = RequestId::from_bytes(clock::random_bytes());
+        let decide = |cluster: &Arc<Cluster>| {
+            check_no_service_serves(cluster, file)?;
+            let proposal = Proposal::new(request, caller.clone(), Command::RemoveFile { file });
+            Ok::<_, Error>((proposal, ()))
+        };
+        self.term().log.decide(decide).await.map(drop)
+    }
+
+    /// The data of a secret or a config.
+    pub async fn file_data(&self, file: &ServiceFile) -> Result<Vec<u8>, Error> {
+        let unreadable = |why: &dyn std::fmt::Display| Error::Unreadable {
+            kind: file.kind,
+            name: file.name.clone(),
+            why: why.to_string(),
+        };
+        let id = raft_store::BlobId(*file.data.as_bytes());
+        let read = self.store.blob(id, clock::deadline(COMMIT_TIMEOUT)).await;
+        let sealed = read.map_err(|error| match error {
+            BlobError::Unreadable { .. } => unreadable(&error),
+            BlobError::Late | BlobError::Stopped(_) => Error::Late(error),
+        })?;
+        let sealed = sealed.ok_or_else(|| unreadable(&"it is not on the disk of the log"))?;
+        let opened = self.seal.open(&context(file.id), &sealed);
+        opened.map_err(|error| unreadable(&error))
+    }
+}
+
+/// Binds the encrypted data to its object.
+fn context(id: FileId) -> Vec<u8> {
+    format!("file {id}").into_bytes()
+}

@@ -1,0 +1,189 @@
+//! Brings the image of a service into the cluster if no node has it. From there it goes to the nodes that need it, like any
+//! other ([`images`](crate::images::tags)).
+//!
+//! **Invariant**: an image that a node has is not pulled here ([`tag_pulls`](crate::services::tag_pulls) does that), and all tasks of a service wait for the same pull.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::ApiVersion;
+use api_compat::image_ref::ImageRef;
+use api_compat::query::Query;
+use api_compat::route::Operation;
+use dashmap::DashMap;
+use flotilla_engine::{Host, ListKind};
+use flotilla_model::inventory::tag_name;
+use flotilla_model::{Availability, NodeId, Service};
+use flotilla_planner::view::{Image, View};
+use flotilla_transport::empty;
+use http::header::HeaderName;
+use http::{HeaderValue, Method, Request, Response};
+use hyper::body::Incoming;
+use tokio::sync::Mutex;
+
+use crate::Manager;
+use crate::images::transfer::{Reason, finished};
+
+/// Header with the registry credentials.
+const REGISTRY_AUTH: HeaderName = HeaderName::from_static("x-registry-auth");
+/// Time limit for a registry's first answer to a pull.
+const PULL_BEGINS: Duration = Duration::from_secs(30);
+/// Time limit for a pull without any progress.
+pub(crate) const PULL_STALLS: Duration = Duration::from_secs(60);
+/// Limit for the nodes that try to pull an image.
+const TRIED: usize = 3;
+/// Time limit for the nodes to list their images before one is pulled.
+const UNTIL_LISTED: Duration = Duration::from_secs(5);
+/// The pause between two looks at those lists.
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
+
+/// The images that are being pulled.
+#[derive(Debug, Default)]
+pub(crate) struct Pulls(DashMap<String, Arc<Mutex<()>>>);
+
+impl Pulls {
+    fn turn(&self, image: &str) -> Arc<Mutex<()>> {
+        Arc::clone(&self.0.entry(image.to_owned()).or_default())
+    }
+
+    fn forget(&self, image: &str) {
+        self.0
+            .remove_if(image, |_, turn| Arc::strong_count(turn) == 1);
+    }
+}
+
+impl Manager {
+    /// The image that a service's spec means, if a node that is up has it.
+    pub(crate) fn image_for_task(&self, reference: &str) -> Option<Arc<Image>> {
+        let of_tasks = || {
+            self.view(|view| view.image_of_tasks(reference))
+                .map(Arc::new)
+        };
+        self.image(reference).or_else(of_tasks)
+    }
+
+    /// Makes sure that a node has the image. The error says why none has it, as an engine would.
+    pub(crate) async fn fetch_image(&self, service: &Service, image: &str) -> Result<(), Reason> {
+        if self.image_for_task(image).is_some() {
+            return Ok(());
+        }
+        let _ = tokio::time::timeout(UNTIL_LISTED, self.wait_for_image_lists()).await;
+        let turn = self.pulls.turn(image);
+        let had_turn = turn.lock().await;
+        let outcome = match self.image_for_task(image) {
+            Some(_) => Ok(()),
+            None => self.pull_somewhere(service, image).await,
+        };
+        drop(had_turn);
+        drop(turn);
+        self.pulls.forget(image);
+        outcome
+    }
+
+    /// Waits until all nodes are read that are not down. A manager that has just started knows no image yet.
+    async fn wait_for_image_lists(&self) {
+        let are_read = |view: &View<'_>| {
+            let mut nodes = view.cluster.nodes().filter(|node| !node.is_down());
+            nodes.all(|node| view.is_listed(node.id))
+        };
+        while !self.view(are_read) {
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+    }
+
+    async fn pull_somewhere(&self, service: &Service, image: &str) -> Result<(), Reason> {
+        let auth = self.registry_auth(service);
+        let mut reasons = Vec::new();
+        for host in self.pulling_hosts(service, &[]) {
+            match pull(&host, image, auth.as_deref()).await {
+                Ok(()) => {
+                    self.record_pull(&host, image).await;
+                    tracing::info!(image, node = %host.info.name, "an image was pulled for a service");
+                    return Ok(());
+                }
+                Err(why) => reasons.push(why.about(&host.info.name)),
+            }
+        }
+        if reasons.is_empty() {
+            // No node can be asked. The task says that it waits for one.
+            return Ok(());
+        }
+        let texts: Vec<_> = reasons.iter().map(|reason| reason.text.as_str()).collect();
+        Err(Reason {
+            text: format!("No such image: {image} ({})", texts.join("; ")),
+            // One refusal counts: all nodes ask the same registry.
+            is_transient: reasons.iter().all(|reason| reason.is_transient),
+        })
+    }
+
+    /// Makes the image that a node has just pulled the cluster's image of that tag, as `docker pull` does.
+    pub(crate) async fn record_pull(&self, host: &Host, reference: &str) {
+        host.reread(ListKind::Images).await;
+        let pulled =
+            tag_name(reference).and_then(|tag| Some(host.images().named(&tag)?.id.clone()));
+        let Some(pulled) = pulled else {
+            return;
+        };
+        // The two kinds of image store have different IDs for one image.
+        let is_recorded = self.tag_before(reference).is_some_and(|tag| {
+            let ids = self.view(|view| view.image_ids());
+            ids.all(&tag.image).any(|id| id == pulled)
+        });
+        if !is_recorded {
+            let moved = self.move_tag(reference, &pulled, &self.as_caller()).await;
+            self.log_failure(moved);
+        }
+    }
+
+    /// The nodes that may pull for a service: some that could run its tasks. Those in `preferred` come first.
+    pub(crate) fn pulling_hosts(&self, service: &Service, preferred: &[NodeId]) -> Vec<Arc<Host>> {
+        let placement = service.spec.read().map(|spec| spec.task.placement);
+        let unfit = placement.map(|placement| self.view(|view| view.unfit_for(&placement)));
+        let unfit = unfit.unwrap_or_default();
+        let cluster = self.cluster();
+        let takes_work = |host: &Arc<Host>| {
+            let node = cluster.node(host.info.id);
+            node.is_some_and(|node| node.is_ready() && node.availability == Availability::Active)
+        };
+        let hosts = self.fleet.hosts();
+        let preferred = preferred.iter().filter_map(|node| hosts.get(node));
+        let mut seen = BTreeSet::new();
+        let chosen = preferred
+            .chain(hosts.values())
+            .filter(|host| host.is_up() && takes_work(host) && !unfit.contains(&host.info.id))
+            .filter(|host| seen.insert(host.info.id));
+        chosen.take(TRIED).cloned().collect()
+    }
+}
+
+async fn pull(host: &Arc<Host>, image: &str, auth: Option<&str>) -> Result<(), Reason> {
+    let name = ImageRef::parse(image).map_err(|error| Reason::permanent(error.to_string()))?;
+    let reply = begin_pull(host, name, auth).await?;
+    finished(reply, host, PULL_STALLS).await
+}
+
+/// Starts a pull. An engine responds once it has the registry's first response.
+pub(crate) async fn begin_pull(
+    host: &Arc<Host>,
+    name: ImageRef,
+    auth: Option<&str>,
+) -> Result<Response<Incoming>, Reason> {
+    let name = name.or_latest();
+    let version = name.digest.as_deref().or(name.tag.as_deref());
+    let mut query = Query::default();
+    query.set("fromImage", &name.familiar_name());
+    query.set("tag", version.unwrap_or_default());
+    let target = format!("{}?{}", Operation::ImageCreate.target(&[]), query.encode());
+    let mut request = Request::new(empty());
+    *request.method_mut() = Method::POST;
+    if let Some(auth) = auth.and_then(|auth| HeaderValue::from_str(auth).ok()) {
+        request.headers_mut().insert(REGISTRY_AUTH, auth);
+    }
+    let begun = host.send(ApiVersion::MAX, &target, request);
+    match tokio::time::timeout(PULL_BEGINS, begun).await {
+        Ok(reply) => reply.map_err(|error| Reason::of(&error)),
+        // The engine still answers probes, so it is the registry that is silent.
+        Err(_) => Err(Reason::permanent(host.no_answer(PULL_BEGINS).to_string())),
+    }
+}

@@ -1,0 +1,141 @@
+//! What clients ask of the swarm and its services: changes of what is wanted. What follows is decided by
+//! [`reconcile`](flotilla_planner::reconcile), which the commit wakes.
+//!
+//! **Invariant**: a client has its answer once its wish is committed, and never waits for a task.
+
+use std::sync::Arc;
+
+use flotilla_model::{Caller, Protocol, RequestId, Sealed, Service, ServiceId};
+use flotilla_runtime::clock;
+use flotilla_state::{Cluster, Command, Refusal};
+
+use crate::containers::name_generator;
+use crate::leader::log::Proposal;
+use crate::services::spec_change::{ServiceOrder, Specs, read};
+use crate::{Error, Manager};
+
+/// The swarm.
+impl Manager {
+    /// Has the cluster take services. A swarm that exists stays as it is.
+    pub async fn init_swarm(&self, spec: String, caller: &Caller) -> Result<(), Error> {
+        let version = None;
+        self.ask(Command::SetSwarm { spec, version }, caller).await
+    }
+
+    /// Changes the swarm's spec.
+    pub async fn update_swarm(
+        &self,
+        version: u64,
+        spec: String,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let version = Some(version);
+        self.ask(Command::SetSwarm { spec, version }, caller).await
+    }
+
+    /// Ends the swarm. With `force`, its services are removed.
+    pub async fn leave_swarm(&self, force: bool, caller: &Caller) -> Result<(), Error> {
+        self.ask(Command::LeaveSwarm { force }, caller).await
+    }
+
+    pub(crate) async fn ask(&self, command: Command, caller: &Caller) -> Result<(), Error> {
+        let request = RequestId::from_bytes(clock::random_bytes());
+        self.commit_for(request, caller.clone(), command)
+            .await
+            .map(drop)
+    }
+}
+
+/// Services.
+impl Manager {
+    /// Creates a service. A repeated request finds the one that it has created.
+    pub async fn create_service(
+        &self,
+        spec: String,
+        registry_auth: Option<String>,
+        request: RequestId,
+        caller: &Caller,
+    ) -> Result<ServiceId, Error> {
+        let service = ServiceId::from_number(u128::from_be_bytes(*request.as_bytes()));
+        let read = read(&spec)?;
+        let registry_auth = registry_auth.map(|auth| self.seal_auth(service, &auth));
+        // Names and ports are chosen with the commit, so no two services get the same.
+        let decide = |cluster: &Arc<Cluster>| {
+            let name = match read.name.is_empty() {
+                false => read.name.clone(),
+                true => free_service_name(cluster),
+            };
+            let mut wanted = self.specs(cluster).wanted(&spec, &read, &name, None)?;
+            wanted.registry_auth.clone_from(&registry_auth);
+            let command = Command::AddService {
+                service,
+                name,
+                wanted,
+            };
+            let proposal = Proposal::new(request, caller.clone(), command);
+            Ok::<_, Error>((proposal, ()))
+        };
+        self.term().log.decide(decide).await?;
+        Ok(service)
+    }
+
+    /// Changes a service that is as the client has seen it.
+    pub async fn update_service(
+        &self,
+        id: ServiceId,
+        version: u64,
+        order: ServiceOrder,
+        request: RequestId,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let sealed = order.registry_auth().map(|auth| self.seal_auth(id, auth));
+        let decide = |cluster: &Arc<Cluster>| {
+            let command = Command::UpdateService {
+                service: id,
+                version,
+                change: self.specs(cluster).change(id, &order, sealed.clone())?,
+            };
+            let proposal = Proposal::new(request, caller.clone(), command);
+            Ok::<_, Error>((proposal, ()))
+        };
+        self.term().log.decide(decide).await.map(drop)
+    }
+
+    /// Removes a service. Its containers are stopped and removed after the answer.
+    pub async fn remove_service(&self, service: ServiceId, caller: &Caller) -> Result<(), Error> {
+        if self.cluster().service(service).is_none() {
+            return Err(Error::Refused(Refusal::NoSuchService { service }));
+        }
+        self.ask(Command::RemoveService { service }, caller).await
+    }
+
+    fn specs<'a>(&self, cluster: &'a Cluster) -> Specs<'a, impl Fn(Protocol, u16) -> bool> {
+        let avoided = self.avoided.get();
+        Specs {
+            cluster,
+            is_port_avoided: move |protocol, number| {
+                avoided.is_some_and(|avoided| avoided.0(protocol, number))
+            },
+        }
+    }
+
+    fn seal_auth(&self, service: ServiceId, auth: &str) -> Sealed {
+        let context = service.to_string();
+        let nonce = clock::random_bytes();
+        Sealed::new(self.seal.seal(context.as_bytes(), nonce, auth.as_bytes()))
+    }
+
+    /// The registry credentials of a service as its client sent them.
+    pub(crate) fn registry_auth(&self, service: &Service) -> Option<String> {
+        let context = service.id.to_string();
+        let sealed = service.spec.registry_auth.as_ref()?;
+        let plain = self.seal.open(context.as_bytes(), sealed.as_bytes()).ok()?;
+        String::from_utf8(plain).ok()
+    }
+}
+
+fn free_service_name(cluster: &Cluster) -> String {
+    let mut names = (0..).map(|attempt| name_generator::name(clock::random_bytes(), attempt));
+    let free = names.find(|name| cluster.service_named(name).is_none());
+    free.expect("there are always more names")
+}

@@ -1,0 +1,166 @@
+//! Rotates a secret or a config: commits its new data, and brings it to running tasks if a signal is asked for.
+//!
+//! **Invariant**: the same request may be repeated. It then starts no second update, and reaches the tasks that it has missed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::swarm::file_spec::FileSpec;
+use api_compat::swarm::task_state::TaskState;
+use flotilla_engine::EngineCall;
+use flotilla_model::admin_api::{RotatedBy, RotatedService, Rotation};
+use flotilla_model::{Caller, FileId, Placement, RequestId, ServiceFile, ServiceId, Task};
+use flotilla_runtime::clock;
+use flotilla_state::{Cluster, Command, NewFile};
+use futures_util::{StreamExt as _, stream};
+use raft_store::Blob;
+
+use crate::leader::log::Proposal;
+use crate::services::rotation_plan::{may_change, plan};
+use crate::services::task_files::WithFiles;
+use crate::{Error, Manager};
+
+/// The number of tasks that get their files at once.
+const AT_ONCE: usize = 16;
+/// Time limit for one task.
+const PATIENCE: Duration = Duration::from_secs(20);
+/// The pause between two looks at a task that starts.
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
+
+type Plan = BTreeMap<ServiceId, RotatedService>;
+
+impl Manager {
+    /// Gives a secret or a config new data. Services get it by an update, or with `signal` in the tasks that they have.
+    pub async fn rotate_file(
+        &self,
+        known: &ServiceFile,
+        data: Vec<u8>,
+        signal: Option<&str>,
+        caller: &Caller,
+    ) -> Result<Rotation, Error> {
+        let (new, blob) = self.next_generation(known, data).await?;
+        let request = RequestId::from_bytes(clock::random_bytes());
+        let decide = |cluster: &Arc<Cluster>| {
+            let plan = plan(cluster, &new, signal.is_some())?;
+            let command = Command::RotateFile {
+                from: known.id,
+                new: new.clone(),
+                rolling: rotated_by(&plan, RotatedBy::Update).collect(),
+            };
+            let mut proposal = Proposal::new(request, caller.clone(), command);
+            proposal.blobs.push(blob.clone());
+            Ok::<_, Error>((proposal, plan))
+        };
+        let (_, plan) = self.term().log.decide(decide).await?;
+        let missed = match signal {
+            Some(signal) => self.reload_tasks(&plan, &new, signal).await,
+            None => Vec::new(),
+        };
+        let mut services: Vec<_> = plan.into_values().collect();
+        services.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(Rotation { services, missed })
+    }
+
+    /// The object with the new data. It keeps its id if the data is the same.
+    async fn next_generation(
+        &self,
+        known: &ServiceFile,
+        data: Vec<u8>,
+    ) -> Result<(NewFile, Blob), Error> {
+        let id = match self.file_data(known).await? == data {
+            true => known.id,
+            false => FileId::from_number(u128::from_be_bytes(clock::random_bytes())),
+        };
+        let spec = FileSpec {
+            name: known.name.clone(),
+            labels: known.labels.clone(),
+            data,
+            is_template: known.is_template,
+        };
+        Ok(self.sealed_file(id, known.kind, spec))
+    }
+
+    /// Returns a sentence for each task that was not reached.
+    async fn reload_tasks(&self, plan: &Plan, new: &NewFile, signal: &str) -> Vec<String> {
+        let cluster = self.cluster();
+        let mut reloads = Vec::new();
+        for service in rotated_by(plan, RotatedBy::Signal) {
+            let tasks = cluster.tasks_of(service);
+            reloads.extend(tasks.map(|task| self.reload_in_time(task, new, signal)));
+        }
+        let missed: Vec<_> = stream::iter(reloads)
+            .buffer_unordered(AT_ONCE)
+            .collect()
+            .await;
+        missed.into_iter().flatten().collect()
+    }
+
+    async fn reload_in_time(&self, task: &Task, new: &NewFile, signal: &str) -> Option<String> {
+        let reload = Box::pin(self.reload_task(task, new, signal));
+        let why = match tokio::time::timeout(PATIENCE, reload).await {
+            Ok(done) => done.err()?.to_string(),
+            Err(_) => "it has not started, or its node does not answer".to_owned(),
+        };
+        Some(format!("task {}: {why}", task.id))
+    }
+
+    async fn reload_task(&self, task: &Task, new: &NewFile, signal: &str) -> Result<(), Error> {
+        let Some(placement) = self.wait_until_started(task).await else {
+            return Ok(());
+        };
+        let cluster = self.cluster();
+        let (Some(known), Some(id)) = (WithFiles::find(&cluster, &placement), placement.container)
+        else {
+            return Ok(());
+        };
+        check_has_file(&cluster, task, new.id)?;
+        let host = self.fleet.host(&placement.node);
+        let host = host.ok_or_else(|| Error::Conflict("its node is not connected".to_owned()))?;
+        let upload = self
+            .upload(&known, placement.node, |file| {
+                may_change(&cluster, new, file)
+            })
+            .await?;
+        upload
+            .replace(&host, id, &self.cluster_id().to_string())
+            .await?;
+        let kill = EngineCall::post(format!("/containers/{id}/kill?signal={signal}"), None);
+        host.ask(kill).await?;
+        Ok(())
+    }
+
+    /// Waits for a start that is under way, since it may have read the old data. `None` if the task has ended or starts later.
+    async fn wait_until_started(&self, task: &Task) -> Option<Placement> {
+        loop {
+            let (placement, is_up) = self.view(|view| {
+                let task = view.cluster.task(task.service, task.id);
+                let task =
+                    task.filter(|task| task.is_live() && task.desired >= TaskState::Running)?;
+                let placement = Placement::clone(view.placement_of_task(task)?);
+                Some((placement, view.sight(task).is_up()))
+            })?;
+            if is_up {
+                return Some(placement);
+            }
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+    }
+}
+
+/// Fails for a task that an update has not replaced yet, and whose own spec lacks the new data.
+fn check_has_file(cluster: &Cluster, task: &Task, file: FileId) -> Result<(), Error> {
+    let spec = cluster.spec_of(task).unwrap_or_default();
+    match spec.contains(&file.to_string()) {
+        true => Ok(()),
+        false => Err(Error::Conflict(
+            "it has a former spec: finish the update of its service, or roll that back".to_owned(),
+        )),
+    }
+}
+
+fn rotated_by(plan: &Plan, by: RotatedBy) -> impl Iterator<Item = ServiceId> {
+    plan.iter()
+        .filter(move |(_, one)| one.by == by)
+        .map(|(id, _)| *id)
+}

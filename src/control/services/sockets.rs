@@ -1,0 +1,333 @@
+//! Connects tasks on a manager's host to that manager where they bind the engine's socket, so that Traefik, Portainer and the like
+//! see the swarm.
+//!
+//! | task | socket | swarm calls | other calls |
+//! | --- | --- | --- | --- |
+//! | with the constraint `node.role == manager` | [`SOCKET`] | the cluster | the cluster |
+//! | any other on a manager's host | [`NODE_SOCKET`] | the cluster | the node's engine |
+//!
+//! Each start of a manager creates new socket files, and a container that binds a file keeps the old one. So the task binds the
+//! directory, and its own path becomes a symbolic link into it. Where no link is possible, the task binds the file and is replaced
+//! after the manager has restarted.
+//!
+//! **Invariant**: without that constraint, container calls refer to the task's own node, as per-node agents expect.
+
+use std::path::Path;
+use std::time::Duration;
+
+use api_compat::swarm::service_spec::ServiceSpec;
+use api_compat::swarm::task_files::is_within;
+use api_compat::swarm::task_spec::{Placement as Wishes, RestartCondition};
+use api_compat::{json_view, labels};
+use flotilla_engine::{EngineCall, Host};
+use flotilla_model::{ContainerId, Node, NodeId, Owner, Placement, Service};
+use flotilla_planner::scheduler::{binds_engine_socket, is_engine_socket, requires_role};
+use flotilla_state::Cluster;
+use http::{HeaderValue, Method};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use crate::containers::bind_paths::{check_answer, question};
+use crate::manager::jobs::stop;
+use crate::{Error, Manager};
+
+/// The directory's path in a container.
+const FOLDER: &str = "/.flotilla";
+/// The name of the socket in that directory on which all calls refer to the cluster.
+pub const SOCKET: &str = "docker.sock";
+/// The name of the socket on which only swarm calls do.
+pub const NODE_SOCKET: &str = "node.sock";
+/// A file that shows that the manager serves [`NODE_SOCKET`]. Older versions do not.
+pub const NODE_MARK: &str = "serves-node";
+/// The path of the engine's own socket in a container. [`NODE_SOCKET`] links to it while the manager is stopped.
+pub const ENGINE_SOCKET: &str = "/.flotilla-engine.sock";
+/// Timeout for an engine's response about a path or a container.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The body of a task's create on a node. If its service asks for managers' machines, its container finds the manager in place of the
+/// engine.
+pub(crate) fn with_managers_socket(body: Vec<u8>, node: Option<&Node>, wishes: &Wishes) -> Vec<u8> {
+    let node = node.filter(|_| asks_for_manager(wishes));
+    let folder = node.and_then(Node::socket_directory);
+    let changed = folder.and_then(|folder| bound_to_folder(&body, folder, SOCKET));
+    changed.unwrap_or(body)
+}
+
+fn asks_for_manager(wishes: &Wishes) -> bool {
+    requires_role(wishes, "manager")
+}
+
+/// The body of a create that binds a socket of the directory in place of the engine's. `None` if it does not bind that.
+fn bound_to_folder(body: &[u8], folder: &str, socket: &str) -> Option<Vec<u8>> {
+    let mut body: Value = serde_json::from_slice(body).ok()?;
+    let is_read_only = body.pointer("/HostConfig/ReadonlyRootfs") == Some(&json!(true));
+    let mounts = body.pointer_mut("/HostConfig/Mounts")?.as_array_mut()?;
+    let text = |mount: &Value, key: &str| mount[key].as_str().unwrap_or_default().to_owned();
+    let (sockets, others): (Vec<_>, Vec<_>) = std::mem::take(mounts)
+        .into_iter()
+        .partition(|mount| mount["Type"] == "bind" && is_engine_socket(&text(mount, "Source")));
+    let mut engines = sockets.first()?.clone();
+    // A link cannot be written to a read-only root, and another mount would hide it.
+    let can_link = |target: &str| {
+        let is_hidden = |other: &Value| is_within(target, &text(other, "Target"));
+        !is_read_only && target.len() <= NAME && !others.iter().any(is_hidden)
+    };
+    let mut links = Vec::new();
+    for mut mount in sockets {
+        let target = text(&mount, "Target");
+        if can_link(&target) {
+            links.push(target);
+        } else {
+            mount["Source"] = json!(format!("{folder}/{socket}"));
+            mounts.push(mount);
+        }
+    }
+    mounts.extend(others);
+    if !links.is_empty() {
+        mounts.push(json!({"Type": "bind", "Source": folder, "Target": FOLDER, "ReadOnly": true}));
+        if socket == NODE_SOCKET {
+            engines["Target"] = json!(ENGINE_SOCKET);
+            mounts.push(engines);
+        }
+        body["Labels"][labels::SOCKETS] = json!(Value::from(links).to_string());
+    }
+    serde_json::to_vec(&body).ok()
+}
+
+impl Manager {
+    /// What the client of a changed service should know about the sockets that its tasks bind.
+    pub fn socket_warning(&self, service: &Service) -> Option<String> {
+        let spec = service.spec.read().ok()?;
+        self.view(|view| view.socket_warning(&spec))
+    }
+
+    /// The body of a create with [`NODE_SOCKET`] in place of the engine's socket, if it is a task's and a manager serves that socket on
+    /// the node.
+    pub(crate) async fn with_node_socket(
+        &self,
+        body: Vec<u8>,
+        placement: &Placement,
+        host: &Host,
+    ) -> Result<Vec<u8>, Error> {
+        let cluster = self.cluster();
+        let node = cluster.node(placement.node);
+        let folder = node.and_then(|node| node.socket_directory());
+        let Some(folder) = folder.filter(|_| placement.is_of_task()) else {
+            return Ok(body);
+        };
+        let Some(changed) = bound_to_folder(&body, folder, NODE_SOCKET) else {
+            return Ok(body);
+        };
+        let mark = question(&[format!("{folder}/{NODE_MARK}").into()]);
+        let answer = host.within(TIMEOUT, host.call(mark)).await?;
+        Ok(match check_answer(&answer, &host.info.name) {
+            Ok(()) => changed,
+            Err(_) => body,
+        })
+    }
+
+    /// Ends the tasks on a node that bind a socket file of `folder` from before `opened`, so that their services replace them.
+    pub async fn replace_disconnected_tasks(
+        &self,
+        node: NodeId,
+        folder: &Path,
+        opened: Timestamp,
+    ) -> Result<(), flotilla_engine::Error> {
+        let Some(host) = self.fleet.host(&node) else {
+            return Ok(());
+        };
+        let cluster = self.cluster();
+        let tasks = cluster.placements_on(node).filter_map(|placement| {
+            let spec = spec_with_socket(&cluster, placement)?;
+            Some((placement.container?, spec.task.restart.condition))
+        });
+        let tasks: Vec<_> = tasks.collect();
+        for (id, restart) in tasks {
+            let inspect = host.call(EngineCall::get(format!("/containers/{id}/json")));
+            let inspected = host.within(TIMEOUT, inspect).await?;
+            if restart == RestartCondition::None
+                || !is_disconnected(&inspected.body, folder, opened)
+            {
+                continue;
+            }
+            tracing::info!(container = %id, "replacing a task that binds a previous socket of this manager");
+            if restart == RestartCondition::Any {
+                stop(&host, id).await;
+            } else {
+                // After a clean exit it would not be replaced.
+                let kill = EngineCall::post(format!("/containers/{id}/kill"), None);
+                host.within(TIMEOUT, host.call(kill)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the links in a task's container that lead to the manager's socket. The container has not been started yet.
+    pub(crate) async fn link_sockets(
+        &self,
+        cluster: &Cluster,
+        placement: &Placement,
+        host: &Host,
+        id: ContainerId,
+    ) -> Result<(), flotilla_engine::Error> {
+        let Some(spec) = spec_with_socket(cluster, placement) else {
+            return Ok(());
+        };
+        let socket = match asks_for_manager(&spec.task.placement) {
+            true => SOCKET,
+            false => NODE_SOCKET,
+        };
+        let target = format!("/containers/{id}/json");
+        let inspected = host.ask(EngineCall::get(target)).await?;
+        let links = links_of(&inspected.body);
+        if links.is_empty() {
+            return Ok(());
+        }
+        let call = EngineCall {
+            method: Method::PUT,
+            content_type: Some(HeaderValue::from_static("application/x-tar")),
+            ..EngineCall::post(
+                format!("/containers/{id}/archive?path=/"),
+                Some(archive(&links, socket).into()),
+            )
+        };
+        host.ask(call).await.map(drop)
+    }
+}
+
+/// The spec of a task that binds the engine's socket. `None` for any other container.
+fn spec_with_socket(cluster: &Cluster, placement: &Placement) -> Option<ServiceSpec> {
+    let Owner::Task { service, task, .. } = &placement.owner else {
+        return None;
+    };
+    let text = cluster.spec_of(cluster.task(*service, *task)?);
+    let text = text.filter(|text| text.contains("docker.sock"))?;
+    ServiceSpec::parse(text).ok().filter(binds_engine_socket)
+}
+
+/// Returns true if an inspected container has been running since before `opened`, and binds a file in `folder`.
+fn is_disconnected(inspected: &[u8], folder: &Path, opened: Timestamp) -> bool {
+    let Ok(container) = serde_json::from_slice::<Value>(inspected) else {
+        return false;
+    };
+    let started = container["State"]["StartedAt"].as_str();
+    let started = started.and_then(|at| at.parse::<Timestamp>().ok());
+    let mounts = container["Mounts"].as_array().into_iter().flatten();
+    let mut sources = mounts.filter_map(|mount| mount["Source"].as_str());
+    container["State"]["Running"] == true
+        && started.is_some_and(|started| started < opened)
+        && sources.any(|source| Path::new(source).parent() == Some(folder))
+}
+
+/// The paths in a container that are to lead to the manager, from what its engine says of it.
+fn links_of(inspected: &[u8]) -> Vec<String> {
+    let container = json_view::View::parse(inspected).ok();
+    let label = container.and_then(|it| it.at(&["Config", "Labels", labels::SOCKETS])?.str());
+    let paths = label.and_then(|label| serde_json::from_str(&label).ok());
+    paths.unwrap_or_default()
+}
+
+/// A tar archive with links to the manager's socket at these paths. Longer paths than it can have are left out.
+fn archive(paths: &[String], socket: &str) -> Vec<u8> {
+    let names = paths.iter().map(|path| path.trim_start_matches('/'));
+    let names = names.filter(|name| name.len() < NAME);
+    let heads = names.flat_map(|name| link(name, socket));
+    heads.chain([0; 2 * BLOCK]).collect()
+}
+
+/// The size of a tar archive's blocks.
+const BLOCK: usize = 512;
+/// The room for a name in the head of a file.
+const NAME: usize = 100;
+
+fn link(name: &str, socket: &str) -> [u8; BLOCK] {
+    let mut head = [0; BLOCK];
+    let mut put =
+        |at: usize, text: &str| head[at..at + text.len()].copy_from_slice(text.as_bytes());
+    put(0, name);
+    put(100, "0000777");
+    put(108, "0000000");
+    put(116, "0000000");
+    put(124, "00000000000");
+    put(136, "00000000000");
+    // The sum counts its own field as spaces.
+    put(148, "        ");
+    put(156, "2");
+    put(157, &format!("{FOLDER}/{socket}"));
+    put(257, "ustar\0");
+    put(263, "00");
+    let sum: u32 = head.iter().map(|byte| u32::from(*byte)).sum();
+    head[148..155].copy_from_slice(format!("{sum:06o}\0").as_bytes());
+    head
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_task_binds_the_folder_of_the_managers_socket() {
+        let bind = |source: &str, target: &str| json!({"Type": "bind", "Source": source, "Target": target});
+        let changed = |mount: Value, is_read_only: bool| {
+            let host = json!({"Mounts": [mount], "ReadonlyRootfs": is_read_only});
+            let body = json!({"Image": "it", "HostConfig": host}).to_string();
+            let changed = bound_to_folder(body.as_bytes(), "/run/f-containers", SOCKET)?;
+            let changed: Value = serde_json::from_slice(&changed).expect("JSON");
+            let label = changed["Labels"][labels::SOCKETS].clone();
+            Some((changed["HostConfig"]["Mounts"][0].clone(), label))
+        };
+        let socket = bind("/var/run/docker.sock", "/tmp/docker.sock");
+        let mut folder = bind("/run/f-containers", FOLDER);
+        folder["ReadOnly"] = json!(true);
+        let label = json!(r#"["/tmp/docker.sock"]"#);
+        assert_eq!(changed(socket.clone(), false), Some((folder, label)));
+        let file = bind("/run/f-containers/docker.sock", "/tmp/docker.sock");
+        assert_eq!(changed(socket, true), Some((file, Value::Null)));
+        assert_eq!(changed(bind("/data", "/data"), false), None);
+    }
+
+    #[test]
+    fn a_task_binds_the_socket_file_if_a_mount_would_hide_the_link() {
+        let check = |tmpfs: &str, expected: &str| {
+            let socket = "/var/run/docker.sock";
+            let socket = json!({"Type": "bind", "Source": socket, "Target": socket});
+            let tmpfs = json!({"Type": "tmpfs", "Source": "tmpfs", "Target": tmpfs});
+            let body = json!({"HostConfig": {"Mounts": [socket, tmpfs]}}).to_string();
+            let body = bound_to_folder(body.as_bytes(), "/f", NODE_SOCKET).expect("changed");
+            let body: Value = serde_json::from_slice(&body).expect("JSON");
+            let mounts = body["HostConfig"]["Mounts"].as_array().expect("a list");
+            let sources = mounts.iter().filter_map(|mount| mount["Source"].as_str());
+            assert_eq!(sources.collect::<Vec<_>>().join(" "), expected);
+        };
+        check("/tmp", "tmpfs /f /var/run/docker.sock");
+        check("/run", "/f/node.sock tmpfs");
+    }
+
+    #[test]
+    fn the_links_are_those_of_the_label() {
+        let label = r#"["/var/run/docker.sock"]"#;
+        let inspected = json!({"Config": {"Labels": {labels::SOCKETS: label}}}).to_string();
+        let links = links_of(inspected.as_bytes());
+        assert_eq!(links, ["/var/run/docker.sock"]);
+        assert!(links_of(br#"{"Config":{"Labels":null}}"#).is_empty());
+        let tar = archive(&links, SOCKET);
+        assert_eq!(tar.len(), 3 * BLOCK);
+        assert!(tar.starts_with(b"var/run/docker.sock\0"));
+        assert!(tar[157..].starts_with(b"/.flotilla/docker.sock\0"));
+    }
+
+    #[test]
+    fn only_a_service_for_managers_gets_the_managers_socket() {
+        let check = |constraint: &str, expected: bool| {
+            let wishes = Wishes {
+                constraints: vec![constraint.to_owned()],
+                ..Wishes::default()
+            };
+            assert_eq!(asks_for_manager(&wishes), expected, "{constraint}");
+        };
+        check("node.role == manager", true);
+        check("node.role!=worker", true);
+        check("node.role==worker", false);
+        check("node.labels.role==manager", false);
+    }
+}

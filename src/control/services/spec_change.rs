@@ -1,0 +1,376 @@
+//! Decides what a client's spec means for a service: its ports, its files and networks, and whether its tasks are replaced.
+//!
+//! **Invariant**: nothing here awaits. A port that the cluster has chosen keeps its number through updates.
+
+use std::collections::BTreeSet;
+
+use api_compat::labels::{EXCLUSIVE, HOST_CONFIG, LISTEN, SCHEDULE};
+use api_compat::swarm::container_spec::ContainerSpec;
+use api_compat::swarm::entry_spec::EntrySpec;
+use api_compat::swarm::kept;
+use api_compat::swarm::service_spec::{PublishMode, ServiceSpec, replaces_tasks};
+use api_compat::swarm::task_spec::TaskSpec;
+use flotilla_model::{
+    FileId, JoinedNetwork, NetworkId, Protocol, ScaleSpec, Scaling, Sealed, Service, ServiceId,
+    ServicePort, VersionedSpec, with_replicas,
+};
+use flotilla_state::{Cluster, Refusal, SAFE_MOVES, ServiceChange, WantedService};
+
+use crate::Error;
+
+/// The ports from which the cluster chooses for a service that publishes one without a number, as swarm mode does.
+const PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
+
+/// A change of a service that a client asks for.
+#[derive(Debug, Clone)]
+pub enum ServiceOrder {
+    /// It is to have this spec.
+    Spec {
+        /// The spec as the client sent it.
+        text: String,
+        /// The client's registry credentials. `None` keeps those of before.
+        registry_auth: Option<String>,
+        /// Takes the credentials of the previous spec instead of those of the current one.
+        auth_from_previous: bool,
+    },
+    /// It is to have its previous spec.
+    Rollback,
+}
+
+impl ServiceOrder {
+    /// The credentials that came with it.
+    pub(crate) fn registry_auth(&self) -> Option<&str> {
+        match self {
+            Self::Spec { registry_auth, .. } => registry_auth.as_deref(),
+            Self::Rollback => None,
+        }
+    }
+}
+
+/// Completes specs for one state of the cluster.
+pub(crate) struct Specs<'a, F> {
+    pub(crate) cluster: &'a Cluster,
+    /// Returns true if another process on a manager's machine uses the port.
+    pub(crate) is_port_avoided: F,
+}
+
+impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
+    /// The service that a spec asks for, without credentials.
+    pub(crate) fn wanted(
+        &self,
+        text: &str,
+        read: &ServiceSpec,
+        name: &str,
+        before: Option<&VersionedSpec>,
+    ) -> Result<WantedService, Error> {
+        if before.is_none_or(|before| replaces_tasks(&before.text, text)) {
+            self.check_host_options(read)?;
+        }
+        if read.is_exclusive() && self.cluster.feature_level() < SAFE_MOVES {
+            return Err(Error::Conflict(format!(
+                "an older manager does not support the label {EXCLUSIVE} on services: upgrade all managers first"
+            )));
+        }
+        let networks = networks_of(&read.task);
+        self.check_networks_exist(&networks)?;
+        let ports = self.with_routes(self.service_ports(read, before)?, name, &read.entry())?;
+        let scale = ScaleSpec::read(read).map_err(Error::Conflict)?;
+        let scaling = scale.map(|scale| Box::new(Scaling::after(&scale, text, before)));
+        let mut spec = completed(text, read, name)?;
+        if let Some(scaling) = &scaling {
+            spec = with_replicas(&spec, scaling.replicas);
+        }
+        Ok(WantedService {
+            spec,
+            scaling,
+            ports,
+            registry_auth: None,
+            files: files_of(&read.task.container),
+            networks,
+        })
+    }
+
+    /// The change that an order means. `given` are its credentials, sealed.
+    pub(crate) fn change(
+        &self,
+        id: ServiceId,
+        order: &ServiceOrder,
+        given: Option<Sealed>,
+    ) -> Result<ServiceChange, Error> {
+        let service = self.cluster.service(id);
+        let service = service.ok_or(Error::Refused(Refusal::NoSuchService { service: id }))?;
+        let ServiceOrder::Spec {
+            text,
+            auth_from_previous,
+            ..
+        } = order
+        else {
+            let previous = service.previous.as_ref();
+            if let Some(other) = previous.filter(|spec| spec.version != service.spec.version) {
+                self.check_host_options(&read(&other.text)?)?;
+                self.check_networks_exist(&other.networks)?;
+            }
+            return Ok(ServiceChange::Rollback {
+                why: "manually requested rollback".to_owned(),
+                is_automatic: false,
+            });
+        };
+        let read = read(text)?;
+        let known = match auth_from_previous {
+            true => service.previous.as_ref(),
+            false => Some(&service.spec),
+        };
+        let known = known.and_then(|spec| spec.registry_auth.clone());
+        let mut wanted = self.wanted(text, &read, &service.name, Some(&service.spec))?;
+        wanted.registry_auth = given.or(known);
+        Ok(changed(service, &read, wanted))
+    }
+
+    /// Refuses a network that was removed after its name was resolved, or after the previous spec was replaced.
+    fn check_networks_exist(&self, networks: &[JoinedNetwork]) -> Result<(), Error> {
+        let mut ids = networks.iter().filter_map(|one| one.target.parse().ok());
+        match ids.find(|id: &NetworkId| self.cluster.network(*id).is_none()) {
+            Some(id) => Err(Error::ServiceNetworkMissing {
+                network: id.to_string(),
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses options of containers that the cluster's settings do not allow.
+    fn check_host_options(&self, spec: &ServiceSpec) -> Result<(), Error> {
+        let allowed = self.cluster.policy().service_hostconfig;
+        let label = spec.labels.get(HOST_CONFIG);
+        let forbidden = label.map_or_else(Vec::new, |label| allowed.forbidden(label));
+        if forbidden.is_empty() {
+            return Ok(());
+        }
+        let (members, allowed) = (forbidden.join(", "), allowed.name());
+        Err(Error::Conflict(format!(
+            "the label {HOST_CONFIG} sets {members}, which service-hostconfig={allowed} does not allow: leave that out, or run \
+             `flotilla settings service-hostconfig=all`"
+        )))
+    }
+
+    /// The ports of a service, with numbers for those that leave it to the cluster. A number of before stays.
+    fn service_ports(
+        &self,
+        spec: &ServiceSpec,
+        before: Option<&VersionedSpec>,
+    ) -> Result<Vec<ServicePort>, Error> {
+        let mut ports: Vec<ServicePort> = Vec::new();
+        for port in &spec.ports {
+            let mut chosen = ServicePort {
+                protocol: Protocol::read(&port.protocol).unwrap_or(Protocol::Tcp),
+                target: port.target,
+                published: port.published,
+                is_ingress: port.mode == PublishMode::Ingress,
+                is_routed: false,
+            };
+            if chosen.is_ingress && chosen.published == 0 {
+                let is_its = |known: &&ServicePort| {
+                    let known = ServicePort {
+                        is_routed: false,
+                        ..**known
+                    };
+                    ServicePort {
+                        published: 0,
+                        ..known
+                    } == chosen
+                        && !ports.contains(&known)
+                };
+                let known = before.and_then(|before| before.ports.iter().find(is_its));
+                chosen.published = match known {
+                    Some(known) => known.published,
+                    None => self.free_ingress(chosen.protocol, &ports)?,
+                };
+            }
+            ports.push(chosen);
+        }
+        Ok(ports)
+    }
+
+    /// Marks the ports on which a service has routes. Fails if they do not go together with those of another service there.
+    fn with_routes(
+        &self,
+        mut ports: Vec<ServicePort>,
+        name: &str,
+        entry: &EntrySpec,
+    ) -> Result<Vec<ServicePort>, Error> {
+        let may = |port: &ServicePort| {
+            port.is_ingress && port.protocol == Protocol::Tcp && entry.is_http(port.published)
+        };
+        for port in ports
+            .iter_mut()
+            .filter(|port| !entry.routes.is_empty() && may(port))
+        {
+            port.is_routed = true;
+            let all = self.cluster.services_at(port.protocol, port.published);
+            for other in all.filter(|other| other.name != name) {
+                check_shared(port.published, entry, other)?;
+            }
+        }
+        Ok(ports)
+    }
+
+    fn free_ingress(&self, protocol: Protocol, others: &[ServicePort]) -> Result<u16, Error> {
+        let is_free = |number: &u16| {
+            let is_it =
+                |other: &ServicePort| other.protocol == protocol && other.published == *number;
+            let has_publisher = || {
+                self.cluster
+                    .ports()
+                    .published_on(protocol, *number)
+                    .next()
+                    .is_some()
+            };
+            self.cluster.service_at(protocol, *number).is_none()
+                && !has_publisher()
+                && !others.iter().any(is_it)
+                && !(self.is_port_avoided)(protocol, *number)
+        };
+        PORTS.into_iter().find(is_free).ok_or_else(|| {
+            let (first, last) = (PORTS.start(), PORTS.end());
+            Error::Conflict(format!(
+                "all {protocol} ports from {first} to {last} are taken by services: give the port a number"
+            ))
+        })
+    }
+}
+
+fn check_shared(port: u16, entry: &EntrySpec, other: &Service) -> Result<(), Error> {
+    let (its, name) = (other.spec.entry(), &other.name);
+    let why = match entry.routes.iter().find(|route| its.routes.contains(route)) {
+        Some(route) => {
+            format!("the route {route} on port {port} is already in use by service {name}")
+        }
+        None if its.listen == entry.listen || its.routes.is_empty() => return Ok(()),
+        None => {
+            format!("port {port} is shared with service {name}, so both need the same {LISTEN}")
+        }
+    };
+    Err(Error::Conflict(why))
+}
+
+/// What a new spec means for the tasks of a service.
+fn changed(service: &Service, new: &ServiceSpec, wanted: WantedService) -> ServiceChange {
+    if new.labels.contains_key(SCHEDULE) {
+        rescheduled(service, new, wanted)
+    } else if new.mode.is_job() {
+        ServiceChange::JobRun(wanted)
+    } else if replaces_tasks(&service.spec.text, &wanted.spec) {
+        ServiceChange::Tasks(wanted)
+    } else {
+        ServiceChange::Settings(wanted)
+    }
+}
+
+/// A change of a job with a schedule. Only `--force` runs it now.
+fn rescheduled(service: &Service, new: &ServiceSpec, wanted: WantedService) -> ServiceChange {
+    let is_same = |old: &ServiceSpec| {
+        old.labels.get(SCHEDULE) == new.labels.get(SCHEDULE) && !old.is_replaced_by(new)
+    };
+    match service.spec.read() {
+        Ok(old) if new.task.force_update > old.task.force_update => ServiceChange::JobRun(wanted),
+        Ok(old) if is_same(&old) => ServiceChange::Settings(wanted),
+        _ => ServiceChange::NextJobRun(wanted),
+    }
+}
+
+/// Reads a spec, and refuses networks that exclude each other.
+pub(crate) fn read(spec: &str) -> Result<ServiceSpec, Error> {
+    let read = ServiceSpec::parse(spec).map_err(|error| Error::Conflict(error.message))?;
+    let networks = &read.task.networks;
+    let alone = networks
+        .iter()
+        .find(|one| matches!(&*one.target, "host" | "none"));
+    if let Some(alone) = alone.filter(|_| networks.len() > 1 || !read.ports.is_empty()) {
+        return Err(Error::Conflict(format!(
+            "a service in the network {} can neither publish ports nor be in other networks",
+            alone.target
+        )));
+    }
+    Ok(read)
+}
+
+/// The secrets and configs that a container gets.
+fn files_of(container: &ContainerSpec) -> BTreeSet<FileId> {
+    let all = container.secrets.iter().chain(&container.configs);
+    all.filter_map(|file| file.id.parse().ok()).collect()
+}
+
+fn networks_of(task: &TaskSpec) -> Vec<JoinedNetwork> {
+    let joined = task.networks.iter().map(|network| JoinedNetwork {
+        target: network.target.clone(),
+        aliases: network.aliases.clone(),
+    });
+    joined.collect()
+}
+
+/// The spec as it is kept.
+fn completed(spec: &str, read: &ServiceSpec, name: &str) -> Result<String, Error> {
+    kept::completed(spec, read, name).map_err(|error| Error::Conflict(error.message))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use flotilla_planner::view::testing::World;
+    use flotilla_state::{Command, FEATURE_LEVEL};
+
+    fn spec(image: &str, targets: &[u16]) -> String {
+        let ports: Vec<_> = targets.iter().map(|it| json!({"TargetPort": it})).collect();
+        let task = json!({"ContainerSpec": {"Image": image}});
+        json!({"Name": "web", "TaskTemplate": task, "EndpointSpec": {"Ports": ports}}).to_string()
+    }
+
+    fn specs(world: &World) -> Specs<'_, fn(Protocol, u16) -> bool> {
+        Specs {
+            cluster: &world.cluster,
+            is_port_avoided: |_, number| number == 30_001,
+        }
+    }
+
+    #[test]
+    fn an_update_keeps_its_ports_and_replaces_tasks_only_if_it_must() {
+        let mut world = World::new(1);
+        world.apply(Command::RaiseFeatureLevel {
+            level: FEATURE_LEVEL,
+        });
+        world.apply(Command::SetSwarm {
+            spec: "{}".to_owned(),
+            version: None,
+        });
+        let (service, name, text) = (
+            ServiceId::from_number(1),
+            "web".to_owned(),
+            spec("a", &[80]),
+        );
+        let wanted = specs(&world).wanted(&text, &read(&text).expect("a spec"), &name, None);
+        let wanted = wanted.expect("a service");
+        world.apply(Command::AddService {
+            service,
+            name,
+            wanted,
+        });
+        let check = |text, expected: &str| {
+            let order = ServiceOrder::Spec {
+                text,
+                registry_auth: None,
+                auth_from_previous: false,
+            };
+            let (kind, wanted) = match specs(&world).change(service, &order, None) {
+                Ok(ServiceChange::Settings(wanted)) => ("settings", wanted),
+                Ok(ServiceChange::Tasks(wanted)) => ("tasks", wanted),
+                other => panic!("{other:?}"),
+            };
+            let ports: Vec<_> = wanted.ports.iter().map(|port| port.published).collect();
+            assert_eq!(format!("{kind} {ports:?}"), expected);
+        };
+        check(spec("a", &[80]), "settings [30000]");
+        check(spec("b", &[80]), "tasks [30000]");
+        check(spec("b", &[81, 80, 82]), "tasks [30002, 30000, 30003]");
+    }
+}

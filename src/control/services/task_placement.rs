@@ -1,0 +1,278 @@
+//! Finds nodes for the tasks of services.
+//!
+//! | step | after a crash |
+//! | --- | --- |
+//! | pull the image if it is a tag, or if no node has it | the same |
+//! | commit: the task has a node, and room there | the next leader makes the container |
+//! | the node makes the container from its recipe ([`made_anew`](crate::rescheduling::recreation)) | the same |
+//! | the node starts it, once the task's time has come | the same |
+//!
+//! **Invariant**: a task gets its node in the same commit as its container gets the room there, by the rules for any other
+//! container.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api_compat::ApiVersion;
+use api_compat::query::Query;
+use api_compat::swarm::task_state::TaskState;
+use flotilla_model::{BlobId, Key, NodeId, RequestId, ServiceId, Slot, Task, TaskId};
+use flotilla_planner::reconcile::failed_task;
+use flotilla_planner::scheduler::{Obstacle, Refusal, Unplaceable, Waiting};
+use flotilla_runtime::clock;
+use flotilla_state::{Cluster, Command};
+use futures_util::StreamExt as _;
+
+use crate::containers::create_spec::Recipe;
+use crate::leader::log::Proposal;
+use crate::leader::term::Term;
+use crate::services::sockets::with_managers_socket;
+use crate::{Error, Manager};
+
+/// The pause before tasks are looked at again for which no node had room.
+const ROOM_AGAIN: Duration = Duration::from_millis(500);
+/// The number of tasks of one service that get their nodes at once. Other clients wait for their decisions.
+const AT_ONCE: usize = 8;
+
+/// The time for which the same reason is given again. Lists of tasks are often read many times a second.
+const VALID: Duration = Duration::from_secs(1);
+
+/// The latest reasons why tasks wait, by service, spec and the only node that will do.
+pub(crate) type Reasons =
+    parking_lot::Mutex<BTreeMap<(ServiceId, u64, Option<NodeId>), (Instant, Option<Obstacle>)>>;
+
+/// What came of the attempt to find a node for a task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Tried {
+    /// It has one, or needs none.
+    Placed,
+    /// No node has room for it.
+    NoRoom,
+    /// The attempt failed.
+    Later,
+}
+
+/// Why a task has no node yet.
+enum NotPlaced {
+    /// It can never run.
+    Rejected(String),
+    /// No node fits now, or the attempt failed.
+    Later(Error),
+}
+
+impl From<Error> for NotPlaced {
+    fn from(error: Error) -> Self {
+        Self::Later(error)
+    }
+}
+
+impl Term {
+    /// Records for which tasks of a service no node has room. Returns true if there are others than before.
+    fn note_without_room(&self, service: ServiceId, tasks: BTreeSet<TaskId>) -> bool {
+        let mut all = self.without_room.lock();
+        let before = all.remove(&service).unwrap_or_default();
+        let has_news = !tasks.is_subset(&before);
+        if !tasks.is_empty() {
+            all.insert(service, tasks);
+        }
+        has_news
+    }
+}
+
+impl Manager {
+    /// Finds nodes for tasks of a service, unless that is under way.
+    pub(crate) fn place_tasks(
+        self: &Arc<Self>,
+        term: &Arc<Term>,
+        service: ServiceId,
+        tasks: Vec<TaskId>,
+    ) {
+        if !term.placing.lock().insert(service) {
+            return;
+        }
+        let (manager, term) = (Arc::clone(self), Arc::clone(term));
+        let span = tracing::info_span!(parent: None, "place", %service);
+        let running = term.tasks.clone();
+        running.spawn(span, async move {
+            let tried = futures_util::stream::iter(tasks).map(|task| {
+                let (manager, term) = (&manager, &term);
+                async move { (task, manager.place_task(term, service, task).await) }
+            });
+            let begun = clock::instant();
+            // Each one has its turn: a task that waits for its own node or volume must not keep others waiting.
+            let tried: Vec<_> = tried.buffer_unordered(AT_ONCE).collect().await;
+            let all_placed = tried.iter().all(|(_, tried)| *tried == Tried::Placed);
+            let without_room = tried
+                .into_iter()
+                .filter(|(_, tried)| *tried == Tried::NoRoom);
+            let has_news =
+                term.note_without_room(service, without_room.map(|(task, _)| task).collect());
+            term.placing.lock().remove(&service);
+            let pause = match all_placed || has_news {
+                true => Duration::ZERO,
+                // Thousands of waiting tasks must not keep the leader busy.
+                false => ROOM_AGAIN.max(clock::instant().duration_since(begun) * 4),
+            };
+            term.queue
+                .add_at(Key::Service(service), clock::deadline(pause));
+        });
+    }
+
+    /// Finds a node for a task.
+    async fn place_task(
+        self: &Arc<Self>,
+        term: &Arc<Term>,
+        service: ServiceId,
+        task: TaskId,
+    ) -> Tried {
+        let Some(waiting) = Waiting::find(&term.log.expected(), service, task) else {
+            return Tried::Placed;
+        };
+        match self.assign(term, &waiting).await {
+            Ok(()) => Tried::Placed,
+            Err(NotPlaced::Rejected(why)) => {
+                let Some(waiting) = waiting.refreshed(&term.log.expected()) else {
+                    return Tried::Placed;
+                };
+                let state = TaskState::Rejected;
+                match self.end_task(term, &waiting.task, state, why).await {
+                    true => Tried::Placed,
+                    false => Tried::Later,
+                }
+            }
+            Err(NotPlaced::Later(error)) => {
+                tracing::debug!(%task, %error, "a task waits for a node");
+                match error {
+                    Error::Unplaceable(Unplaceable::NoNode(why))
+                        if why.is_for_other_containers() =>
+                    {
+                        Tried::NoRoom
+                    }
+                    _ => Tried::Later,
+                }
+            }
+        }
+    }
+
+    async fn assign(
+        self: &Arc<Self>,
+        term: &Arc<Term>,
+        waiting: &Waiting,
+    ) -> Result<(), NotPlaced> {
+        self.refresh_tag(term, waiting).await;
+        self.fetch_image(&waiting.service, &waiting.spec.task.container.image)
+            .await
+            .map_err(|why| match why.is_transient {
+                true => NotPlaced::Later(Error::Conflict(why.text)),
+                false => NotPlaced::Rejected(why.text),
+            })?;
+        let draft = waiting.draft();
+        draft.map_err(|why| NotPlaced::Rejected(why.to_string()))?;
+        let request = RequestId::from_bytes(clock::random_bytes());
+        let decided = term.log.decide(|cluster| {
+            let Some(waiting) = waiting.refreshed(cluster) else {
+                return Err(Error::Conflict(
+                    "the task needs no node any more".to_owned(),
+                ));
+            };
+            Ok((self.assignment(term, cluster, &waiting, request)?, ()))
+        });
+        decided.await.map(drop).map_err(NotPlaced::Later)
+    }
+
+    /// The commit that gives a task its node.
+    fn assignment(
+        &self,
+        term: &Term,
+        cluster: &Arc<Cluster>,
+        waiting: &Waiting,
+        request: RequestId,
+    ) -> Result<Proposal, Error> {
+        let image = self.image_for_task(&waiting.spec.task.container.image);
+        let (image, caller) = (image.as_deref(), self.as_caller());
+        let (mut reserved, body) = self.schedule_on(term, cluster, |scheduler, view| {
+            self.with_random(|random| {
+                scheduler.place_task(view, waiting, image, (request, &caller), random)
+            })
+        })?;
+        self.volume_turns.discount_listed(&mut reserved);
+        let node = cluster.node(reserved.node).map(AsRef::as_ref);
+        let recipe = Recipe {
+            version: ApiVersion::MAX,
+            query: Query::default(),
+            body: with_managers_socket(body, node, &waiting.spec.task.placement).into(),
+            image: image.map(|image| image.id.clone()),
+        };
+        let blob = self.seal_recipe(&recipe, request);
+        reserved.recipe = blob.as_ref().map(|blob| BlobId::from_bytes(blob.id.0));
+        Ok(Proposal {
+            blobs: blob.into_iter().collect(),
+            ..Proposal::new(request, caller, Command::Reserve(reserved))
+        })
+    }
+
+    /// Why a task waits for a node, in the words of a refused create. `None` if it does not. Tasks of a service that can run anywhere
+    /// wait for the same reason.
+    pub fn why_task_waits(&self, task: &Task) -> Option<String> {
+        self.task_obstacle(task).map(|obstacle| obstacle.why)
+    }
+
+    /// The same, with the reason of each node.
+    pub fn task_obstacle(&self, task: &Task) -> Option<Obstacle> {
+        let only = match task.slot {
+            Slot::OnNode(node) => Some(node),
+            Slot::Replica(_) => None,
+        };
+        let key = (task.service, task.spec_version, only);
+        let now = clock::instant();
+        let known = self.why_tasks_wait.lock().get(&key).cloned();
+        if let Some((until, why)) = known.filter(|_| task.is_waiting())
+            && now < until
+        {
+            return why;
+        }
+        let why = self.why_it_waits(task);
+        let mut answers = self.why_tasks_wait.lock();
+        answers.retain(|_, (until, _)| now < *until);
+        answers.insert(key, (clock::deadline(VALID), why.clone()));
+        why
+    }
+
+    fn why_it_waits(&self, task: &Task) -> Option<Obstacle> {
+        let term = self.term();
+        let cluster = self.cluster();
+        let waiting = Waiting::find(&cluster, task.service, task.id)?;
+        let unmet = self.view(|view| view.unmet_dependency(&waiting.service, &waiting.spec));
+        if let Some(why) = unmet {
+            let nodes = Arc::default();
+            return Some(Obstacle { why, nodes });
+        }
+        let request = RequestId::from_bytes([0; 16]);
+        let error = self.assignment(&term, &cluster, &waiting, request).err()?;
+        let why = error.to_string();
+        let nodes = match error {
+            Error::Unplaceable(Unplaceable::NoNode(Refusal::NoNodeFits(nodes))) => nodes.into(),
+            _ => Arc::default(),
+        };
+        Some(Obstacle { why, nodes })
+    }
+
+    /// Records that a task has ended because an engine refused to make or start its container. Returns true if that is committed.
+    pub(crate) async fn end_task(
+        &self,
+        term: &Term,
+        task: &Task,
+        state: TaskState,
+        why: String,
+    ) -> bool {
+        tracing::warn!(task = %task.id, why, "a task does not run");
+        let command = self.view_of(&term.log.expected(), |view| {
+            failed_task(view, task, state, why)
+        });
+        let ended = self.commit(command).await;
+        let is_committed = ended.is_ok();
+        self.log_failure(ended);
+        is_committed
+    }
+}

@@ -1,0 +1,498 @@
+//! Volumes: creates them before the containers that mount them, and removes them.
+//!
+//! | step | after a crash |
+//! | --- | --- |
+//! | `volume create` commits the record | the volume is unbound, and no engine has it |
+//! | a container's reservation binds its volumes to the node | the reservation is given up: the volumes are unbound again, or forgotten if no user created them |
+//! | the engine creates a volume | the same, and the volume is removed as a stray (`stray_volumes`) |
+//! | the engine creates the container | the manager finds the container, and so knows that its volumes exist |
+//! | `volume rm`: the engine removes the volume | the node does not list it, so it is forgotten |
+//! | commit a removal for a node that is down | the removal runs once the node is back |
+//!
+//! A volume that was removed on an engine itself is forgotten. Before that, the engine must confirm that it lacks the
+//! volume, and no placement may mount it.
+//!
+//! **Invariant**: after an engine has created a volume for a container, it is not asked to remove the volume before
+//! it has answered the container's create.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::create::Create;
+use api_compat::json_view::View;
+use bytes::Bytes;
+use dashmap::DashMap;
+use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
+use flotilla_model::{Caller, NodeId, Realm, RequestId, Residence, Volume, VolumeKind, VolumeSpec};
+use flotilla_planner::reconcile::{missing_volumes, replaced_stray};
+use flotilla_planner::scheduler::is_made_before;
+use flotilla_state::{Command, Refusal, Reservation};
+use http::StatusCode;
+use serde::Serialize;
+use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
+
+use crate::leader::log::Proposal;
+use crate::leader::term::Term;
+use crate::{Error, Manager};
+
+/// Time limit for creating a volume. Third-party drivers may be slow.
+const MAKE_PATIENCE: Duration = Duration::from_secs(60);
+/// Time limit for removing a volume.
+const REMOVE_PATIENCE: Duration = Duration::from_secs(60);
+/// Time limit for listing volumes.
+const LIST_PATIENCE: Duration = Duration::from_secs(10);
+
+/// The time after the start of a term in which an engine may still carry out an earlier leader's removal of a stray volume.
+const STRAY_REMOVAL_GRACE: Duration = Duration::from_secs(5);
+
+/// Locks for the volumes of each node. Creates of containers share a lock; a removal has it alone.
+#[derive(Debug, Default)]
+pub(crate) struct Turns(DashMap<NodeId, Arc<RwLock<()>>>);
+
+/// Keeps new containers from mounting volumes of a node until it is dropped.
+#[derive(Debug)]
+pub struct RemovalTurn {
+    _turn: OwnedRwLockWriteGuard<()>,
+}
+
+impl Turns {
+    fn of(&self, node: NodeId) -> Arc<RwLock<()>> {
+        Arc::clone(&self.0.entry(node).or_default())
+    }
+
+    pub(crate) async fn to_make(&self, node: NodeId) -> OwnedRwLockReadGuard<()> {
+        self.of(node).read_owned().await
+    }
+
+    /// Treats the new volumes of a reservation as missing while a removal is in progress on its node. The node's list may still
+    /// show the removed volume, whose new record would then outlast a failed create.
+    pub(crate) fn discount_listed(&self, reservation: &mut Reservation) {
+        for volume in &mut reservation.new_volumes {
+            volume.made &= self.of(reservation.node).try_read().is_ok();
+        }
+    }
+
+    pub(crate) async fn to_remove(&self, node: NodeId) -> RemovalTurn {
+        RemovalTurn {
+            _turn: self.of(node).write_owned().await,
+        }
+    }
+}
+
+/// The body of a request to create a volume.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Body<'a> {
+    name: &'a str,
+    driver: &'a str,
+    driver_opts: &'a Option<BTreeMap<String, String>>,
+    labels: &'a Option<BTreeMap<String, String>>,
+}
+
+/// The result of a volume's removal.
+#[derive(Debug)]
+pub enum VolumeRemoval {
+    /// The volume is gone, or will be removed once its node is back.
+    Done,
+    /// None of the engines had the volume.
+    Missing,
+    /// An engine refused to remove the volume.
+    Refused(EngineReply),
+}
+
+/// A request to remove a volume.
+#[derive(Debug)]
+pub struct VolumeRemovalOrder<'a> {
+    /// The volume's name.
+    pub name: &'a str,
+    /// The nodes that have the volume.
+    pub hosts: Vec<Arc<Host>>,
+    /// Remove only these nodes' copies, and keep the volume's record.
+    pub in_part: bool,
+    /// The request for each engine.
+    pub call: EngineCall,
+    /// Defer the removal on nodes that are down.
+    pub force: bool,
+}
+
+impl Manager {
+    /// Adds the record of a volume. `has_it` is the node that already has the volume, if any.
+    pub async fn add_volume(
+        &self,
+        spec: VolumeSpec,
+        has_it: Option<NodeId>,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let made = has_it.is_some();
+        self.record_volume(spec, has_it, made, caller).await
+    }
+
+    /// Creates a volume on this node, with its record. Returns the engine's answer if it refuses.
+    pub async fn add_volume_on(
+        &self,
+        spec: VolumeSpec,
+        host: &Arc<Host>,
+        caller: &Caller,
+    ) -> Result<Option<EngineReply>, Error> {
+        let term = self.term();
+        let _turn = self.volume_turns.to_make(host.info.id).await;
+        host.ready()?;
+        let node = host.info.id;
+        let before = self.cluster().volume(Realm::DEFAULT, &spec.name).cloned();
+        self.record_volume(spec.clone(), Some(node), false, caller)
+            .await?;
+        let refused = match self.make_volume(&spec, host).await {
+            Ok(None) => {
+                self.record_volume(spec, Some(node), true, caller).await?;
+                host.reread(ListKind::Volumes).await;
+                return Ok(None);
+            }
+            refused => refused,
+        };
+        // A volume that was known and on no node is so again.
+        let was_here = |before: &Arc<Volume>| before.residence.nodes().any(|at| at == node);
+        if !before.as_ref().is_some_and(was_here) {
+            let on = before.map(|_| node);
+            self.log_failure(forget_volume(&term, &spec.name, on, Vec::new(), caller).await);
+        }
+        refused
+    }
+
+    async fn record_volume(
+        &self,
+        spec: VolumeSpec,
+        on: Option<NodeId>,
+        made: bool,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let request = RequestId::from_bytes(flotilla_runtime::clock::random_bytes());
+        let add = Command::AddVolume { spec, on, made };
+        self.commit_for(request, caller.clone(), add)
+            .await
+            .map(drop)
+    }
+
+    /// Creates the volumes that the container mounts and the node lacks. The first value keeps them from being
+    /// removed until it is dropped. The second is the answer of an engine that refused.
+    pub(crate) async fn make_volumes(
+        &self,
+        wanted: &Create<'_>,
+        host: &Arc<Host>,
+    ) -> Result<(Option<OwnedRwLockReadGuard<()>>, Option<EngineReply>), Error> {
+        if wanted.volumes.is_empty() {
+            return Ok((None, None));
+        }
+        self.wait_for_stray_removals(wanted, host.info.id).await?;
+        let turn = self.volume_turns.to_make(host.info.id).await;
+        let cluster = self.cluster();
+        for mounted in &wanted.volumes {
+            let record = cluster.volume(Realm::DEFAULT, &mounted.name);
+            let lacking = record
+                .filter(|record| is_made_before(record) && !host.volumes().has(&mounted.name));
+            let Some(record) = lacking else { continue };
+            if let Some(refused) = self.make_volume(&record.spec, host).await? {
+                return Ok((Some(turn), Some(refused)));
+            }
+        }
+        Ok((Some(turn), None))
+    }
+
+    /// Waits if an earlier leader may have asked the engine to remove a stray with the name of one of the container's new volumes.
+    /// The lock for that removal has ended with its term, and the request could remove the new volume with its data.
+    async fn wait_for_stray_removals(
+        &self,
+        wanted: &Create<'_>,
+        node: NodeId,
+    ) -> Result<(), Error> {
+        let (term, cluster) = (self.term(), self.cluster());
+        let until = term.began + STRAY_REMOVAL_GRACE;
+        let is_at_risk = |name: &str| {
+            let watch = cluster.volume_watch(node, name);
+            let record = cluster.volume(Realm::DEFAULT, name);
+            watch.is_some_and(|watch| watch.reserved <= term.last_earlier_command)
+                && record.is_some_and(|it| it.residence == Residence::On { node, made: false })
+        };
+        let mut mounted = wanted.volumes.iter();
+        if flotilla_runtime::clock::instant() >= until
+            || !mounted.any(|volume| is_at_risk(&volume.name))
+        {
+            return Ok(());
+        }
+        tokio::time::sleep_until(until.into()).await;
+        term.expect_to_last()
+    }
+
+    /// Creates a volume on an engine. An existing volume stays as it is. Returns the engine's answer if it refuses.
+    pub(crate) async fn make_volume(
+        &self,
+        spec: &VolumeSpec,
+        host: &Host,
+    ) -> Result<Option<EngineReply>, Error> {
+        let body = Body {
+            name: &spec.name,
+            driver: &spec.driver,
+            driver_opts: &spec.options,
+            labels: &spec.labels,
+        };
+        let body = serde_json::to_vec(&body).map_err(|error| Error::Conflict(error.to_string()))?;
+        let call = EngineCall::post("/volumes/create", Some(Bytes::from(body)));
+        let reply = host.within(MAKE_PATIENCE, host.call(call)).await?;
+        Ok((!reply.status.is_success()).then_some(reply))
+    }
+
+    /// Keeps volumes of this node from being removed until the result is dropped.
+    pub async fn volume_creation_turn(&self, node: NodeId) -> OwnedRwLockReadGuard<()> {
+        self.volume_turns.to_make(node).await
+    }
+
+    /// Keeps new containers from mounting volumes of this node until the result is dropped.
+    pub async fn volume_removal_turn(&self, node: NodeId) -> RemovalTurn {
+        self.volume_turns.to_remove(node).await
+    }
+
+    /// Removes a volume from its engines, then from the state. With `force`, removals on nodes that are down are
+    /// deferred.
+    pub async fn remove_volume(
+        &self,
+        order: VolumeRemovalOrder<'_>,
+        caller: &Caller,
+    ) -> Result<VolumeRemoval, Error> {
+        let term = self.term();
+        let name = order.name;
+        let mut hosts = order.hosts;
+        hosts.sort_by_key(|host| host.info.id);
+        let mut turns = Vec::new();
+        for host in &hosts {
+            turns.push(self.volume_turns.to_remove(host.info.id).await);
+        }
+        let on: BTreeSet<NodeId> = hosts.iter().map(|host| host.info.id).collect();
+        self.expect_unmounted(name, on.clone(), order.in_part)
+            .await?;
+        let (up, down): (Vec<_>, Vec<_>) = hosts.into_iter().partition(|host| host.is_up());
+        if let Some(host) = down.first().filter(|_| !order.force) {
+            host.ready()?;
+        }
+        let (mut gone, mut had_it) = (Vec::new(), !down.is_empty() || up.is_empty());
+        let mut due: Vec<_> = down.iter().map(|host| host.info.id).collect();
+        let mut unanswered = None;
+        let mut outcome = Ok(VolumeRemoval::Done);
+        for host in &up {
+            // If one is left, its engine refuses the removal.
+            self.remove_kept_users(host, name).await;
+            match host
+                .within(REMOVE_PATIENCE, host.call(order.call.clone()))
+                .await
+            {
+                Ok(reply) if reply.status.is_success() => {
+                    had_it = true;
+                    gone.push(host.info.id);
+                }
+                Ok(reply) if reply.status == StatusCode::NOT_FOUND => gone.push(host.info.id),
+                Ok(reply) => outcome = Ok(VolumeRemoval::Refused(reply)),
+                Err(error) => {
+                    if order.force {
+                        // After this, the manager knows whether the node is down.
+                        host.reread(ListKind::Volumes).await;
+                    }
+                    if order.force && !host.is_up() {
+                        had_it = true;
+                        due.push(host.info.id);
+                        unanswered = Some(error);
+                    } else {
+                        outcome = Err(error.into());
+                    }
+                }
+            }
+        }
+        // A container that mounts it since would find the data that is still on these nodes.
+        let mut is_kept = false;
+        if matches!(outcome, Ok(VolumeRemoval::Done)) && !order.in_part {
+            let has_data = !due.is_empty();
+            let is_forgotten = forget_volume(&term, name, None, due, caller).await?;
+            is_kept = has_data && !is_forgotten;
+        } else {
+            for node in gone {
+                forget_volume(&term, name, Some(node), Vec::new(), caller).await?;
+            }
+            for node in due.into_iter().filter(|_| outcome.is_ok()) {
+                let forgotten = forget_volume(&term, name, Some(node), vec![node], caller);
+                is_kept |= !forgotten.await?;
+            }
+        }
+        if is_kept {
+            // The engine may still carry out the removal.
+            if let Some(error) = unanswered {
+                return Err(error.into());
+            }
+            self.expect_unmounted(name, on, order.in_part).await?;
+            let why = format!("remove {name}: volume is in use");
+            return Err(Error::Conflict(why));
+        }
+        // A container that waits for its turn makes the volume again, if the lists lack it by then.
+        for host in &up {
+            host.reread(ListKind::Volumes).await;
+        }
+        drop(turns);
+        match outcome {
+            Ok(VolumeRemoval::Done) if !had_it => Ok(VolumeRemoval::Missing),
+            outcome => outcome,
+        }
+    }
+
+    /// Forgets the volumes that a node's engine has pruned. The caller must hold the node's `RemovalTurn`. Returns
+    /// the names that the cluster no longer has.
+    pub async fn volumes_pruned(
+        &self,
+        host: &Host,
+        names: &[String],
+        caller: &Caller,
+    ) -> Vec<String> {
+        let term = self.term();
+        let mut gone = Vec::new();
+        for name in names {
+            let forgotten =
+                forget_volume(&term, name, Some(host.info.id), Vec::new(), caller).await;
+            self.log_failure(forgotten);
+            // A shared volume that other nodes still have is not lost.
+            let is_shared = |volume: &Arc<Volume>| volume.spec.kind() == VolumeKind::Shared;
+            if !self
+                .cluster()
+                .volume(Realm::DEFAULT, name)
+                .is_some_and(is_shared)
+            {
+                gone.push(name.clone());
+            }
+        }
+        gone
+    }
+
+    /// Forgets records of volumes that no node has. Returns the names that were forgotten; volumes in use stay.
+    pub async fn prune_records(&self, names: Vec<String>, caller: &Caller) -> Vec<String> {
+        let term = self.term();
+        let mut gone = Vec::new();
+        for name in names {
+            match forget_volume(&term, &name, None, Vec::new(), caller).await {
+                Ok(true) => gone.push(name),
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::warn!(%error, volume = name, "a volume could not be forgotten")
+                }
+            }
+        }
+        gone
+    }
+
+    /// Fails like an engine if a container mounts the volume. Checks the given nodes and, unless `in_part` is set,
+    /// all nodes of the volume's record. A container may have been removed a moment ago, so its engine is asked.
+    async fn expect_unmounted(
+        &self,
+        name: &str,
+        mut nodes: BTreeSet<NodeId>,
+        in_part: bool,
+    ) -> Result<(), Error> {
+        let cluster = self.cluster();
+        if let Some(volume) = cluster.volume(Realm::DEFAULT, name).filter(|_| !in_part) {
+            nodes.extend(volume.residence.nodes());
+        }
+        let mut in_use = Vec::new();
+        for node in nodes {
+            let mounts = |volumes: &[String]| volumes.iter().any(|volume| volume == name);
+            for user in cluster.placements_on(node).filter(|p| mounts(&p.volumes)) {
+                match user.container {
+                    None => in_use.push(user.name.clone()),
+                    Some(id) if self.confirm_exists(node, id).await => in_use.push(id.to_string()),
+                    Some(_) => {
+                        let request = user.request;
+                        self.commit(Command::Remove { request }).await?;
+                    }
+                }
+            }
+            // Containers that have the volume from another one (`--volumes-from`), and unmanaged containers.
+            for user in self.fleet.inventory.mounting(&node, name) {
+                let id = user.id.to_string();
+                let is_kept = self.view(|view| view.kept(&user).is_some());
+                if !is_kept && !in_use.contains(&id) && self.confirm_exists(node, user.id).await {
+                    in_use.push(id);
+                }
+            }
+        }
+        if in_use.is_empty() {
+            return Ok(());
+        }
+        Err(Error::Conflict(format!(
+            "remove {name}: volume is in use - [{}]",
+            in_use.join(", ")
+        )))
+    }
+
+    /// Forgets volumes that were removed on the engine itself. The node's last list may be older than the latest
+    /// commands, so the engine is asked while no volume can be created there. A volume that a late removal of a stray
+    /// may have hit is recreated instead. Returns false if another attempt is needed.
+    pub(crate) async fn confirm_volumes(&self, host: &Host) -> bool {
+        let (term, caller) = (self.term(), Caller::manager(self.me));
+        let _turn = self.volume_turns.to_remove(host.info.id).await;
+        let answer = host.ask(EngineCall::get("/volumes"));
+        let answer = tokio::time::timeout(LIST_PATIENCE, answer).await;
+        let reply = answer.ok().and_then(Result::ok);
+        let Some(names) = reply.and_then(|reply| names_in(&reply.body)) else {
+            return false;
+        };
+        let cluster = self.cluster();
+        let mut is_done = true;
+        for name in missing_volumes(&cluster, host.info.id, |name| names.contains(name)) {
+            if let Some(spec) = replaced_stray(&cluster, host.info.id, &name) {
+                match self.make_volume(spec, host).await {
+                    Ok(None) => {
+                        tracing::warn!(volume = name, "recreated a volume that replaced a stray");
+                        continue;
+                    }
+                    Ok(Some(_refused)) => {}
+                    Err(_) => return false,
+                }
+            }
+            tracing::info!(volume = name, "a volume was removed on its engine");
+            let on = Some(host.info.id);
+            let forgotten = forget_volume(&term, &name, on, Vec::new(), &caller).await;
+            is_done &= !matches!(forgotten, Err(Error::Commit(_)));
+            self.log_failure(forgotten);
+        }
+        host.reread(ListKind::Volumes).await;
+        is_done
+    }
+}
+
+/// Commits the removal of a volume. Returns false if a new container mounts it, which will create it again.
+///
+/// `term` is the one in which the engine was asked. The next leader has its own locks, and may have recorded a new volume of that name.
+async fn forget_volume(
+    term: &Term,
+    name: &str,
+    on: Option<NodeId>,
+    due: Vec<NodeId>,
+    caller: &Caller,
+) -> Result<bool, Error> {
+    let request = RequestId::from_bytes(flotilla_runtime::clock::random_bytes());
+    let name = name.to_owned();
+    let forget = Command::RemoveVolume { name, on, due };
+    match term
+        .log
+        .commit(Proposal::new(request, caller.clone(), forget))
+        .await
+    {
+        Ok(_) => Ok(true),
+        Err(Error::Refused(Refusal::VolumeInUse { .. })) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+fn names_in(body: &[u8]) -> Option<BTreeSet<String>> {
+    let view = View::parse(body).ok()?;
+    let volumes = view.get("Volumes")?;
+    Some(
+        volumes
+            .elements()
+            .map(|volume| volume.text_of("Name").into_owned())
+            .collect(),
+    )
+}
