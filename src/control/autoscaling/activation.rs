@@ -10,33 +10,35 @@ use flotilla_model::{Service, ServiceId};
 use flotilla_transport::full;
 use http::{Method, Request};
 
+use super::Autoscaler;
 use super::scaled_service::Wish;
-use crate::{Leader, Manager};
+use crate::Leader;
 
 /// The path by which a manager tells the leader that a client waits for the service that follows.
 pub const WAKE_PATH: &str = "/flotilla/v1/managers/wake/";
 /// Time limit for telling the leader, and the pause before the next attempt.
 const AGAIN: Duration = Duration::from_secs(1);
 
-impl Manager {
+impl Autoscaler {
     /// Has a replica started if the service sleeps. Waiting clients call it again and again, which makes up for any failure.
     pub fn wake(self: &Arc<Self>, id: ServiceId) {
-        let waking = &self.clients.waking;
+        let waking = &self.waking;
         let Some(service) = self.sleeping(id).filter(|_| !waking.contains(&id)) else {
             return;
         };
-        let (manager, mark) = (Arc::clone(self), waking.mark(id));
-        self.tasks
+        let (this, mark) = (Arc::clone(self), waking.mark(id));
+        self.core
+            .tasks
             .spawn(tracing::info_span!(parent: None, "wake"), async move {
-                match manager.leader() {
-                    Leader::Me => manager.start_first(service).await,
+                match this.core.leader() {
+                    Leader::Me => this.start_first(service).await,
                     Leader::Other(leader) => {
                         let (target, mut request) =
                             (format!("{WAKE_PATH}{id}"), Request::new(full(Bytes::new())));
                         *request.method_mut() = Method::POST;
                         let _ = tokio::time::timeout(
                             AGAIN,
-                            manager.ask_manager(leader, &target, request),
+                            this.core.ask_manager(leader, &target, request),
                         )
                         .await;
                     }
@@ -48,7 +50,7 @@ impl Manager {
     }
 
     fn sleeping(&self, id: ServiceId) -> Option<Arc<Service>> {
-        let service = self.cluster().service(id).cloned()?;
+        let service = self.core.cluster().service(id).cloned()?;
         let scaling = service.spec.autoscaled()?;
         (scaling.may_sleep() && scaling.replicas == 0).then_some(service)
     }
@@ -56,7 +58,10 @@ impl Manager {
     async fn start_first(&self, service: Arc<Service>) {
         // The image may have changed, or been pruned, while no task ran.
         if let Ok(spec) = service.spec.read()
-            && let Err(why) = self.fetch_image(&service, &spec.task.container.image).await
+            && let Err(why) = self
+                .services
+                .fetch_image(&service, &spec.task.container.image)
+                .await
         {
             tracing::warn!(
                 service = service.name,
@@ -74,6 +79,6 @@ impl Manager {
             why: "a client has connected".to_owned(),
             room: None,
         };
-        self.grant(&self.term(), &mut [wish]).await;
+        self.grant(&self.core.term(), &mut [wish]).await;
     }
 }

@@ -14,8 +14,8 @@ use futures_util::future::join_all;
 use http::Request;
 use http_body_util::{BodyExt as _, Limited};
 
+use super::Autoscaler;
 use super::scaled_service::Load;
-use crate::Manager;
 
 /// The path by which the leader asks a manager for the traffic at its entry point.
 pub const TRAFFIC_PATH: &str = "/flotilla/v1/managers/traffic";
@@ -63,18 +63,18 @@ impl Meter {
     }
 }
 
-impl Manager {
+impl Autoscaler {
     /// Sets how this manager reads the traffic at its entry point. Call it only once.
     pub fn counts_by(&self, count: impl Fn() -> Counts + Send + Sync + 'static) {
-        let said_before = self.clients.counting.set(Counting(Box::new(count)));
+        let said_before = self.counting.set(Counting(Box::new(count)));
         debug_assert!(said_before.is_ok(), "said twice");
     }
 
     /// Counts at all managers. One that is gone has no clients.
     pub(super) async fn count_clients(&self, before: Meter) -> Meter {
-        let mut managers = self.other_managers();
-        managers.retain(|manager| self.hears(*manager));
-        managers.push(self.me);
+        let mut managers = self.core.other_managers();
+        managers.retain(|manager| self.core.hears(*manager));
+        managers.push(self.core.me);
         let mut meter = Meter {
             last: before.last,
             ..Meter::default()
@@ -96,11 +96,12 @@ impl Manager {
     }
 
     async fn counts_at(&self, manager: ManagerId) -> Option<Counts> {
-        if manager == self.me {
-            return self.clients.counting.get().map(|counting| counting.0());
+        if manager == self.core.me {
+            return self.counting.get().map(|counting| counting.0());
         }
         let request = Request::new(full(Bytes::new()));
         let reply = self
+            .core
             .ask_manager(manager, TRAFFIC_PATH, request)
             .await
             .ok()?;
@@ -117,7 +118,7 @@ impl Manager {
             .iter()
             .any(|(measure, _)| *measure == Measure::Cpu)
         {
-            self.view(|view| {
+            self.core.view(|view| {
                 for task in view.cluster.tasks_of(service).filter(|task| task.is_live()) {
                     let cores = self.cores_of(view, task);
                     load.cores += cores.unwrap_or_default();
@@ -132,7 +133,7 @@ impl Manager {
     fn cores_of(&self, view: &View<'_>, task: &Task) -> Option<f64> {
         match view.sight(task) {
             Sight::Running => {
-                let used = self.fleet.used_by(view.container_of_task(task)?)?;
+                let used = self.core.fleet.used_by(view.container_of_task(task)?)?;
                 let nanos = used
                     .cpu_nanos
                     .filter(|_| clock::instant() < used.at + STALE)?;

@@ -29,31 +29,44 @@ use self::load::{Counting, Meter};
 use crate::autoscaling::scaled_service::{Watched, Wish};
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
-use crate::{Manager, UnderWay};
+use crate::{Core, Services, UnderWay};
 
 pub use self::load::TRAFFIC_PATH;
 pub use crate::autoscaling::activation::WAKE_PATH;
 
-/// The part of autoscaling that each manager has.
-#[derive(Debug, Default)]
-pub(super) struct Clients {
-    counting: OnceLock<Counting>,
-    waking: UnderWay<ServiceId>,
-}
-
 /// The part of autoscaling that ends with a term.
 #[derive(Debug, Default)]
-pub(super) struct Autoscaler {
+pub(super) struct ScalingState {
     latest: Mutex<BTreeMap<ServiceId, Wish>>,
     /// Held from a look at the room to the commits, so that no room is given twice.
     turn: tokio::sync::Mutex<()>,
 }
 
-impl Manager {
+/// Scales services with their load.
+#[derive(Debug)]
+pub struct Autoscaler {
+    core: Arc<Core>,
+    services: Arc<Services>,
+    /// Reads the traffic counters of the ingress.
+    counting: OnceLock<Counting>,
+    /// Services that are being scaled up from zero.
+    waking: UnderWay<ServiceId>,
+}
+
+impl Autoscaler {
+    pub(crate) fn new(core: &Arc<Core>, services: &Arc<Services>) -> Arc<Self> {
+        Arc::new(Self {
+            core: Arc::clone(core),
+            services: Arc::clone(services),
+            counting: OnceLock::default(),
+            waking: UnderWay::default(),
+        })
+    }
+
     /// The reasons for a service's number of replicas. `None` without the label. Only the leader knows the load.
     pub fn explain_scaling(&self, service: &Service) -> Option<ScaleDecision> {
         let scaling = service.spec.scaling.as_deref()?;
-        let term = self.term();
+        let term = self.core.term();
         let latest = term.autoscaler.latest.lock();
         let wish = latest.get(&service.id).filter(|_| !term.log.is_over());
         Some(crate::autoscaling::scaled_service::explained(
@@ -64,7 +77,7 @@ impl Manager {
     }
 
     /// Scales services until the term ends.
-    pub(super) async fn autoscale(self: Arc<Self>, term: Arc<Term>) {
+    pub(crate) async fn autoscale(self: Arc<Self>, term: Arc<Term>) {
         let (mut all, mut meter) = (BTreeMap::new(), Meter::default());
         loop {
             tokio::time::sleep(TICK).await;
@@ -80,7 +93,8 @@ impl Manager {
                 if let Some(news) = one.conclude(wish) {
                     let entry =
                         Entry::new(clock::now(), Kind::Service, &news).because(&wish.reason());
-                    self.record(entry.about([Subject::Service(wish.service.name.clone())]));
+                    self.core
+                        .record(entry.about([Subject::Service(wish.service.name.clone())]));
                 }
             }
             *term.autoscaler.latest.lock() = all.keys().copied().zip(wishes).collect();
@@ -89,7 +103,10 @@ impl Manager {
 
     /// The services to watch now, with what is known of them.
     fn watched(&self, mut known: BTreeMap<ServiceId, Watched>) -> BTreeMap<ServiceId, Watched> {
-        let (cluster, now) = (self.cluster(), clock::instant().duration_since(self.began));
+        let (cluster, now) = (
+            self.core.cluster(),
+            clock::instant().duration_since(self.core.began),
+        );
         let watch = |service: &Arc<Service>| {
             Some((
                 service.id,
@@ -100,7 +117,7 @@ impl Manager {
     }
 
     fn wishes(&self, all: &mut BTreeMap<ServiceId, Watched>, meter: &Meter) -> Vec<Wish> {
-        let now = clock::instant().duration_since(self.began);
+        let now = clock::instant().duration_since(self.core.began);
         let wish = |one: &mut Watched| {
             let load = self.load_of(one.service.id, &one.spec, meter);
             one.wish(now, load)
@@ -130,7 +147,7 @@ impl Manager {
         let request = RequestId::from_bytes(clock::random_bytes());
         match term
             .log
-            .commit(Proposal::new(request, self.as_caller(), command))
+            .commit(Proposal::new(request, self.core.as_caller(), command))
             .await
         {
             Ok(_) => {

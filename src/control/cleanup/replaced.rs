@@ -22,8 +22,9 @@ use flotilla_state::{Command, Refusal};
 use http::StatusCode;
 use serde_json::json;
 
-use crate::manager::jobs::{STOP_PATIENCE, stop};
-use crate::{Error, Manager};
+use super::Cleanup;
+use crate::Error;
+use crate::engine_calls::{STOP_PATIENCE, stop};
 
 /// Time limit for one request that does not wait for the container's process.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,14 +38,14 @@ struct Inspected {
     networks: Vec<String>,
 }
 
-impl Manager {
+impl Cleanup {
     /// Makes the move of a container final before a client changes it. Returns false if the move has been cancelled, so that the
     /// client's request is about the original.
     pub async fn confirm_move_of(&self, container: &Container) -> Result<bool, Error> {
         let Some(request) = container.request else {
             return Ok(true);
         };
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         match cluster.placement(request) {
             Some(placement) if placement.original.is_some() => self.confirm_move(request).await,
             Some(_) => Ok(true),
@@ -58,7 +59,7 @@ impl Manager {
 
     /// Makes the move of a replacement final. Returns false if the replacement has no placement any more.
     pub(crate) async fn confirm_move(&self, request: RequestId) -> Result<bool, Error> {
-        match self.commit(Command::ConfirmMove { request }).await {
+        match self.core.commit(Command::ConfirmMove { request }).await {
             Ok(_) => Ok(true),
             Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => Ok(false),
             Err(error) => Err(error),
@@ -67,7 +68,7 @@ impl Manager {
 
     /// Stops and renames a container that was called `name` and has been replaced. One that cannot be kept is removed. `is_graceful`
     /// gives it its stop timeout. Returns false if another attempt is needed.
-    pub(crate) async fn retire_replaced(
+    pub(super) async fn retire_replaced(
         &self,
         host: &Host,
         id: ContainerId,
@@ -99,6 +100,7 @@ impl Manager {
     pub(crate) async fn check_replaced(&self, host: &Host, request: RequestId) -> bool {
         let node = host.info.id;
         let Some(id) = self
+            .core
             .cluster()
             .replaced(node, request)
             .map(|it| it.container)
@@ -107,11 +109,11 @@ impl Manager {
         };
         let inspected = inspect(host, id).await;
         // A user may have taken the container over meanwhile.
-        let cluster = self.term().log.expected();
+        let cluster = self.core.term().log.expected();
         let Some(record) = cluster.replaced(node, request) else {
             return true;
         };
-        let has_expired = self.view(|view| view.expires_in(record)) == Some(Duration::ZERO);
+        let has_expired = self.core.view(|view| view.expires_in(record)) == Some(Duration::ZERO);
         let is_over = match inspected {
             Err(error) => self.is_gone_after(host, id, &error),
             // It was renamed on its engine.
@@ -126,6 +128,7 @@ impl Manager {
         };
         is_over
             && self
+                .core
                 .commit(Command::ForgetReplaced { node, request })
                 .await
                 .is_ok()
@@ -133,20 +136,23 @@ impl Manager {
 
     /// Exempts a kept container from removal. Call it before a client starts or renames the container.
     pub(crate) async fn take_over_replaced(&self, container: &Container) -> Result<(), Error> {
-        let Some(record) = self.view(|view| view.kept(container).copied()) else {
+        let Some(record) = self.core.view(|view| view.kept(container).copied()) else {
             return Ok(());
         };
         let (node, request) = (record.node, record.request);
-        self.commit(Command::ForgetReplaced { node, request })
+        self.core
+            .commit(Command::ForgetReplaced { node, request })
             .await?;
-        self.commit(Command::ForgetTombstone { request }).await?;
+        self.core
+            .commit(Command::ForgetTombstone { request })
+            .await?;
         Ok(())
     }
 
     /// Removes the kept containers that mount a volume, which a user removes. Returns false if one is left.
     pub(crate) async fn remove_kept_users(&self, host: &Host, volume: &str) -> bool {
         let mut are_gone = true;
-        for user in self.view(|view| view.kept_users(host.info.id, volume)) {
+        for user in self.core.view(|view| view.kept_users(host.info.id, volume)) {
             are_gone &= self.remove_for_good(host, user.id, true).await;
         }
         are_gone
@@ -155,7 +161,7 @@ impl Manager {
     /// Returns true if an engine's error means that the container is gone. Logs any other.
     fn is_gone_after(&self, host: &Host, id: ContainerId, error: &flotilla_engine::Error) -> bool {
         if error.is_not_found() {
-            self.fleet.inventory.remove(&id);
+            self.core.fleet.inventory.remove(&id);
         } else {
             tracing::warn!(container = %id, node = %host.info.name, %error, "request for a replaced container failed");
         }

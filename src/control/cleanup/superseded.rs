@@ -25,19 +25,19 @@ use flotilla_model::ContainerId;
 use flotilla_model::inventory::superseded;
 use http::StatusCode;
 
-use crate::Manager;
-use crate::manager::jobs::rename;
+use super::Cleanup;
+use crate::engine_calls::rename;
 
 /// Time limit for one stop. For a container that takes longer, the stop is repeated.
 const STOP_PATIENCE: Duration = Duration::from_secs(60);
 /// Limit for the number of names to try.
 const NAMES: usize = 100;
 
-impl Manager {
+impl Cleanup {
     /// Gives a superseded container the first free name that says so. Returns false if another attempt is needed.
     pub(crate) async fn name_superseded(&self, host: &Host, id: ContainerId) -> bool {
         // The container may have been renamed since it was listed.
-        let container = self.fleet.inventory.get(&id);
+        let container = self.core.fleet.inventory.get(&id);
         let superseded = container.as_ref().and_then(|one| one.superseded.as_ref());
         let Some(superseded) = superseded.filter(|superseded| !superseded.is_renamed) else {
             return true;
@@ -47,9 +47,9 @@ impl Manager {
 
     /// Renames a container that was called `name` to the first superseded name that no other container of the cluster has.
     /// Returns false if another attempt is needed.
-    pub(crate) async fn rename_superseded(&self, host: &Host, id: ContainerId, name: &str) -> bool {
+    pub(super) async fn rename_superseded(&self, host: &Host, id: ContainerId, name: &str) -> bool {
         let is_free = |new_name: &String| {
-            let holders = self.fleet.inventory.named(new_name);
+            let holders = self.core.fleet.inventory.named(new_name);
             holders.iter().all(|holder| holder.id == id)
         };
         let names = (1..u32::MAX).map(|attempt| superseded::name(name, attempt));
@@ -113,9 +113,9 @@ impl Manager {
 
     /// Records whether a client has started a superseded container to look at its data.
     pub(crate) fn note_use(&self, id: ContainerId) {
-        let now = self.fleet.inventory.get(&id);
+        let now = self.core.fleet.inventory.get(&id);
         let runs = now.is_some_and(|now| now.superseded.is_some() && now.state.is_up());
-        let term = self.term();
+        let term = self.core.term();
         let mut in_use = term.in_use.lock();
         match runs {
             true => in_use.insert(id),

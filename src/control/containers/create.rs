@@ -27,6 +27,8 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use raft_store::ProposeError;
 
+use super::Containers;
+use crate::Error;
 use crate::containers::engine_create::{
     self, Prepared, created, is_name_taken, is_worth_another_node, why_not,
 };
@@ -34,7 +36,6 @@ use crate::containers::resumed_create::{UNTIL_KNOWN, id_of_attempt};
 use crate::containers::{bind_paths, name_generator};
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
-use crate::{Error, Manager};
 
 /// Time limit for one create. Engines answer within seconds, unless a disk is very slow.
 pub(crate) const CREATE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -80,15 +81,15 @@ impl Drop for Pending {
     }
 }
 
-impl Manager {
+impl Containers {
     /// Creates a container on the best node. When this returns, the manager's inventory shows the container.
-    pub async fn create(self: &Arc<Self>, order: CreateOrder<'_>) -> Result<Created, Error> {
+    pub async fn create(&self, order: CreateOrder<'_>) -> Result<Created, Error> {
         self.until_a_node_is_counted().await;
         if order.is_repeated {
             self.until_log_is_applied().await?;
         }
         // A create that waits for its name must not go on in a later term: another leader may have refused it meanwhile.
-        let term = self.term();
+        let term = self.core.term();
         let mut attempt = match self.continued(&order).await {
             Ok(created) => return Ok(created),
             Err(next) => next,
@@ -129,12 +130,12 @@ impl Manager {
             // Only a reservation leaves a trace, by which a later leader counts the attempts.
             attempt = attempt.wrapping_add(1);
             let choice = &reserved.choice;
-            let Some(host) = self.fleet.host(&choice.node) else {
+            let Some(host) = self.core.fleet.host(&choice.node) else {
                 self.release(request, &order.caller).await?;
                 let gone = "the chosen node has just left the cluster: try again";
                 return Err(Error::Conflict(gone.to_owned()));
             };
-            let image = self.image(&order.wanted.image);
+            let image = self.core.image(&order.wanted.image);
             let made = async {
                 self.until_name_released(&host, &name, None).await?;
                 self.prepare_and_make(&order, &name, request, choice, &host)
@@ -144,7 +145,11 @@ impl Manager {
             let made = made.map_err(|error| error.after(earlier.take()));
             let container = made.as_ref().ok().and_then(created);
             let is_outdated = match container.zip(image).filter(|_| !was_discarded) {
-                Some((container, image)) => self.has_outdated_image(&host, container, &image).await,
+                Some((container, image)) => {
+                    self.images
+                        .has_outdated_image(&host, container, &image)
+                        .await
+                }
                 None => false,
             };
             // A new term may have found the reservation without a container, and given it up.
@@ -186,9 +191,9 @@ impl Manager {
 
     /// Checks that a node fits, without remembering the decision.
     fn place(&self, order: &CreateOrder<'_>, not_on: &BTreeSet<NodeId>) -> Result<Choice, Error> {
-        let image = self.image(&order.wanted.image);
-        let choice = self.with_random(|random| {
-            self.schedule(|scheduler, view| {
+        let image = self.core.image(&order.wanted.image);
+        let choice = self.core.with_random(|random| {
+            self.core.schedule(|scheduler, view| {
                 scheduler.place(view, order, image.as_deref(), not_on, None, random)
             })
         });
@@ -206,7 +211,7 @@ impl Manager {
     ) -> Result<Reserved, Error> {
         let mut was_refused = false;
         loop {
-            let image = self.image(&order.wanted.image);
+            let image = self.core.image(&order.wanted.image);
             let reserved = term.log.decide(|cluster| {
                 // A manager that leads again may still be handling an earlier copy of the request. This error has the request
                 // repeated, and then it finds that copy's container.
@@ -224,11 +229,11 @@ impl Manager {
                 // The exit of another container may be observed and not committed yet. It could make room.
                 Err(Error::Unplaceable(why)) if !was_refused => {
                     was_refused = true;
-                    if !self.flush_observations().await? {
-                        return Err(self.refuse(name, why));
+                    if !self.core.flush_observations().await? {
+                        return Err(self.core.refuse(name, why));
                     }
                 }
-                Err(Error::Unplaceable(why)) => return Err(self.refuse(name, why)),
+                Err(Error::Unplaceable(why)) => return Err(self.core.refuse(name, why)),
                 Err(error) => return Err(error),
             }
         }
@@ -246,13 +251,13 @@ impl Manager {
     ) -> Result<(Proposal, Reserved), Unplaceable> {
         let (request, name) = named;
         let recipe = self.sealed_recipe(order, image, request);
-        self.schedule_on(term, cluster, |scheduler, view| {
-            let (choice, warning) = self.with_random(|random| {
+        self.core.schedule_on(term, cluster, |scheduler, view| {
+            let (choice, warning) = self.core.with_random(|random| {
                 scheduler.place_with_headroom(view, order, image, not_on, named, random)
             })?;
             let blob = recipe.as_ref().map(|blob| BlobId::from_bytes(blob.id.0));
             let mut reservation = choice.reservation(view, order, named, blob);
-            self.volume_turns.discount_listed(&mut reservation);
+            self.volumes.discount_listed(&mut reservation);
             let pending = PendingContainer::new(order.wanted, name, choice.node);
             scheduler.pending.add(request, pending);
             let proposal = Proposal {
@@ -275,7 +280,7 @@ impl Manager {
 
     /// Prepares the node for the container, then creates it there.
     pub(crate) async fn prepare_and_make(
-        self: &Arc<Self>,
+        &self,
         order: &CreateOrder<'_>,
         name: &str,
         request: RequestId,
@@ -288,18 +293,22 @@ impl Manager {
             bind_paths::check_answer(&answer.await?, &host.info.name)?;
         }
         if choice.foreign.is_some() {
-            self.check_platform(&order.wanted.image, order.query.text("platform"), host)
+            self.images
+                .check_platform(&order.wanted.image, order.query.text("platform"), host)
                 .await?;
         }
         let mut known = BTreeMap::new();
         let mut making = Vec::new();
         let mounted = order.wanted.mounted_images.iter();
         for image in std::iter::once(&order.wanted.image).chain(mounted) {
-            making.push(self.tag_turns.making(host.info.id, image));
-            if self.view(|view| view.keeps_its_image(order.wanted, image, host.info.id)) {
+            making.push(self.images.pin_tag(host.info.id, image));
+            if self
+                .core
+                .view(|view| view.keeps_its_image(order.wanted, image, host.info.id))
+            {
                 continue;
             }
-            if let Some(there) = self.ensure_image(image, host, &order.caller).await? {
+            if let Some(there) = self.images.ensure_image(image, host, &order.caller).await? {
                 known.insert(&**image, there);
             }
         }
@@ -320,7 +329,7 @@ impl Manager {
     /// Creates the container on the engine. After a success, the inventory shows it before this returns. `images`
     /// maps references to the ids that the engine knows, where the engine does not know the client's own reference.
     async fn make(
-        self: &Arc<Self>,
+        &self,
         order: &CreateOrder<'_>,
         name: &str,
         images: &BTreeMap<&str, String>,
@@ -328,8 +337,11 @@ impl Manager {
         choice: &Choice,
         host: &Arc<Host>,
     ) -> Result<EngineReply, Error> {
-        let networks = self.joined_on(host, &choice.joins).await?;
-        let dns_options = self.default_dns_options(host, choice.joins.ids()).await?;
+        let networks = self.networks.joined_on(host, &choice.joins).await?;
+        let dns_options = self
+            .networks
+            .default_dns_options(host, choice.joins.ids())
+            .await?;
         let prepared = Prepared {
             name,
             request,
@@ -338,9 +350,11 @@ impl Manager {
             networks: &networks,
             dns_options: &dns_options,
         };
-        let call = self.view(|view| engine_create::call(view, order, &prepared))?;
+        let call = self
+            .core
+            .view(|view| engine_create::call(view, order, &prepared))?;
         let dns = call.body.as_deref().and_then(ContainerDns::of_create);
-        let (_turn, refused) = self.make_volumes(order.wanted, host).await?;
+        let (_turn, refused) = self.volumes.make_volumes(order.wanted, host).await?;
         if let Some(refused) = refused {
             return Ok(refused);
         }
@@ -359,7 +373,7 @@ impl Manager {
             .finish(
                 container,
                 Details {
-                    claim: self.view(|view| view.claim(order.wanted)),
+                    claim: self.core.view(|view| view.claim(order.wanted)),
                     generic: order.wanted.generic.clone(),
                     exposed: choice.exposed(),
                     needs: order.wanted.needed().collect(),
@@ -395,9 +409,9 @@ impl Manager {
     /// - The container is the first to mount a volume. If it were removed without a binding, the volume would count as a stray.
     /// - Its node fell silent before the container was listed. Nothing else would resolve its ID.
     fn must_bind_first(&self, request: RequestId, container: ContainerId) -> bool {
-        !self.is_alone()
-            || self.cluster().has_unconfirmed_volumes(request)
-            || self.fleet.inventory.get(&container).is_none()
+        !self.core.is_alone()
+            || self.core.cluster().has_unconfirmed_volumes(request)
+            || self.core.fleet.inventory.get(&container).is_none()
     }
 
     /// Commits the binding, and waits for the outcome.
@@ -427,7 +441,7 @@ impl Manager {
     }
 
     fn is_released(&self, request: RequestId) -> bool {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let tombstone = cluster.tombstone(request);
         tombstone.is_some_and(|tombstone| tombstone.cause == Cause::Released)
     }
@@ -436,7 +450,7 @@ impl Manager {
     /// them, so the create must neither try another node nor report a refusal.
     async fn release(&self, request: RequestId, caller: &Caller) -> Result<(), Error> {
         let release = Command::Release { request };
-        match self.commit_for(request, caller.clone(), release).await {
+        match self.core.commit_for(request, caller.clone(), release).await {
             Err(error @ Error::Commit(_)) => {
                 tracing::warn!(%error, "a reservation could not be given up yet");
                 Err(error)
@@ -455,7 +469,7 @@ impl Manager {
     ) -> Result<(), Error> {
         tracing::warn!(node = %host.info.name, %container, "a container has an outdated image; recreating it");
         self.release(request, caller).await?;
-        if self.remove_for_good(host, container, false).await {
+        if self.cleanup.remove_for_good(host, container, false).await {
             return Ok(());
         }
         let why = "it created the container from an outdated image: try again";
@@ -471,12 +485,12 @@ impl Manager {
 
     /// Generates a name that no container has.
     fn free_name(&self) -> String {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let mut attempt = 0;
         loop {
             let name = name_generator::name(clock::random_bytes(), attempt);
             let taken = cluster.placement_named(Realm::DEFAULT, &name).is_some()
-                || !self.fleet.inventory.named(&name).is_empty();
+                || !self.core.fleet.inventory.named(&name).is_empty();
             if !taken {
                 return name;
             }
@@ -496,9 +510,9 @@ impl Manager {
     }
 
     fn is_just_starting(&self) -> bool {
-        let hosts = self.fleet.hosts();
+        let hosts = self.core.fleet.hosts();
         let mut up = hosts.values().filter(|host| host.is_up()).peekable();
-        clock::instant().duration_since(self.began) < COUNTING_PATIENCE
+        clock::instant().duration_since(self.core.began) < COUNTING_PATIENCE
             && up.peek().is_some()
             && !up.any(|host| self.takes_work(host))
     }
@@ -506,7 +520,7 @@ impl Manager {
     /// Returns true if the node accepts containers: its containers are listed, their usage is known, and its deferred
     /// jobs have been tried.
     pub fn takes_work(&self, host: &Host) -> bool {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let node = cluster.node(host.info.id);
         host.usage_known() && node.is_some_and(|node| node.is_ready())
     }

@@ -15,11 +15,12 @@ use flotilla_runtime::clock;
 use flotilla_state::{Change, Cluster, Command, Refusal};
 use raft_store::ProposeError;
 
+use super::Containers;
+use crate::Error;
 use crate::containers::capacity;
 use crate::leader::in_progress::Mark;
 use crate::leader::log::{COMMIT_TIMEOUT, Proposal};
 use crate::leader::term::Busy;
-use crate::{Error, Manager};
 
 /// Returns true if the container's create was given up, and it joins a single-node network of the cluster. It would run there without
 /// a reservation, so the network could be removed or bound to another node while its node is out of sight.
@@ -55,11 +56,11 @@ impl Changing {
     }
 }
 
-impl Manager {
+impl Containers {
     /// Stops reconciliation and rescheduling of a container until [`Self::changed_by_us`]. Fails if its move has been proposed
     /// already, because the change would be lost with the original. Fails between two terms too: the next one would ignore it.
     pub fn changing(&self, container: &Arc<Container>) -> Result<Changing, Error> {
-        let term = self.term();
+        let term = self.core.term();
         term.expect_to_last()?;
         // Comes first: a move that is decided from now on sees the mark, and the state below shows all others.
         let busy = container.request.map(|request| term.busy_with(request));
@@ -75,30 +76,31 @@ impl Manager {
 
     /// Fails if the container has been rescheduled in this state.
     fn expect_not_moved(&self, cluster: &Arc<Cluster>, container: &Container) -> Result<(), Error> {
-        self.view_of(cluster, |view| match view.replacement(container) {
-            Some(new) => Err(has_moved(&new.name)),
-            None => Ok(()),
-        })
+        self.core
+            .view_of(cluster, |view| match view.replacement(container) {
+                Some(new) => Err(has_moved(&new.name)),
+                None => Ok(()),
+            })
     }
 
     /// Fails unless the term has lasted until now, as confirmed by a quorum. Call it after the engine's response: a term that began
     /// earlier may have released what was reserved for the change, while a later one finds the change on the engine.
     pub async fn confirm_term(&self, changing: &Changing) -> Result<(), Error> {
         if changing.busy.is_some() {
-            self.confirm_leadership().await?;
+            self.core.confirm_leadership().await?;
         }
         changing.expect_same_term()
     }
 
     /// Ends a change, once the engine has answered and the inventory shows the result. Returns when the resulting
     /// commands are committed.
-    pub async fn changed_by_us(self: &Arc<Self>, changing: Changing) {
+    pub async fn changed_by_us(&self, changing: Changing) {
         let Changing { busy, container } = changing;
         if container.superseded.is_some() {
-            self.note_use(container.id);
+            self.cleanup.note_use(container.id);
         }
         drop(busy);
-        self.wait_until_reconciled(container.id).await;
+        self.core.wait_until_reconciled(container.id).await;
     }
 
     /// Takes resources again for a container that has exited. Call it before a start. Fails if the cluster has removed
@@ -109,41 +111,44 @@ impl Manager {
         caller: &Caller,
     ) -> Result<Starting, Error> {
         let Some(request) = container.request else {
-            self.take_over_replaced(container).await?;
+            self.cleanup.take_over_replaced(container).await?;
             return Ok(Starting { _mark: None });
         };
         self.expect_volumes_stay(container)?;
-        if let Some(why) = self.view(|view| view.why_not_started(container))
+        if let Some(why) = self.core.view(|view| view.why_not_started(container))
             && !container.state.is_up()
         {
             return Err(Error::Conflict(why));
         }
-        let term = self.term();
+        let term = self.core.term();
         // Comes first: a removal that is decided from now on sees the mark, and the state below shows all others.
         let starting = Starting {
             _mark: Some(term.starting.mark(request)),
         };
         self.check_former_gone(request)?;
-        self.note_back(container.host.id).await?;
+        self.nodes.note_back(container.host.id).await?;
         self.settle_removals(container, request, caller).await?;
-        self.refresh_missing_networks(container).await?;
+        self.networks.refresh_missing_networks(container).await?;
         let gone = |view: &View<'_>| {
             let runs_on = container.state.is_up() && !view.runs_in_stale_network(container);
             view.stale_network(container).filter(|_| !runs_on)
         };
-        if let Some(network) = self.view_of(&term.log.expected(), gone) {
+        if let Some(network) = self.core.view_of(&term.log.expected(), gone) {
             return Err(Error::NetworkGone {
                 network: network.name,
             });
         }
-        if self.view(|view| is_late_network_member(view, container, request)) {
+        if self
+            .core
+            .view(|view| is_late_network_member(view, container, request))
+        {
             return Err(Error::Conflict(format!(
                 "container {} is being removed because its create failed: create it again",
                 container.name()
             )));
         }
         // With its resources reserved, the container would be started on another node.
-        if let Some(host) = self.fleet.host(&container.host.id) {
+        if let Some(host) = self.core.fleet.host(&container.host.id) {
             host.ready()?;
         }
         self.claim_if_ended(container, request, caller).await?;
@@ -158,7 +163,7 @@ impl Manager {
 
     /// Records a stop that the engine has confirmed, like [`Self::record_start`]. A start in progress keeps its resources.
     pub async fn record_stop(&self, changing: &Changing) -> Result<(), Error> {
-        let term = self.term();
+        let term = self.core.term();
         self.record_change(changing, |view, seen, placement| {
             let is_starting = term.starting.contains(&placement.request);
             after_stop(view, seen, placement).filter(|_| !is_starting)
@@ -173,7 +178,7 @@ impl Manager {
     ) -> Result<(), Error> {
         let container = &changing.container;
         let command = self.promised_for(container).and_then(|request| {
-            self.view(|view| {
+            self.core.view(|view| {
                 let seen = view.inventory.get(&container.id)?;
                 decide(view, seen, view.cluster.placement(request)?)
             })
@@ -181,7 +186,7 @@ impl Manager {
         if let Some(command) = command {
             let recording = async {
                 self.ensure_bound(container).await?;
-                self.commit(command).await
+                self.core.commit(command).await
             };
             match recording.await {
                 // The placement has ended, or a later start has taken effect.
@@ -189,12 +194,12 @@ impl Manager {
                 Err(error) => return Err(error),
             }
         }
-        self.expect_not_moved(&self.cluster(), container)
+        self.expect_not_moved(&self.core.cluster(), container)
     }
 
     /// Fails if a container mounts volumes that are on their way to another node.
     pub fn expect_volumes_stay(&self, container: &Container) -> Result<(), Error> {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let request = container.request;
         let placement = request.and_then(|request| cluster.placement(request));
         let Some(moving) = placement.and_then(|placement| cluster.volumes_leave(placement)) else {
@@ -202,7 +207,7 @@ impl Manager {
         };
         Err(Error::Refused(Refusal::VolumeMoves {
             volume: moving.volumes.first().cloned().unwrap_or_default(),
-            node: self.view(|view| view.node_name(moving.to)),
+            node: self.core.view(|view| view.node_name(moving.to)),
         }))
     }
 
@@ -214,7 +219,7 @@ impl Manager {
         request: RequestId,
         caller: &Caller,
     ) -> Result<(), Error> {
-        let term = self.term();
+        let term = self.core.term();
         let is_open = |id: &&NetworkId| term.perhaps_removed.lock().contains(*id);
         let open: Vec<_> = container.networks.iter().filter(is_open).copied().collect();
         if open.is_empty() {
@@ -241,6 +246,7 @@ impl Manager {
         };
         // The exit may be observed and not committed yet. Taking the resources again makes that later command stale.
         if self
+            .core
             .cluster()
             .placement(request)
             .is_none_or(|one| claims(one))
@@ -250,7 +256,9 @@ impl Manager {
         self.generic_anew(container, request).await?;
         match self.claim_again(request, caller).await {
             // The exit of another container may be observed and not committed yet. It could make room.
-            Err(Error::Refused(_) | Error::Conflict(_)) if self.flush_observations().await? => {
+            Err(Error::Refused(_) | Error::Conflict(_))
+                if self.core.flush_observations().await? =>
+            {
                 self.claim_again(request, caller).await
             }
             claimed => claimed,
@@ -259,7 +267,7 @@ impl Manager {
 
     /// Recomputes generic resources for containers that want all of a kind, since the node's number may have changed.
     async fn generic_anew(&self, container: &Container, request: RequestId) -> Result<(), Error> {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let wishes = container.details.as_ref().map(|details| &details.generic);
         let (Some(wishes), Some(placement)) = (wishes, cluster.placement(request)) else {
             return Ok(());
@@ -267,11 +275,14 @@ impl Manager {
         if placement.holds_resources || !wishes.iter().any(|(_, amount)| amount == Amount::All) {
             return Ok(());
         }
-        let generic = self.view(|view| view.generic_claim(wishes, placement.node));
+        let generic = self
+            .core
+            .view(|view| view.generic_claim(wishes, placement.node));
         if generic == placement.generic {
             return Ok(());
         }
-        self.commit(Command::SetGeneric { request, generic })
+        self.core
+            .commit(Command::SetGeneric { request, generic })
             .await
             .map(drop)
     }
@@ -282,7 +293,7 @@ impl Manager {
             running: false,
         };
         let reclaim = Proposal::new(request, caller.clone(), reclaim);
-        let term = self.term();
+        let term = self.core.term();
         let decide = |scheduler: &mut Scheduler, view: &View<'_>| {
             let placement = view.cluster.placement(request);
             let warning = match placement.filter(|placement| !placement.holds_resources) {
@@ -293,7 +304,7 @@ impl Manager {
         };
         let decided = term
             .log
-            .decide(|cluster| self.schedule_on(&term, cluster, decide));
+            .decide(|cluster| self.core.schedule_on(&term, cluster, decide));
         let (_, warning) = decided.await?;
         warn(request, warning);
         Ok(())
@@ -315,7 +326,7 @@ impl Manager {
             observed: false,
         };
         let set = Proposal::new(request, caller.clone(), set);
-        let term = self.term();
+        let term = self.core.term();
         let decide = |scheduler: &mut Scheduler, view: &View<'_>| {
             let before = view.cluster.placement(request);
             let warning = match before.filter(|placement| placement.holds_resources) {
@@ -326,7 +337,7 @@ impl Manager {
         };
         let decided = term
             .log
-            .decide(|cluster| self.schedule_on(&term, cluster, decide));
+            .decide(|cluster| self.core.schedule_on(&term, cluster, decide));
         match decided.await {
             Ok((_, warning)) => warn(request, warning),
             Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => {}
@@ -346,7 +357,7 @@ impl Manager {
             claim,
             observed: true,
         };
-        match self.commit_for(request, caller.clone(), before).await {
+        match self.core.commit_for(request, caller.clone(), before).await {
             Ok(_) | Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => {}
             Err(error) => {
                 tracing::warn!(%error, container = %container.id, "a claim could not be taken back");
@@ -362,22 +373,26 @@ impl Manager {
         caller: &Caller,
     ) -> Result<(), Error> {
         self.expect_free_name(new_name, Some(container)).await?;
-        if let Some(why) = self.view(|view| view.why_not_taken_back(container, new_name)) {
+        if let Some(why) = self
+            .core
+            .view(|view| view.why_not_taken_back(container, new_name))
+        {
             return Err(Error::Conflict(why));
         }
-        if let Some(host) = self.fleet.host(&container.host.id) {
+        if let Some(host) = self.core.fleet.host(&container.host.id) {
             self.until_name_released(&host, new_name, Some(container.id))
                 .await?;
         }
-        self.take_over_replaced(container).await?;
+        self.cleanup.take_over_replaced(container).await?;
         let Some(request) = container
             .request
-            .filter(|request| self.cluster().placement(*request).is_some())
+            .filter(|request| self.core.cluster().placement(*request).is_some())
         else {
             return Ok(());
         };
         let new_name = new_name.to_owned();
         match self
+            .core
             .commit_for(
                 request,
                 caller.clone(),
@@ -399,9 +414,9 @@ impl Manager {
     /// Releases one of a container's two names after a rename. Reconciliation would do so only when no other change of the
     /// container is in progress, and a stop may take minutes. Fails if both names stay taken for now.
     pub async fn end_rename(&self, container: &Container, caller: &Caller) -> Result<(), Error> {
-        let cluster = self.term().log.expected();
+        let cluster = self.core.term().log.expected();
         let placement = cluster.placement_of(container.id);
-        let seen = self.fleet.inventory.get(&container.id);
+        let seen = self.core.fleet.inventory.get(&container.id);
         let end = seen
             .zip(placement)
             .and_then(|(seen, placement)| end_of_rename(&seen, placement));
@@ -409,6 +424,7 @@ impl Manager {
             return Ok(());
         };
         match self
+            .core
             .commit_for(placement.request, caller.clone(), end)
             .await
         {
@@ -424,15 +440,19 @@ impl Manager {
         let Some(request) = self.promised_for(container) else {
             return Ok(());
         };
-        let past = self.cluster().placement(request).map(|it| it.past.clone());
+        let past = self
+            .core
+            .cluster()
+            .placement(request)
+            .map(|it| it.past.clone());
         let remove = Command::Remove { request };
-        match self.commit_for(request, caller.clone(), remove).await {
+        match self.core.commit_for(request, caller.clone(), remove).await {
             Ok(_)
             | Err(Error::Refused(Refusal::NoSuchPlacement { .. } | Refusal::Tombstoned { .. })) => {
             }
             Err(error) => return Err(error),
         }
-        self.expect_not_moved(&self.cluster(), container)?;
+        self.expect_not_moved(&self.core.cluster(), container)?;
         for former in past.into_iter().flatten() {
             self.remove_former(former).await;
         }
@@ -442,9 +462,9 @@ impl Manager {
     /// Waits until the placement of a removed container has ended, so that its name and resources are free. Call it if the
     /// manager that removed the container may have failed to commit that. Reconciliation commits it then.
     pub async fn wait_until_released(&self, request: RequestId) -> Result<(), Error> {
-        let mut applied = self.store.watch();
+        let mut applied = self.core.store.watch();
         let deadline = clock::deadline(COMMIT_TIMEOUT);
-        while self.cluster().placement(request).is_some() {
+        while self.core.cluster().placement(request).is_some() {
             let changed = tokio::time::timeout_at(deadline.into(), applied.changed()).await;
             if !matches!(changed, Ok(Ok(()))) {
                 return Err(Error::Commit(ProposeError::Unknown));
@@ -456,30 +476,31 @@ impl Manager {
     /// Removes what is left on a drained node of a container that a client has removed. If that fails, clients see it no more, and
     /// its deferred job goes on.
     async fn remove_former(&self, id: ContainerId) {
-        let former = self.fleet.inventory.get(&id);
-        let is_due = |it: &Arc<Container>| self.view(|view| view.standing(it)) == Standing::Removed;
+        let former = self.core.fleet.inventory.get(&id);
+        let is_due =
+            |it: &Arc<Container>| self.core.view(|view| view.standing(it)) == Standing::Removed;
         let Some(former) = former.filter(is_due) else {
             return;
         };
-        if let Some(host) = self.fleet.host(&former.host.id) {
-            self.remove_for_good(&host, id, true).await;
+        if let Some(host) = self.core.fleet.host(&former.host.id) {
+            self.cleanup.remove_for_good(&host, id, true).await;
         }
-        self.fleet.hide_lost(&id);
+        self.core.fleet.hide_lost(&id);
     }
 
     /// Removes a container of a node that is down. Its name is free at once, and the engine removes the container
     /// once the node is back.
     pub async fn remove_later(
-        self: &Arc<Self>,
+        &self,
         host: &Host,
         container: &Container,
         caller: &Caller,
     ) -> Result<(), Error> {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         if let Some(placement) = cluster.placement_of(container.id) {
             self.check_gone(placement)?;
         }
-        self.note_down(host).await?;
+        self.nodes.note_down(host).await?;
         self.ensure_bound(container).await?;
         let removed = match self.promised_for(container) {
             Some(request) => Some(self.remove_from_lost(host, request, caller).await?),
@@ -495,7 +516,7 @@ impl Manager {
     /// Makes up for a binding that was not committed. Without it, a deferred removal would spare a container that has been started,
     /// the volumes of a removed container would be taken for strays, and a connect or rename would not be recorded.
     pub async fn ensure_bound(&self, container: &Container) -> Result<(), Error> {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let placement = container.request.and_then(|id| cluster.placement(id));
         let is_unbound =
             |it: &&Arc<Placement>| it.container.is_none() && is_made_for(container, it);
@@ -503,7 +524,8 @@ impl Manager {
             return Ok(());
         };
         let container = container.id;
-        self.commit(Command::Bind { request, container })
+        self.core
+            .commit(Command::Bind { request, container })
             .await
             .map(drop)
     }
@@ -511,16 +533,16 @@ impl Manager {
     /// Removes a container that is only [last known](Self::last_known). Its name is free at once, and the engine
     /// removes the container once the node is back.
     pub async fn remove_last_known(
-        self: &Arc<Self>,
+        &self,
         host: &Host,
         placement: &Placement,
         caller: &Caller,
     ) -> Result<(), Error> {
         self.check_gone(placement)?;
-        if placement.original.is_some() && !self.confirm_move(placement.request).await? {
+        if placement.original.is_some() && !self.cleanup.confirm_move(placement.request).await? {
             return Err(has_moved(&placement.name));
         }
-        self.note_down(host).await?;
+        self.nodes.note_down(host).await?;
         let removed = self.remove_from_lost(host, placement.request, caller);
         removed.await.map(drop)
     }
@@ -540,14 +562,18 @@ impl Manager {
             _ if let Some(new) = cluster.successor_of(request) => Err(has_moved(&new.name)),
             _ => Ok((remove.clone(), ())),
         };
-        let (change, ()) = self.term().log.decide(decide).await?;
+        let (change, ()) = self.core.term().log.decide(decide).await?;
         Ok(change)
     }
 
     /// The request that a container was made for. `None` if it only carries copies of another one's labels.
     pub fn promised_for(&self, container: &Container) -> Option<RequestId> {
         let request = container.request?;
-        let bound = self.cluster().placement(request).and_then(|p| p.container);
+        let bound = self
+            .core
+            .cluster()
+            .placement(request)
+            .and_then(|p| p.container);
         bound
             .is_none_or(|bound| bound == container.id)
             .then_some(request)
@@ -555,10 +581,10 @@ impl Manager {
 
     /// Records that an engine removed a container during a prune. Returns once its placement has ended, because the
     /// client prunes networks and volumes next.
-    pub async fn observed_removal(self: &Arc<Self>, id: &str) {
+    pub async fn observed_removal(&self, id: &str) {
         let Ok(id) = id.parse() else { return };
-        self.fleet.inventory.remove(&id);
-        self.wait_until_reconciled(id).await;
+        self.core.fleet.inventory.remove(&id);
+        self.core.wait_until_reconciled(id).await;
     }
 }
 

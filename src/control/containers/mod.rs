@@ -1,4 +1,4 @@
-//! TODO
+//! Containers: creation, lifecycle changes, names and stored create specs.
 
 pub(crate) mod bind_paths;
 pub(crate) mod capacity;
@@ -11,5 +11,44 @@ pub(crate) mod name_generator;
 pub(crate) mod ports;
 pub(crate) mod restarts;
 pub(crate) mod resumed_create;
+pub(crate) mod reverts;
 pub(crate) mod spec_refresh;
 pub(crate) mod spec_store;
+
+use std::sync::{Arc, OnceLock};
+
+use crate::{Cleanup, Core, Images, Networks, Nodes, Volumes};
+
+/// Creates containers and records changes to them.
+#[derive(Debug)]
+pub struct Containers {
+    core: Arc<Core>,
+    nodes: Arc<Nodes>,
+    images: Arc<Images>,
+    cleanup: Arc<Cleanup>,
+    networks: Arc<Networks>,
+    volumes: Arc<Volumes>,
+    /// Closes ingress listeners on this machine.
+    port_releaser: OnceLock<ports::Listening>,
+}
+
+impl Containers {
+    pub(crate) fn new(
+        core: &Arc<Core>,
+        nodes: &Arc<Nodes>,
+        images: &Arc<Images>,
+        cleanup: &Arc<Cleanup>,
+        networks: &Arc<Networks>,
+        volumes: &Arc<Volumes>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            core: Arc::clone(core),
+            nodes: Arc::clone(nodes),
+            images: Arc::clone(images),
+            cleanup: Arc::clone(cleanup),
+            networks: Arc::clone(networks),
+            volumes: Arc::clone(volumes),
+            port_releaser: OnceLock::default(),
+        })
+    }
+}

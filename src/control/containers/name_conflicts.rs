@@ -14,30 +14,19 @@ use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, NodeId, Placement, Realm, RequestId};
 use flotilla_runtime::clock;
 use flotilla_state::Command;
-use http::StatusCode;
 
+use super::Containers;
+use crate::Error;
 use crate::containers::create::CREATE_TIMEOUT;
-use crate::{Error, Manager};
 
 /// Time limit for an engine's answer. After that, the container counts as existing.
-const ASK_PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const ASK_PATIENCE: Duration = Duration::from_secs(5);
 /// The interval at which a request checks whether an engine has released a name.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// An engine's answer about a container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Presence {
-    /// The engine has the container.
-    There,
-    /// The engine does not have the container.
-    Gone,
-    /// The engine did not answer.
-    Unknown,
-}
-
-impl Manager {
+impl Containers {
     /// Fails if a container other than `except` has the name.
-    pub(crate) async fn expect_free_name(
+    pub(super) async fn expect_free_name(
         &self,
         name: &str,
         except: Option<&Container>,
@@ -47,23 +36,23 @@ impl Manager {
             holder,
         };
         let mut outdated = Vec::new();
-        for former in self.view(|view| view.former_holders(name)) {
+        for former in self.core.view(|view| view.former_holders(name)) {
             if self.reread(former.host.id, former.id).await.is_err() {
                 outdated.push(former.id);
             }
         }
-        for holder in self.fleet.inventory.named(name) {
+        for holder in self.core.fleet.inventory.named(name) {
             let other = except.is_none_or(|except| except.id != holder.id);
             let keeps_it = || {
                 !outdated.contains(&holder.id)
-                    && !self.view(|view| view.has_released_its_name(&holder))
+                    && !self.core.view(|view| view.has_released_its_name(&holder))
             };
-            if other && keeps_it() && self.confirm_exists(holder.host.id, holder.id).await {
+            if other && keeps_it() && self.cleanup.confirm_exists(holder.host.id, holder.id).await {
                 return Err(in_use(Some(holder.id)));
             }
         }
         loop {
-            let cluster = self.cluster();
+            let cluster = self.core.cluster();
             let Some(placement) = cluster.placement_named(Realm::DEFAULT, name) else {
                 return Ok(());
             };
@@ -73,18 +62,18 @@ impl Manager {
             }
             match placement.container {
                 // An interrupted create left the reservation. Its result is known once the node is back.
-                None if !self.term().busy.contains(&request)
-                    && !self.view(|view| view.is_up(placement.node)) =>
+                None if !self.core.term().busy.contains(&request)
+                    && !self.core.view(|view| view.is_up(placement.node)) =>
                 {
                     return Err(in_use(None));
                 }
                 None if self.until_bound(request, CREATE_TIMEOUT).await => {}
                 None => return Err(in_use(None)),
-                Some(holder) if self.confirm_exists(placement.node, holder).await => {
+                Some(holder) if self.cleanup.confirm_exists(placement.node, holder).await => {
                     return Err(in_use(Some(holder)));
                 }
                 Some(_) => {
-                    self.commit(Command::Remove { request }).await?;
+                    self.core.commit(Command::Remove { request }).await?;
                 }
             }
         }
@@ -92,14 +81,17 @@ impl Manager {
 
     /// Waits until a node's engine no longer uses a name for a container that the cluster has removed or replaced. Fails if that
     /// takes too long. The engine would refuse the name, although it is free in the cluster.
-    pub(crate) async fn until_name_released(
+    pub(super) async fn until_name_released(
         &self,
         host: &Host,
         name: &str,
         except: Option<ContainerId>,
     ) -> Result<(), Error> {
         let deadline = clock::deadline(ASK_PATIENCE);
-        while self.view(|view| view.is_name_retained(host.info.id, name, except)) {
+        while self
+            .core
+            .view(|view| view.is_name_retained(host.info.id, name, except))
+        {
             host.ready()?;
             if clock::instant() >= deadline {
                 return Err(Error::NameNotReleased {
@@ -115,18 +107,21 @@ impl Manager {
     /// Reads the containers again about which the state and the inventory disagree for a name or ID. This manager may not have
     /// observed a create, rename or removal that another one has. Fails if it remains unknown what the reference resolves to.
     pub async fn refresh_named(&self, reference: &str) -> Result<(), Error> {
-        if self.is_alone() {
+        if self.core.is_alone() {
             return Ok(());
         }
-        for former in self.view(|view| view.former_holders(reference.trim_start_matches('/'))) {
+        for former in self
+            .core
+            .view(|view| view.former_holders(reference.trim_start_matches('/')))
+        {
             let node = former.host.id;
             match self.reread(node, former.id).await {
-                Err(error) if self.view(|view| view.is_up(node)) => return Err(error),
+                Err(error) if self.core.view(|view| view.is_up(node)) => return Err(error),
                 // Names do not resolve to a former holder on a node that is down.
                 _ => {}
             }
         }
-        let Some(placement) = self.view(|view| view.unobserved_holder(reference)) else {
+        let Some(placement) = self.core.view(|view| view.unobserved_holder(reference)) else {
             return Ok(());
         };
         let container = match placement.container {
@@ -141,7 +136,7 @@ impl Manager {
 
     /// Updates the inventory's entry of a container from its engine. Fails if the engine does not respond.
     async fn reread(&self, node: NodeId, container: ContainerId) -> Result<(), Error> {
-        let Some(host) = self.fleet.host(&node) else {
+        let Some(host) = self.core.fleet.host(&node) else {
             return Ok(());
         };
         let read = async {
@@ -155,7 +150,7 @@ impl Manager {
 
     /// Asks the engine of a reservation which container has the reserved name.
     async fn find_on_engine(&self, reserved: &Placement) -> Result<Option<ContainerId>, Error> {
-        let Some(host) = self.fleet.host(&reserved.node) else {
+        let Some(host) = self.core.fleet.host(&reserved.node) else {
             return Ok(None);
         };
         let call = EngineCall::get(format!("/containers/{}/json", reserved.name));
@@ -169,43 +164,12 @@ impl Manager {
         }
     }
 
-    /// Returns true if a container exists, or if its engine does not answer.
-    pub(crate) async fn confirm_exists(&self, node: NodeId, container: ContainerId) -> bool {
-        self.confirm(node, container).await != Presence::Gone
-    }
-
-    /// Asks the engine whether a container exists. If it does not, ends its placement.
-    pub(crate) async fn confirm(&self, node: NodeId, container: ContainerId) -> Presence {
-        let Some(host) = self.fleet.host(&node) else {
-            let known = self.cluster().node(node).is_some();
-            return if known {
-                Presence::Unknown
-            } else {
-                Presence::Gone
-            };
-        };
-        let call = EngineCall::get(format!("/containers/{container}/json"));
-        match tokio::time::timeout(ASK_PATIENCE, host.call(call)).await {
-            Ok(Ok(reply)) if reply.status == StatusCode::NOT_FOUND => {
-                self.fleet.inventory.remove(&container);
-                let request = self.cluster().placement_of(container).map(|p| p.request);
-                if let Some(request) = request.filter(|request| !self.term().busy.contains(request))
-                {
-                    self.log_failure(self.commit(Command::Remove { request }).await);
-                }
-                Presence::Gone
-            }
-            Ok(Ok(reply)) if reply.status.is_success() => Presence::There,
-            _ => Presence::Unknown,
-        }
-    }
-
     /// Waits until a reservation has a container or was given up. So a second create with the same name learns which
     /// container has it. Returns false after `timeout`.
     pub async fn until_bound(&self, request: RequestId, timeout: Duration) -> bool {
-        let mut applied = self.store.watch();
+        let mut applied = self.core.store.watch();
         let is_reserved = || {
-            let cluster = self.cluster();
+            let cluster = self.core.cluster();
             let placement = cluster.placement(request);
             placement.is_some_and(|placement| placement.container.is_none())
         };

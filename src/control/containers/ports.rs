@@ -11,7 +11,8 @@ use futures_util::future::{BoxFuture, join_all};
 use http::{Method, Request};
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, Manager};
+use super::Containers;
+use crate::Error;
 
 /// The path by which a manager says which ports an engine is about to use.
 pub const PORTS_PATH: &str = "/flotilla/v1/managers/ports";
@@ -36,13 +37,13 @@ pub struct Needed {
     pub ports: Vec<PortClaim>,
 }
 
-impl Manager {
+impl Containers {
     /// Sets how this manager stops listening on ports. Call it only once.
     pub fn listens_on(
         &self,
         release: impl Fn(Needed) -> BoxFuture<'static, ()> + Send + Sync + 'static,
     ) {
-        let said_before = self.listening.set(Listening(Box::new(release)));
+        let said_before = self.port_releaser.set(Listening(Box::new(release)));
         debug_assert!(said_before.is_ok(), "said twice");
     }
 
@@ -56,10 +57,10 @@ impl Manager {
         let Ok(body) = serde_json::to_vec(&needed).map(Bytes::from) else {
             return;
         };
-        let others = self.other_managers().into_iter().map(|other| {
+        let others = self.core.other_managers().into_iter().map(|other| {
             let mut request = Request::new(full(body.clone()));
             *request.method_mut() = Method::POST;
-            let asked = self.ask_manager(other, PORTS_PATH, request);
+            let asked = self.core.ask_manager(other, PORTS_PATH, request);
             // A manager that is gone listens nowhere.
             tokio::time::timeout(UNTIL_RELEASED, asked)
         });
@@ -75,7 +76,7 @@ impl Manager {
     }
 
     async fn release_own_ports(&self, needed: Needed) {
-        if let Some(listening) = self.listening.get() {
+        if let Some(listening) = self.port_releaser.get() {
             listening.0(needed).await;
         }
     }

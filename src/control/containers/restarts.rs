@@ -8,22 +8,19 @@
 //!
 //! **Invariant**: a container that a client has stopped does not go on running, whichever of both its engine does first.
 
-use std::sync::Arc;
-
 use api_compat::restart_policy::RestartPolicy;
-use flotilla_engine::Host;
 use flotilla_model::inventory::Container;
-use flotilla_model::{Caller, ContainerId, Placement, RequestId};
+use flotilla_model::{Caller, Placement, RequestId};
 use flotilla_state::{Command, MOVES, Refusal, RestartStep};
 
-use crate::leader::term::Term;
-use crate::manager::jobs::stop;
-use crate::{Error, Manager};
+use super::Containers;
+use crate::Error;
 
-impl Manager {
+impl Containers {
     /// The restart policy that a client asked for, of a container that the cluster restarts. `None` for any other.
     pub fn restart_policy(&self, container: &Container) -> Option<RestartPolicy> {
-        self.cluster()
+        self.core
+            .cluster()
             .placement(container.request?)?
             .if_lost
             .exclusive
@@ -50,8 +47,8 @@ impl Manager {
     /// Like [`Self::stays_stopped`], for a request that ends the container. With several managers it is recorded for other
     /// containers too, so that the request is not repeated at the next leader while it may still be on its way to the engine.
     pub async fn begin_stop(&self, container: &Container, caller: &Caller) -> Result<(), Error> {
-        let cluster = self.cluster();
-        let may_be_repeated = !self.is_alone() && cluster.feature_level() >= MOVES;
+        let cluster = self.core.cluster();
+        let may_be_repeated = !self.core.is_alone() && cluster.feature_level() >= MOVES;
         let placement = cluster.placement_of(container.id);
         match placement.filter(|it| may_be_repeated && it.holds_resources && !it.is_of_task()) {
             Some(placement) => {
@@ -68,7 +65,7 @@ impl Manager {
         step: RestartStep,
         caller: &Caller,
     ) -> Result<(), Error> {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let placement = container.request.and_then(|id| cluster.placement(id));
         match placement.filter(|one| one.if_lost.exclusive.is_some()) {
             Some(placement) => self.commit_step(placement, step, caller).await,
@@ -84,15 +81,15 @@ impl Manager {
     ) -> Result<(), Error> {
         let (request, run) = (placement.request, placement.run);
         let command = Command::Restart { request, run, step };
-        match self.commit_for(request, caller.clone(), command).await {
+        match self.core.commit_for(request, caller.clone(), command).await {
             Ok(_) | Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
     /// Returns an error if the container must not run twice, and its silent node may still run it.
-    pub(crate) fn check_gone(&self, placement: &Placement) -> Result<(), Error> {
-        let cluster = self.cluster();
+    pub(super) fn check_gone(&self, placement: &Placement) -> Result<(), Error> {
+        let cluster = self.core.cluster();
         let node = cluster.node(placement.node);
         match node.filter(|node| placement.must_be_gone() && !node.confirmed_lost) {
             Some(node) => Err(Error::Refused(Refusal::MayRunTwice {
@@ -105,7 +102,7 @@ impl Manager {
 
     /// Returns an error if another node may still run a former container of one that must not run twice.
     pub fn check_former_gone(&self, request: RequestId) -> Result<(), Error> {
-        let former = self.view(|view| {
+        let former = self.core.view(|view| {
             let placement = view.cluster.placement(request)?;
             let node = view.node_of_former(placement)?;
             Some((placement.name.clone(), view.node_name(node)))
@@ -114,38 +111,5 @@ impl Manager {
             Some((name, node)) => Err(Error::Refused(Refusal::MayRunTwice { name, node })),
             None => Ok(()),
         }
-    }
-
-    /// Starts a container again. Returns true if there is nothing left to do.
-    pub(crate) async fn restart(
-        self: &Arc<Self>,
-        term: &Arc<Term>,
-        host: &Arc<Host>,
-        id: ContainerId,
-        run: u32,
-    ) -> bool {
-        let request = match term.log.expected().placement_of(id) {
-            Some(placement) if placement.run == run => placement.request,
-            _ => return true,
-        };
-        let is_stopped = || {
-            let cluster = term.log.expected();
-            let placement = cluster.placement(request);
-            placement.is_none_or(|placement| placement.restarts.is_stopped)
-        };
-        let _busy = term.busy_with(request);
-        let _starting = term.starting.mark(request);
-        if !is_stopped() && !self.start_made_anew(term, host, id).await {
-            return false;
-        }
-        if is_stopped() {
-            let change = host.change(id).await;
-            stop(host, id).await;
-            change.finish(None).await;
-            return true;
-        }
-        let step = RestartStep::RunsAgain;
-        let command = Command::Restart { request, run, step };
-        self.commit(command).await.is_ok()
     }
 }

@@ -13,9 +13,10 @@ use flotilla_runtime::clock;
 use http::{HeaderMap, StatusCode};
 use raft_store::ProposeError;
 
+use super::Containers;
 use crate::containers::create::Created;
 use crate::leader::log::COMMIT_TIMEOUT;
-use crate::{Error, Leader, Manager};
+use crate::{Error, Leader};
 
 /// The time for which a repeated request waits until it is known what became of the first one. Its node may have to be
 /// listed again.
@@ -35,21 +36,24 @@ fn is_attempt_of(request: RequestId, id: RequestId) -> bool {
     request.as_bytes()[..15] == id.as_bytes()[..15]
 }
 
-impl Manager {
+impl Containers {
     /// Waits until the state shows all that is in this leader's log. After a full disk that may include the reservation of an
     /// earlier attempt, which would hold the name of a create that was refused meanwhile.
-    pub(crate) async fn until_log_is_applied(&self) -> Result<(), Error> {
-        let last = self.store.status().borrow().last;
-        let applied = self.store.at_least(last, clock::deadline(COMMIT_TIMEOUT));
+    pub(super) async fn until_log_is_applied(&self) -> Result<(), Error> {
+        let last = self.core.store.status().borrow().last;
+        let applied = self
+            .core
+            .store
+            .at_least(last, clock::deadline(COMMIT_TIMEOUT));
         tokio::select! {
             biased;
             applied = applied => applied.map(drop).map_err(|_| Error::Commit(ProposeError::Unknown)),
-            () = self.until_not_led_by(Leader::Me) => Err(Error::Commit(ProposeError::NotLeader { hint: None })),
+            () = self.core.until_not_led_by(Leader::Me) => Err(Error::Commit(ProposeError::NotLeader { hint: None })),
         }
     }
 
     /// The container that an earlier leader has created for this request, or the number of the next attempt.
-    pub(crate) async fn continued(&self, order: &CreateOrder<'_>) -> Result<Created, u8> {
+    pub(super) async fn continued(&self, order: &CreateOrder<'_>) -> Result<Created, u8> {
         if !order.is_repeated {
             return Err(0);
         }
@@ -60,7 +64,7 @@ impl Manager {
             while self.is_undecided(request) && clock::instant() < deadline {
                 tokio::time::sleep(LOOK_AGAIN).await;
             }
-            let cluster = self.cluster();
+            let cluster = self.core.cluster();
             if let Some(placement) = cluster.placement(request) {
                 return self.created_before(placement).ok_or(number.wrapping_add(1));
             }
@@ -73,7 +77,7 @@ impl Manager {
 
     /// Waits a moment if the name of a create is held by an earlier attempt at it: its engine carried that out after it was given up,
     /// and the container is about to be removed. Returns false if somebody else has the name.
-    pub(crate) async fn is_held_by_late_create(
+    pub(super) async fn is_held_by_late_create(
         &self,
         order: &CreateOrder<'_>,
         holder: Option<ContainerId>,
@@ -82,13 +86,13 @@ impl Manager {
         let Some(holder) = holder else {
             return false;
         };
-        let seen = self.fleet.inventory.get(&holder);
+        let seen = self.core.fleet.inventory.get(&holder);
         let request = seen.map(|holder| holder.request);
         let is_own = request.is_none_or(|request| {
             request.is_some_and(|request| is_attempt_of(order.request, request))
         });
         // If it is not seen, it was removed since the name was looked up.
-        let is_leaving = is_own && self.cluster().placement_of(holder).is_none();
+        let is_leaving = is_own && self.core.cluster().placement_of(holder).is_none();
         let is_late = is_leaving && clock::instant() < deadline;
         if is_late {
             tokio::time::sleep(LOOK_AGAIN).await;
@@ -98,12 +102,12 @@ impl Manager {
 
     /// The answer to a create whose name is in use: by the container of an earlier attempt, if another client has found and used that
     /// meanwhile, so that it stays.
-    pub(crate) fn unless_own(
+    pub(super) fn unless_own(
         &self,
         order: &CreateOrder<'_>,
         error: Error,
     ) -> Result<Created, Error> {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let own = match &error {
             Error::NameInUse { holder, .. } => holder.and_then(|id| cluster.placement_of(id)),
             _ => None,
@@ -119,30 +123,30 @@ impl Manager {
         let Error::NameInUse { name, holder: None } = &error else {
             return error;
         };
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let placement = cluster.placement_named(Realm::DEFAULT, name);
         let own = placement.filter(|own| is_attempt_of(order.request, own.request));
-        let host = own.and_then(|own| self.fleet.host(&own.node));
+        let host = own.and_then(|own| self.core.fleet.host(&own.node));
         host.map_or(error, |host| host.no_answer(UNTIL_KNOWN).into())
     }
 
     /// Fails if the attempt before `next` still has a reservation and no container. Its engine may have created one, and without a
     /// name nothing else would prevent a second.
-    pub(crate) fn expect_decided(&self, order: &CreateOrder<'_>, next: u8) -> Result<(), Error> {
+    pub(super) fn expect_decided(&self, order: &CreateOrder<'_>, next: u8) -> Result<(), Error> {
         let Some(last) = next.checked_sub(1).filter(|_| order.name.is_none()) else {
             return Ok(());
         };
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let placement = cluster.placement(id_of_attempt(order.request, last));
         let undecided = placement.filter(|placement| placement.container.is_none());
-        match undecided.and_then(|placement| self.fleet.host(&placement.node)) {
+        match undecided.and_then(|placement| self.core.fleet.host(&placement.node)) {
             Some(host) => Err(host.no_answer(UNTIL_KNOWN).into()),
             None => Ok(()),
         }
     }
 
     fn is_undecided(&self, request: RequestId) -> bool {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let placement = cluster.placement(request);
         placement.is_some_and(|placement| placement.container.is_none())
     }
@@ -150,7 +154,7 @@ impl Manager {
     /// The answer to a create whose container exists.
     fn created_before(&self, placement: &Placement) -> Option<Created> {
         let container = placement.container?;
-        let node = self.fleet.host(&placement.node)?;
+        let node = self.core.fleet.host(&placement.node)?;
         let body = format!("{{\"Id\":\"{container}\",\"Warnings\":[]}}\n");
         Some(Created {
             node: node.info.name.clone(),

@@ -21,10 +21,11 @@ use flotilla_state::{Command, NewRecipe, Refusal, SAFE_MOVES};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::Containers;
+use crate::Error;
 use crate::containers::create_spec::Recipe;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
-use crate::{Error, Manager};
 
 /// Reads at once. After an upgrade, all containers may be due.
 const AT_ONCE: usize = 4;
@@ -60,23 +61,24 @@ impl RecipesDue {
     }
 }
 
-impl Manager {
+impl Containers {
     /// Begins to ask engines. Ends with the term.
     pub(crate) fn read_recipes(self: &Arc<Self>, term: &Arc<Term>) {
         for _ in 0..AT_ONCE {
-            let (manager, of) = (Arc::clone(self), Arc::clone(term));
-            let (mut over, mut stopping) = (term.tasks.stopping(), self.tasks.stopping());
+            let (this, of) = (Arc::clone(self), Arc::clone(term));
+            let (mut over, mut stopping) = (term.tasks.stopping(), self.core.tasks.stopping());
             let reading = async move {
                 loop {
                     let request = of.recipes.next().await;
-                    if let Err(error) = manager.read_recipe(&of, request).await {
+                    if let Err(error) = this.read_recipe(&of, request).await {
                         tracing::warn!(%request, %error, "it is not known yet how a container is made");
                         let again = clock::deadline(READ_AGAIN);
                         of.queue.add_at(Key::Request(request), again);
                     }
                 }
             };
-            self.tasks
+            self.core
+                .tasks
                 .spawn(tracing::info_span!("recipes"), async move {
                     tokio::select! {
                         biased;
@@ -96,14 +98,14 @@ impl Manager {
         leaves: Option<String>,
         caller: &Caller,
     ) -> Result<(), Error> {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let placement = cluster.placement_of(container.id);
         let Some(placement) = placement.filter(|_| cluster.feature_level() >= SAFE_MOVES) else {
             return Ok(());
         };
         let request = placement.request;
         let outdate = Command::OutdateRecipe { request, leaves };
-        match self.commit_for(request, caller.clone(), outdate).await {
+        match self.core.commit_for(request, caller.clone(), outdate).await {
             Ok(_) | Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => Ok(()),
             Err(error) => Err(error),
         }
@@ -114,9 +116,9 @@ impl Manager {
         let Some(request) = container.request else {
             return;
         };
-        let mut applied = self.store.watch();
+        let mut applied = self.core.store.watch();
         let is_outdated = || {
-            let cluster = self.cluster();
+            let cluster = self.core.cluster();
             let placement = cluster.placement(request);
             placement.is_some_and(|placement| placement.recipe_outdated > 0)
         };
@@ -131,7 +133,8 @@ impl Manager {
         let Some(placement) = placement.filter(|placement| placement.lacks_recipe()) else {
             return Ok(());
         };
-        let (Some(host), Some(container)) = (self.fleet.host(&placement.node), placement.container)
+        let (Some(host), Some(container)) =
+            (self.core.fleet.host(&placement.node), placement.container)
         else {
             return Ok(());
         };
@@ -181,7 +184,7 @@ impl Manager {
         });
         let proposal = Proposal {
             request: RequestId::from_bytes(clock::random_bytes()),
-            caller: self.as_caller(),
+            caller: self.core.as_caller(),
             command,
             blobs: vec![blob],
         };

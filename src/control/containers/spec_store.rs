@@ -9,13 +9,13 @@ use flotilla_planner::view::Image;
 use flotilla_runtime::clock;
 use raft_store::Blob;
 
-use crate::Manager;
+use super::Containers;
 use crate::containers::create_spec::{Error, Recipe};
 use crate::leader::log::COMMIT_TIMEOUT;
 
-impl Manager {
+impl Containers {
     /// The encrypted recipe of a new container. `None` if it is too large.
-    pub(crate) fn sealed_recipe(
+    pub(super) fn sealed_recipe(
         &self,
         order: &CreateOrder<'_>,
         image: Option<&Image>,
@@ -33,23 +33,27 @@ impl Manager {
         let nonce = clock::random_bytes();
         Some(Blob {
             id: raft_store::BlobId(clock::random_bytes()),
-            bytes: Bytes::from(self.seal.seal(request.as_bytes(), nonce, &plain)),
+            bytes: Bytes::from(self.core.seal.seal(request.as_bytes(), nonce, &plain)),
         })
     }
 
     /// The recipe of a placement, or `None` if it has none.
     pub async fn recipe(&self, request: RequestId) -> Result<Option<Recipe>, Error> {
-        let recipe = self.cluster().placement(request).and_then(|p| p.recipe);
+        let recipe = self
+            .core
+            .cluster()
+            .placement(request)
+            .and_then(|p| p.recipe);
         let Some(id) = recipe else {
             return Ok(None);
         };
         let deadline = clock::deadline(COMMIT_TIMEOUT);
         let id = raft_store::BlobId(*BlobId::as_bytes(&id));
-        let Some(sealed) = self.store.blob(id, deadline).await? else {
+        let Some(sealed) = self.core.store.blob(id, deadline).await? else {
             let why = "it is not on the disk of the log".to_owned();
             return Err(Error::InvalidResponse { request, why });
         };
-        let plain = self.seal.open(request.as_bytes(), &sealed);
+        let plain = self.core.seal.open(request.as_bytes(), &sealed);
         let plain = plain.map_err(|why| Error::Sealed { request, why })?;
         Recipe::decode(&plain)
             .map(Some)

@@ -1,6 +1,29 @@
-//! TODO
+//! Images: cluster-wide tags, and distribution to the nodes that need them.
 
+pub(crate) mod deferred_removal;
 pub(crate) mod moved_tags;
 pub(crate) mod replication;
 pub(crate) mod tags;
 pub(crate) mod transfer;
+
+use std::sync::Arc;
+
+use crate::Core;
+
+/// Tracks tags and distributes images.
+#[derive(Debug)]
+pub struct Images {
+    core: Arc<Core>,
+    transfers: transfer::Transfers,
+    tag_locks: moved_tags::Turns,
+}
+
+impl Images {
+    pub(crate) fn new(core: &Arc<Core>) -> Arc<Self> {
+        Arc::new(Self {
+            core: Arc::clone(core),
+            transfers: transfer::Transfers::default(),
+            tag_locks: moved_tags::Turns::default(),
+        })
+    }
+}

@@ -35,9 +35,10 @@ use futures_util::future::join_all;
 use http::HeaderValue;
 use parking_lot::Mutex;
 
+use super::Images;
+use crate::Error;
 use crate::leader::in_progress::{Mark, UnderWay};
 use crate::leader::term::Term;
-use crate::{Error, Manager};
 
 /// Time limit for creating and removing an empty image.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -92,17 +93,17 @@ impl Turns {
     pub(crate) fn of(&self, node: NodeId) -> Arc<tokio::sync::Mutex<()>> {
         Arc::clone(&self.turns.entry(node).or_default())
     }
-
-    /// Marks `image` as used by a create on a node, until the result is dropped.
-    pub(crate) fn making(&self, node: NodeId, image: &str) -> Option<Mark<(NodeId, String)>> {
-        tag_name(image).map(|tag| self.making.mark((node, tag)))
-    }
 }
 
-impl Manager {
+impl Images {
+    /// Marks `image` as used by a create on a node, until the result is dropped.
+    pub(crate) fn pin_tag(&self, node: NodeId, image: &str) -> Option<Mark<(NodeId, String)>> {
+        tag_name(image).map(|tag| self.tag_locks.making.mark((node, tag)))
+    }
+
     /// Begins the move of a tag that may have to be undone.
     pub fn begin_tag_move(&self, tag: &str) -> TagMove {
-        let mut moving = self.tag_turns.moving.lock();
+        let mut moving = self.tag_locks.moving.lock();
         moving.retain(|_, flag| flag.strong_count() > 0);
         let shared = moving.entry(tag_name(tag).unwrap_or_default()).or_default();
         let other = shared.upgrade();
@@ -145,11 +146,11 @@ impl Manager {
         let (Some(tag), Some(before)) = (tag_name(tag), before) else {
             return;
         };
-        if self.fleet.only().is_some() {
+        if self.core.fleet.only().is_some() {
             return;
         }
-        let hosts = self.fleet.hosts();
-        let ids = self.view(|view| view.image_ids());
+        let hosts = self.core.fleet.hosts();
+        let ids = self.core.view(|view| view.image_ids());
         let before: BTreeSet<_> = before.ids().flat_map(|id| ids.all(id)).collect();
         let mut having = Vec::new();
         for (node, host) in hosts.iter() {
@@ -161,7 +162,7 @@ impl Manager {
             }
         }
         {
-            let term = self.term();
+            let term = self.core.term();
             let mut stale = term.stale_tags.lock();
             stale.retain(|stale| hosts.contains_key(&stale.node));
             stale.extend(having.iter().map(|(_, stale)| stale.clone()));
@@ -171,7 +172,7 @@ impl Manager {
 
     /// Removes the stale tags of a node.
     pub async fn untag_moved(&self, host: &Host) {
-        let term = self.term();
+        let term = self.core.term();
         let all = term.stale_tags.lock().clone();
         let here = all.iter().filter(|stale| stale.node == host.info.id);
         for stale in here.filter(|_| host.is_up()) {
@@ -181,7 +182,7 @@ impl Manager {
 
     /// Removes a stale tag from its former image, unless a create is using it. Returns true if nothing is left to do.
     pub(crate) async fn untag(&self, term: &Term, host: &Host, stale: &StaleTag) -> bool {
-        let turns = self.tag_turns.of(host.info.id);
+        let turns = self.tag_locks.of(host.info.id);
         let _turn = turns.lock().await;
         host.reread(ListKind::Images).await;
         let remove_stale_tag = self.remove_stale_tag(stale, host).await;
@@ -196,9 +197,9 @@ impl Manager {
         let there = host.images().named(tag).map(|image| image.id.clone());
         // The order matters: the tag's image is read before the running creates. A create that starts later uses the
         // tag's new image.
-        let meant = self.image(tag);
+        let meant = self.core.image(tag);
         let meant = meant.as_ref().map_or(&[][..], |image| &image.ids);
-        let is_making = self.tag_turns.making.contains(&(*node, tag.clone()));
+        let is_making = self.tag_locks.making.contains(&(*node, tag.clone()));
         match step(former, there.as_deref(), meant, is_making) {
             Step::Forget => return true,
             Step::Keep => return false,
@@ -213,10 +214,11 @@ impl Manager {
         }
         tracing::info!(node = %host.info.name, tag, image = former, "what a tag meant has lost it");
         // The tag has moved back in the meantime, and its engine had done so before the tag was removed here.
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let tag_now = cluster.tag(Realm::DEFAULT, tag);
         if tag_now.is_some_and(|now| now.ids().any(|id| id == former)) {
-            self.log_failure(self.tag_in_turn(host, former, tag).await);
+            self.core
+                .log_failure(self.tag_in_turn(host, former, tag).await);
         }
         true
     }

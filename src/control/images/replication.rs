@@ -7,33 +7,33 @@ use std::time::Duration;
 
 use flotilla_runtime::clock;
 
-use crate::Manager;
+use super::Images;
 
 /// The pause between two looks at the images. It also leaves the network to others after each copy.
 const LOOK_AGAIN: Duration = Duration::from_secs(10);
 
-impl Manager {
+impl Images {
     /// Copies what needs a copy, until the term ends.
     pub(crate) async fn keep_second_copies(self: Arc<Self>) {
         loop {
             tokio::time::sleep(LOOK_AGAIN).await;
-            for name in self.view(|view| view.images_that_move()) {
+            for name in self.core.view(|view| view.images_that_move()) {
                 self.copy_if_needed(&name).await;
             }
         }
     }
 
     async fn copy_if_needed(self: &Arc<Self>, name: &str) {
-        let Some(image) = self.image(name) else {
+        let Some(image) = self.core.image(name) else {
             return;
         };
-        let holder = self.view(|view| view.second_holder(name, &image));
-        let Some(host) = holder.and_then(|holder| self.fleet.host(&holder)) else {
+        let holder = self.core.view(|view| view.second_holder(name, &image));
+        let Some(host) = holder.and_then(|holder| self.core.fleet.host(&holder)) else {
             return;
         };
         let began = clock::instant();
         let node = &host.info.name;
-        match self.ensure_image(name, &host, &self.as_caller()).await {
+        match self.ensure_image(name, &host, &self.core.as_caller()).await {
             Ok(_) => tracing::info!(
                 image = name, %node,
                 "a second node has the image now, in case the first one is lost"

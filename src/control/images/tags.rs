@@ -27,17 +27,18 @@ use flotilla_planner::view::Image;
 use flotilla_runtime::clock;
 use flotilla_state::{Change, Command, ImageRemoval};
 
-use crate::{Error, Manager};
+use super::Images;
+use crate::Error;
 
 /// Time limit for moving a tag.
 const TAG_PATIENCE: Duration = Duration::from_secs(30);
 /// Time limit for inspecting an image.
 const LOOK_PATIENCE: Duration = Duration::from_secs(2);
 
-impl Manager {
+impl Images {
     /// Inspects an image on one of the nodes that have it. Returns `None` if the node does not answer in time.
     async fn inspect_image(&self, image: &Image) -> Option<EngineReply> {
-        let mut holders = self.fleet.hosts_of(&image.holders).into_iter();
+        let mut holders = self.core.fleet.hosts_of(&image.holders).into_iter();
         let (host, id) = holders.find_map(|host| {
             let id = image.id_on(&host.images())?;
             Some((host, id))
@@ -55,7 +56,8 @@ impl Manager {
         asked: &str,
         host: &Host,
     ) -> Result<(), Error> {
-        let (Some(image), Some(wanted)) = (self.image(reference), Platform::asked(asked)) else {
+        let (Some(image), Some(wanted)) = (self.core.image(reference), Platform::asked(asked))
+        else {
             return Ok(());
         };
         if image.id_on(&host.images()).is_some() {
@@ -74,7 +76,7 @@ impl Manager {
 
     /// The ports that an image exposes, such as `80/tcp`. Empty if no node answers in time.
     pub async fn exposed_by(&self, reference: &str) -> Vec<String> {
-        let Some(image) = self.image(reference) else {
+        let Some(image) = self.core.image(reference) else {
             return Vec::new();
         };
         let Some(reply) = self.inspect_image(&image).await else {
@@ -95,7 +97,7 @@ impl Manager {
         let Some(tag) = tag_name(tag) else {
             return Ok(());
         };
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let known = cluster.tag(Realm::DEFAULT, &tag);
         if known.is_some_and(|known| known.ids().any(|id| id == image)) {
             return Ok(());
@@ -125,7 +127,7 @@ impl Manager {
         caller: &Caller,
     ) -> Result<(), Error> {
         for alternate_id in ids {
-            let cluster = self.cluster();
+            let cluster = self.core.cluster();
             let known = tag_name(tag).and_then(|tag| cluster.tag(Realm::DEFAULT, &tag).cloned());
             let known = known.filter(|known| known.ids().any(|id| ids.iter().any(|it| it == id)));
             if let Some(known) = known.filter(|known| known.ids().all(|id| id != alternate_id)) {
@@ -142,12 +144,12 @@ impl Manager {
 
     /// The record of a tag before it is moved.
     pub fn tag_before(&self, tag: &str) -> Option<Arc<Tag>> {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         cluster.tag(Realm::DEFAULT, &tag_name(tag)?).cloned()
     }
 
     /// Undoes the move of a tag after a failure.
-    pub(crate) async fn restore_tag(
+    pub(super) async fn restore_tag(
         &self,
         tag: &str,
         before: Option<Arc<Tag>>,
@@ -165,10 +167,10 @@ impl Manager {
 
     /// Forgets removed tags, except those that a ready node still has.
     pub async fn drop_tags(&self, tags: Vec<String>, caller: &Caller) -> Result<(), Error> {
-        let hosts = self.fleet.hosts();
+        let hosts = self.core.fleet.hosts();
         for tag in tags {
             let is_left = |host: &Arc<Host>| host.is_up() && host.images().named(&tag).is_some();
-            let is_known = self.cluster().tag(Realm::DEFAULT, &tag).is_some();
+            let is_known = self.core.cluster().tag(Realm::DEFAULT, &tag).is_some();
             if is_known && !hosts.values().any(is_left) {
                 self.commit_tag(Command::DropTag { tag }, caller).await?;
             }
@@ -190,25 +192,25 @@ impl Manager {
             removal,
         };
         self.commit_tag(deferred, caller).await?;
-        let hosts = nodes.iter().filter_map(|node| self.fleet.host(node));
+        let hosts = nodes.iter().filter_map(|node| self.core.fleet.host(node));
         hosts.for_each(|host| host.forget_image(&image));
         Ok(())
     }
 
     /// Returns true if the node has a deferred removal of this name.
     pub fn image_is_due(&self, host: &Host, name: &str) -> bool {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let mut due = cluster.deferred_images_on(host.info.id);
         due.any(|(image, _)| image == name)
     }
 
-    pub(crate) async fn commit_tag(
+    pub(super) async fn commit_tag(
         &self,
         command: Command,
         caller: &Caller,
     ) -> Result<Change, Error> {
         let request = RequestId::from_bytes(clock::random_bytes());
-        self.commit_for(request, caller.clone(), command).await
+        self.core.commit_for(request, caller.clone(), command).await
     }
 
     /// Makes sure that `host` has the image of `reference`. Returns the image's id if the engine does not know the
@@ -220,7 +222,7 @@ impl Manager {
         caller: &Caller,
     ) -> Result<Option<String>, Error> {
         // If no node has the image, the engine refuses the create with its own message.
-        let Some(image) = self.image(reference) else {
+        let Some(image) = self.core.image(reference) else {
             return Ok(None);
         };
         if image.is_meant_on(&host.images(), reference) {
@@ -249,7 +251,7 @@ impl Manager {
     /// resolves to that image again once the node is back.
     fn may_be_out_of_sight(&self, tag: &str, resolved: &Image) -> bool {
         let is_away = |host: &Arc<Host>| !host.is_up() || !host.is_synced();
-        self.is_substitute(tag, resolved) && self.fleet.hosts().values().any(is_away)
+        self.is_substitute(tag, resolved) && self.core.fleet.hosts().values().any(is_away)
     }
 
     /// Returns true if the tag's record names another image than `resolved`, because no node that is up lists that one.
@@ -267,7 +269,7 @@ impl Manager {
         before: &Image,
     ) -> bool {
         // A tag without a record may resolve to another image on each node.
-        let is_recorded = |tag: &&String| self.cluster().tag(Realm::DEFAULT, tag).is_some();
+        let is_recorded = |tag: &&String| self.core.cluster().tag(Realm::DEFAULT, tag).is_some();
         let Some(tag) = before.tag.as_ref().filter(is_recorded) else {
             return false;
         };
@@ -276,18 +278,20 @@ impl Manager {
             return false;
         };
         host.reread(ListKind::Images).await;
-        self.image(tag).is_some_and(|now| !now.ids.contains(&used))
+        self.core
+            .image(tag)
+            .is_some_and(|now| !now.ids.contains(&used))
     }
 
     /// Points a tag at an image on the node.
     async fn tag_on(&self, host: &Host, id: &str, tag: &str) -> Result<(), Error> {
-        let turns = self.tag_turns.of(host.info.id);
+        let turns = self.tag_locks.of(host.info.id);
         let _turn = turns.lock().await;
         self.tag_in_turn(host, id, tag).await
     }
 
     /// [`Self::tag_on`] for callers that hold the node's lock.
-    pub(crate) async fn tag_in_turn(&self, host: &Host, id: &str, tag: &str) -> Result<(), Error> {
+    pub(super) async fn tag_in_turn(&self, host: &Host, id: &str, tag: &str) -> Result<(), Error> {
         if host.images().named(tag).is_some_and(|image| image.id == id) {
             return Ok(());
         }
@@ -302,6 +306,12 @@ impl Manager {
         tracing::info!(node = %host.info.name, tag, image = id, "a tag was moved to what it means in the cluster");
         change.finish(vec![id.to_owned()], "tag").await;
         Ok(())
+    }
+
+    /// The id of the image of an observed container.
+    pub(crate) fn image_id_of(&self, container: ContainerId) -> Option<String> {
+        let (_, id) = self.core.fleet.inventory.get(&container)?.image()?;
+        (!id.is_empty()).then_some(id)
     }
 }
 

@@ -35,7 +35,8 @@ use hyper::body::Incoming;
 use raft_store::watch;
 use tokio::sync::Semaphore;
 
-use crate::{Error, Manager};
+use super::Images;
+use crate::Error;
 
 /// Limit for the number of images that a node receives at a time.
 const AT_ONCE: usize = 2;
@@ -122,9 +123,9 @@ impl Transfers {
     }
 }
 
-impl Manager {
+impl Images {
     /// Brings an image to a node and returns its id there. `reference` is the client's name for the image.
-    pub(crate) async fn bring(
+    pub(super) async fn bring(
         self: &Arc<Self>,
         image: &Image,
         reference: &str,
@@ -137,12 +138,12 @@ impl Manager {
                 let told = watch::Sender::new(None);
                 let flight = told.subscribe();
                 place.insert(flight.clone());
-                let manager = Arc::clone(self);
+                let images = Arc::clone(self);
                 let (image, host) = (image.clone(), Arc::clone(host));
                 let span = tracing::info_span!("bring", image = image.id, node = %host.info.name);
                 spawn_stream(span, async move {
-                    let guard = TransferGuard { manager, key };
-                    let outcome = guard.manager.run_transfer(&image, &host).await;
+                    let guard = TransferGuard { images, key };
+                    let outcome = guard.images.run_transfer(&image, &host).await;
                     drop(guard);
                     told.send_replace(Some(outcome));
                 });
@@ -170,7 +171,7 @@ impl Manager {
         })
     }
 
-    async fn run_transfer(&self, image: &Image, host: &Arc<Host>) -> Outcome {
+    pub(crate) async fn run_transfer(&self, image: &Image, host: &Arc<Host>) -> Outcome {
         let turns = self.transfers.turns(host.info.id);
         // This cannot fail, since nobody closes the semaphore.
         let _turn = turns.acquire().await;
@@ -196,7 +197,7 @@ impl Manager {
             Some(Err(why)) => reasons.push(why.about("from its registry")),
             None => {}
         }
-        for source in &self.fleet.hosts_of(&image.holders) {
+        for source in &self.core.fleet.hosts_of(&image.holders) {
             if source.info.id == host.info.id {
                 continue;
             }
@@ -227,7 +228,7 @@ impl Manager {
 
     /// The name to pull the image by: a digest in a registry that answers.
     fn pullable(&self, image: &Image) -> Option<ImageRef> {
-        let digests = self.fleet.hosts_of(&image.holders);
+        let digests = self.core.fleet.hosts_of(&image.holders);
         let digests = digests.iter().flat_map(|holder| {
             let images = holder.images();
             let found = image.ids.iter().find_map(|id| images.with_id(id));
@@ -293,7 +294,7 @@ impl Manager {
             Some(name) => images.named(&name.familiar()),
             None => images.named(&tag),
         };
-        let holders = self.fleet.hosts_of(&image.holders);
+        let holders = self.core.fleet.hosts_of(&image.holders);
         let alternate_id =
             alternate_id.filter(|_| holders.iter().any(|holder| differ(holder, host)))?;
         let noted = Command::AddAlternateId {
@@ -301,8 +302,8 @@ impl Manager {
             image: image.id.clone(),
             alternate_id: alternate_id.id.clone(),
         };
-        let caller = Caller::manager(self.me);
-        self.log_failure(self.commit_tag(noted, &caller).await);
+        let caller = Caller::manager(self.core.me);
+        self.core.log_failure(self.commit_tag(noted, &caller).await);
         Some(alternate_id.id.clone())
     }
 }
@@ -320,13 +321,13 @@ async fn in_registry(tag: &ImageRef, host: &Host) -> Result<String, String> {
 
 /// Removes a transfer from the list, even if it panicked.
 struct TransferGuard {
-    manager: Arc<Manager>,
+    images: Arc<Images>,
     key: (NodeId, String),
 }
 
 impl Drop for TransferGuard {
     fn drop(&mut self) {
-        self.manager.transfers.under_way.remove(&self.key);
+        self.images.transfers.under_way.remove(&self.key);
     }
 }
 

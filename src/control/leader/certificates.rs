@@ -10,12 +10,13 @@ use flotilla_state::Command;
 use flotilla_transport::certificates::{Authority, AuthorityError};
 use jiff::Timestamp;
 
-use crate::{Error, Manager};
+use super::Core;
+use crate::Error;
 
 /// Binds the sealed key to its purpose.
 const SEALED_FOR: &[u8] = b"certificate authority";
 
-impl Manager {
+impl Core {
     /// Opens the cluster's certificate authority. Creates it if the cluster has none yet.
     pub async fn authority(&self) -> Result<Authority, Error> {
         let kept = match self.cluster().authority() {

@@ -8,9 +8,10 @@ use flotilla_planner::history::{Entry, Kind, Subject, changes};
 use flotilla_planner::scheduler::Unplaceable;
 use flotilla_runtime::clock;
 
-use crate::{Error, Manager};
+use super::Core;
+use crate::Error;
 
-impl Manager {
+impl Core {
     /// Adds an entry to the history of this manager.
     pub fn record(&self, entry: Entry) {
         self.history.lock().add(entry);

@@ -4,9 +4,10 @@ use flotilla_model::{Caller, RequestId};
 use flotilla_runtime::clock;
 use flotilla_state::Command;
 
-use crate::{Error, Manager};
+use super::Core;
+use crate::Error;
 
-impl Manager {
+impl Core {
     /// Makes all tokens worthless that were printed so far.
     pub async fn rotate_join_token(&self, caller: Caller) -> Result<(), Error> {
         let generation = self.cluster().join_generation() + 1;

@@ -3,27 +3,21 @@
 //! **Invariant**: a term begins only once this manager has applied all that earlier leaders have committed.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::Stopping;
 use flotilla_state::Command;
-use raft_store::{ProposeError, Status};
+use raft_store::ProposeError;
 
+use super::Core;
 use crate::leader::log::COMMIT_TIMEOUT;
 use crate::leader::term::Term;
-use crate::{Error, Leader, Manager};
-
-/// The pause after a term could not begin.
-const BEGIN_AGAIN: Duration = Duration::from_millis(100);
-/// The pause between two looks at the term.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+use crate::{Error, Leader};
 
 /// The term in which the handling of a request began.
 #[derive(Debug)]
 pub struct Leadership(Arc<Term>);
 
-impl Manager {
+impl Core {
     /// The current term, for [`Self::confirm_unchanged`].
     pub fn leadership(&self) -> Leadership {
         Leadership(self.term())
@@ -34,77 +28,6 @@ impl Manager {
         since.0.expect_to_last()?;
         self.confirm_leadership().await?;
         since.0.expect_to_last()
-    }
-
-    /// Leads whenever this manager is elected, until it stops.
-    pub(crate) async fn lead(self: Arc<Self>, mut stopping: Stopping) {
-        tokio::select! {
-            biased;
-            () = stopping.wait() => {}
-            () = self.lead_when_elected() => {}
-        }
-        // A leader steps down just before it stops. Its jobs must end even if the stop was noticed first.
-        let term = self.term();
-        if term.log.is_over() {
-            term.end();
-        }
-    }
-
-    /// Waits until a term has begun after this one. Nothing can be committed in between.
-    pub(crate) async fn until_next_term(&self, before: &Arc<Term>) {
-        while Arc::ptr_eq(before, &self.term()) {
-            tokio::time::sleep(LOOK_AGAIN).await;
-        }
-    }
-
-    async fn lead_when_elected(self: &Arc<Self>) {
-        let mut status = self.store.status();
-        if !self.is_alone() {
-            // The term with which a manager starts must not serve changes between its election and its first real term.
-            self.term().end();
-        }
-        loop {
-            let elected = async { status.wait_for(Status::is_leader).await.map(|now| now.term) };
-            let elected = tokio::select! {
-                biased;
-                elected = elected => elected,
-                () = self.forget_changes() => continue,
-            };
-            let Ok(number) = elected else { return };
-            if !self.has_caught_up().await {
-                tokio::time::sleep(BEGIN_AGAIN).await;
-                continue;
-            }
-            tracing::info!(term = number, "this manager leads");
-            self.begin_term();
-            let is_over = |now: &Status| !now.is_leader() || now.term != number;
-            let over = async { status.wait_for(is_over).await.map(|now| now.clone()) };
-            let over = tokio::select! {
-                biased;
-                over = over => over,
-                () = self.follow_managers() => return,
-            };
-            let Ok(now) = over else { return };
-            self.term().end();
-            let leader = now.leader.map(|leader| leader.to_string());
-            tracing::info!(leader, "this manager leads no more");
-        }
-    }
-
-    /// Allows newer commands once all managers understand them, and forgets managers that were removed. Ends with the store.
-    async fn follow_managers(&self) {
-        let mut status = self.store.status();
-        let mut known = None;
-        loop {
-            self.raise_feature_level().await;
-            let others = self.other_managers();
-            if known.as_ref() != Some(&others) && self.forget_all_but(&others).await {
-                known = Some(others);
-            }
-            if status.changed().await.is_err() {
-                return;
-            }
-        }
     }
 
     /// Allows newer commands if all managers understand them.
@@ -140,20 +63,6 @@ impl Manager {
             _ = tokio::time::timeout(COMMIT_TIMEOUT, self.until_not_led_by(Leader::Me)) => {
                 Err(Error::Commit(ProposeError::NotLeader { hint: None }))
             }
-        }
-    }
-
-    /// Drops the list of changed objects from time to time. Only a leader looks at them, and it begins with all objects.
-    async fn forget_changes(&self) {
-        let term = self.term();
-        loop {
-            tokio::select! {
-                biased;
-                () = term.queue.wait() => {}
-                () = self.fleet.inventory.changes().wait() => {}
-            }
-            drop(self.fleet.inventory.changes().take_keys());
-            drop(term.queue.take(clock::instant()));
         }
     }
 

@@ -1,6 +1,7 @@
-//! TODO
+//! The core that all components share: the replicated log, the current term, and access to engines and peers.
 
 pub(crate) mod attempts;
+pub(crate) mod barriers;
 pub(crate) mod certificates;
 pub(crate) mod expected_state;
 pub(crate) mod history;
@@ -12,3 +13,301 @@ pub(crate) mod peers;
 pub(crate) mod queries;
 pub(crate) mod term;
 pub(crate) mod work_queue;
+
+use std::sync::{Arc, OnceLock};
+
+use crate::Error;
+use arc_swap::ArcSwap;
+use flotilla_engine::Fleet;
+use flotilla_model::encryption::Seal;
+use flotilla_model::inventory::Standing;
+use flotilla_model::{Caller, ClusterId, ManagerId, NodeId, Policy, Protocol, RequestId};
+use flotilla_planner::history::History;
+use flotilla_planner::scheduler::{Random, Scheduler};
+use flotilla_planner::view::{Image, Settings, TagCache, View};
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::Tasks;
+use flotilla_state::{Change, Cluster, Command, DeferredJob};
+use flotilla_transport::PeerDialer;
+use parking_lot::Mutex;
+use raft_store::{ProposeError, Store, watch};
+
+use crate::leader::log::Proposal;
+use crate::leader::term::Term;
+use crate::metrics::Metrics;
+
+/// The log of a manager.
+#[derive(Debug)]
+pub struct Log {
+    /// The replicated state and its log.
+    pub store: Store<Cluster>,
+    /// This manager's id in the cluster.
+    pub member: ManagerId,
+    /// Encrypts and decrypts the blobs beside the log.
+    pub seal: Arc<Seal>,
+    /// Dials the other managers.
+    pub managers: Arc<dyn PeerDialer>,
+}
+
+/// Returns true for ports that another process on this machine uses.
+struct Avoided(Box<dyn Fn(Protocol, u16) -> bool + Send + Sync>);
+
+impl std::fmt::Debug for Avoided {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Avoided")
+    }
+}
+
+/// The log, term, fleet and settings that all components share.
+#[derive(Debug)]
+pub struct Core {
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) store: Store<Cluster>,
+    pub(crate) fleet: Arc<Fleet>,
+    pub(crate) me: ManagerId,
+    others: peers::Others,
+    pub(crate) seal: Arc<Seal>,
+    pub(crate) settings: Settings,
+    term: ArcSwap<Term>,
+    tags: Mutex<TagCache>,
+    history: Mutex<History>,
+    /// Host ports that the scheduler must not allocate. See [`Self::avoid_ports`].
+    avoided: OnceLock<Avoided>,
+    pub(crate) tasks: Tasks,
+    /// When this manager started, on the monotonic clock.
+    pub(crate) began: std::time::Instant,
+    /// The same on the wall clock, for comparison with timestamps in the state.
+    pub(crate) started_at: jiff::Timestamp,
+}
+
+impl Core {
+    /// Opens the cluster in `log`, or creates the cluster if the log is empty.
+    pub(crate) async fn open(
+        settings: Settings,
+        log: Log,
+        fleet: Arc<Fleet>,
+        tasks: Tasks,
+    ) -> Result<Arc<Self>, Error> {
+        let metrics = Arc::new(Metrics::new(&fleet.metrics));
+        let core = Self {
+            term: ArcSwap::from_pointee(Term::new(log.store.clone(), None, &metrics)),
+            metrics,
+            store: log.store,
+            fleet,
+            me: log.member,
+            others: crate::leader::peers::Others::new(log.managers),
+            seal: log.seal,
+            settings: settings.clone(),
+            tags: Mutex::default(),
+            history: Mutex::default(),
+            avoided: OnceLock::new(),
+            tasks,
+            began: clock::instant(),
+            started_at: clock::now(),
+        };
+        let found = Command::InitCluster {
+            cluster: settings.cluster,
+            settings: flotilla_state::Settings {
+                name: settings.cluster_name,
+                policy: Policy::default(),
+            },
+        };
+        if core.cluster().id() != Some(settings.cluster) {
+            core.commit(found).await?;
+        }
+        let core = Arc::new(core);
+        let of = Arc::downgrade(&core);
+        let standing = move |container: &_| {
+            let core = of.upgrade()?;
+            Some(core.view(|view| view.standing(container)))
+        };
+        let inventory = &core.fleet.inventory;
+        inventory.register(move |container| standing(container).unwrap_or(Standing::AsLabelled));
+        Ok(core)
+    }
+
+    /// Ends the current term and returns the new one.
+    pub(crate) fn replace_term(&self) -> Arc<Term> {
+        let raft_term = Some(self.store.status().borrow().term);
+        let term = Term::new(self.store.clone(), raft_term, &self.metrics);
+        let term = Arc::new(term);
+        self.term.swap(Arc::clone(&term)).end();
+        term
+    }
+
+    pub(crate) fn term(&self) -> Arc<Term> {
+        self.term.load_full()
+    }
+
+    /// The settings of the cluster.
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// The cluster's id.
+    pub fn cluster_id(&self) -> ClusterId {
+        self.settings.cluster
+    }
+
+    /// The cluster as last committed.
+    pub fn cluster(&self) -> Arc<Cluster> {
+        self.store.view()
+    }
+
+    /// Changes the settings by which the cluster decides. Fails if they are no longer as they were `before`, since
+    /// another change would be undone.
+    pub async fn set_policy(
+        &self,
+        before: Policy,
+        policy: Policy,
+        caller: Caller,
+    ) -> Result<(), Error> {
+        if policy == before {
+            return Ok(());
+        }
+        let request = RequestId::from_bytes(clock::random_bytes());
+        let proposal = Proposal::new(request, caller, Command::SetPolicy(policy));
+        let decide = |cluster: &Arc<Cluster>| {
+            if cluster.policy() == before {
+                return Ok((proposal.clone(), ()));
+            }
+            let why = "the settings were changed by somebody else at the same time: try again";
+            Err(Error::Conflict(why.to_owned()))
+        };
+        self.term().log.decide(decide).await.map(drop)
+    }
+
+    /// Changes with each command that is applied.
+    pub fn watch(&self) -> watch::Receiver<u64> {
+        self.store.watch()
+    }
+
+    /// Calls `look` with the current state and observations.
+    pub fn view<T>(&self, look: impl FnOnce(&View<'_>) -> T) -> T {
+        self.view_of(&self.cluster(), look)
+    }
+
+    pub(crate) fn view_of<T>(
+        &self,
+        cluster: &Arc<Cluster>,
+        look: impl FnOnce(&View<'_>) -> T,
+    ) -> T {
+        let inventory = self.fleet.inventory.read();
+        look(&View {
+            cluster,
+            inventory: &inventory,
+            settings: &self.settings,
+            now: clock::now(),
+        })
+    }
+
+    /// Lets the scheduler decide. Only one decision runs at a time.
+    pub(crate) fn schedule<T>(&self, decide: impl FnOnce(&mut Scheduler, &View<'_>) -> T) -> T {
+        self.schedule_on(&self.term(), &self.cluster(), decide)
+    }
+
+    pub(crate) fn schedule_on<T>(
+        &self,
+        term: &Term,
+        cluster: &Arc<Cluster>,
+        decide: impl FnOnce(&mut Scheduler, &View<'_>) -> T,
+    ) -> T {
+        let mut scheduler = term.scheduler.lock();
+        // Take the changes before reading the inventory: later changes are then reported again.
+        let observed = self.fleet.inventory.changes().take();
+        self.view_of(cluster, |view| {
+            scheduler.refresh(view, observed);
+            decide(&mut scheduler, view)
+        })
+    }
+
+    /// Adds random input to a decision.
+    pub(crate) fn with_random<T>(&self, decide: impl FnOnce(&Random<'_>) -> T) -> T {
+        decide(&Random {
+            number: u64::from_le_bytes(clock::random_bytes()),
+            is_port_avoided: &|protocol, number| self.is_port_avoided(protocol, number),
+        })
+    }
+
+    /// Returns true if another process on this machine uses the port.
+    pub(crate) fn is_port_avoided(&self, protocol: Protocol, number: u16) -> bool {
+        let avoided = self.avoided.get();
+        avoided.is_some_and(|avoided| avoided.0(protocol, number))
+    }
+
+    /// The image that `reference` means, or `None` if no node that is up has it.
+    pub fn image(&self, reference: &str) -> Option<Arc<Image>> {
+        let mut tags = self.tags.lock();
+        self.view(|view| tags.image(view, reference))
+    }
+
+    /// Differences between the scheduler's cache and a fresh build: always none.
+    pub fn stale_nodes(&self) -> Vec<String> {
+        self.schedule(|scheduler, view| scheduler.nodes.stale(view))
+    }
+
+    /// Sets the check for host ports that another process on this machine uses. The cluster does not choose such
+    /// ports, because clients of the manager would reach that process. Call it only once.
+    pub fn avoid_ports(&self, is_taken: impl Fn(Protocol, u16) -> bool + Send + Sync + 'static) {
+        let said_before = self.avoided.set(Avoided(Box::new(is_taken)));
+        debug_assert!(said_before.is_ok(), "said twice");
+    }
+
+    /// This manager as the caller of a command.
+    pub fn as_caller(&self) -> Caller {
+        Caller::manager(self.me)
+    }
+
+    /// This manager's id.
+    pub fn id(&self) -> ManagerId {
+        self.me
+    }
+
+    /// Waits until the store fails, and returns the reason.
+    pub async fn failed(&self) -> String {
+        self.store.ended().await.to_string()
+    }
+
+    /// Shuts down the store.
+    pub async fn shut_down(&self) {
+        self.store.shutdown().await;
+    }
+
+    /// Commits a command of the manager itself.
+    pub(crate) async fn commit(&self, command: Command) -> Result<Change, Error> {
+        let request = RequestId::from_bytes(clock::random_bytes());
+        self.commit_for(request, Caller::manager(self.me), command)
+            .await
+    }
+
+    /// Commits a command for a client's request.
+    pub(crate) async fn commit_for(
+        &self,
+        request: RequestId,
+        caller: Caller,
+        command: Command,
+    ) -> Result<Change, Error> {
+        let proposal = Proposal::new(request, caller, command);
+        match self.term().log.commit(proposal.clone()).await {
+            Err(Error::Commit(ProposeError::NotLeader { .. })) if !self.is_alone() => {
+                self.commit_at_leader(proposal).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Logs the failure of a commit that nobody waits for. Reconciliation checks the object again.
+    pub(crate) fn log_failure<T>(&self, outcome: Result<T, Error>) {
+        if let Err(error) = outcome {
+            tracing::warn!(%error, "a change could not be committed");
+        }
+    }
+
+    /// Commits the completion of a deferred job. Returns false if the commit fails.
+    pub(crate) async fn finish_deferred(&self, node: NodeId, job: DeferredJob) -> bool {
+        let done = self.commit(Command::JobDone { node, job }).await;
+        let is_committed = done.is_ok();
+        self.log_failure(done);
+        is_committed
+    }
+}

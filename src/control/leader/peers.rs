@@ -19,11 +19,12 @@ use flotilla_transport::{Dial, PeerDialer, full};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
-use raft_store::ProposeError;
+use raft_store::{MemberId, ProposeError};
 use serde::{Deserialize, Serialize};
 
+use super::Core;
+use crate::Error;
 use crate::leader::log::{COMMIT_TIMEOUT, Proposal};
-use crate::{Error, Manager};
 
 /// The path by which a manager passes a command on to the leader.
 pub const COMMANDS_PATH: &str = "/flotilla/v1/managers/commands";
@@ -99,7 +100,7 @@ struct PassedOn {
     command: Command,
 }
 
-impl Manager {
+impl Core {
     /// The manager that leads now.
     pub fn leader(&self) -> Leader {
         let status = self.store.status();
@@ -156,7 +157,7 @@ impl Manager {
     }
 
     /// Tells the leader what a Compose project shares, without waiting. The project's first container comes later.
-    pub(crate) fn pass_on_hint(&self, leader: ManagerId, group: &str, shared: &Shared) {
+    pub(super) fn pass_on_hint(&self, leader: ManagerId, group: &str, shared: &Shared) {
         let Ok(hint) = serde_json::to_vec(&(group, shared)) else {
             return;
         };
@@ -188,7 +189,7 @@ impl Manager {
     }
 
     /// Has the leader commit a command that needs no decision.
-    pub(crate) async fn commit_at_leader(&self, proposal: Proposal) -> Result<Change, Error> {
+    pub(super) async fn commit_at_leader(&self, proposal: Proposal) -> Result<Change, Error> {
         let passed_on = PassedOn {
             request: proposal.request,
             caller: proposal.caller.clone(),
@@ -253,5 +254,13 @@ impl Manager {
             Err(Error::Refused(refusal)) => Ok(Err(refusal)),
             Err(error) => Err(error),
         }
+    }
+
+    /// Returns true if this manager, which leads, has heard from another one a moment ago.
+    pub(crate) fn hears(&self, manager: ManagerId) -> bool {
+        let status = self.store.status();
+        let status = status.borrow();
+        let peer = status.members.get(&MemberId(*manager.as_bytes()));
+        peer.is_some_and(|peer| peer.heard)
     }
 }

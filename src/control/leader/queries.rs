@@ -5,15 +5,14 @@
 use std::sync::Arc;
 
 use flotilla_engine::Host;
+use flotilla_model::Placement;
 use flotilla_model::admin_api::{Decision, Plan};
-use flotilla_model::{NodeId, Placement};
 use flotilla_planner::scheduler::{CreateOrder, NodeLossPlan, Shared};
-use flotilla_state::MoveReason;
 
-use crate::rescheduling::evacuation::loss_plan;
-use crate::{Error, Leader, Manager};
+use super::Core;
+use crate::{Error, Leader};
 
-impl Manager {
+impl Core {
     /// The decision about a container, found by name, id or prefix. Also finds containers that were refused.
     pub fn explain(&self, reference: &str) -> Option<Decision> {
         self.schedule(|scheduler, view| scheduler.recent.about(view, reference))
@@ -32,11 +31,6 @@ impl Manager {
             })
         });
         Ok(plan?)
-    }
-
-    /// Reads the stored create requests of a node's containers, for a plan of the node's loss or drain.
-    pub async fn node_loss_plan(&self, node: NodeId, because: MoveReason) -> NodeLossPlan {
-        loss_plan(node, because, &self.recipes_on(node).await)
     }
 
     /// Records that the client of a Compose project looked up a network or volume that it may share with others.

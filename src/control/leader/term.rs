@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use raft_store::{ProposeError, Store};
 
 use crate::Error;
-use crate::autoscaling::Autoscaler;
+use crate::autoscaling::ScalingState;
 use crate::containers::spec_refresh::RecipesDue;
 use crate::leader::attempts::Attempts;
 use crate::leader::in_progress::{Mark, UnderWay};
@@ -73,7 +73,7 @@ pub(crate) struct Term {
     /// The latest pull of each tag that services use.
     pub(crate) tag_pulls: TagPulls,
     /// The latest decisions of autoscaling.
-    pub(crate) autoscaler: Autoscaler,
+    pub(crate) autoscaler: ScalingState,
     /// The tasks that run as long as the term.
     pub(crate) tasks: Tasks,
 }
@@ -105,7 +105,7 @@ impl Term {
             placing: Mutex::default(),
             without_room: Mutex::default(),
             tag_pulls: TagPulls::default(),
-            autoscaler: Autoscaler::default(),
+            autoscaler: ScalingState::default(),
             tasks: Tasks::new(),
         }
     }

@@ -1,4 +1,198 @@
-//! TODO
+//! The manager: wires the components together, starts their background tasks, and runs the reconciler and its jobs.
 
+pub(crate) mod election;
 pub(crate) mod jobs;
 pub(crate) mod reconciler;
+
+use std::sync::Arc;
+
+use crate::Error;
+use flotilla_engine::Fleet;
+use flotilla_model::{ClusterId, ManagerId};
+use flotilla_planner::view::{Settings, View};
+use flotilla_runtime::spawn::Tasks;
+use flotilla_state::Cluster;
+use raft_store::watch;
+
+use crate::leader::peers::Leader;
+use crate::metrics::Metrics;
+use crate::nodes::registration::FIRST_LISTS;
+use crate::{
+    Autoscaler, Cleanup, Containers, Core, Images, Log, Member, Networks, Nodes, Rescheduler,
+    Services, Volumes,
+};
+
+/// One manager of the cluster, composed of one component per subject.
+#[derive(Debug)]
+pub struct Manager {
+    /// The Prometheus metrics of this manager.
+    pub metrics: Arc<Metrics>,
+    /// The log, term, fleet and settings that all components share.
+    pub core: Arc<Core>,
+    /// Adds, updates, monitors and removes nodes.
+    pub nodes: Arc<Nodes>,
+    /// Tracks tags and distributes images.
+    pub images: Arc<Images>,
+    /// Retires containers that were removed, replaced or superseded.
+    pub cleanup: Arc<Cleanup>,
+    /// Manages networks and overlay switches.
+    pub networks: Arc<Networks>,
+    /// Creates and removes volumes.
+    pub volumes: Arc<Volumes>,
+    /// Creates containers and records changes to them.
+    pub containers: Arc<Containers>,
+    /// Manages services, tasks, secrets and configs.
+    pub services: Arc<Services>,
+    /// Scales services with their load.
+    pub autoscaler: Arc<Autoscaler>,
+    /// Moves containers and volumes to other nodes.
+    pub rescheduler: Arc<Rescheduler>,
+}
+
+impl Manager {
+    /// Opens a manager with the cluster in `log`, or creates the cluster if the log is empty.
+    pub async fn open(
+        settings: Settings,
+        log: Log,
+        fleet: Arc<Fleet>,
+        tasks: Tasks,
+    ) -> Result<Arc<Self>, Error> {
+        let core = Core::open(settings, log, fleet, tasks).await?;
+        let nodes = Nodes::new(&core);
+        let images = Images::new(&core);
+        let cleanup = Cleanup::new(&core);
+        let networks = Networks::new(&core, &cleanup);
+        let volumes = Volumes::new(&core, &cleanup);
+        let containers = Containers::new(&core, &nodes, &images, &cleanup, &networks, &volumes);
+        let services = Services::new(&core, &images, &volumes, &containers);
+        let autoscaler = Autoscaler::new(&core, &services);
+        let rescheduler = Rescheduler::new(
+            &core,
+            &nodes,
+            &images,
+            &cleanup,
+            &networks,
+            &volumes,
+            &containers,
+            &services,
+        );
+        Ok(Arc::new(Self {
+            metrics: Arc::clone(&core.metrics),
+            core,
+            nodes,
+            images,
+            cleanup,
+            networks,
+            volumes,
+            containers,
+            services,
+            autoscaler,
+            rescheduler,
+        }))
+    }
+
+    /// Begins a term of leadership. Ends the previous one.
+    pub fn begin_term(self: &Arc<Self>) {
+        let term = self.core.replace_term();
+        let reconciling = Arc::clone(self).reconcile(Arc::clone(&term), self.core.tasks.stopping());
+        let copying = Arc::clone(&self.images).keep_second_copies();
+        let telling = Arc::clone(&self.networks).tell_switches(Arc::clone(&term));
+        let balancing = Arc::clone(&self.rescheduler).keep_balance(Arc::clone(&term));
+        let scaling = Arc::clone(&self.autoscaler).autoscale(Arc::clone(&term));
+        self.containers.read_recipes(&term);
+        let mut over = term.tasks.stopping();
+        self.core
+            .tasks
+            .spawn(tracing::info_span!("term"), async move {
+                tokio::select! {
+                    biased;
+                    () = over.wait() => {}
+                    () = reconciling => {}
+                    () = copying => {}
+                    () = telling => {}
+                    () = balancing => {}
+                    () = scaling => {}
+                }
+            });
+    }
+
+    /// Contacts all engines: the nodes of the state and those in `given`. Returns once each has answered or failed, and
+    /// this manager leads whenever it is elected. So equal host names get their numbers in the order of `given`, and the first client sees
+    /// all containers of the engines that answered.
+    pub async fn pool(self: &Arc<Self>, given: Vec<Member>) {
+        self.nodes.connect_all(given).await;
+        if self.core.is_alone() {
+            let detecting = Arc::clone(&self.nodes).detect_cold_boot(self.core.cluster());
+            self.core
+                .tasks
+                .spawn(tracing::info_span!("cold boot"), detecting);
+        }
+        let before = self.core.term();
+        let leading = Arc::clone(self);
+        let span = tracing::info_span!("leadership");
+        self.core
+            .tasks
+            .spawn(span, leading.lead(self.core.tasks.stopping()));
+        let span = tracing::info_span!("nodes");
+        let following = Arc::clone(&self.nodes).follow_nodes(self.core.tasks.stopping());
+        self.core.tasks.spawn(span, following);
+        let span = tracing::info_span!("node addresses");
+        let resolving = Arc::clone(&self.nodes).follow_addresses(self.core.tasks.stopping());
+        self.core.tasks.spawn(span, resolving);
+        let span = tracing::info_span!("tls files");
+        let sharing = Arc::clone(&self.nodes).share_tls_files(self.core.tasks.stopping());
+        self.core.tasks.spawn(span, sharing);
+        let span = tracing::info_span!("host checks");
+        let checking = Arc::clone(&self.nodes).check_hosts(self.core.tasks.stopping());
+        self.core.tasks.spawn(span, checking);
+        let span = tracing::info_span!("networks");
+        let watching = Arc::clone(&self.networks).watch_networks(self.core.tasks.stopping());
+        self.core.tasks.spawn(span, watching);
+        let hosts = self.core.fleet.hosts();
+        let listed = hosts.values().filter(|host| host.is_up());
+        let listed = listed.map(|host| host.until_synced());
+        // A failing engine must not keep the manager from serving the others.
+        let _ = tokio::time::timeout(FIRST_LISTS, futures_util::future::join_all(listed)).await;
+        if self.core.is_alone() {
+            let _ = tokio::time::timeout(FIRST_LISTS, self.until_next_term(&before)).await;
+        }
+    }
+}
+
+/// Shortcuts for the most common reads of the core.
+impl Manager {
+    /// See [`Core::id`].
+    pub fn id(&self) -> ManagerId {
+        self.core.id()
+    }
+
+    /// See [`Core::cluster_id`].
+    pub fn cluster_id(&self) -> ClusterId {
+        self.core.cluster_id()
+    }
+
+    /// See [`Core::settings`].
+    pub fn settings(&self) -> &Settings {
+        self.core.settings()
+    }
+
+    /// See [`Core::cluster`].
+    pub fn cluster(&self) -> Arc<Cluster> {
+        self.core.cluster()
+    }
+
+    /// See [`Core::view`].
+    pub fn view<T>(&self, look: impl FnOnce(&View<'_>) -> T) -> T {
+        self.core.view(look)
+    }
+
+    /// See [`Core::watch`].
+    pub fn watch(&self) -> watch::Receiver<u64> {
+        self.core.watch()
+    }
+
+    /// See [`Core::leader`].
+    pub fn leader(&self) -> Leader {
+        self.core.leader()
+    }
+}

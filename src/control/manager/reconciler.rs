@@ -9,18 +9,17 @@ use std::time::Duration;
 
 use flotilla_model::inventory::Container;
 use flotilla_model::{Caller, ContainerId, Key, NodeId, RequestId};
-use flotilla_planner::reconcile::{
-    Action, Job, Progress, all_keys, changed_keys, reconcile, services_of,
-};
+use flotilla_planner::reconcile::{Action, Job, all_keys, changed_keys, services_of};
 use flotilla_planner::view::{Sight, View};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
-use flotilla_state::{Cluster, Command, Refusal};
+use flotilla_state::{Command, Refusal};
 
+use super::Manager;
+use crate::Error;
 use crate::leader::attempts::Turn;
 use crate::leader::log::{Proposal, Proposed};
 use crate::leader::term::Term;
-use crate::{Error, Manager};
 
 /// The interval between checks of all objects.
 const ALL_AGAIN: Duration = Duration::from_secs(180);
@@ -42,16 +41,14 @@ const JOBS_AGAIN: Duration = Duration::from_millis(50);
 const MANY_TASKS: u32 = 500;
 /// The time for which it rests, for each task.
 const REST: Duration = Duration::from_micros(3);
-/// The longest time that a client waits for the commands that follow from observations.
-const SETTLE_PATIENCE: Duration = Duration::from_secs(5);
 
 impl Manager {
     /// Reconciles until the term ends.
-    pub(crate) async fn reconcile(self: Arc<Self>, term: Arc<Term>, mut stopping: Stopping) {
-        let mut applied = self.store.watch();
+    pub(super) async fn reconcile(self: Arc<Self>, term: Arc<Term>, mut stopping: Stopping) {
+        let mut applied = self.core.store.watch();
         let mut seen = Arc::default();
         let mut all_again = clock::instant();
-        if !self.is_alone() {
+        if !self.core.is_alone() {
             self.refresh_mismatches(&term);
         }
         loop {
@@ -59,19 +56,20 @@ impl Manager {
                 biased;
                 () = stopping.wait() => return,
                 () = term.queue.wait() => {}
-                () = self.fleet.inventory.changes().wait() => {}
+                () = self.core.fleet.inventory.changes().wait() => {}
                 changed = applied.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep_until(all_again.into()) => {}
             }
             // Not in the branch above, which a busy cluster might never reach.
             if clock::instant() >= all_again {
                 all_again = clock::deadline(ALL_AGAIN);
-                term.queue.add(self.view(all_keys));
+                term.queue.add(self.core.view(all_keys));
             }
-            let now = self.cluster();
+            let now = self.core.cluster();
             term.queue.add(changed_keys(&seen, &now));
             seen = now;
             let observed: BTreeSet<_> = self
+                .core
                 .fleet
                 .inventory
                 .changes()
@@ -89,20 +87,20 @@ impl Manager {
     /// Reads the containers again that differ from their placements, and suspends their reconciliation until then. This manager
     /// may have missed the event of a change that the previous leader has acknowledged, and must not revert it in the state.
     fn refresh_mismatches(&self, term: &Arc<Term>) {
-        for key in self.view(all_keys) {
+        for key in self.core.view(all_keys) {
             let Key::Container(id) = key else {
                 continue;
             };
-            let actions = self.actions(term, key);
+            let actions = self.core.actions(term, key);
             if !actions.iter().any(Action::trusts_observation)
-                && !self.view(|view| is_unstarted_and_unwanted(view, id))
+                && !self.core.view(|view| is_unstarted_and_unwanted(view, id))
             {
                 continue;
             }
-            let Some((request, node)) = self.view(|view| request_and_node(view, id)) else {
+            let Some((request, node)) = self.core.view(|view| request_and_node(view, id)) else {
                 continue;
             };
-            let Some(host) = self.fleet.host(&node).filter(|host| host.is_up()) else {
+            let Some(host) = self.core.fleet.host(&node).filter(|host| host.is_up()) else {
                 continue;
             };
             let busy = term.busy_with(request);
@@ -135,8 +133,8 @@ impl Manager {
         }
         committed(term, proposed).await;
         for id in shown {
-            if let Some(container) = self.fleet.inventory.get(&id) {
-                self.fleet.inventory.put(Container::clone(&container));
+            if let Some(container) = self.core.fleet.inventory.get(&id) {
+                self.core.fleet.inventory.put(Container::clone(&container));
             }
         }
     }
@@ -152,7 +150,7 @@ impl Manager {
         match key {
             Key::Network(network) => term.switches.add(network),
             Key::Node(node) => {
-                let networks = self.view(|view| view.networks_without(node));
+                let networks = self.core.view(|view| view.networks_without(node));
                 networks.into_iter().for_each(|id| term.switches.add(id));
             }
             Key::ContainersOf(_) | Key::Container(_) | Key::Request(_) | Key::Service(_) => {}
@@ -160,10 +158,12 @@ impl Manager {
         let mut jobs = 0;
         for look in 0..STEPS {
             let mut has_more = false;
-            for action in self.actions(term, key) {
+            for action in self.core.actions(term, key) {
                 match action {
-                    Action::Commit(Command::MarkNodeDown { node, reason }) if !self.is_alone() => {
-                        self.mark_down(term, node, reason);
+                    Action::Commit(Command::MarkNodeDown { node, reason })
+                        if !self.core.is_alone() =>
+                    {
+                        self.nodes.mark_down(term, node, reason);
                     }
                     Action::Commit(command) => match self.submit(term, command.clone()).await {
                         Ok(one) => {
@@ -176,11 +176,15 @@ impl Manager {
                         term.queue.add_at(key, clock::deadline(JOBS_AGAIN));
                     }
                     Action::Run(node, job) => jobs += usize::from(self.run(term, node, job, key)),
-                    Action::MarkUnmanaged(id) => self.fleet.inventory.mark_unmanaged(&id),
+                    Action::MarkUnmanaged(id) => self.core.fleet.inventory.mark_unmanaged(&id),
                     Action::ShowAgain(id) => shown.push(id),
                     Action::ReadRecipe(request) => term.recipes.add(request),
-                    Action::MoveAway(node, because) => self.move_away(term, node, because),
-                    Action::PlaceTasks(service, tasks) => self.place_tasks(term, service, tasks),
+                    Action::MoveAway(node, because) => {
+                        self.rescheduler.move_away(term, node, because)
+                    }
+                    Action::PlaceTasks(service, tasks) => {
+                        self.services.place_tasks(term, service, tasks)
+                    }
                     Action::LookAgain(pause) => term.queue.add_at(key, clock::deadline(pause)),
                 }
             }
@@ -196,35 +200,10 @@ impl Manager {
         term.queue.add_at(key, clock::deadline(REFUSED_AGAIN));
     }
 
-    /// The actions for an object, from the expected state and the observations.
-    fn actions(&self, term: &Term, key: Key) -> Vec<Action> {
-        let cluster = term.log.expected();
-        let (in_use, stale_tags) = (term.in_use.lock(), term.stale_tags.lock());
-        let without_room = term.without_room.lock();
-        let progress = Progress {
-            is_busy: &|request| term.busy.contains(&request),
-            was_tried: &|node, job| term.attempts.lock().was_tried(node, job),
-            lacks_room: &|service, task| {
-                let tasks = without_room.get(&service);
-                tasks.is_some_and(|tasks| tasks.contains(&task))
-            },
-            in_use: &in_use,
-            stale_tags: &stale_tags,
-        };
-        self.view_of(&cluster, |view| {
-            if let Key::Node(node) = key
-                && !view.is_up(node)
-            {
-                term.attempts.lock().forget(node);
-            }
-            reconcile(view, &progress, key)
-        })
-    }
-
     async fn submit(&self, term: &Term, command: Command) -> Result<Proposed, Error> {
         let place = term.log.place().await?;
         let request = RequestId::from_bytes(clock::random_bytes());
-        let proposal = Proposal::new(request, Caller::manager(self.me), command);
+        let proposal = Proposal::new(request, Caller::manager(self.core.me), command);
         term.log.submit(place, proposal)
     }
 
@@ -249,8 +228,8 @@ impl Manager {
         let basis = term.log.basis();
         tasks.spawn(span, async move {
             let is_decided = (!must_wait || term.log.are_committed(basis).await)
-                && (!job.may_undo_next_leader() || manager.confirm_leadership().await.is_ok());
-            let is_done = match manager.fleet.host(&node).filter(|_| is_decided) {
+                && (!job.may_undo_next_leader() || manager.core.confirm_leadership().await.is_ok());
+            let is_done = match manager.core.fleet.host(&node).filter(|_| is_decided) {
                 Some(host) => tokio::select! {
                     biased;
                     () = stopping.wait() => return,
@@ -266,28 +245,6 @@ impl Manager {
             term.queue.add([key, Key::Node(node)]);
         });
         true
-    }
-
-    /// Waits until the commands that follow from a container's observed state are committed. So the client's next
-    /// request sees the container's current resources, ports and networks.
-    pub async fn wait_until_reconciled(&self, container: ContainerId) {
-        let term = self.term();
-        let key = Key::Container(container);
-        if self.actions(&term, key).is_empty() {
-            return;
-        }
-        term.queue.add([key]);
-        let _ = tokio::time::timeout(SETTLE_PATIENCE, term.queue.drained()).await;
-    }
-
-    /// Waits until the commands that follow from all observations so far are committed. Returns false if the state
-    /// has not changed. Fails if this manager no longer leads, because a new leader may have freed resources.
-    pub(crate) async fn flush_observations(&self) -> Result<bool, Error> {
-        let before: Arc<Cluster> = self.cluster();
-        let drained = self.term().queue.drained();
-        let _ = tokio::time::timeout(SETTLE_PATIENCE, drained).await;
-        self.confirm_leadership().await?;
-        Ok(!Arc::ptr_eq(&before, &self.cluster()))
     }
 }
 

@@ -6,11 +6,10 @@ use flotilla_model::inventory::OwnNetwork;
 use flotilla_model::{Caller, ContainerId, NetworkId, Placement, RequestId};
 use flotilla_state::{Command, DeferredJob};
 
-use super::PATIENCE;
-use crate::manager::jobs::stop;
-use crate::{Error, Manager};
+use super::{Networks, PATIENCE};
+use crate::Error;
 
-impl Manager {
+impl Networks {
     /// Disconnects a container from a network while its node is down. The state changes at once, and the engine is
     /// told once the node is back.
     pub async fn leave_network_later(
@@ -24,9 +23,9 @@ impl Manager {
             request,
             network: id,
         };
-        self.commit_for(request, caller.clone(), later).await?;
+        self.core.commit_for(request, caller.clone(), later).await?;
         if let Some(container) = placement.container {
-            self.fleet.inventory.leave_network(&container, id);
+            self.core.fleet.inventory.leave_network(&container, id);
         }
         Ok(())
     }
@@ -45,28 +44,6 @@ impl Manager {
         cut_off.is_ok()
     }
 
-    /// Stops a container that runs in a stale network or with the port of a replacement. Its start would have been refused.
-    /// Returns false if another attempt is needed.
-    pub(crate) async fn revert_start(&self, host: &Host, id: ContainerId) -> bool {
-        let is_due = || {
-            let container = self.fleet.inventory.get(&id);
-            container.filter(|it| self.view(|view| view.must_revert_start(it)))
-        };
-        // The removal may not be committed yet.
-        let Some(container) = is_due() else {
-            return false;
-        };
-        let caller = Caller::manager(self.me);
-        if self.stays_stopped(&container, &caller).await.is_err() {
-            return false;
-        }
-        tracing::warn!(container = %id, node = %host.info.name, "stopping a container that was started in a network that is not available on its node, or with a reserved port");
-        let change = host.change(id).await;
-        stop(host, id).await;
-        change.finish(None).await;
-        is_due().is_none()
-    }
-
     pub(super) async fn cut_off(
         &self,
         host: &Host,
@@ -75,16 +52,16 @@ impl Manager {
     ) -> Result<(), Error> {
         let node = host.info.id;
         let job = DeferredJob::Disconnect { request, network };
-        let is_due = || self.cluster().deferred_on(node).any(|due| *due == job);
+        let is_due = || self.core.cluster().deferred_on(node).any(|due| *due == job);
         if !is_due() {
             return Ok(());
         }
-        let _turn = self.networks.turn(network).await;
+        let _turn = self.locks.turn(network).await;
         // Another caller may have done it while this one waited.
         if !is_due() {
             return Ok(());
         }
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let container = cluster.placement(request).and_then(|one| one.container);
         // If the container or the network is gone, there is nothing to disconnect.
         if let Some(container) = container
@@ -92,7 +69,10 @@ impl Manager {
         {
             disconnect(host, container, &own).await?;
         }
-        self.commit(Command::JobDone { node, job }).await.map(drop)
+        self.core
+            .commit(Command::JobDone { node, job })
+            .await
+            .map(drop)
     }
 }
 

@@ -17,13 +17,13 @@ use flotilla_state::{Command, DeferredJob};
 use futures_util::future::join_all;
 use http::StatusCode;
 
-use super::{PATIENCE, Turn};
-use crate::{Error, Manager};
+use super::{Networks, PATIENCE, Turn};
+use crate::Error;
 
 /// Time limit for reading the containers of a network from an engine.
 pub(super) const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Manager {
+impl Networks {
     /// Makes sure that the engine has the networks that a container joins. Returns the engine's names and ids for
     /// them. The kind of error says whether another node may succeed.
     pub(crate) async fn joined_on(
@@ -36,7 +36,7 @@ impl Manager {
         let mut joined = BTreeMap::new();
         for (reference, id) in &joins.0 {
             let own = self.network_on(host, *id).await;
-            let own = own.map_err(|error| match (error, self.cluster().network(*id)) {
+            let own = own.map_err(|error| match (error, self.core.cluster().network(*id)) {
                 (Error::Engine(error), Some(network)) => lost(network, error),
                 (error, _) => error,
             })?;
@@ -61,7 +61,7 @@ impl Manager {
         {
             return Ok(own);
         }
-        let turn = self.networks.turn(id).await;
+        let turn = self.locks.turn(id).await;
         // Another caller may have created or removed the network while this one waited.
         let network = self.expect_network(id)?;
         let own = self.ensure_network(host, &network, &turn).await?;
@@ -71,7 +71,7 @@ impl Manager {
                 node: host.info.id,
                 engine_id: own.engine_id,
             };
-            self.commit(realise).await?;
+            self.core.commit(realise).await?;
         }
         Ok(own)
     }
@@ -84,7 +84,9 @@ impl Manager {
     ) -> Result<OwnNetwork, Error> {
         // A delayed removal would leave a new container without its network. It cannot hit a new copy.
         if let Some(own) = host.info.networks.of(network.id)
-            && self.view(|view| may_have_been_orphaned(view, network, host.info.id, &own))
+            && self
+                .core
+                .view(|view| may_have_been_orphaned(view, network, host.info.id, &own))
         {
             match remove_copy(host, &own).await {
                 Ok(()) | Err(flotilla_engine::Error::Refused { .. }) => {}
@@ -123,18 +125,22 @@ impl Manager {
     /// because the node may have just come back, or those jobs may have failed.
     async fn free_network_name(&self, host: &Arc<Host>, earlier: &OwnNetwork) {
         let way = async {
-            let cluster = self.cluster();
+            let cluster = self.core.cluster();
             // Only jobs for the earlier network may run. The caller holds the lock of another network, and a job that
             // waits for that one would never end.
-            let is_in_the_way = |job: &&DeferredJob| match job {
-                DeferredJob::RemoveContainer { .. } => true,
-                DeferredJob::Disconnect { network, .. } => *network == earlier.id,
-                DeferredJob::RemoveVolume { .. }
-                | DeferredJob::RemoveImage { .. }
-                | DeferredJob::RemoveHelpers => false,
-            };
-            for job in cluster.deferred_on(host.info.id).filter(is_in_the_way) {
-                self.perform_deferred(host, job).await;
+            for job in cluster.deferred_on(host.info.id) {
+                match job {
+                    DeferredJob::RemoveContainer { request } => {
+                        self.cleanup.complete_deferred_removal(host, *request).await;
+                    }
+                    DeferredJob::Disconnect { request, network } if *network == earlier.id => {
+                        self.disconnect_deferred(host, *request, *network).await;
+                    }
+                    DeferredJob::Disconnect { .. }
+                    | DeferredJob::RemoveVolume { .. }
+                    | DeferredJob::RemoveImage { .. }
+                    | DeferredJob::RemoveHelpers => {}
+                }
             }
             self.remove_orphaned_network(host, earlier.id, true).await;
         };
@@ -145,12 +151,11 @@ impl Manager {
 
     /// Creates the network on the engine. Returns the status, which is `CONFLICT` if the engine has a network of that
     /// name.
-    pub(super) async fn make_network(
-        &self,
-        host: &Host,
-        network: &Network,
-    ) -> Result<StatusCode, Error> {
-        let (id, cluster) = (network.id.to_string(), self.settings.cluster.to_string());
+    async fn make_network(&self, host: &Host, network: &Network) -> Result<StatusCode, Error> {
+        let (id, cluster) = (
+            network.id.to_string(),
+            self.core.settings.cluster.to_string(),
+        );
         let own = [
             (labels::NETWORK, &*id),
             (labels::CLUSTER, &*cluster),
@@ -188,7 +193,7 @@ impl Manager {
     /// Brings the inventory up to date with the containers that run in a network, since their events may be late or lost.
     /// Returns the nodes that did not answer.
     pub(super) async fn refresh_members(&self, id: NetworkId) -> BTreeSet<NodeId> {
-        let hosts = self.fleet.hosts();
+        let hosts = self.core.fleet.hosts();
         let mut refreshes = Vec::new();
         for host in hosts.values() {
             if let Some(own) = host.info.networks.of(id) {
@@ -217,10 +222,14 @@ impl Manager {
         &self,
         container: &Container,
     ) -> Result<(), Error> {
-        let Some(host) = self.fleet.host(&container.host.id) else {
+        let Some(host) = self.core.fleet.host(&container.host.id) else {
             return Ok(());
         };
-        if !host.is_up() || !self.view(|view| view.refers_to_missing_network(container)) {
+        if !host.is_up()
+            || !self
+                .core
+                .view(|view| view.refers_to_missing_network(container))
+        {
             return Ok(());
         }
         let reread = async {
@@ -239,7 +248,7 @@ impl Manager {
         let call = EngineCall::get(format!("/networks/{engine_id}"));
         let reply = host.ask(call).await?;
         for member in members_in(&reply.body) {
-            let seen = self.fleet.inventory.get(&member);
+            let seen = self.core.fleet.inventory.get(&member);
             if !seen.is_some_and(|seen| seen.state.is_up() && seen.networks.contains(&id)) {
                 host.change(member).await.finish(None).await;
             }
@@ -248,7 +257,7 @@ impl Manager {
     }
 
     /// Removes a network from an engine. Returns false if another attempt is needed.
-    pub(crate) async fn delete_network(&self, host: &Arc<Host>, own: &OwnNetwork) -> bool {
+    pub(super) async fn delete_network(&self, host: &Arc<Host>, own: &OwnNetwork) -> bool {
         if own.overlay.is_some() && !self.remove_switch_of(host, own.id).await {
             return false;
         }
@@ -256,7 +265,7 @@ impl Manager {
             return false;
         }
         let cleared = self.set_unmanaged_use(own.id, host.info.id, own.engine_id, false);
-        self.log_failure(cleared.await);
+        self.core.log_failure(cleared.await);
         true
     }
 }

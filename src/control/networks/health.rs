@@ -20,7 +20,7 @@ use flotilla_runtime::spawn::Stopping;
 use flotilla_state::Command;
 use futures_util::{StreamExt as _, stream};
 
-use crate::Manager;
+use super::Networks;
 
 /// The pause between two rounds.
 const PAUSE: Duration = Duration::from_secs(15);
@@ -29,7 +29,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// Number of switches that are asked at once.
 const AT_ONCE: usize = 16;
 
-impl Manager {
+impl Networks {
     /// Asks all switches of a network. `None` if it does not cross hosts.
     pub async fn check_network(&self, network: &Network) -> Option<NetworkCheck> {
         Some(self.ask_switches(network).await?.0)
@@ -39,10 +39,10 @@ impl Manager {
     async fn ask_switches(&self, network: &Network) -> Option<(NetworkCheck, Option<u32>)> {
         let vni = network.overlay.as_ref()?.vni;
         let mut is_blocked = false;
-        let Switches { mut check, running } = self.view(|view| view.switches_of(network))?;
+        let Switches { mut check, running } = self.core.view(|view| view.switches_of(network))?;
         let running = running.into_iter();
         let asked: Vec<_> = running
-            .filter_map(|(node, switch)| Some(ask(self.fleet.host(&node)?, switch)))
+            .filter_map(|(node, switch)| Some(ask(self.core.fleet.host(&node)?, switch)))
             .collect();
         let mut answers = stream::iter(asked).buffer_unordered(AT_ONCE);
         while let Some((host, said)) = answers.next().await {
@@ -55,14 +55,14 @@ impl Manager {
             .paths
             .sort_by(|a, b| (&a.from, &a.to).cmp(&(&b.from, &b.to)));
         let failed = self.failed_redirects(network.id);
-        check.without_names = self.view(|view| view.without_names(&failed));
+        check.without_names = self.core.view(|view| view.without_names(&failed));
         check.problems = problems(&check);
         Some((check, is_blocked.then_some(vni)))
     }
 
     /// What is wrong with networks that cross hosts, a sentence each.
     pub fn network_warnings(&self) -> Vec<String> {
-        self.network_warnings.lock().clone()
+        self.warnings.lock().clone()
     }
 
     /// Keeps the warnings up to date until the manager stops.
@@ -78,7 +78,7 @@ impl Manager {
         loop {
             tokio::time::sleep(PAUSE).await;
             let mut found = Vec::new();
-            let networks: Vec<_> = self.cluster().networks().cloned().collect();
+            let networks: Vec<_> = self.core.cluster().networks().cloned().collect();
             for network in networks {
                 let Some((check, blocked)) = self.ask_switches(&network).await else {
                     continue;
@@ -90,17 +90,17 @@ impl Manager {
                     self.renumber(&network, vni).await;
                 }
             }
-            *self.network_warnings.lock() = found;
+            *self.warnings.lock() = found;
         }
     }
 
     /// Replaces a blocked number, if this manager leads. After a failure the next round tries again.
     async fn renumber(&self, network: &Network, from: u32) {
-        if !self.store.status().borrow().is_leader() {
+        if !self.core.store.status().borrow().is_leader() {
             return;
         }
         let random = u32::from_le_bytes(clock::random_bytes());
-        let Some(to) = self.view(|view| view.free_vni(random)) else {
+        let Some(to) = self.core.view(|view| view.free_vni(random)) else {
             return;
         };
         tracing::info!(
@@ -111,8 +111,8 @@ impl Manager {
         );
         let network = network.id;
         let renumber = Command::RenumberNetwork { network, from, to };
-        self.log_failure(self.commit(renumber).await);
-        self.term().switches.add(network);
+        self.core.log_failure(self.core.commit(renumber).await);
+        self.core.term().switches.add(network);
     }
 }
 

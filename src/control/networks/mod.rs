@@ -28,6 +28,7 @@ mod disconnection;
 mod engines;
 pub(crate) mod health;
 mod name_servers;
+pub(crate) mod orphans;
 mod overlay;
 pub(crate) mod redirects;
 pub(crate) mod switch_round;
@@ -48,12 +49,13 @@ use flotilla_model::{Caller, Key, Network, NetworkId, NodeId, RequestId};
 use flotilla_planner::view::WantedOverlay;
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, Refusal};
+use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 use self::creation::creation;
 use self::unmanaged::Inspected;
 use crate::leader::log::Proposal;
-use crate::{Error, Manager};
+use crate::{Cleanup, Core, Error};
 
 /// Time limit for an engine to create or remove a network, or to disconnect a container.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -111,7 +113,7 @@ pub struct Joining {
 #[derive(Debug)]
 pub struct Lent {
     joining: Joining,
-    manager: Arc<Manager>,
+    networks: Arc<Networks>,
     node: NodeId,
 }
 
@@ -124,7 +126,7 @@ impl Lent {
 
 impl Drop for Lent {
     fn drop(&mut self) {
-        self.manager.term().queue.add([Key::Node(self.node)]);
+        self.networks.core.term().queue.add([Key::Node(self.node)]);
     }
 }
 
@@ -138,7 +140,26 @@ fn check_no_service_uses(cluster: &Cluster, id: NetworkId) -> Result<(), Error> 
     }
 }
 
-impl Manager {
+/// Manages networks and overlay switches.
+#[derive(Debug)]
+pub struct Networks {
+    core: Arc<Core>,
+    cleanup: Arc<Cleanup>,
+    locks: Turns,
+    /// Problems found by the latest overlay health checks.
+    warnings: Mutex<Vec<String>>,
+}
+
+impl Networks {
+    pub(crate) fn new(core: &Arc<Core>, cleanup: &Arc<Cleanup>) -> Arc<Self> {
+        Arc::new(Self {
+            core: Arc::clone(core),
+            cleanup: Arc::clone(cleanup),
+            locks: Turns::default(),
+            warnings: Mutex::default(),
+        })
+    }
+
     /// Creates a network: its record, and the network on its node if one is given. A repeated request finds the one that it has
     /// created.
     pub async fn create_network(
@@ -148,24 +169,25 @@ impl Manager {
         caller: &Caller,
     ) -> Result<NetworkId, Error> {
         let id = id_of_new(request);
-        let managers = self.manager_addresses();
+        let managers = self.core.manager_addresses();
         let random = new
             .overlay
             .as_ref()
             .map_or(0, |_| u32::from_le_bytes(clock::random_bytes()));
         // Addresses are chosen with the commit, so no two networks get the same.
         let decide = |cluster: &Arc<Cluster>| {
-            let command =
-                self.view_of(cluster, |view| creation(view, id, &new, &managers, random))?;
+            let command = self
+                .core
+                .view_of(cluster, |view| creation(view, id, &new, &managers, random))?;
             let node = match &command {
                 Command::AddNetwork { node, .. } => *node,
                 _ => None,
             };
             Ok::<_, Error>((Proposal::new(any_request(), caller.clone(), command), node))
         };
-        let (_, node) = self.term().log.decide(decide).await?;
+        let (_, node) = self.core.term().log.decide(decide).await?;
         let Some(node) = node else { return Ok(id) };
-        let made = match self.fleet.host(&node) {
+        let made = match self.core.fleet.host(&node) {
             Some(host) => self.network_on(&host, id).await.map(drop),
             None => Err(Error::Refused(Refusal::NoSuchNode { node })),
         };
@@ -174,7 +196,7 @@ impl Manager {
                 network: id,
                 at_rest: BTreeSet::new(),
             };
-            self.log_failure(self.commit(remove).await);
+            self.core.log_failure(self.core.commit(remove).await);
             return Err(error);
         }
         Ok(id)
@@ -182,13 +204,13 @@ impl Manager {
 
     /// Fails if a service needs the network.
     pub fn check_no_service_uses(&self, network: NetworkId) -> Result<(), Error> {
-        check_no_service_uses(&self.cluster(), network)
+        check_no_service_uses(&self.core.cluster(), network)
     }
 
     /// Removes a network that no service needs and in which no container runs. A node that is down removes its copy once it is back.
     pub async fn remove_network(&self, id: NetworkId, caller: &Caller) -> Result<(), Error> {
         // A leader that has been replaced would take a copy that the next one has created for an orphan.
-        self.confirm_leadership().await?;
+        self.core.confirm_leadership().await?;
         // An engine may still carry out a connect that has failed for its client. It cannot once its copy is gone.
         self.remove_unneeded_copies(id).await;
         let inspected = self.inspect_unmanaged_use(id).await;
@@ -213,7 +235,7 @@ impl Manager {
 
     /// Removes a network from the engines that have it and no longer need it. Reconciliation retries what fails.
     async fn remove_unneeded_copies(&self, id: NetworkId) {
-        for host in self.fleet.hosts().values() {
+        for host in self.core.fleet.hosts().values() {
             if let Some(own) = host.info.networks.of(id) {
                 self.remove_orphaned_network(host, own.id, false).await;
             }
@@ -228,11 +250,13 @@ impl Manager {
         inspected: &Inspected,
         caller: &Caller,
     ) -> Result<(), Error> {
-        let term = self.term();
+        let term = self.core.term();
         let decide = |cluster: &Arc<Cluster>| {
             check_no_service_uses(cluster, id)?;
             inspected.check_complete(cluster, id)?;
-            let mut at_rest = self.view_of(cluster, |view| view.at_rest_in(id, silent));
+            let mut at_rest = self
+                .core
+                .view_of(cluster, |view| view.at_rest_in(id, silent));
             at_rest.retain(|request| !term.starting.contains(request));
             let remove = Command::RemoveNetwork {
                 network: id,
@@ -252,15 +276,15 @@ impl Manager {
     /// asked.
     async fn expect_none_running(&self, id: NetworkId) -> Result<(), Error> {
         loop {
-            let mut seen = self.view(|view| view.seen_in(id));
+            let mut seen = self.core.view(|view| view.seen_in(id));
             seen.retain(|container| container.state.is_up());
             let Some(first) = seen.first() else {
                 return Ok(());
             };
-            if !self.confirm_exists(first.host.id, first.id).await {
+            if !self.cleanup.confirm_exists(first.host.id, first.id).await {
                 continue;
             }
-            let name = self.cluster().network(id).map(|n| n.name.clone());
+            let name = self.core.cluster().network(id).map(|n| n.name.clone());
             return Err(Error::NetworkInUse {
                 network: name.unwrap_or_else(|| id.to_string()),
                 holders: seen
@@ -274,12 +298,12 @@ impl Manager {
     /// Asks engines about the placements in the network. Ends the first one whose container is gone, and returns true
     /// if there was one.
     async fn forget_one_gone(&self, id: NetworkId) -> bool {
-        for placement in self.view(|view| view.promised_in(id)) {
+        for placement in self.core.view(|view| view.promised_in(id)) {
             if let Some(container) = placement.container
-                && !self.confirm_exists(placement.node, container).await
+                && !self.cleanup.confirm_exists(placement.node, container).await
             {
                 let request = placement.request;
-                return self.commit(Command::Remove { request }).await.is_ok();
+                return self.core.commit(Command::Remove { request }).await.is_ok();
             }
         }
         false
@@ -292,8 +316,8 @@ impl Manager {
         silent: &BTreeSet<NodeId>,
         refusal: Refusal,
     ) -> Error {
-        let at_rest = self.view(|view| view.at_rest_in(id, silent));
-        let promised = self.view(|view| view.promised_in(id)).into_iter();
+        let at_rest = self.core.view(|view| view.at_rest_in(id, silent));
+        let promised = self.core.view(|view| view.promised_in(id)).into_iter();
         let holders: Vec<_> = promised
             .filter(|placement| !at_rest.contains(&placement.request))
             .filter_map(|placement| Some((placement.name.to_string(), placement.container?)))
@@ -324,7 +348,7 @@ impl Manager {
             true => aliases,
             false => Vec::new(),
         };
-        if let Some(placement) = self.view(|view| view.placement_of(container).cloned()) {
+        if let Some(placement) = self.core.view(|view| view.placement_of(container).cloned()) {
             let request = placement.request;
             // A deferred disconnect must run first, or it would disconnect the container later.
             self.cut_off(host, request, id).await?;
@@ -334,7 +358,7 @@ impl Manager {
                 aliases,
                 observed: is_refused,
             };
-            self.commit_for(request, caller.clone(), join).await?;
+            self.core.commit_for(request, caller.clone(), join).await?;
             let engine_id = self.network_on(host, id).await?.engine_id;
             return Ok(Joining {
                 engine_id,
@@ -364,22 +388,24 @@ impl Manager {
         };
         Ok(Lent {
             joining,
-            manager: Arc::clone(self),
+            networks: Arc::clone(self),
             node: host.info.id,
         })
     }
 
     async fn join_unpromised(&self, id: NetworkId, host: &Arc<Host>) -> Result<Joining, Error> {
-        let turn = self.networks.turn(id).await;
+        let turn = self.locks.turn(id).await;
         let network = self.expect_network(id)?;
         if network.crosses_hosts() {
             return self.join_part_unpromised(host, &network).await;
         }
         if let Some(bound) = self
+            .core
             .view(|view| view.node_of_network(&network))
             .filter(|b| *b != host.info.id)
         {
             let bound = self
+                .core
                 .fleet
                 .host(&bound)
                 .map(|host| host.info.name.to_string());
@@ -402,7 +428,10 @@ impl Manager {
         host: &Arc<Host>,
         network: &Network,
     ) -> Result<Joining, Error> {
-        if !self.view(|view| view.is_network_needed_on(network, host.info.id)) {
+        if !self
+            .core
+            .view(|view| view.is_network_needed_on(network, host.info.id))
+        {
             return Err(Error::Conflict(format!(
                 "network {} is not on node {} yet: it comes with the first container that the cluster makes there",
                 network.name, host.info.name
@@ -417,7 +446,7 @@ impl Manager {
 
     fn expect_network(&self, id: NetworkId) -> Result<Arc<Network>, Error> {
         let gone = Error::Refused(Refusal::NoSuchNetwork { network: id });
-        self.cluster().network(id).cloned().ok_or(gone)
+        self.core.cluster().network(id).cloned().ok_or(gone)
     }
 }
 

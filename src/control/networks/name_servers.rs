@@ -23,8 +23,9 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
+use super::Networks;
 use super::overlay::{import_image, remove_switch, switch_name};
-use crate::{Error, Manager};
+use crate::Error;
 
 /// The time limit for a read and for a rewrite.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,15 +37,15 @@ pub(crate) struct DefaultOptions(Mutex<BTreeMap<NodeId, OfNode>>);
 /// The options by switch and by its start time, since an engine writes the file at each start.
 type OfNode = BTreeMap<(ContainerId, Option<i64>), Arc<OnceCell<Vec<String>>>>;
 
-impl Manager {
+impl Networks {
     /// The resolver options that a node's engine gives a container without any. Empty if none of the networks is an overlay.
     pub(crate) async fn default_dns_options(
         &self,
         host: &Host,
         networks: impl IntoIterator<Item = NetworkId>,
     ) -> Result<Vec<String>, flotilla_engine::Error> {
-        let (node, term) = (host.info.id, self.term());
-        let cached = self.view(|view| {
+        let (node, term) = (host.info.id, self.core.term());
+        let cached = self.core.view(|view| {
             let switches = &view.inventory.switches;
             let switch = networks.into_iter().find_map(|id| switches.of(node, id))?;
             let mut all = term.switches.default_options.0.lock();
@@ -61,20 +62,22 @@ impl Manager {
     }
 
     /// Writes name servers into the `resolv.conf` of a running container.
-    pub(crate) async fn set_name_servers(
+    pub(super) async fn set_name_servers(
         &self,
         host: &Host,
         container: ContainerId,
         servers: &[Ipv4Addr],
     ) -> Result<(), Error> {
-        let image = self.view(|view| view.switch_image(&host.observed()).cloned());
+        let image = self
+            .core
+            .view(|view| view.switch_image(&host.observed()).cloned());
         let image = image.map_err(Error::Conflict)?;
         let id = NetworkId::from_bytes(*container.as_bytes());
-        let (name, cluster) = (switch_name(id), self.settings.cluster.to_string());
+        let (name, cluster) = (switch_name(id), self.core.settings.cluster.to_string());
         let body = redirect_body(&image.name(), &cluster, &container.to_string(), servers);
         let target = format!("/containers/create?name={name}");
         let create = EngineCall::post(target, Some(Bytes::from(body.to_string())));
-        let _lock = self.networks.turn_on(id, host.info.id).await;
+        let _lock = self.locks.turn_on(id, host.info.id).await;
         let run = async {
             let status = host.call(create.clone()).await?.status;
             if status != StatusCode::CREATED {

@@ -26,17 +26,17 @@ use flotilla_planner::reconcile::is_switch_image_unused;
 use flotilla_planner::view::{View, has_its_addresses, is_internal};
 use http::{HeaderValue, StatusCode};
 
-use super::PATIENCE;
 use super::engines::refused;
-use crate::manager::jobs::until_gone;
-use crate::{Error, Manager};
+use super::{Networks, PATIENCE};
+use crate::Error;
+use crate::engine_calls::until_gone;
 
 /// The time until the inventory shows a switch that was started.
 const UNTIL_SHOWN: Duration = Duration::from_secs(2);
 /// The pause between two looks at the inventory.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
-impl Manager {
+impl Networks {
     /// The node's part of a network that crosses hosts. Completes it if something is missing.
     pub(super) async fn part_on(
         &self,
@@ -45,17 +45,17 @@ impl Manager {
     ) -> Result<OwnNetwork, Error> {
         let (id, node) = (network.id, host.info.id);
         // Also if it is complete: its removal may have begun before this container was promised.
-        let turn = self.networks.turn_on(id, node).await;
+        let turn = self.locks.turn_on(id, node).await;
         // Another caller may have made or removed the part while this one waited.
         let network = self.expect_network(id)?;
-        if let Some(own) = self.view(|view| view.network_part(&network, node)) {
+        if let Some(own) = self.core.view(|view| view.network_part(&network, node)) {
             return Ok(own);
         }
         self.expect_able(host, &network)?;
         let earlier = host.info.networks.of(id);
         if let Some(earlier) = earlier.filter(|own| !has_its_addresses(&network, own, node))
             // As long as containers run in it, its switch goes on as it is.
-            && (self.view(|view| view.runs_in(id, node)) || !self.delete_network(host, &earlier).await)
+            && (self.core.view(|view| view.runs_in(id, node)) || !self.delete_network(host, &earlier).await)
         {
             return Err(Error::Conflict(format!(
                 "network {} on node {} has the addresses of another node, and containers that run with them: remove these first",
@@ -67,6 +67,7 @@ impl Manager {
         host.within(PATIENCE, switch).await?;
         let is_shown = async {
             while self
+                .core
                 .view(|view| view.network_part(&network, node))
                 .is_none()
             {
@@ -80,9 +81,11 @@ impl Manager {
 
     /// Completes a part that a node needs. Returns false if another attempt is needed.
     pub(crate) async fn complete_part(&self, host: &Arc<Host>, id: NetworkId) -> bool {
-        let needed = self.cluster().network(id).cloned();
-        let needed =
-            needed.filter(|it| self.view(|view| view.is_network_needed_on(it, host.info.id)));
+        let needed = self.core.cluster().network(id).cloned();
+        let needed = needed.filter(|it| {
+            self.core
+                .view(|view| view.is_network_needed_on(it, host.info.id))
+        });
         let Some(network) = needed else { return true };
         let part = self.part_on(host, &network).await;
         if let Err(error) = &part {
@@ -99,21 +102,23 @@ impl Manager {
         id: NetworkId,
         old: ContainerId,
     ) -> bool {
-        let _lock = self.networks.turn_on(id, host.info.id).await;
-        let Some(network) = self.cluster().network(id).cloned() else {
+        let _lock = self.locks.turn_on(id, host.info.id).await;
+        let Some(network) = self.core.cluster().network(id).cloned() else {
             return true;
         };
         let is_replaceable = |view: &View<'_>| {
             view.inventory.switches.contains(&old)
                 && view.is_network_needed_on(&network, host.info.id)
         };
-        if !self.view(is_replaceable) {
+        if !self.core.view(is_replaceable) {
             return true;
         }
         let replacement = async {
             // The old switch runs on until the new one can be created.
             self.expect_able(host, &network)?;
-            let image = self.view(|view| view.switch_image(&host.observed()).cloned());
+            let image = self
+                .core
+                .view(|view| view.switch_image(&host.observed()).cloned());
             let image = image.map_err(|why| unable(host, &network, &why))?;
             let inspect = EngineCall::get(format!("/images/{}/json", image.name()));
             if host.call(inspect).await?.status == StatusCode::NOT_FOUND {
@@ -133,7 +138,9 @@ impl Manager {
     }
 
     fn expect_able(&self, host: &Host, network: &Network) -> Result<(), Error> {
-        let obstacle = self.view(|view| view.overlay_obstacle(network, &host.observed()));
+        let obstacle = self
+            .core
+            .view(|view| view.overlay_obstacle(network, &host.observed()));
         obstacle.map_or(Ok(()), |why| Err(unable(host, network, &why)))
     }
 
@@ -175,7 +182,9 @@ impl Manager {
             // Its network was made anew, or the engine has lost a part of it.
             remove_switch(host, network.id).await?;
         }
-        let image = self.view(|view| view.switch_image(&host.observed()).cloned());
+        let image = self
+            .core
+            .view(|view| view.switch_image(&host.observed()).cloned());
         let image = image.map_err(|why| unable(host, network, &why))?;
         let call = self.switch_create(host, network, &image)?;
         let mut created = host.call(call.clone()).await?;
@@ -207,7 +216,7 @@ impl Manager {
         network: &Network,
         image: &SwitchImage,
     ) -> Result<EngineCall, Error> {
-        let configuration = self.view(|view| {
+        let configuration = self.core.view(|view| {
             let located = view.located(network.id);
             view.switch_configuration(network, host.info.id, &located)
         });
@@ -216,7 +225,7 @@ impl Manager {
             image: &image.name(),
             network: &network.name,
             id: &network.id.to_string(),
-            cluster: &self.settings.cluster.to_string(),
+            cluster: &self.core.settings.cluster.to_string(),
             configuration: &configuration,
         };
         let body = Bytes::from(switch.body().to_string());
@@ -225,7 +234,7 @@ impl Manager {
     }
 
     /// Removes the switch of a part that goes, and the image if no other switch is there.
-    pub(crate) async fn remove_switch_of(&self, host: &Host, id: NetworkId) -> bool {
+    pub(super) async fn remove_switch_of(&self, host: &Host, id: NetworkId) -> bool {
         let removal = async {
             remove_switch(host, id).await?;
             match has_switches(host).await? {
@@ -245,7 +254,10 @@ impl Manager {
         let removal = async {
             // A bridge is made before the image is imported, but its event may be read later.
             host.reread(ListKind::Networks).await;
-            if self.view(|view| is_switch_image_unused(view, host.info.id)) {
+            if self
+                .core
+                .view(|view| is_switch_image_unused(view, host.info.id))
+            {
                 prune_images(host).await?;
                 host.reread(ListKind::Images).await;
             }

@@ -22,7 +22,7 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
-use crate::Manager;
+use super::Networks;
 use crate::leader::term::Term;
 use crate::networks::DefaultOptions;
 use crate::networks::redirects::{Redirects, Target};
@@ -118,7 +118,7 @@ struct Rewrite {
     target: Target,
 }
 
-impl Manager {
+impl Networks {
     /// Tells switches, and points containers at them, until the term ends. None of them waits for another one.
     pub(crate) async fn tell_switches(self: Arc<Self>, term: Arc<Term>) {
         let mut told = SwitchesTold::default();
@@ -139,8 +139,8 @@ impl Manager {
                     next = Box::pin(term.switches.next());
                     let mut round = Round::default();
                     for id in self.known_networks(&term, &mut round, &due) {
-                        for mut one in self.view(|view| round.updates(view, id)) {
-                            let Some(host) = self.fleet.host(&one.node) else { continue };
+                        for mut one in self.core.view(|view| round.updates(view, id)) {
+                            let Some(host) = self.core.fleet.host(&one.node) else { continue };
                             let revision = one.configuration.revision.max(first_revision);
                             if let Some(revision) = told.begin(one.switch, one.content, revision) {
                                 one.configuration.revision = revision;
@@ -154,7 +154,7 @@ impl Manager {
                         }
                     }
                     due.into_iter().for_each(|network| term.switches.end(network));
-                    self.view(|view| told.retain(|switch| view.inventory.switches.contains(switch)));
+                    self.core.view(|view| told.retain(|switch| view.inventory.switches.contains(switch)));
                 }
                 Some((one, known)) = under_way.next() => {
                     match told.end(one.switch, known) {
@@ -179,19 +179,19 @@ impl Manager {
 
     /// Waits until a container resolves the names of the networks that it is in now. `before` is its state before the change.
     pub async fn until_names_follow(&self, before: &Container) {
-        let now = self.fleet.inventory.get(&before.id);
+        let now = self.core.fleet.inventory.get(&before.id);
         let Some(now) = now.filter(|now| now.state.is_up()) else {
             return;
         };
         let memberships = before.crossing.iter().chain(&now.crossing);
         let networks: Vec<_> = memberships.map(|membership| membership.network).collect();
-        let term = self.term();
+        let term = self.core.term();
         let _ = tokio::time::timeout(NAMES_TIMEOUT, term.switches.until_told(&networks)).await;
     }
 
     /// The containers that could not be pointed at a network's switches. Only the leader knows them.
     pub fn failed_redirects(&self, network: NetworkId) -> Vec<ContainerId> {
-        self.term().switches.redirects.lock().failed(network)
+        self.core.term().switches.redirects.lock().failed(network)
     }
 
     /// The networks of a round. Requeues those of which some containers are not known yet.
@@ -201,9 +201,9 @@ impl Manager {
         round: &mut Round,
         due: &BTreeSet<NetworkId>,
     ) -> BTreeSet<NetworkId> {
-        let mut networks = self.view(|view| round.with_resolvers(view, due));
+        let mut networks = self.core.view(|view| round.with_resolvers(view, due));
         networks.retain(|id| {
-            let is_known = self.view(|view| round.is_known(view, *id));
+            let is_known = self.core.view(|view| round.is_known(view, *id));
             if !is_known {
                 let again = clock::deadline(LOOK_AGAIN);
                 term.queue.add_at(Key::Network(*id), again);
@@ -216,14 +216,16 @@ impl Manager {
     /// The rewrites that begin now for a network.
     fn rewrites(&self, term: &Term, round: &mut Round, network: NetworkId) -> Vec<Rewrite> {
         let redirected = term.switches.redirects.lock().of(network);
-        let targets = self.view(|view| round.redirects(view, network, redirected));
+        let targets = self
+            .core
+            .view(|view| round.redirects(view, network, redirected));
         let rewrite = |(container, target): (ContainerId, Option<Target>)| {
             let Some(target) = target else {
                 term.switches.redirects.lock().forget(network, container);
                 return None;
             };
-            let node = self.fleet.inventory.get(&container)?.host.id;
-            let host = self.fleet.host(&node).filter(|host| host.is_up())?;
+            let node = self.core.fleet.inventory.get(&container)?.host.id;
+            let host = self.core.fleet.host(&node).filter(|host| host.is_up())?;
             let mut redirects = term.switches.redirects.lock();
             let is_due = redirects.begin(network, container, &target);
             is_due.then_some(Rewrite {
@@ -263,7 +265,8 @@ impl Manager {
             // Either another manager leads by now, or the time of the log was set back.
             Ok(Answer::Later(revision)) => {
                 tracing::debug!(%node, revision, "a switch has a later configuration");
-                let leads = self.has_caught_up().await && self.store.status().borrow().is_leader();
+                let leads = self.core.has_caught_up().await
+                    && self.core.store.status().borrow().is_leader();
                 leads.then(|| unknown(revision))
             }
             Err(error) => {

@@ -9,9 +9,9 @@ use flotilla_model::{NetworkId, NodeId};
 use flotilla_state::{Cluster, Command, SAFE_MOVES};
 use futures_util::future::join_all;
 
-use super::Turn;
 use super::engines::REFRESH_TIMEOUT;
-use crate::{Error, Manager};
+use super::{Networks, Turn};
+use crate::Error;
 
 /// The recorded copies of a network whose containers are up to date in the inventory.
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ impl Inspected {
     }
 }
 
-impl Manager {
+impl Networks {
     /// Records whether unmanaged containers may use a copy of a network. Commits only a change.
     pub(super) async fn set_unmanaged_use(
         &self,
@@ -50,7 +50,7 @@ impl Manager {
         engine_id: NetworkId,
         in_use: bool,
     ) -> Result<(), Error> {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let is_recorded = cluster
             .network(network)
             .is_some_and(|network| network.unmanaged_use.get(&node) == Some(&engine_id));
@@ -63,18 +63,18 @@ impl Manager {
             engine_id,
             in_use,
         };
-        self.commit(command).await.map(drop)
+        self.core.commit(command).await.map(drop)
     }
 
     /// Reads the containers of a network's recorded copies into the inventory.
     pub(super) async fn inspect_unmanaged_use(&self, id: NetworkId) -> Inspected {
-        let network = self.cluster().network(id).cloned();
+        let network = self.core.cluster().network(id).cloned();
         let Some(network) = network.filter(|network| !network.unmanaged_use.is_empty()) else {
             return Inspected::default();
         };
-        let lock = self.networks.turn(id).await;
+        let lock = self.locks.turn(id).await;
         let inspect = |(node, engine_id): (NodeId, NetworkId)| async move {
-            let host = self.fleet.host(&node)?;
+            let host = self.core.fleet.host(&node)?;
             let refresh = self.refresh_members_on(&host, id, engine_id);
             match host.within(REFRESH_TIMEOUT, refresh).await {
                 Err(error) if !error.is_not_found() => None,

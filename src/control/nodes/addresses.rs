@@ -16,7 +16,7 @@ use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
 use futures_util::{StreamExt as _, stream};
 
-use crate::Manager;
+use super::Nodes;
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const CONCURRENT_LOOKUPS: usize = 8;
@@ -27,10 +27,10 @@ const UNRESOLVED_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval for all other nodes.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
-impl Manager {
+impl Nodes {
     /// Returns the IP address for a node's configured address, or `None` if it has never been resolved. `current` is the
     /// result of the previous lookup.
-    pub(crate) async fn resolve_address(
+    pub(super) async fn resolve_address(
         &self,
         endpoint: &Endpoint,
         configured: Option<&str>,
@@ -40,7 +40,7 @@ impl Manager {
         if let Ok(address) = configured.parse() {
             return Some(address);
         }
-        let lookup = self.fleet.resolve(endpoint, configured);
+        let lookup = self.core.fleet.resolve(endpoint, configured);
         let found = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
         choose(&found.unwrap_or_default(), current)
     }
@@ -67,7 +67,7 @@ impl Manager {
 
     /// Returns the nodes whose name is to be resolved now, and records that in `last_lookups`.
     fn due_for_lookup(&self, last_lookups: &mut BTreeMap<NodeId, Instant>) -> Vec<Arc<Host>> {
-        let (hosts, now) = (self.fleet.hosts(), clock::instant());
+        let (hosts, now) = (self.core.fleet.hosts(), clock::instant());
         last_lookups.retain(|node, _| hosts.contains_key(node));
         let mut due = Vec::new();
         for host in hosts.values().filter(|host| host.info.is_known_by_name()) {
@@ -80,7 +80,7 @@ impl Manager {
         due
     }
 
-    async fn refresh_address(self: &Arc<Self>, host: Arc<Host>) {
+    async fn refresh_address(&self, host: Arc<Host>) {
         let info = &host.info;
         let configured = info.configured_address.as_deref();
         let address = self
@@ -89,9 +89,9 @@ impl Manager {
         if address == info.ip() {
             return;
         }
-        let _joining = self.joining.lock().await;
+        let _joining = self.membership_lock.lock().await;
         // The node may have been changed or removed during the lookup.
-        let current = self.fleet.host(&info.id);
+        let current = self.core.fleet.host(&info.id);
         if current.is_some_and(|current| Arc::ptr_eq(&current, &host)) {
             tracing::info!(node = %info.name, ?address, "node name resolves to a new address");
             Box::pin(self.watch_at(&host, info.configured_address.clone(), address)).await;

@@ -12,15 +12,15 @@ use flotilla_state::Cluster;
 use futures_util::future::join_all;
 use jiff::Timestamp;
 
-use crate::Manager;
+use super::Nodes;
 
 /// The longest wait for the first lists, which have the start times of the engines. It is below the default engine grace.
 const LIST_TIMEOUT: Duration = Duration::from_secs(20);
 
-impl Manager {
+impl Nodes {
     /// Looks for a cold boot once. `before` is the state with which the manager has started.
     pub(crate) async fn detect_cold_boot(self: Arc<Self>, before: Arc<Cluster>) {
-        let hosts = self.fleet.hosts();
+        let hosts = self.core.fleet.hosts();
         let ready_since = |host: &Host| {
             let node = before.node(host.info.id).filter(|node| node.is_ready());
             node.map(|node| node.since)
@@ -31,7 +31,7 @@ impl Manager {
             return;
         }
         let listed = join_all(reached.iter().map(|host| host.until_synced()));
-        let mut stopping = self.tasks.stopping();
+        let mut stopping = self.core.tasks.stopping();
         tokio::select! {
             biased;
             () = stopping.wait() => return,
@@ -50,7 +50,7 @@ impl Manager {
     }
 
     /// Returns true if the node was ready before a cold boot, and did not answer when the manager started.
-    pub(crate) fn was_missing_after_cold_boot(&self, node: NodeId) -> bool {
+    pub(super) fn was_missing_after_cold_boot(&self, node: NodeId) -> bool {
         let missing = self.missing_after_cold_boot.get();
         missing.is_some_and(|missing| missing.contains(&node))
     }

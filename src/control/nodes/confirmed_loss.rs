@@ -10,17 +10,18 @@ use flotilla_model::inventory::Liveness;
 use flotilla_runtime::clock;
 use flotilla_state::{Command, Refusal};
 
-use crate::{Error, Manager};
+use super::Nodes;
+use crate::Error;
 
 /// Time limit for an answer of the node. By then, its probes have missed it too.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// The pause between two looks at its health.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-impl Manager {
+impl Nodes {
     /// Takes an operator's word that a node's machine is off. Fails if the node answers.
     pub async fn confirm_lost(&self, node: NodeId) -> Result<(), Error> {
-        let Some(host) = self.fleet.host(&node) else {
+        let Some(host) = self.core.fleet.host(&node) else {
             return Err(Error::Refused(Refusal::NoSuchNode { node }));
         };
         let name = &host.info.name;
@@ -35,7 +36,9 @@ impl Manager {
             )));
         }
         let is_off = true;
-        self.commit(Command::ConfirmLost { node, is_off }).await?;
+        self.core
+            .commit(Command::ConfirmLost { node, is_off })
+            .await?;
         tracing::warn!(%name, "an operator says that the node is off: what it ran may run elsewhere");
         Ok(())
     }
@@ -43,10 +46,10 @@ impl Manager {
     /// Records that a node is back before it is asked to start something.
     pub(crate) async fn note_back(&self, node: NodeId) -> Result<(), Error> {
         let is_off = false;
-        match self.cluster().node(node) {
+        match self.core.cluster().node(node) {
             Some(known) if known.confirmed_lost => {
                 let back = Command::ConfirmLost { node, is_off };
-                self.commit(back).await.map(drop)
+                self.core.commit(back).await.map(drop)
             }
             _ => Ok(()),
         }

@@ -6,47 +6,48 @@
 //! **Invariant**: the former endpoint is never contacted, and the new one is committed only if the node's own engine answers there.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use flotilla_model::{Endpoint, Node, NodeId};
 use flotilla_state::{Command, Refusal};
 
+use super::Nodes;
 use crate::nodes::registration::FIRST_LISTS;
-use crate::{Error, Manager, Member};
+use crate::{Error, Member};
 
-impl Manager {
+impl Nodes {
     /// Gives a node another endpoint. Without `address`, an address that came from the former endpoint follows the new one.
     pub async fn set_node_endpoint(
-        self: &Arc<Self>,
+        &self,
         id: NodeId,
         endpoint: &Endpoint,
         address: Option<String>,
     ) -> Result<(), Error> {
         let current = || {
-            let node = self.cluster().node(id).cloned();
+            let node = self.core.cluster().node(id).cloned();
             node.ok_or(Error::Refused(Refusal::NoSuchNode { node: id }))
         };
         let name = current()?.name.clone();
-        let facts = self.fleet.contact(endpoint, &name).await?;
-        let joining = self.joining.lock().await;
+        let facts = self.core.fleet.contact(endpoint, &name).await?;
+        let joining = self.membership_lock.lock().await;
         let node = current()?;
         let known = node.engine.as_ref().map(|engine| engine.engine_id.as_str());
         check_same_engine(name.as_str(), known, &facts.engine_id).map_err(Error::Conflict)?;
         let address = address.or_else(|| address_at(&node, endpoint));
         let resolving = self.resolve_address(endpoint, address.as_deref(), None);
         let resolved = resolving.await;
-        self.commit(Command::SetNodeEndpoint {
-            node: id,
-            endpoint: endpoint.to_string(),
-            address,
-        })
-        .await?;
+        self.core
+            .commit(Command::SetNodeEndpoint {
+                node: id,
+                endpoint: endpoint.to_string(),
+                address,
+            })
+            .await?;
         tracing::info!(node = %name, engine = endpoint.shown(), "node has a new endpoint");
-        self.fleet.remove(&id).await;
+        self.core.fleet.remove(&id).await;
         self.resume(id, &Member::at(endpoint.clone()), Ok(facts), resolved);
-        self.fleet.note_joining(endpoint, None);
+        self.core.fleet.note_joining(endpoint, None);
         drop(joining);
-        if let Some(host) = self.fleet.host(&id) {
+        if let Some(host) = self.core.fleet.host(&id) {
             self.share_files_for(&host, &mut BTreeMap::new()).await;
         }
         let _ = tokio::time::timeout(FIRST_LISTS, self.until_ready(id)).await;

@@ -18,7 +18,7 @@ use flotilla_transport::SharedFiles;
 use flotilla_transport::certificates::{TlsContent, TlsFiles};
 use raft_store::Store;
 
-use crate::Manager;
+use super::Nodes;
 
 /// The pause between two looks at this machine's files.
 const LOOK_AGAIN: Duration = Duration::from_secs(2);
@@ -43,13 +43,13 @@ fn files_in(cluster: &Cluster, seal: &Seal, endpoint: &Endpoint) -> Option<TlsCo
     TlsContent::open(seal, node.id, node.tls_files.as_ref()?)
 }
 
-impl Manager {
+impl Nodes {
     /// Shares this machine's files when they are new or renewed, until the manager stops.
     pub(crate) async fn share_tls_files(self: Arc<Self>, mut stopping: Stopping) {
         // Files that were looked at are not looked at again. So two managers with different files do not take turns.
         let mut done = BTreeMap::new();
         loop {
-            for host in self.fleet.hosts().values() {
+            for host in self.core.fleet.hosts().values() {
                 self.share_files_for(host, &mut done).await;
             }
             tokio::select! {
@@ -60,7 +60,7 @@ impl Manager {
         }
     }
 
-    pub(crate) async fn share_files_for(
+    pub(super) async fn share_files_for(
         &self,
         host: &Host,
         done: &mut BTreeMap<NodeId, TlsContent>,
@@ -69,7 +69,7 @@ impl Manager {
         let Endpoint::Tcp { tls: Some(dir), .. } = endpoint else {
             return;
         };
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let Ok(files) = TlsFiles::within(dir).read() else {
             return;
         };
@@ -78,17 +78,23 @@ impl Manager {
         if cluster.feature_level() < TLS_FILES || (has_files && done.get(&node) == Some(&files)) {
             return;
         }
-        if files.replace(files_in(&cluster, &self.seal, endpoint).as_ref()) {
+        if files.replace(files_in(&cluster, &self.core.seal, endpoint).as_ref()) {
             // This opens a new connection, and so uses the files.
-            if self.fleet.contact(endpoint, &host.info.name).await.is_err() {
+            if self
+                .core
+                .fleet
+                .contact(endpoint, &host.info.name)
+                .await
+                .is_err()
+            {
                 return;
             }
-            let sealed = files.seal(&self.seal, node, clock::random_bytes());
+            let sealed = files.seal(&self.core.seal, node, clock::random_bytes());
             let share = Command::ShareTlsFiles {
                 node,
                 files: sealed,
             };
-            if let Err(error) = self.commit(share).await {
+            if let Err(error) = self.core.commit(share).await {
                 tracing::debug!(node = %host.info.name, %error, "TLS files are not shared yet");
                 return;
             }

@@ -22,7 +22,7 @@ use flotilla_transport::Knock;
 use futures_util::future::{join, join_all};
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 
-use crate::Manager;
+use super::Nodes;
 use crate::networks::health::ask;
 
 /// The interval between the connection attempts of one check.
@@ -41,19 +41,19 @@ const CONTAINERS_AT_ONCE: usize = 16;
 /// The time after which switches are asked about a node. They probe each other every second.
 const WITNESS_DELAY: Duration = Duration::from_millis(1100);
 
-impl Manager {
+impl Nodes {
     /// Starts a task for each node that checks its host whenever its engine does not answer. Runs until the manager stops.
     pub(crate) async fn check_hosts(self: Arc<Self>, mut stopping: Stopping) {
-        let mut nodes = self.fleet.watch_nodes();
+        let mut nodes = self.core.fleet.watch_nodes();
         let mut checked: Arc<BTreeMap<NodeId, Arc<Host>>> = Arc::default();
         loop {
-            let hosts = self.fleet.hosts();
+            let hosts = self.core.fleet.hosts();
             self.update_outage();
             for (id, host) in hosts.iter() {
                 if !checked.get(id).is_some_and(|old| Arc::ptr_eq(old, host)) {
                     let span = tracing::info_span!(parent: None, "check", node = %host.info.name);
                     let checking = Arc::clone(&self).check_host(Arc::clone(host));
-                    self.tasks.spawn(span, checking);
+                    self.core.tasks.spawn(span, checking);
                 }
             }
             checked = hosts;
@@ -66,7 +66,7 @@ impl Manager {
     }
 
     async fn check_host(self: Arc<Self>, host: Arc<Host>) {
-        let mut stopping = self.tasks.stopping();
+        let mut stopping = self.core.tasks.stopping();
         let mut health = host.watch_health();
         let mut last_reply = None;
         let checking = async {
@@ -104,16 +104,16 @@ impl Manager {
         }
     }
 
-    pub(crate) fn update_outage(&self) {
-        let (cluster, is_alone) = (self.cluster(), self.is_alone());
-        let own = cluster.node_of_manager(self.id()).map(|node| node.id);
-        let hosts = self.fleet.hosts();
+    pub(super) fn update_outage(&self) {
+        let (cluster, is_alone) = (self.core.cluster(), self.core.is_alone());
+        let own = cluster.node_of_manager(self.core.id()).map(|node| node.id);
+        let hosts = self.core.fleet.hosts();
         // A manager that starts without a quorum may lack the last commits, and learn only later that a node was up.
         let was_down_at_start = |id| {
             let node = cluster.node(id);
-            node.is_some_and(|node| node.is_down() && node.since < self.started_at)
+            node.is_some_and(|node| node.is_down() && node.since < self.core.started_at)
         };
-        self.fleet.inventory.update_outage(|node| {
+        self.core.fleet.inventory.update_outage(|node| {
             let (id, health) = (node.info.id, &node.health);
             let was_reached = hosts.get(&id).is_none_or(|host| host.is_synced());
             let is_own = own == Some(id) || matches!(node.info.endpoint, Endpoint::Unix(_));
@@ -156,7 +156,7 @@ impl Manager {
                 (true, _) => (HOST_INTERVAL, HOST_INTERVAL),
                 (false, true) => (THOROUGH_CHECK, ATTEMPT_INTERVAL),
                 // The other nodes must have had a probe too before the result counts.
-                (false, false) => (FIRST_CHECK + self.fleet.probe_lag(), ATTEMPT_INTERVAL),
+                (false, false) => (FIRST_CHECK + self.core.fleet.probe_lag(), ATTEMPT_INTERVAL),
             };
             // Another engine at the node's endpoint says nothing about the node's own host.
             if self.is_running(host, duration, interval).await && !host.is_another_engine() {
@@ -176,19 +176,19 @@ impl Manager {
 
     /// Returns true if a failed check of the node proves nothing, because an outage may be beginning.
     fn is_doubtful(&self, node: NodeId) -> bool {
-        let inventory = self.fleet.inventory.read();
+        let inventory = self.core.fleet.inventory.read();
         inventory.outage.is_suspected() && !inventory.outage.contains(node)
     }
 
     /// Returns true if a node that is marked down answers another manager again, though not this one, which leads.
     async fn is_back_for_others(&self, node: NodeId) -> bool {
-        let is_leader = self.store.status().borrow().is_leader();
-        is_leader && self.cluster().is_down(node) && self.is_reached_elsewhere(node).await
+        let is_leader = self.core.store.status().borrow().is_leader();
+        is_leader && self.core.cluster().is_down(node) && self.is_reached_elsewhere(node).await
     }
 
     /// Returns true if the host replies to a connection attempt, a container on it accepts one, or a peer receives its packets.
     async fn is_running(&self, host: &Host, duration: Duration, interval: Duration) -> bool {
-        let ports = self.view(|view| view.ports_to_check(host.info.id));
+        let ports = self.core.view(|view| view.ports_to_check(host.info.id));
         // A firewall may block the engine's port alone. Containers that are known to serve come first.
         let serving = host.observed().evidence.serving.clone().unwrap_or_default();
         let (known, others): (Vec<_>, Vec<_>) =
@@ -199,7 +199,7 @@ impl Manager {
             let port = attempt.checked_rem(ports.len()).map(|at| ports[at]);
             async move {
                 // A refusal may come from a firewall, or from this machine if the node's address is wrong.
-                match self.fleet.knock_at_port(host, port?).await {
+                match self.core.fleet.knock_at_port(host, port?).await {
                     Knock::Accepted => Some(()),
                     Knock::Refused | Knock::Silent => None,
                 }
@@ -222,14 +222,16 @@ impl Manager {
         let began = clock::instant();
         // The switches of a node that is dropped from its networks are no longer probed.
         let id = host.info.id;
-        let witnesses = self.view(|view| view.may_serve(id).then(|| view.witnesses(id)));
+        let witnesses = self
+            .core
+            .view(|view| view.may_serve(id).then(|| view.witnesses(id)));
         let witnesses = witnesses.filter(|witnesses| !witnesses.is_empty())?;
         tokio::time::sleep(WITNESS_DELAY).await;
         // Measured before the request, so that a slow response cannot make an old packet look new.
         let waited = clock::instant().duration_since(began);
         let requests = witnesses.into_iter();
         let requests =
-            requests.filter_map(|(node, switch)| Some(ask(self.fleet.host(&node)?, switch)));
+            requests.filter_map(|(node, switch)| Some(ask(self.core.fleet.host(&node)?, switch)));
         let reports = join_all(requests).await.into_iter();
         let paths = reports
             .filter_map(|(_, report)| report)
@@ -250,7 +252,7 @@ impl Manager {
                 tokio::time::sleep(HOST_INTERVAL / 4).await;
                 continue;
             }
-            let containers = self.view(|view| view.ports_to_check(host.info.id));
+            let containers = self.core.view(|view| view.ports_to_check(host.info.id));
             let checks: Vec<_> = containers
                 .into_iter()
                 .map(|(request, ports)| self.if_serving(host, request, ports))
@@ -273,7 +275,7 @@ impl Manager {
     ) -> Option<RequestId> {
         for port in ports {
             let attempt = |_| async {
-                let knock = self.fleet.knock_at_port(host, port).await;
+                let knock = self.core.fleet.knock_at_port(host, port).await;
                 (knock != Knock::Silent).then_some(knock)
             };
             if first_reply(THOROUGH_CHECK, ATTEMPT_INTERVAL, attempt).await == Some(Knock::Accepted)

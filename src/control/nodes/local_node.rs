@@ -11,13 +11,14 @@ use std::time::Duration;
 use flotilla_model::{ManagerId, Node, NodeId};
 use flotilla_state::{Cluster, Command, SERVICES};
 
+use super::Nodes;
+use crate::Error;
 use crate::containers::bind_paths::{check_answer, question};
-use crate::{Error, Manager};
 
 /// Time limit for the engine's answer.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-impl Manager {
+impl Nodes {
     /// Tells the cluster which node this machine is. `sockets` is the folder where the manager listens for containers, with a file
     /// that has the manager's id as its name.
     pub async fn report_own_node(
@@ -25,16 +26,17 @@ impl Manager {
         here: Option<NodeId>,
         sockets: Option<&Path>,
     ) -> Result<(), Error> {
-        if self.cluster().feature_level() < SERVICES {
+        if self.core.cluster().feature_level() < SERVICES {
             return Ok(());
         }
-        let is_known = place(&self.cluster(), self.id()).map(|(node, _)| node) == here;
+        let is_known = place(&self.core.cluster(), self.core.id()).map(|(node, _)| node) == here;
         if !is_known {
             self.locate(here, None).await?;
         }
         let Some((node, folder)) = here.zip(sockets.and_then(Path::to_str)) else {
             // It may have served a folder before it was started again.
-            let is_served = place(&self.cluster(), self.id()).is_some_and(|(_, had)| had.is_some());
+            let is_served =
+                place(&self.core.cluster(), self.core.id()).is_some_and(|(_, had)| had.is_some());
             return match is_served {
                 true => self.locate(here, None).await,
                 false => Ok(()),
@@ -44,26 +46,26 @@ impl Manager {
             return Ok(());
         };
         let folder = is_there.then(|| folder.to_owned());
-        match place(&self.cluster(), self.id()) == Some((node, folder.as_deref())) {
+        match place(&self.core.cluster(), self.core.id()) == Some((node, folder.as_deref())) {
             true => Ok(()),
             false => self.locate(here, folder).await,
         }
     }
 
     async fn locate(&self, node: Option<NodeId>, sockets: Option<String>) -> Result<(), Error> {
-        let manager = self.id();
+        let manager = self.core.id();
         let command = Command::LocateManager {
             manager,
             node,
             sockets,
         };
-        self.commit(command).await.map(drop)
+        self.core.commit(command).await.map(drop)
     }
 
     /// Asks the engine whether it sees this manager's file in the folder. `None` if it does not answer.
     async fn ask_for_mark(&self, node: NodeId, folder: &str) -> Option<bool> {
-        let host = self.fleet.host(&node)?;
-        let mark = format!("{folder}/{}", self.id());
+        let host = self.core.fleet.host(&node)?;
+        let mark = format!("{folder}/{}", self.core.id());
         let answer = tokio::time::timeout(PATIENCE, host.call(question(&[mark.into()])));
         let answer = answer.await.ok()?.ok()?;
         Some(check_answer(&answer, &host.info.name).is_ok())
@@ -71,8 +73,8 @@ impl Manager {
 
     /// Forgets where managers are that the cluster has no more. Returns false if it has to be tried again.
     pub(crate) async fn forget_all_but(&self, others: &[ManagerId]) -> bool {
-        let is_there = |id: &ManagerId| *id == self.id() || others.contains(id);
-        let cluster = self.cluster();
+        let is_there = |id: &ManagerId| *id == self.core.id() || others.contains(id);
+        let cluster = self.core.cluster();
         let located = cluster.nodes().flat_map(|node| node.managers.keys());
         let gone: Vec<_> = located.filter(|id| !is_there(id)).collect();
         for manager in gone {
@@ -81,7 +83,7 @@ impl Manager {
                 node: None,
                 sockets: None,
             };
-            if let Err(error) = self.commit(command).await {
+            if let Err(error) = self.core.commit(command).await {
                 tracing::debug!(%error, "a manager is not forgotten yet");
                 return false;
             }

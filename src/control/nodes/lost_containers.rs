@@ -9,7 +9,7 @@ use flotilla_model::inventory::{Container, Unlisted};
 use flotilla_model::{ContainerId, NodeId, Placement};
 use parking_lot::Mutex;
 
-use crate::Manager;
+use super::Nodes;
 
 /// Containers as they were when their nodes were lost.
 #[derive(Debug, Default)]
@@ -24,21 +24,22 @@ pub struct BeingMoved {
     pub to: NodeId,
 }
 
-impl Manager {
+impl Nodes {
     /// Hides a container of a lost node, and remembers it if another one takes its place.
-    pub(crate) fn hide_lost(&self, id: ContainerId) {
+    pub(super) fn hide_lost(&self, id: ContainerId) {
         if self.is_superseded(id) {
             return;
         }
-        let hidden = self.fleet.hide_lost(&id);
-        if let Some(container) = hidden.filter(|_| self.cluster().replacement_of(id).is_some()) {
+        let hidden = self.core.fleet.hide_lost(&id);
+        if let Some(container) = hidden.filter(|_| self.core.cluster().replacement_of(id).is_some())
+        {
             self.last_seen.0.lock().insert(id, container);
         }
     }
 
     /// The containers that are being made anew, without those that are still listed themselves.
     pub fn being_moved(&self) -> Vec<BeingMoved> {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let mut last_seen = self.last_seen.0.lock();
         let is_made = |id: &ContainerId| {
             let new = cluster.replacement_of(*id);
@@ -47,7 +48,7 @@ impl Manager {
         last_seen.retain(|id, _| !is_made(id));
         let moving = cluster.being_made().filter_map(|new| {
             let id = new.past.last()?;
-            if self.fleet.inventory.get(id).is_some() && !self.is_superseded(*id) {
+            if self.core.fleet.inventory.get(id).is_some() && !self.is_superseded(*id) {
                 return None;
             }
             let had = last_seen.get(id).cloned();
@@ -59,13 +60,13 @@ impl Manager {
     }
 
     fn is_superseded(&self, id: ContainerId) -> bool {
-        let seen = self.fleet.inventory.get(&id);
+        let seen = self.core.fleet.inventory.get(&id);
         seen.is_some_and(|seen| seen.superseded.is_some())
     }
 
     /// A container that this manager has not seen since it started.
     fn as_promised(&self, new: &Placement) -> Option<Arc<Container>> {
-        let host = self.fleet.host(&new.node)?;
+        let host = self.core.fleet.host(&new.node)?;
         let promised = Unlisted {
             id: *new.past.last()?,
             name: new.name.clone(),

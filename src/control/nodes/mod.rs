@@ -1,4 +1,4 @@
-//! TODO
+//! Nodes: registration, engine connections and failure detection.
 
 pub(crate) mod addresses;
 pub(crate) mod admission;
@@ -14,3 +14,33 @@ pub(crate) mod reachability;
 pub(crate) mod registration;
 pub(crate) mod update;
 pub(crate) mod watchers;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
+
+use flotilla_model::NodeId;
+
+use crate::Core;
+
+/// Adds, updates, monitors and removes nodes.
+#[derive(Debug)]
+pub struct Nodes {
+    core: Arc<Core>,
+    /// The last observed state of containers on lost nodes.
+    last_seen: lost_containers::LastSeen,
+    /// The nodes that were unreachable after a cold boot.
+    missing_after_cold_boot: OnceLock<BTreeSet<NodeId>>,
+    /// Held while nodes are added, changed or removed.
+    membership_lock: tokio::sync::Mutex<()>,
+}
+
+impl Nodes {
+    pub(crate) fn new(core: &Arc<Core>) -> Arc<Self> {
+        Arc::new(Self {
+            core: Arc::clone(core),
+            last_seen: lost_containers::LastSeen::default(),
+            missing_after_cold_boot: OnceLock::default(),
+            membership_lock: tokio::sync::Mutex::default(),
+        })
+    }
+}

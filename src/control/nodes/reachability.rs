@@ -16,8 +16,9 @@ use flotilla_state::Command;
 use flotilla_transport::full;
 use http::{Request, StatusCode};
 
+use super::Nodes;
 use crate::leader::term::Term;
-use crate::{Error, Leader, Manager};
+use crate::{Error, Leader};
 
 /// The path by which a manager asks another one whether it reaches the node whose id follows.
 pub const REACHED_PATH: &str = "/flotilla/v1/managers/reached/";
@@ -35,22 +36,22 @@ const MISSED_BY_LEADER: &str =
 /// The pause before the other managers are asked again, while a client waits.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 
-impl Manager {
+impl Nodes {
     /// Marks a node down, unless another manager reaches it.
     pub(crate) fn mark_down(self: &Arc<Self>, term: &Arc<Term>, node: NodeId, reason: String) {
         if !term.asked_about.lock().insert(node) {
             return;
         }
-        let (manager, term) = (Arc::clone(self), Arc::clone(term));
+        let (this, term) = (Arc::clone(self), Arc::clone(term));
         let span = tracing::info_span!(parent: None, "reach", %node);
         let tasks = term.tasks.clone();
         tasks.spawn(span, async move {
-            let reached = manager.is_reached_elsewhere(node).await;
+            let reached = this.is_reached_elsewhere(node).await;
             term.asked_about.lock().remove(&node);
             // It may have come back in the meantime.
-            if !reached && !manager.view(|view| view.is_up(node)) {
+            if !reached && !this.core.view(|view| view.is_up(node)) {
                 let down = Command::MarkNodeDown { node, reason };
-                manager.log_failure(manager.commit(down).await);
+                this.core.log_failure(this.core.commit(down).await);
             }
             let again = clock::deadline(LOOK_AGAIN);
             term.queue.add_at(Key::Node(node), again);
@@ -61,12 +62,12 @@ impl Manager {
     /// what runs there would run elsewhere, too.
     pub(crate) async fn note_down(&self, host: &Host) -> Result<(), Error> {
         let node = host.info.id;
-        let is_known = || self.cluster().is_down(node);
+        let is_known = || self.core.cluster().is_down(node);
         if is_known() {
             return Ok(());
         }
         // The others may notice a little later.
-        let deadline = clock::deadline(self.cluster().policy().node_timeout);
+        let deadline = clock::deadline(self.core.cluster().policy().node_timeout);
         while self.is_reached_elsewhere(node).await {
             if is_known() {
                 return Ok(());
@@ -81,13 +82,14 @@ impl Manager {
             tokio::time::sleep(ASK_AGAIN).await;
         }
         let reason = host.health().reason;
-        self.commit(Command::MarkNodeDown { node, reason })
+        self.core
+            .commit(Command::MarkNodeDown { node, reason })
             .await
             .map(drop)
     }
 
-    pub(crate) async fn is_reached_elsewhere(&self, node: NodeId) -> bool {
-        let others = self.other_managers().into_iter();
+    pub(super) async fn is_reached_elsewhere(&self, node: NodeId) -> bool {
+        let others = self.core.other_managers().into_iter();
         let answers = others.map(|other| self.is_reached_by(other, node));
         let answers = futures_util::future::join_all(answers).await;
         answers.contains(&true)
@@ -96,7 +98,7 @@ impl Manager {
     async fn is_reached_by(&self, manager: ManagerId, node: NodeId) -> bool {
         let target = format!("{REACHED_PATH}{node}");
         let request = Request::new(full(Bytes::new()));
-        let asked = self.ask_manager(manager, &target, request);
+        let asked = self.core.ask_manager(manager, &target, request);
         let answer = tokio::time::timeout(PATIENCE, asked).await;
         matches!(answer, Ok(Ok(reply)) if reply.status() == StatusCode::NO_CONTENT)
     }
@@ -104,20 +106,23 @@ impl Manager {
     /// The health of a node for operators. The reason says if other managers reach it, or why its containers stay.
     pub fn health_of(&self, host: &Host) -> Health {
         let mut health = host.health();
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let is_down = cluster.node(host.info.id).is_none_or(|node| node.is_down());
         let silent = clock::now().duration_since(health.last_seen);
         let decided = cluster.policy().node_timeout + UNTIL_DECIDED;
         let is_undecided = Duration::try_from(silent).unwrap_or_default() < decided;
         let is_missed = health.liveness == Liveness::Down && !is_down && !is_undecided;
-        let elsewhere = match self.leader() {
-            Leader::Me if !self.is_alone() => Some(MISSED_BY_LEADER),
+        let elsewhere = match self.core.leader() {
+            Leader::Me if !self.core.is_alone() => Some(MISSED_BY_LEADER),
             Leader::Other(_) => Some(MISSED_HERE),
             Leader::Me | Leader::Nobody => None,
         };
         if let Some(elsewhere) = elsewhere.filter(|_| is_missed) {
             health.reason = format!("{elsewhere}: {}", health.reason);
-        } else if let Some(why) = self.view(|view| view.why_containers_stay(host.info.id)) {
+        } else if let Some(why) = self
+            .core
+            .view(|view| view.why_containers_stay(host.info.id))
+        {
             health.reason = format!("{}; {why}", health.reason);
         }
         health
@@ -125,6 +130,6 @@ impl Manager {
 
     /// Returns true if this manager reaches the node.
     pub fn reaches(&self, node: NodeId) -> bool {
-        self.fleet.host(&node).is_some_and(|host| host.is_up())
+        self.core.fleet.host(&node).is_some_and(|host| host.is_up())
     }
 }

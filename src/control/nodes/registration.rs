@@ -16,25 +16,24 @@ use flotilla_state::{Cluster, Command, Refusal};
 use jiff::Timestamp;
 use tokio::sync::MutexGuard;
 
+use super::Nodes;
 use crate::nodes::admission;
 use crate::nodes::bootstrap::contacts;
-use crate::{Error, Manager, Member, NodeChange};
+use crate::{Error, Member, NodeChange};
 
 /// The longest time that a starting manager waits for a silent engine.
 pub(crate) const START_PATIENCE: Duration = Duration::from_millis(1500);
 /// The pause between two attempts to contact a new engine.
 const CONTACT_EVERY: Duration = Duration::from_secs(1);
-/// The interval at which [`Manager::add_node`] checks whether the new node is ready.
+/// The interval at which [`Nodes::add_node`] checks whether the new node is ready.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 /// The longest time that a starting manager waits for the first lists of its engines.
 pub(crate) const FIRST_LISTS: Duration = Duration::from_secs(3);
 
-impl Manager {
-    /// Contacts all engines: the nodes of the state and those in `given`. Returns once each has answered or failed, and
-    /// this manager leads whenever it is elected. So equal host names get their numbers in the order of `given`, and the first client sees
-    /// all containers of the engines that answered.
-    pub async fn pool(self: &Arc<Self>, given: Vec<Member>) {
-        let (contacts, notices) = contacts(&self.cluster(), given);
+impl Nodes {
+    /// Connects to the known nodes and to the engines in `given`. Returns once each has responded or failed.
+    pub(crate) async fn connect_all(self: &Arc<Self>, given: Vec<Member>) {
+        let (contacts, notices) = contacts(&self.core.cluster(), given);
         for notice in notices {
             tracing::warn!("{notice}");
         }
@@ -48,7 +47,7 @@ impl Manager {
                     self.resolve_address(&member.endpoint, address, None),
                 )
             };
-            let (met, address) = self.fleet.turns.take(Box::pin(meeting)).await;
+            let (met, address) = self.core.fleet.turns.take(Box::pin(meeting)).await;
             (contact, met, address)
         });
         for (contact, met, address) in futures_util::future::join_all(contacts).await {
@@ -72,56 +71,25 @@ impl Manager {
                 None => self.join(contact.member, met).await,
             }
         }
-        if self.is_alone() {
-            let detecting = Arc::clone(self).detect_cold_boot(self.cluster());
-            self.tasks
-                .spawn(tracing::info_span!("cold boot"), detecting);
-        }
-        let before = self.term();
-        let (leading, following) = (Arc::clone(self), Arc::clone(self));
-        let span = tracing::info_span!("leadership");
-        self.tasks.spawn(span, leading.lead(self.tasks.stopping()));
-        let span = tracing::info_span!("nodes");
-        let following = following.follow_nodes(self.tasks.stopping());
-        self.tasks.spawn(span, following);
-        let span = tracing::info_span!("node addresses");
-        let resolving = Arc::clone(self).follow_addresses(self.tasks.stopping());
-        self.tasks.spawn(span, resolving);
-        let span = tracing::info_span!("tls files");
-        let sharing = Arc::clone(self).share_tls_files(self.tasks.stopping());
-        self.tasks.spawn(span, sharing);
-        let span = tracing::info_span!("host checks");
-        let checking = Arc::clone(self).check_hosts(self.tasks.stopping());
-        self.tasks.spawn(span, checking);
-        let span = tracing::info_span!("networks");
-        let watching = Arc::clone(self).watch_networks(self.tasks.stopping());
-        self.tasks.spawn(span, watching);
-        let hosts = self.fleet.hosts();
-        let listed = hosts.values().filter(|host| host.is_up());
-        let listed = listed.map(|host| host.until_synced());
-        // A failing engine must not keep the manager from serving the others.
-        let _ = tokio::time::timeout(FIRST_LISTS, futures_util::future::join_all(listed)).await;
-        if self.is_alone() {
-            let _ = tokio::time::timeout(FIRST_LISTS, self.until_next_term(&before)).await;
-        }
     }
 
     /// Adds an engine as a node for an operator. Fails if the engine does not answer. This can bring back a node that
     /// was removed.
     pub async fn add_node(
-        self: &Arc<Self>,
+        &self,
         member: &Member,
         labels: BTreeMap<String, String>,
     ) -> Result<NodeId, Error> {
         let endpoint = member.endpoint.to_string();
-        if let Some(node) = self.cluster().node_at(&endpoint) {
+        if let Some(node) = self.core.cluster().node_at(&endpoint) {
             return Err(Error::Conflict(format!("it is node {} already", node.name)));
         }
         let facts = self
+            .core
             .fleet
             .contact(&member.endpoint, &admission::provisional_name(member))
             .await?;
-        let joining = self.joining.lock().await;
+        let joining = self.membership_lock.lock().await;
         let node = self.add_engine(&joining, member, facts, labels).await?;
         drop(joining);
         // An operator who continues at once should find the node ready and its containers listed.
@@ -130,7 +98,7 @@ impl Manager {
     }
 
     /// Waits until a node is ready and its superseded containers are stopped.
-    pub(crate) async fn until_ready(&self, node: NodeId) {
+    pub(super) async fn until_ready(&self, node: NodeId) {
         let is_ready = |view: &View<'_>| {
             let known = view.cluster.node(node);
             let superseded = view.inventory.superseded_on(&node);
@@ -138,65 +106,65 @@ impl Manager {
             known.is_none_or(|node| node.is_ready() && is_counted)
                 && superseded.iter().all(|one| one.state != RunState::Running)
         };
-        while !self.view(is_ready) {
+        while !self.core.view(is_ready) {
             tokio::time::sleep(LOOK_AGAIN).await;
         }
     }
 
     /// Removes a node from the cluster. Its engine keeps all its objects.
     pub async fn remove_node(&self, node: NodeId, force: bool) -> Result<(), Error> {
-        let _joining = self.joining.lock().await;
-        self.commit(Command::RemoveNode { node, force }).await?;
-        self.fleet.remove(&node).await;
+        let _joining = self.membership_lock.lock().await;
+        self.core
+            .commit(Command::RemoveNode { node, force })
+            .await?;
+        self.core.fleet.remove(&node).await;
         Ok(())
     }
 
     /// Gives up an engine of the configuration that has not joined. It stays out until an operator adds it.
     pub async fn retire_engine(&self, endpoint: &Endpoint) -> Result<(), Error> {
-        let _joining = self.joining.lock().await;
+        let _joining = self.membership_lock.lock().await;
         let endpoint_text = endpoint.to_string();
-        self.commit(Command::RetireEngine {
-            endpoint: endpoint_text,
-        })
-        .await?;
-        self.fleet.note_joining(endpoint, None);
+        self.core
+            .commit(Command::RetireEngine {
+                endpoint: endpoint_text,
+            })
+            .await?;
+        self.core.fleet.note_joining(endpoint, None);
         Ok(())
     }
 
     /// The name that the configuration gives to the engine at this endpoint.
     pub fn given_name(&self, endpoint: &Endpoint) -> Option<&NodeName> {
-        self.settings.given_names.get(endpoint)
+        self.core.settings.given_names.get(endpoint)
     }
 
     /// Changes an operator's settings of a node.
-    pub async fn update_node(
-        self: &Arc<Self>,
-        node: NodeId,
-        change: NodeChange,
-    ) -> Result<(), Error> {
+    pub async fn update_node(&self, node: NodeId, change: NodeChange) -> Result<(), Error> {
         // Without this lock, parallel label changes could undo each other.
-        let _joining = self.joining.lock().await;
-        let cluster = self.cluster();
+        let _joining = self.membership_lock.lock().await;
+        let cluster = self.core.cluster();
         let Some(before) = cluster.node(node) else {
             return Err(Error::Refused(Refusal::NoSuchNode { node }));
         };
         let labels = change.labels(before)?;
-        self.commit(Command::UpdateNode {
-            node,
-            name: None,
-            address: change.address.clone(),
-            availability: change.availability,
-            labels: Some(labels),
-            with_volumes: change.with_volumes,
-        })
-        .await?;
+        self.core
+            .commit(Command::UpdateNode {
+                node,
+                name: None,
+                address: change.address.clone(),
+                availability: change.availability,
+                labels: Some(labels),
+                with_volumes: change.with_volumes,
+            })
+            .await?;
         if let Some(time) = change.maintenance {
             let until = (!time.is_zero()).then(|| clock::now().saturating_add(time));
             let until = until.transpose().unwrap_or(None);
-            self.commit(Command::Maintain { node, until }).await?;
+            self.core.commit(Command::Maintain { node, until }).await?;
         }
         if let Some(address) = change.address
-            && let Some(host) = self.fleet.host(&node)
+            && let Some(host) = self.core.fleet.host(&node)
             && host.info.configured_address.as_ref() != Some(&address)
         {
             self.watch_anew(&host, Some(address)).await;
@@ -205,7 +173,7 @@ impl Manager {
     }
 
     /// Applies a change of a node's configured address.
-    pub(crate) async fn watch_anew(self: &Arc<Self>, host: &Host, address: Option<String>) {
+    pub(super) async fn watch_anew(&self, host: &Host, address: Option<String>) {
         let resolving = self.resolve_address(&host.info.endpoint, address.as_deref(), None);
         let resolved = resolving.await;
         self.watch_at(host, address, resolved).await;
@@ -213,8 +181,8 @@ impl Manager {
 
     /// Replaces the node's entry in the fleet and lists everything again, because all listed objects contain the
     /// node's address.
-    pub(crate) async fn watch_at(
-        self: &Arc<Self>,
+    pub(super) async fn watch_at(
+        &self,
         host: &Host,
         address: Option<String>,
         resolved: Option<IpAddr>,
@@ -224,38 +192,44 @@ impl Manager {
             host.info.name.clone(),
             address,
             host.info.endpoint.clone(),
-            self.settings.cluster,
-            self.settings.prefix_names,
+            self.core.settings.cluster,
+            self.core.settings.prefix_names,
         )
         .resolved_to(resolved);
         let health = host.health();
-        let absence = (health.liveness == Liveness::Down)
-            .then(|| absence(&self.cluster(), tag.id, health.last_seen, health.reason));
+        let absence = (health.liveness == Liveness::Down).then(|| {
+            absence(
+                &self.core.cluster(),
+                tag.id,
+                health.last_seen,
+                health.reason,
+            )
+        });
         let facts = host.facts();
-        self.fleet.remove(&tag.id).await;
-        let host = self.fleet.add(tag, Facts::clone(&facts), absence);
+        self.core.fleet.remove(&tag.id).await;
+        let host = self.core.fleet.add(tag, Facts::clone(&facts), absence);
         if host.is_up() {
             let _ = tokio::time::timeout(FIRST_LISTS, host.until_synced()).await;
         }
     }
 
     /// Continues with a node of the state, even if its engine does not answer now.
-    pub(crate) fn resume(
-        self: &Arc<Self>,
+    pub(super) fn resume(
+        &self,
         id: NodeId,
         member: &Member,
         met: Result<Facts, String>,
         resolved: Option<IpAddr>,
     ) {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let Some(node) = cluster.node(id) else { return };
         let tag = NodeInfo::new(
             id,
             node.name.clone(),
             node.address.clone(),
             member.endpoint.clone(),
-            self.settings.cluster,
-            self.settings.prefix_names,
+            self.core.settings.cluster,
+            self.core.settings.prefix_names,
         )
         .resolved_to(resolved);
         let known = node.engine.as_ref();
@@ -266,7 +240,7 @@ impl Manager {
             _ => Ok(facts),
         });
         match met {
-            Ok(facts) => drop(self.fleet.add(tag, facts, None)),
+            Ok(facts) => drop(self.core.fleet.add(tag, facts, None)),
             Err(reason) => {
                 tracing::warn!(node = %node.name, reason, "node cannot be reached");
                 // The time of the node's last answer is not known. It was up at most until this manager stopped.
@@ -276,10 +250,11 @@ impl Manager {
                     clock::now()
                 };
                 let absence = absence(&cluster, id, since, reason);
-                drop(
-                    self.fleet
-                        .add(tag, Facts::remembered(known, clock::now()), Some(absence)),
-                );
+                drop(self.core.fleet.add(
+                    tag,
+                    Facts::remembered(known, clock::now()),
+                    Some(absence),
+                ));
             }
         }
     }
@@ -289,12 +264,12 @@ impl Manager {
         if self.try_join(&member, met).await {
             return;
         }
-        let manager = Arc::clone(self);
-        let stopping = self.tasks.stopping();
+        let this = Arc::clone(self);
+        let stopping = self.core.tasks.stopping();
         let span = tracing::info_span!("join", engine = member.endpoint.shown());
-        self.tasks.spawn(
+        self.core.tasks.spawn(
             span,
-            async move { manager.keep_trying(member, stopping).await },
+            async move { this.keep_trying(member, stopping).await },
         );
     }
 
@@ -313,13 +288,13 @@ impl Manager {
     }
 
     /// Adds an engine of the configuration if it has answered. Returns false if another attempt is needed.
-    async fn try_join(self: &Arc<Self>, member: &Member, met: Result<Facts, String>) -> bool {
-        let joining = self.joining.lock().await;
+    async fn try_join(&self, member: &Member, met: Result<Facts, String>) -> bool {
+        let joining = self.membership_lock.lock().await;
         let endpoint = member.endpoint.to_string();
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         // An operator may have added or removed it in the meantime.
         if cluster.node_at(&endpoint).is_some() || cluster.retired(&endpoint).is_some() {
-            self.fleet.note_joining(&member.endpoint, None);
+            self.core.fleet.note_joining(&member.endpoint, None);
             return true;
         }
         let joined = match met {
@@ -336,9 +311,9 @@ impl Manager {
     }
 
     /// Contacts an engine for the first time. The error is a text for the operator.
-    pub(crate) async fn meet(&self, member: &Member) -> Result<Facts, String> {
+    pub(super) async fn meet(&self, member: &Member) -> Result<Facts, String> {
         let name = admission::provisional_name(member);
-        let contact = self.fleet.contact(&member.endpoint, &name);
+        let contact = self.core.fleet.contact(&member.endpoint, &name);
         // The reader knows the endpoint. The provisional name would only confuse.
         contact.await.map_err(|error| match error {
             flotilla_engine::Error::Unreachable { source, .. } => source.to_string(),
@@ -351,27 +326,27 @@ impl Manager {
 
     /// Records the reason for `docker info`, and logs it when it changes.
     fn cannot_join(&self, endpoint: &Endpoint, reason: String) {
-        if self.fleet.joining().get(endpoint) != Some(&reason) {
+        if self.core.fleet.joining().get(endpoint) != Some(&reason) {
             tracing::warn!(engine = endpoint.shown(), reason, "engine cannot join yet");
         }
-        self.fleet.note_joining(endpoint, Some(reason));
+        self.core.fleet.note_joining(endpoint, Some(reason));
     }
 
     /// Makes the engine a node. Fails if the engine already is one under another endpoint. The guard keeps two
     /// endpoints of one engine from joining at the same time.
     async fn add_engine(
-        self: &Arc<Self>,
+        &self,
         _joining: &MutexGuard<'_, ()>,
         member: &Member,
         facts: Facts,
         labels: BTreeMap<String, String>,
     ) -> Result<NodeId, Error> {
-        let hosts = self.fleet.hosts();
+        let hosts = self.core.fleet.hosts();
         let joined: Vec<_> = hosts.values().map(|host| host.observed()).collect();
-        if let Some(why) = admission::why_not(member, &facts, self.settings.cluster, &joined) {
+        if let Some(why) = admission::why_not(member, &facts, self.core.settings.cluster, &joined) {
             return Err(Error::Conflict(why));
         }
-        let name = admission::name(member, &facts, &self.settings, &joined);
+        let name = admission::name(member, &facts, &self.core.settings, &joined);
         let node = NodeId::from_bytes(clock::random_bytes());
         let address = member
             .address
@@ -379,32 +354,34 @@ impl Manager {
             .or_else(|| member.endpoint.published_address().map(str::to_owned));
         let resolving = self.resolve_address(&member.endpoint, address.as_deref(), None);
         let resolved = resolving.await;
-        self.commit(Command::AddNode {
-            node,
-            name: name.clone(),
-            endpoint: member.endpoint.to_string(),
-            address: address.clone(),
-            labels,
-        })
-        .await?;
+        self.core
+            .commit(Command::AddNode {
+                node,
+                name: name.clone(),
+                endpoint: member.endpoint.to_string(),
+                address: address.clone(),
+                labels,
+            })
+            .await?;
         // The engine's id must be known after a restart, even if the manager stops before the node is ready.
-        self.commit(Command::ReportNode {
-            node,
-            engine: engine_facts(&facts, &self.cluster().policy()),
-        })
-        .await?;
+        self.core
+            .commit(Command::ReportNode {
+                node,
+                engine: engine_facts(&facts, &self.core.cluster().policy()),
+            })
+            .await?;
         tracing::info!(node = %name, engine = member.endpoint.shown(), version = facts.version, "engine joined");
-        self.fleet.note_joining(&member.endpoint, None);
+        self.core.fleet.note_joining(&member.endpoint, None);
         let tag = NodeInfo::new(
             node,
             name,
             address,
             member.endpoint.clone(),
-            self.settings.cluster,
-            self.settings.prefix_names,
+            self.core.settings.cluster,
+            self.core.settings.prefix_names,
         )
         .resolved_to(resolved);
-        self.fleet.add(tag, facts, None);
+        self.core.fleet.add(tag, facts, None);
         Ok(node)
     }
 }

@@ -9,18 +9,18 @@ use flotilla_model::{ContainerId, Endpoint, Node, NodeId};
 use flotilla_runtime::spawn::Stopping;
 use flotilla_state::{Cause, Cluster, Tombstone};
 
-use crate::Manager;
+use super::Nodes;
 use crate::nodes::admission::Member;
 use crate::nodes::registration::START_PATIENCE;
 
-impl Manager {
+impl Nodes {
     /// Keeps the fleet as the state has the nodes, until the manager stops.
     pub(crate) async fn follow_nodes(self: Arc<Self>, mut stopping: Stopping) {
-        let mut applied = self.store.watch();
+        let mut applied = self.core.store.watch();
         let mut seen = Arc::<Cluster>::default();
         loop {
-            let now = self.cluster();
-            self.fleet.set_node_timeout(now.policy().node_timeout);
+            let now = self.core.cluster();
+            self.core.fleet.set_node_timeout(now.policy().node_timeout);
             let updated = now.nodes_updated_since(&seen);
             for node in &updated {
                 self.follow_node(*node, seen.node(*node)).await;
@@ -29,7 +29,7 @@ impl Manager {
             let is_missing = |host: Arc<Host>| !host.is_synced() && !host.is_up();
             if updated
                 .iter()
-                .filter_map(|node| self.fleet.host(node))
+                .filter_map(|node| self.core.fleet.host(node))
                 .any(is_missing)
             {
                 self.update_outage();
@@ -58,12 +58,12 @@ impl Manager {
         // The original of an unconfirmed move stays listed once its node answers again.
         let hidden = hidden.filter(|stone| {
             now.unconfirmed_replacement(stone.request).is_none()
-                || !self.view(|view| view.is_in_sight(stone.node))
+                || !self.core.view(|view| view.is_in_sight(stone.node))
         });
         // A container that its engine has just renamed stays listed too: no later event would bring it back.
         let is_kept = |id: &ContainerId| {
-            let seen = self.fleet.inventory.get(id);
-            seen.is_some_and(|seen| self.view(|view| view.kept(&seen).is_some()))
+            let seen = self.core.fleet.inventory.get(id);
+            seen.is_some_and(|seen| self.core.view(|view| view.kept(&seen).is_some()))
         };
         let hidden = hidden.filter_map(|stone| stone.container);
         for container in hidden.filter(|id| !is_kept(id)) {
@@ -80,7 +80,7 @@ impl Manager {
 
     /// Hides containers that their engines have removed, if this manager has missed the event and can no longer reach the node.
     fn hide_outdated(&self, before: &Cluster, now: &Cluster) {
-        let outdated: Vec<_> = self.view(|view| {
+        let outdated: Vec<_> = self.core.view(|view| {
             let changed = now.placements_changed_since(before);
             let ended = changed.filter_map(|placement| now.tombstone(placement.request));
             let ended = ended.filter(|tombstone| !view.is_up(tombstone.node));
@@ -97,20 +97,21 @@ impl Manager {
     }
 
     /// Lists the containers again whose moves were cancelled, and announces them to clients that follow events.
-    fn show_restored(self: &Arc<Self>, before: &Cluster, now: &Cluster) {
+    fn show_restored(&self, before: &Cluster, now: &Cluster) {
         for placement in now.placements_changed_since(before) {
             let request = placement.request;
             if before.unconfirmed_replacement(request).is_none() {
                 continue;
             }
-            let (Some(id), Some(host)) = (placement.container, self.fleet.host(&placement.node))
+            let (Some(id), Some(host)) =
+                (placement.container, self.core.fleet.host(&placement.node))
             else {
                 continue;
             };
             tracing::info!(name = placement.name, node = %host.info.name, "move cancelled: the node returned before the replacement started");
-            let fleet = Arc::clone(&self.fleet);
+            let fleet = Arc::clone(&self.core.fleet);
             let span = tracing::info_span!(parent: None, "restore", container = %id);
-            self.tasks.spawn(span, async move {
+            self.core.tasks.spawn(span, async move {
                 if fleet.inventory.get(&id).is_none() {
                     host.change(id).await.finish(None).await;
                 }
@@ -127,21 +128,21 @@ impl Manager {
         let replaced = now.replaced_changed_since(before);
         let changed = placed.chain(replaced.map(|record| record.container));
         let misclassified = changed.filter_map(|id| {
-            let seen = self.fleet.inventory.get(&id)?;
-            let is_wrong = self.view(|view| view.is_misclassified(&seen));
+            let seen = self.core.fleet.inventory.get(&id)?;
+            let is_wrong = self.core.view(|view| view.is_misclassified(&seen));
             is_wrong.then_some((seen.host.id, id))
         });
         let missing = now.replaced_changed_since(before).filter_map(|record| {
             let record = now.replaced(record.node, record.request)?;
-            let is_listed = self.fleet.inventory.get(&record.container).is_some();
+            let is_listed = self.core.fleet.inventory.get(&record.container).is_some();
             (record.since.is_some() && !is_listed).then_some((record.node, record.container))
         });
         for (node, id) in misclassified.chain(missing) {
-            let host = self.fleet.host(&node);
+            let host = self.core.fleet.host(&node);
             // A node that is down is listed again when it is back.
             if let Some(host) = host.filter(|host| host.is_up()) {
                 let span = tracing::info_span!(parent: None, "reclassify", container = %id);
-                self.tasks.spawn(span, async move {
+                self.core.tasks.spawn(span, async move {
                     host.change(id).await.finish(None).await;
                 });
             }
@@ -149,11 +150,12 @@ impl Manager {
     }
 
     /// Begins to watch a node, ends it, gives up one whose machine is off, or watches it with its new endpoint or address.
-    async fn follow_node(self: &Arc<Self>, id: NodeId, before: Option<&Arc<Node>>) {
-        if let (Some(node), Some(host)) = (self.cluster().node(id), self.fleet.host(&id)) {
+    async fn follow_node(&self, id: NodeId, before: Option<&Arc<Node>>) {
+        if let (Some(node), Some(host)) = (self.core.cluster().node(id), self.core.fleet.host(&id))
+        {
             host.give_up(node.confirmed_lost);
         }
-        let is_as_known = |cluster: &Cluster| match (cluster.node(id), self.fleet.host(&id)) {
+        let is_as_known = |cluster: &Cluster| match (cluster.node(id), self.core.fleet.host(&id)) {
             (Some(node), Some(host)) => {
                 node.address == host.info.configured_address
                     && !has_moved(node, before, &host.info.endpoint)
@@ -161,26 +163,26 @@ impl Manager {
             (None, None) => true,
             _ => false,
         };
-        if is_as_known(&self.cluster()) {
+        if is_as_known(&self.core.cluster()) {
             return;
         }
         // Whoever adds, changes or removes a node here adapts the fleet before this lock is free.
-        let _joining = self.joining.lock().await;
-        let cluster = self.cluster();
+        let _joining = self.membership_lock.lock().await;
+        let cluster = self.core.cluster();
         if is_as_known(&cluster) {
             return;
         }
-        match (cluster.node(id), self.fleet.host(&id)) {
+        match (cluster.node(id), self.core.fleet.host(&id)) {
             (Some(node), Some(host)) if !has_moved(node, before, &host.info.endpoint) => {
                 let address = node.address.clone();
                 self.watch_anew(&host, address).await;
             }
             (Some(node), _) => self.watch_node(node).await,
-            (None, _) => self.fleet.remove(&id).await,
+            (None, _) => self.core.fleet.remove(&id).await,
         }
     }
 
-    async fn watch_node(self: &Arc<Self>, node: &Node) {
+    async fn watch_node(&self, node: &Node) {
         let endpoint = match node.endpoint.parse() {
             Ok(endpoint) => endpoint,
             Err(error) => {
@@ -195,9 +197,9 @@ impl Manager {
             self.resolve_address(&member.endpoint, node.address.as_deref(), None),
         );
         let met = met.unwrap_or_else(|_| Err("no answer".to_owned()));
-        self.fleet.remove(&node.id).await;
+        self.core.fleet.remove(&node.id).await;
         self.resume(node.id, &member, met, address);
-        self.fleet.note_joining(&member.endpoint, None);
+        self.core.fleet.note_joining(&member.endpoint, None);
     }
 }
 

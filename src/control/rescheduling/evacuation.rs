@@ -24,17 +24,18 @@ use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, Envelope, Move, MoveReason, Reservation, SAFE_MOVES};
 use raft_store::Blob;
 
+use super::Rescheduler;
+use crate::Error;
 use crate::containers::create_spec::Recipe;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
-use crate::{Error, Manager};
 
 /// The pause before containers are looked at again for which no node had room.
 const ROOM_AGAIN: Duration = Duration::from_secs(2);
 /// The pause after a move could not be committed.
 const COMMIT_AGAIN: Duration = Duration::from_secs(1);
 
-impl Manager {
+impl Rescheduler {
     /// Moves containers off a node. If that is under way, it is looked at once more afterwards: the decision may have been made
     /// before the change that led here.
     pub(crate) fn move_away(self: &Arc<Self>, term: &Arc<Term>, node: NodeId, because: MoveReason) {
@@ -43,13 +44,13 @@ impl Manager {
             return;
         }
         term.moving.lock().insert(node, false);
-        let (manager, term) = (Arc::clone(self), Arc::clone(term));
+        let (this, term) = (Arc::clone(self), Arc::clone(term));
         let span = tracing::info_span!(parent: None, "move", %node);
         let tasks = term.tasks.clone();
         tasks.spawn(span, async move {
-            let again = match manager.move_all(&term, node, because).await {
+            let again = match this.move_all(&term, node, because).await {
                 Ok(departures) => {
-                    let waits = manager.drain_volumes(node, &departures).await;
+                    let waits = this.drain_volumes(node, &departures).await;
                     (waits || departures.waits_for_room).then_some(ROOM_AGAIN)
                 }
                 Err(error) => {
@@ -74,9 +75,10 @@ impl Manager {
         node: NodeId,
         because: MoveReason,
     ) -> Result<Departures, Error> {
-        let before = self.cluster();
+        let before = self.core.cluster();
         let recipes = self.recipes_on(node).await;
         let drains_volumes = self
+            .core
             .cluster()
             .node(node)
             .is_some_and(|one| one.drains_volumes);
@@ -89,7 +91,7 @@ impl Manager {
         let decided = term.log.decide(|cluster| {
             // An earlier decision may have rested on a command that failed.
             stays = None;
-            let mut departures = self.schedule_on(term, cluster, |scheduler, view| {
+            let mut departures = self.core.schedule_on(term, cluster, |scheduler, view| {
                 let mut departures = scheduler.departures(view, &plan)?;
                 // A client's change comes first: after a removal nothing may be left that moves, and what was changed has to be in
                 // the recipe. An engine that is lost cannot be asked for that.
@@ -113,7 +115,7 @@ impl Manager {
             let proposal = self.moves(cluster, because, &departures, &recipes, None);
             let leaving = departures.leaving.iter().map(Vec::len).sum::<usize>();
             departures.waits_for_room |= proposal.as_ref().map_or(0, number_of_moves) < leaving;
-            let is_back = because == MoveReason::Lost && self.reaches(node);
+            let is_back = because == MoveReason::Lost && self.nodes.reaches(node);
             match proposal.filter(|_| !is_back) {
                 Some(proposal) => Ok((proposal, departures)),
                 None => {
@@ -141,7 +143,7 @@ impl Manager {
     }
 
     /// The command that moves these containers, with the volumes of a move. `None` if there is nothing to move.
-    pub(crate) fn moves(
+    pub(super) fn moves(
         &self,
         cluster: &Arc<Cluster>,
         because: MoveReason,
@@ -173,7 +175,7 @@ impl Manager {
         }
         (!moves.is_empty() || volumes.is_some()).then(|| Proposal {
             request: RequestId::from_bytes(clock::random_bytes()),
-            caller: self.as_caller(),
+            caller: self.core.as_caller(),
             command: Command::Move {
                 because,
                 moves,
@@ -193,7 +195,7 @@ impl Manager {
         let request = RequestId::from_bytes(clock::random_bytes());
         let moved = next.apply(Envelope::new(
             request,
-            self.as_caller(),
+            self.core.as_caller(),
             clock::now(),
             command,
         ));
@@ -225,9 +227,11 @@ impl Manager {
         let recipe = self.recipe_by_now(cluster, placement, recipes.get(&replaced)?);
         let mut recipe = recipe.into_owned();
         // The stored id is what the name resolved to before the create. The engine may have used another image.
-        let seen = placement.container.and_then(|id| self.image_id_of(id));
+        let seen = placement
+            .container
+            .and_then(|id| self.images.image_id_of(id));
         recipe.image = seen.or(recipe.image);
-        let blob = self.seal_recipe(&recipe, request)?;
+        let blob = self.containers.seal_recipe(&recipe, request)?;
         let recipe = BlobId::from_bytes(blob.id.0);
         blobs.push(blob);
         let mut reserved = Reservation::elsewhere(cluster, placement, request, to, recipe);
@@ -249,7 +253,7 @@ impl Manager {
         let body = Body::parse(&recipe.body).ok();
         let wanted = body.as_ref().and_then(|body| body.read().ok());
         let references = wanted.iter().flat_map(|wanted| &wanted.networks);
-        let left = self.view_of(cluster, |view| {
+        let left = self.core.view_of(cluster, |view| {
             let left = references.filter(|reference| view.has_left(placement, reference));
             left.map(ToString::to_string).collect::<BTreeSet<_>>()
         });
@@ -258,12 +262,12 @@ impl Manager {
     }
 
     /// How the containers of a node were made.
-    pub(crate) async fn recipes_on(&self, node: NodeId) -> BTreeMap<RequestId, Recipe> {
-        let cluster = self.cluster();
+    pub(super) async fn recipes_on(&self, node: NodeId) -> BTreeMap<RequestId, Recipe> {
+        let cluster = self.core.cluster();
         let mut recipes = BTreeMap::new();
         for placement in cluster.placements_on(node) {
             let request = placement.request;
-            match self.recipe(request).await {
+            match self.containers.recipe(request).await {
                 Ok(recipe) => recipes.extend(recipe.map(|recipe| (request, recipe))),
                 Err(error) => {
                     tracing::warn!(%error, "it is not known how a container was made");
@@ -271,6 +275,11 @@ impl Manager {
             }
         }
         recipes
+    }
+
+    /// Reads the stored create requests of a node's containers, for a plan of the node's loss or drain.
+    pub async fn node_loss_plan(&self, node: NodeId, because: MoveReason) -> NodeLossPlan {
+        loss_plan(node, because, &self.recipes_on(node).await)
     }
 }
 

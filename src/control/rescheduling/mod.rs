@@ -1,7 +1,57 @@
-//! TODO
+//! Moves containers and volumes between nodes after a node loss, for a drain, or to rebalance the cluster.
 
 pub(crate) mod evacuation;
 pub(crate) mod rebalance;
 pub(crate) mod recreation;
 pub(crate) mod volume_moves;
 pub(crate) mod wait_reasons;
+
+use std::sync::Arc;
+
+use crate::{Cleanup, Containers, Core, Images, Networks, Nodes, Services, Volumes};
+
+/// Moves containers and volumes to other nodes.
+#[derive(Debug)]
+pub struct Rescheduler {
+    core: Arc<Core>,
+    nodes: Arc<Nodes>,
+    images: Arc<Images>,
+    cleanup: Arc<Cleanup>,
+    networks: Arc<Networks>,
+    volumes: Arc<Volumes>,
+    containers: Arc<Containers>,
+    services: Arc<Services>,
+    volume_moves: volume_moves::UnderWay,
+    /// Cached reasons why containers wait for lost nodes.
+    wait_reasons: wait_reasons::Answers,
+    /// The cached rebalancing recommendation.
+    advice: rebalance::Advice,
+}
+
+impl Rescheduler {
+    #[expect(clippy::too_many_arguments, reason = "one handle per dependency")]
+    pub(crate) fn new(
+        core: &Arc<Core>,
+        nodes: &Arc<Nodes>,
+        images: &Arc<Images>,
+        cleanup: &Arc<Cleanup>,
+        networks: &Arc<Networks>,
+        volumes: &Arc<Volumes>,
+        containers: &Arc<Containers>,
+        services: &Arc<Services>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            core: Arc::clone(core),
+            nodes: Arc::clone(nodes),
+            images: Arc::clone(images),
+            cleanup: Arc::clone(cleanup),
+            networks: Arc::clone(networks),
+            volumes: Arc::clone(volumes),
+            containers: Arc::clone(containers),
+            services: Arc::clone(services),
+            volume_moves: volume_moves::UnderWay::default(),
+            wait_reasons: wait_reasons::Answers::default(),
+            advice: rebalance::Advice::default(),
+        })
+    }
+}

@@ -18,9 +18,10 @@ use flotilla_planner::view::View;
 use flotilla_runtime::clock;
 use flotilla_state::MoveReason;
 
+use super::Rescheduler;
+use crate::Error;
 use crate::containers::create_spec::Recipe;
 use crate::leader::term::Term;
-use crate::{Error, Manager};
 
 /// The time for which each node must have been ready when an operator asks.
 const CALM: Duration = Duration::from_secs(60);
@@ -42,11 +43,11 @@ struct Known {
     recipes: BTreeMap<RequestId, Recipe>,
 }
 
-impl Manager {
+impl Rescheduler {
     /// Plans the moves that would bring the nodes closer to the goal. Moves nothing.
     pub async fn plan_rebalance(&self, limit: Option<u32>) -> admin_api::Rebalance {
         let known = self.read_crowded().await;
-        self.schedule(|scheduler, view| {
+        self.core.schedule(|scheduler, view| {
             let planned = scheduler.rebalance(view, &known.plans, at_most(limit));
             shown_rebalance(view, &planned, CALM)
         })
@@ -54,7 +55,7 @@ impl Manager {
 
     /// Begins the first of these moves, unless some are under way.
     pub async fn rebalance(&self, limit: Option<u32>) -> Result<admin_api::Rebalance, Error> {
-        self.begin_moves(&self.term(), limit, CALM).await
+        self.begin_moves(&self.core.term(), limit, CALM).await
     }
 
     async fn begin_moves(
@@ -66,7 +67,7 @@ impl Manager {
         let known = self.read_crowded().await;
         let mut answer = None;
         let begun = term.log.decide(|cluster| {
-            let (planned, departures) = self.schedule_on(term, cluster, |scheduler, view| {
+            let (planned, departures) = self.core.schedule_on(term, cluster, |scheduler, view| {
                 let mut planned = match view.why_not_now(calm).is_none() && view.moving().is_empty()
                 {
                     true => scheduler.rebalance(view, &known.plans, at_most(limit)),
@@ -113,7 +114,7 @@ impl Manager {
     /// Reads how the containers were made that run on the fullest nodes.
     async fn read_crowded(&self) -> Known {
         let (mut plans, mut recipes) = (Vec::new(), BTreeMap::new());
-        for node in self.view(|view| view.nodes_to_relieve()) {
+        for node in self.core.view(|view| view.nodes_to_relieve()) {
             let there = self.recipes_on(node).await;
             let bodies = there.iter();
             let bodies = bodies.map(|(request, recipe)| (*request, recipe.body.clone()));
@@ -129,7 +130,7 @@ impl Manager {
         loop {
             tokio::time::sleep(pause).await;
             pause = LOOK_AGAIN;
-            if self.cluster().policy().rebalance == flotilla_model::Rebalance::Off {
+            if self.core.cluster().policy().rebalance == flotilla_model::Rebalance::Off {
                 continue;
             }
             match self.begin_moves(&term, None, CALM_FOR_LONG).await {
@@ -153,10 +154,11 @@ impl Manager {
                 && view.why_not_now(CALM).is_none()
                 && view.moving().is_empty()
         };
-        let advice = match self.view(is_asked) {
+        let advice = match self.core.view(is_asked) {
             true => {
                 let known = self.read_crowded().await;
-                self.schedule(|scheduler, view| scheduler.rebalance(view, &known.plans, 1).why)
+                self.core
+                    .schedule(|scheduler, view| scheduler.rebalance(view, &known.plans, 1).why)
             }
             false => None,
         };

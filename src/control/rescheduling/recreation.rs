@@ -21,14 +21,16 @@ use flotilla_planner::reconcile::{Job, unchecked_replacement};
 use flotilla_planner::scheduler::{Choice, CreateOrder, numbers_kept};
 use flotilla_planner::view::{Joins, OriginalImage};
 use flotilla_runtime::clock;
-use flotilla_state::Command;
+use flotilla_state::{Command, RestartStep};
 use http::StatusCode;
 
+use super::Rescheduler;
+use crate::Error;
 use crate::containers::create_spec::{Recipe, SEVERAL_NETWORKS};
 use crate::containers::engine_create::{created, why_not};
+use crate::engine_calls::stop;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
-use crate::{Error, Manager};
 
 /// Time limit for one start.
 const START_PATIENCE: Duration = Duration::from_secs(60);
@@ -37,10 +39,10 @@ const UNTIL_MADE: Duration = Duration::from_secs(20);
 /// The pause between two looks at the state.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-impl Manager {
+impl Rescheduler {
     /// Makes a container anew on the node that the state has for it. Returns true if there is nothing left to do.
     pub(crate) async fn make_anew(
-        self: &Arc<Self>,
+        &self,
         term: &Arc<Term>,
         host: &Arc<Host>,
         request: RequestId,
@@ -51,19 +53,19 @@ impl Manager {
             return true;
         };
         // The recipe can be read once the reservation is committed, and that commit leads here again.
-        if self.cluster().placement(request).is_none() {
+        if self.core.cluster().placement(request).is_none() {
             return true;
         }
         let _busy = term.busy_with(request);
         let unknown = || Error::Conflict("it is not known how it was made".to_owned());
-        let recipe = self.recipe(request).await.map_err(Error::from);
+        let recipe = self.containers.recipe(request).await.map_err(Error::from);
         let is_unanswered = term.unanswered.lock().contains(&request);
         let (recipe, made) = match recipe.and_then(|recipe| recipe.ok_or_else(unknown)) {
             Ok(recipe) if is_unanswered => {
                 let again = RequestId::from_bytes(clock::random_bytes());
                 let renewed = self.renew_request(term, request, again, &recipe).await;
                 let is_renewed = renewed.is_ok();
-                self.log_failure(renewed);
+                self.core.log_failure(renewed);
                 return is_renewed;
             }
             Ok(recipe) => {
@@ -81,6 +83,7 @@ impl Manager {
             }
             Some(_) => false,
             None if self
+                .services
                 .is_refused(term, placement, TaskState::Rejected, &made)
                 .await =>
             {
@@ -91,7 +94,7 @@ impl Manager {
                 tracing::warn!(name, %node, reason, "a container was not made anew yet");
                 if let (Err(Error::Engine(_)), Some(recipe)) = (&made, &recipe) {
                     let asked = self.ask_again(term, placement, recipe).await;
-                    self.log_failure(asked);
+                    self.core.log_failure(asked);
                 }
                 false
             }
@@ -101,12 +104,17 @@ impl Manager {
     /// Completes the create of a replacement that was interrupted before its binding. Returns true if there is nothing left to do.
     pub(crate) async fn check_replacement(&self, term: &Arc<Term>, id: ContainerId) -> bool {
         let cluster = term.log.expected();
-        let container = self.fleet.inventory.get(&id);
+        let container = self.core.fleet.inventory.get(&id);
         let Some(placement) = container.and_then(|it| unchecked_replacement(&cluster, &it)) else {
             return true;
         };
         let _busy = term.busy_with(placement.request);
-        let recipe = match self.recipe(placement.request).await.map_err(Error::from) {
+        let recipe = match self
+            .containers
+            .recipe(placement.request)
+            .await
+            .map_err(Error::from)
+        {
             Err(Error::Late(_)) => return false,
             // If the recipe is damaged, no other container can be created.
             recipe => recipe.ok().flatten(),
@@ -127,16 +135,18 @@ impl Manager {
         let name = &placement.name;
         if let Some(recipe) = recipe.filter(|_| !placement.is_of_task()) {
             // Its image is unknown until its node lists it.
-            if self.fleet.inventory.get(&container).is_none() {
+            if self.core.fleet.inventory.get(&container).is_none() {
                 return false;
             }
             if let Some(pinned) = self.pinned_recipe(recipe, container) {
                 tracing::warn!(name, %container, "a replacement has the wrong image; recreating it by image id");
-                self.log_failure(self.ask_again(term, placement, &pinned).await);
+                self.core
+                    .log_failure(self.ask_again(term, placement, &pinned).await);
                 return false;
             }
         }
-        self.bind(term, placement.request, container, &self.as_caller())
+        self.containers
+            .bind(term, placement.request, container, &self.core.as_caller())
             .await;
         tracing::info!(name, %container, "a container was made anew");
         true
@@ -170,12 +180,12 @@ impl Manager {
         again: RequestId,
         recipe: &Recipe,
     ) -> Result<(), Error> {
-        let Some(blob) = self.seal_recipe(recipe, again) else {
+        let Some(blob) = self.containers.seal_recipe(recipe, again) else {
             return Ok(());
         };
         let proposal = Proposal {
             request: again,
-            caller: self.as_caller(),
+            caller: self.core.as_caller(),
             command: Command::AskAgain {
                 request,
                 again,
@@ -190,7 +200,7 @@ impl Manager {
     }
 
     async fn make_from(
-        self: &Arc<Self>,
+        &self,
         recipe: &Recipe,
         placement: &Placement,
         host: &Arc<Host>,
@@ -206,7 +216,7 @@ impl Manager {
         let mut wanted = body.read().map_err(unreadable)?;
         wanted.exclusive = placement.if_lost.exclusive;
         if wanted.publish_all || wanted.network_mode.is_the_hosts() {
-            let exposed = self.exposed_by(&wanted.image).await;
+            let exposed = self.images.exposed_by(&wanted.image).await;
             wanted.exposed.extend(exposed.into_iter().map(Into::into));
         }
         for needed in wanted.needed() {
@@ -218,8 +228,11 @@ impl Manager {
             true => (made_of.clone(), Vec::new()),
             false => with_one_network(&made_of).map_err(unsplit)?,
         };
-        let first = self.with_files(first, placement)?;
-        let first = self.with_node_socket(first, placement, host).await?;
+        let first = self.services.with_files(first, placement)?;
+        let first = self
+            .services
+            .with_node_socket(first, placement, host)
+            .await?;
         let order = CreateOrder {
             name: Some(placement.name.clone()),
             wanted: &wanted,
@@ -231,7 +244,7 @@ impl Manager {
             paths_must_exist: false,
             query: recipe.query.clone(),
             version: recipe.version,
-            caller: self.as_caller(),
+            caller: self.core.as_caller(),
             request: placement.request,
             is_repeated: false,
         };
@@ -239,16 +252,18 @@ impl Manager {
             node: placement.node,
             numbers: numbers_kept(&wanted, &placement.ports),
             ports: placement.ports.clone(),
-            joins: self.view(|view| view.joins_again(&wanted, placement)),
+            joins: self.core.view(|view| view.joins_again(&wanted, placement)),
             foreign: None,
         };
         let (name, request) = (&placement.name, placement.request);
-        let made = self.prepare_and_make(&order, name, request, &choice, host);
+        let made = self
+            .containers
+            .prepare_and_make(&order, name, request, &choice, host);
         let made = made.await?;
         if let Some(container) = created(&made).filter(|_| !others.is_empty()) {
             let joined = self.join_others(host, container, request, &choice.joins, others);
             if let Err(error) = joined.await {
-                self.remove_for_good(host, container, true).await;
+                self.cleanup.remove_for_good(host, container, true).await;
                 return Err(error);
             }
         }
@@ -264,7 +279,7 @@ impl Manager {
         joins: &Joins,
         others: Vec<Endpoint>,
     ) -> Result<(), Error> {
-        let known = self.joined_on(host, joins).await?;
+        let known = self.networks.joined_on(host, joins).await?;
         let change = host.change(container).await;
         for Endpoint { network, settings } in others {
             let id = known.get(&network).map_or(&network, |joined| &joined.id);
@@ -286,7 +301,7 @@ impl Manager {
         network: NetworkId,
         connect: &str,
     ) -> Result<(), Error> {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let crosses_hosts = cluster
             .network(network)
             .is_some_and(|it| it.crosses_hosts());
@@ -301,7 +316,7 @@ impl Manager {
             aliases,
             observed: false,
         };
-        self.commit(join).await.map(drop)
+        self.core.commit(join).await.map(drop)
     }
 
     /// The id of the image that a container had, if `name` no longer resolves to it. Fails if no node that is up has the image,
@@ -315,10 +330,10 @@ impl Manager {
         let Some(had) = &recipe.image else {
             return Ok(None);
         };
-        if self.image(name).is_some_and(|it| it.ids.contains(had)) {
+        if self.core.image(name).is_some_and(|it| it.ids.contains(had)) {
             return Ok(None);
         }
-        match self.view(|view| view.original_image(name, had)) {
+        match self.core.view(|view| view.original_image(name, had)) {
             OriginalImage::ById(id) => Ok(Some(id)),
             OriginalImage::Missing if !placement.is_of_task() => Err(Error::Conflict(format!(
                 "no node that is up has its image {had} ({name})"
@@ -327,20 +342,17 @@ impl Manager {
         }
     }
 
-    /// The id of the image of an observed container.
-    pub(crate) fn image_id_of(&self, container: ContainerId) -> Option<String> {
-        let (_, id) = self.fleet.inventory.get(&container)?.image()?;
-        (!id.is_empty()).then_some(id)
-    }
-
     /// The recipe with the image's id in place of its tag, if the engine has created `container` from another image. That happens
     /// if the tag moves during the create.
     fn pinned_recipe(&self, recipe: &Recipe, container: ContainerId) -> Option<Recipe> {
         let had = recipe.image.as_ref()?;
-        let has = self.image_id_of(container).filter(|has| has != had)?;
+        let has = self
+            .images
+            .image_id_of(container)
+            .filter(|has| has != had)?;
         let mut body = Body::parse(&recipe.body).ok()?;
         tag_name(&body.read().ok()?.image)?;
-        let may_be_same = self.view(|view| {
+        let may_be_same = self.core.view(|view| {
             view.has_mixed_image_stores() || view.image_ids().all(had).any(|id| id == has)
         });
         if may_be_same {
@@ -356,17 +368,17 @@ impl Manager {
     /// The container that was made anew, or is being made, and that `reference` means: a name, or an id that it had
     /// before. `None` if it was never moved.
     pub fn made_anew(&self, reference: &str) -> Option<Arc<Placement>> {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let name = reference.strip_prefix('/').unwrap_or(reference);
         let named = cluster.placement_named(Realm::DEFAULT, name);
         let named = named.filter(|placement| placement.is_made_anew());
-        let had_id = || self.view(|view| view.moved(name).cloned());
+        let had_id = || self.core.view(|view| view.moved(name).cloned());
         named.cloned().or_else(had_id)
     }
 
     /// Fails if the container has moved together with another one that does not exist yet, and cannot be made without it.
     pub async fn check_no_move_needs(&self, container: &Container) -> Result<(), Error> {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let Some(own) = container
             .request
             .and_then(|id| cluster.placement(id))
@@ -380,7 +392,7 @@ impl Manager {
             .cloned()
             .collect();
         for other in others {
-            let recipe = self.recipe(other.request).await?;
+            let recipe = self.containers.recipe(other.request).await?;
             if recipe.is_some_and(|recipe| self.is_needed_by(&recipe, own.request)) {
                 return Err(Error::Conflict(format!(
                     "container {} needs {} and is being made anew beside it: try again in a moment",
@@ -403,7 +415,7 @@ impl Manager {
     /// Waits until a container exists that is being made anew.
     pub async fn until_made_anew(&self, reference: &str) {
         let deadline = clock::deadline(UNTIL_MADE);
-        let is_seen = |id| self.fleet.inventory.get(&id).is_some();
+        let is_seen = |id| self.core.fleet.inventory.get(&id).is_some();
         let is_missing = || {
             let placement = self.made_anew(reference);
             placement.is_some_and(|placement| !placement.container.is_some_and(is_seen))
@@ -415,7 +427,7 @@ impl Manager {
 
     /// Has a filter that names containers by ids of before find them by their new ids as well.
     pub fn add_new_ids(&self, filters: &mut Filters, key: &str) {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let moved = filters.get(key);
         let moved = moved.filter_map(|id| cluster.placement_that_had(id)?.container);
         for id in moved.collect::<Vec<_>>() {
@@ -434,11 +446,14 @@ impl Manager {
         let Some(placement) = cluster.placement_of(id) else {
             return true;
         };
-        if self.view_of(&cluster, |view| view.must_not_start(placement)) {
+        if self
+            .core
+            .view_of(&cluster, |view| view.must_not_start(placement))
+        {
             return false;
         }
-        let seen = self.fleet.inventory.get(&id);
-        let taken = seen.and_then(|seen| self.view(|view| view.why_not_started(&seen)));
+        let seen = self.core.fleet.inventory.get(&id);
+        let taken = seen.and_then(|seen| self.core.view(|view| view.why_not_started(&seen)));
         if let Some(reason) = taken {
             tracing::warn!(
                 name = placement.name,
@@ -447,9 +462,11 @@ impl Manager {
             );
             return false;
         }
-        self.release_ports(host.info.id, &placement.ports).await;
+        self.containers
+            .release_ports(host.info.id, &placement.ports)
+            .await;
         let change = host.change(id).await;
-        let starting = self.ask_to_start(&cluster, placement, host, id);
+        let starting = self.services.ask_to_start(&cluster, placement, host, id);
         let started = host.within(START_PATIENCE, starting).await;
         let is_started = |reply: &EngineReply| reply.status.is_success();
         let has_event = started.as_ref().is_ok_and(is_started);
@@ -460,6 +477,7 @@ impl Manager {
             tracing::info!(name, %node, "a container was started");
         } else if started.as_ref().is_ok_and(runs_already)
             || self
+                .services
                 .is_refused(term, placement, TaskState::Failed, &started)
                 .await
         {
@@ -469,5 +487,38 @@ impl Manager {
             tracing::warn!(name, %node, reason, "a container was not started yet");
         }
         has_event
+    }
+
+    /// Starts a container again. Returns true if there is nothing left to do.
+    pub(crate) async fn restart(
+        &self,
+        term: &Arc<Term>,
+        host: &Arc<Host>,
+        id: ContainerId,
+        run: u32,
+    ) -> bool {
+        let request = match term.log.expected().placement_of(id) {
+            Some(placement) if placement.run == run => placement.request,
+            _ => return true,
+        };
+        let is_stopped = || {
+            let cluster = term.log.expected();
+            let placement = cluster.placement(request);
+            placement.is_none_or(|placement| placement.restarts.is_stopped)
+        };
+        let _busy = term.busy_with(request);
+        let _starting = term.starting.mark(request);
+        if !is_stopped() && !self.start_made_anew(term, host, id).await {
+            return false;
+        }
+        if is_stopped() {
+            let change = host.change(id).await;
+            stop(host, id).await;
+            change.finish(None).await;
+            return true;
+        }
+        let step = RestartStep::RunsAgain;
+        let command = Command::Restart { request, run, step };
+        self.core.commit(command).await.is_ok()
     }
 }

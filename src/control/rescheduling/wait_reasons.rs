@@ -10,7 +10,7 @@ use flotilla_model::NodeId;
 use flotilla_runtime::clock;
 use flotilla_state::{MoveReason, why_not_twice};
 
-use crate::Manager;
+use super::Rescheduler;
 
 /// The time for which an answer is given again. Lists of containers are often read many times a second.
 const VALID: Duration = Duration::from_secs(2);
@@ -21,27 +21,29 @@ pub type Waiting = Arc<BTreeMap<String, String>>;
 /// The latest answers.
 pub(crate) type Answers = parking_lot::Mutex<BTreeMap<NodeId, (Instant, Waiting)>>;
 
-impl Manager {
+impl Rescheduler {
     /// The containers that wait for a node that is down.
     pub async fn waiting_for(&self, node: NodeId) -> Waiting {
-        let known = self.waiting.lock().get(&node).cloned();
+        let known = self.wait_reasons.lock().get(&node).cloned();
         if let Some((until, waiting)) = known
             && clock::instant() < until
         {
             return waiting;
         }
         let plan = self.node_loss_plan(node, MoveReason::Lost).await;
-        let departures = self.schedule(|scheduler, view| scheduler.departures(view, &plan));
+        let departures = self
+            .core
+            .schedule(|scheduler, view| scheduler.departures(view, &plan));
         let held = departures.map(|departures| departures.held);
         let held = held.unwrap_or_default().into_iter();
         let mut waiting: BTreeMap<_, _> = held.map(|one| (one.container, one.why)).collect();
-        self.view(|view| {
+        self.core.view(|view| {
             let why = why_not_twice("it", &view.node_name(node));
             let leaving = view.waiting_for_former_on(node);
             waiting.extend(leaving.map(|one| (one.name.clone(), why.clone())));
         });
         let waiting = Arc::new(waiting);
-        let mut answers = self.waiting.lock();
+        let mut answers = self.wait_reasons.lock();
         answers.retain(|_, (until, _)| clock::instant() < *until);
         answers.insert(node, (clock::deadline(VALID), Arc::clone(&waiting)));
         waiting

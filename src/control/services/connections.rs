@@ -14,9 +14,8 @@ use flotilla_transport::full;
 use futures_util::future::join_all;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
-use raft_store::MemberId;
 
-use crate::Manager;
+use super::Services;
 use crate::leader::log::COMMIT_TIMEOUT;
 
 /// The path by which a manager asks whether clients of another one are, or may be, connected to the container that follows.
@@ -39,32 +38,38 @@ impl std::fmt::Debug for Leads {
     }
 }
 
-impl Manager {
+impl Services {
     /// Sets how this manager knows to which containers its entry point leads. Call it only once.
     pub fn leads_by(&self, leads: impl Fn(ContainerId) -> bool + Send + Sync + 'static) {
-        let said_before = self.leads.set(Leads(Box::new(leads)));
+        let said_before = self.connection_check.set(Leads(Box::new(leads)));
         debug_assert!(said_before.is_ok(), "said twice");
     }
 
     /// Returns true if clients of this manager are, or may yet be, connected to the container of a task.
     pub fn leads_clients_to(&self, container: ContainerId) -> bool {
-        let leads = || self.leads.get().is_some_and(|leads| leads.0(container));
-        self.cluster().takes_connections(container) || leads()
+        let leads = || {
+            self.connection_check
+                .get()
+                .is_some_and(|leads| leads.0(container))
+        };
+        self.core.cluster().takes_connections(container) || leads()
     }
 
     /// Waits until the container of a task may stop. Returns false if it is still to run.
-    pub(crate) async fn until_left(&self, container: ContainerId) -> bool {
-        let mut commits = self.store.watch();
+    pub(super) async fn until_left(&self, container: ContainerId) -> bool {
+        let mut commits = self.core.store.watch();
         let committed = async {
-            while self.cluster().takes_connections(container) && commits.changed().await.is_ok() {}
+            while self.core.cluster().takes_connections(container)
+                && commits.changed().await.is_ok()
+            {}
         };
         let _ = tokio::time::timeout(COMMIT_TIMEOUT, committed).await;
-        if self.cluster().takes_connections(container) {
+        if self.core.cluster().takes_connections(container) {
             return false;
         }
         // The service may change or go meanwhile, and the time with it.
         let may_go_on = || {
-            let cluster = self.cluster();
+            let cluster = self.core.cluster();
             let until = cluster
                 .task_in(container)
                 .and_then(|task| cluster.drains_until(task));
@@ -81,18 +86,10 @@ impl Manager {
     }
 
     async fn does_another_lead_to(&self, container: ContainerId) -> bool {
-        let others = self.other_managers().into_iter();
-        let heard = others.filter(|manager| self.hears(*manager));
+        let others = self.core.other_managers().into_iter();
+        let heard = others.filter(|manager| self.core.hears(*manager));
         let asked = heard.map(|manager| self.does_it_lead_to(manager, container));
         join_all(asked).await.contains(&true)
-    }
-
-    /// Returns true if this manager, which leads, has heard from another one a moment ago.
-    pub(crate) fn hears(&self, manager: ManagerId) -> bool {
-        let status = self.store.status();
-        let status = status.borrow();
-        let peer = status.members.get(&MemberId(*manager.as_bytes()));
-        peer.is_some_and(|peer| peer.heard)
     }
 
     /// Asks another manager. One that does not answer may have connections.
@@ -100,7 +97,11 @@ impl Manager {
         let target = format!("{CONNECTIONS_PATH}{container}");
         let asking = async {
             let request = Request::new(full(Bytes::new()));
-            let reply = self.ask_manager(manager, &target, request).await.ok()?;
+            let reply = self
+                .core
+                .ask_manager(manager, &target, request)
+                .await
+                .ok()?;
             if reply.status() != StatusCode::OK {
                 return Some(false);
             }

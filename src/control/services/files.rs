@@ -14,8 +14,9 @@ use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, NewFile, Refusal};
 use raft_store::{Blob, BlobError};
 
+use super::Services;
+use crate::Error;
 use crate::leader::log::{COMMIT_TIMEOUT, Proposal};
-use crate::{Error, Manager};
 
 /// Refuses the removal of a secret that a service's label names as its TLS certificate. The state checks those that tasks mount.
 fn check_no_service_serves(cluster: &Cluster, id: FileId) -> Result<(), Error> {
@@ -39,7 +40,7 @@ fn check_no_service_serves(cluster: &Cluster, id: FileId) -> Result<(), Error> {
     }))
 }
 
-impl Manager {
+impl Services {
     /// Creates a secret or a config. A repeated request finds the one that it has created.
     pub async fn create_file(
         &self,
@@ -55,13 +56,14 @@ impl Manager {
             blobs: vec![blob],
             ..Proposal::new(request, caller.clone(), command)
         };
-        self.term().log.commit(proposal).await?;
+        self.core.term().log.commit(proposal).await?;
         Ok(id)
     }
 
     /// The record of a secret or a config, and its encrypted data.
-    pub(crate) fn sealed_file(&self, id: FileId, kind: Kind, spec: FileSpec) -> (NewFile, Blob) {
+    pub(super) fn sealed_file(&self, id: FileId, kind: Kind, spec: FileSpec) -> (NewFile, Blob) {
         let sealed = self
+            .core
             .seal
             .seal(&context(id), clock::random_bytes(), &spec.data);
         let blob = Blob {
@@ -103,7 +105,7 @@ impl Manager {
             let proposal = Proposal::new(request, caller.clone(), Command::RemoveFile { file });
             Ok::<_, Error>((proposal, ()))
         };
-        self.term().log.decide(decide).await.map(drop)
+        self.core.term().log.decide(decide).await.map(drop)
     }
 
     /// The data of a secret or a config.
@@ -114,13 +116,17 @@ impl Manager {
             why: why.to_string(),
         };
         let id = raft_store::BlobId(*file.data.as_bytes());
-        let read = self.store.blob(id, clock::deadline(COMMIT_TIMEOUT)).await;
+        let read = self
+            .core
+            .store
+            .blob(id, clock::deadline(COMMIT_TIMEOUT))
+            .await;
         let sealed = read.map_err(|error| match error {
             BlobError::Unreadable { .. } => unreadable(&error),
             BlobError::Late | BlobError::Stopped(_) => Error::Late(error),
         })?;
         let sealed = sealed.ok_or_else(|| unreadable(&"it is not on the disk of the log"))?;
-        let opened = self.seal.open(&context(file.id), &sealed);
+        let opened = self.core.seal.open(&context(file.id), &sealed);
         opened.map_err(|error| unreadable(&error))
     }
 }

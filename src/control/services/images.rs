@@ -22,7 +22,7 @@ use http::{HeaderValue, Method, Request, Response};
 use hyper::body::Incoming;
 use tokio::sync::Mutex;
 
-use crate::Manager;
+use super::Services;
 use crate::images::transfer::{Reason, finished};
 
 /// Header with the registry credentials.
@@ -53,14 +53,15 @@ impl Pulls {
     }
 }
 
-impl Manager {
+impl Services {
     /// The image that a service's spec means, if a node that is up has it.
     pub(crate) fn image_for_task(&self, reference: &str) -> Option<Arc<Image>> {
         let of_tasks = || {
-            self.view(|view| view.image_of_tasks(reference))
+            self.core
+                .view(|view| view.image_of_tasks(reference))
                 .map(Arc::new)
         };
-        self.image(reference).or_else(of_tasks)
+        self.core.image(reference).or_else(of_tasks)
     }
 
     /// Makes sure that a node has the image. The error says why none has it, as an engine would.
@@ -87,7 +88,7 @@ impl Manager {
             let mut nodes = view.cluster.nodes().filter(|node| !node.is_down());
             nodes.all(|node| view.is_listed(node.id))
         };
-        while !self.view(are_read) {
+        while !self.core.view(are_read) {
             tokio::time::sleep(LOOK_AGAIN).await;
         }
     }
@@ -118,7 +119,7 @@ impl Manager {
     }
 
     /// Makes the image that a node has just pulled the cluster's image of that tag, as `docker pull` does.
-    pub(crate) async fn record_pull(&self, host: &Host, reference: &str) {
+    pub(super) async fn record_pull(&self, host: &Host, reference: &str) {
         host.reread(ListKind::Images).await;
         let pulled =
             tag_name(reference).and_then(|tag| Some(host.images().named(&tag)?.id.clone()));
@@ -126,27 +127,30 @@ impl Manager {
             return;
         };
         // The two kinds of image store have different IDs for one image.
-        let is_recorded = self.tag_before(reference).is_some_and(|tag| {
-            let ids = self.view(|view| view.image_ids());
+        let is_recorded = self.images.tag_before(reference).is_some_and(|tag| {
+            let ids = self.core.view(|view| view.image_ids());
             ids.all(&tag.image).any(|id| id == pulled)
         });
         if !is_recorded {
-            let moved = self.move_tag(reference, &pulled, &self.as_caller()).await;
-            self.log_failure(moved);
+            let moved = self
+                .images
+                .move_tag(reference, &pulled, &self.core.as_caller())
+                .await;
+            self.core.log_failure(moved);
         }
     }
 
     /// The nodes that may pull for a service: some that could run its tasks. Those in `preferred` come first.
-    pub(crate) fn pulling_hosts(&self, service: &Service, preferred: &[NodeId]) -> Vec<Arc<Host>> {
+    pub(super) fn pulling_hosts(&self, service: &Service, preferred: &[NodeId]) -> Vec<Arc<Host>> {
         let placement = service.spec.read().map(|spec| spec.task.placement);
-        let unfit = placement.map(|placement| self.view(|view| view.unfit_for(&placement)));
+        let unfit = placement.map(|placement| self.core.view(|view| view.unfit_for(&placement)));
         let unfit = unfit.unwrap_or_default();
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let takes_work = |host: &Arc<Host>| {
             let node = cluster.node(host.info.id);
             node.is_some_and(|node| node.is_ready() && node.availability == Availability::Active)
         };
-        let hosts = self.fleet.hosts();
+        let hosts = self.core.fleet.hosts();
         let preferred = preferred.iter().filter_map(|node| hosts.get(node));
         let mut seen = BTreeSet::new();
         let chosen = preferred

@@ -1,4 +1,4 @@
-//! TODO
+//! Swarm services: their specs, tasks, secrets and configs.
 
 pub(crate) mod connections;
 pub(crate) mod file_upload;
@@ -13,3 +13,40 @@ pub(crate) mod tag_pulls;
 pub(crate) mod task_containers;
 pub(crate) mod task_files;
 pub(crate) mod task_placement;
+
+use std::sync::{Arc, OnceLock};
+
+use crate::{Containers, Core, Images, Volumes};
+
+/// Manages services, tasks, secrets and configs.
+#[derive(Debug)]
+pub struct Services {
+    core: Arc<Core>,
+    images: Arc<Images>,
+    volumes: Arc<Volumes>,
+    containers: Arc<Containers>,
+    pulls: images::Pulls,
+    /// Cached reasons why tasks are pending.
+    pending_reasons: task_placement::Reasons,
+    /// Reports whether the ingress routes clients to a container.
+    connection_check: OnceLock<connections::Leads>,
+}
+
+impl Services {
+    pub(crate) fn new(
+        core: &Arc<Core>,
+        images: &Arc<Images>,
+        volumes: &Arc<Volumes>,
+        containers: &Arc<Containers>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            core: Arc::clone(core),
+            images: Arc::clone(images),
+            volumes: Arc::clone(volumes),
+            containers: Arc::clone(containers),
+            pulls: images::Pulls::default(),
+            pending_reasons: task_placement::Reasons::default(),
+            connection_check: OnceLock::default(),
+        })
+    }
+}

@@ -9,13 +9,14 @@ use flotilla_model::{Caller, Protocol, RequestId, Sealed, Service, ServiceId};
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, Refusal};
 
+use super::Services;
+use crate::Error;
 use crate::containers::name_generator;
 use crate::leader::log::Proposal;
 use crate::services::spec_change::{ServiceOrder, Specs, read};
-use crate::{Error, Manager};
 
 /// The swarm.
-impl Manager {
+impl Services {
     /// Has the cluster take services. A swarm that exists stays as it is.
     pub async fn init_swarm(&self, spec: String, caller: &Caller) -> Result<(), Error> {
         let version = None;
@@ -38,16 +39,17 @@ impl Manager {
         self.ask(Command::LeaveSwarm { force }, caller).await
     }
 
-    pub(crate) async fn ask(&self, command: Command, caller: &Caller) -> Result<(), Error> {
+    pub(super) async fn ask(&self, command: Command, caller: &Caller) -> Result<(), Error> {
         let request = RequestId::from_bytes(clock::random_bytes());
-        self.commit_for(request, caller.clone(), command)
+        self.core
+            .commit_for(request, caller.clone(), command)
             .await
             .map(drop)
     }
 }
 
 /// Services.
-impl Manager {
+impl Services {
     /// Creates a service. A repeated request finds the one that it has created.
     pub async fn create_service(
         &self,
@@ -75,7 +77,7 @@ impl Manager {
             let proposal = Proposal::new(request, caller.clone(), command);
             Ok::<_, Error>((proposal, ()))
         };
-        self.term().log.decide(decide).await?;
+        self.core.term().log.decide(decide).await?;
         Ok(service)
     }
 
@@ -98,38 +100,43 @@ impl Manager {
             let proposal = Proposal::new(request, caller.clone(), command);
             Ok::<_, Error>((proposal, ()))
         };
-        self.term().log.decide(decide).await.map(drop)
+        self.core.term().log.decide(decide).await.map(drop)
     }
 
     /// Removes a service. Its containers are stopped and removed after the answer.
     pub async fn remove_service(&self, service: ServiceId, caller: &Caller) -> Result<(), Error> {
-        if self.cluster().service(service).is_none() {
+        if self.core.cluster().service(service).is_none() {
             return Err(Error::Refused(Refusal::NoSuchService { service }));
         }
         self.ask(Command::RemoveService { service }, caller).await
     }
 
     fn specs<'a>(&self, cluster: &'a Cluster) -> Specs<'a, impl Fn(Protocol, u16) -> bool> {
-        let avoided = self.avoided.get();
         Specs {
             cluster,
-            is_port_avoided: move |protocol, number| {
-                avoided.is_some_and(|avoided| avoided.0(protocol, number))
-            },
+            is_port_avoided: move |protocol, number| self.core.is_port_avoided(protocol, number),
         }
     }
 
     fn seal_auth(&self, service: ServiceId, auth: &str) -> Sealed {
         let context = service.to_string();
         let nonce = clock::random_bytes();
-        Sealed::new(self.seal.seal(context.as_bytes(), nonce, auth.as_bytes()))
+        Sealed::new(
+            self.core
+                .seal
+                .seal(context.as_bytes(), nonce, auth.as_bytes()),
+        )
     }
 
     /// The registry credentials of a service as its client sent them.
-    pub(crate) fn registry_auth(&self, service: &Service) -> Option<String> {
+    pub(super) fn registry_auth(&self, service: &Service) -> Option<String> {
         let context = service.id.to_string();
         let sealed = service.spec.registry_auth.as_ref()?;
-        let plain = self.seal.open(context.as_bytes(), sealed.as_bytes()).ok()?;
+        let plain = self
+            .core
+            .seal
+            .open(context.as_bytes(), sealed.as_bytes())
+            .ok()?;
         String::from_utf8(plain).ok()
     }
 }

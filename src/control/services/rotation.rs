@@ -16,10 +16,11 @@ use flotilla_state::{Cluster, Command, NewFile};
 use futures_util::{StreamExt as _, stream};
 use raft_store::Blob;
 
+use super::Services;
+use crate::Error;
 use crate::leader::log::Proposal;
 use crate::services::rotation_plan::{may_change, plan};
 use crate::services::task_files::WithFiles;
-use crate::{Error, Manager};
 
 /// The number of tasks that get their files at once.
 const AT_ONCE: usize = 16;
@@ -30,7 +31,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 type Plan = BTreeMap<ServiceId, RotatedService>;
 
-impl Manager {
+impl Services {
     /// Gives a secret or a config new data. Services get it by an update, or with `signal` in the tasks that they have.
     pub async fn rotate_file(
         &self,
@@ -52,7 +53,7 @@ impl Manager {
             proposal.blobs.push(blob.clone());
             Ok::<_, Error>((proposal, plan))
         };
-        let (_, plan) = self.term().log.decide(decide).await?;
+        let (_, plan) = self.core.term().log.decide(decide).await?;
         let missed = match signal {
             Some(signal) => self.reload_tasks(&plan, &new, signal).await,
             None => Vec::new(),
@@ -83,7 +84,7 @@ impl Manager {
 
     /// Returns a sentence for each task that was not reached.
     async fn reload_tasks(&self, plan: &Plan, new: &NewFile, signal: &str) -> Vec<String> {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let mut reloads = Vec::new();
         for service in rotated_by(plan, RotatedBy::Signal) {
             let tasks = cluster.tasks_of(service);
@@ -109,13 +110,13 @@ impl Manager {
         let Some(placement) = self.wait_until_started(task).await else {
             return Ok(());
         };
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let (Some(known), Some(id)) = (WithFiles::find(&cluster, &placement), placement.container)
         else {
             return Ok(());
         };
         check_has_file(&cluster, task, new.id)?;
-        let host = self.fleet.host(&placement.node);
+        let host = self.core.fleet.host(&placement.node);
         let host = host.ok_or_else(|| Error::Conflict("its node is not connected".to_owned()))?;
         let upload = self
             .upload(&known, placement.node, |file| {
@@ -123,7 +124,7 @@ impl Manager {
             })
             .await?;
         upload
-            .replace(&host, id, &self.cluster_id().to_string())
+            .replace(&host, id, &self.core.cluster_id().to_string())
             .await?;
         let kill = EngineCall::post(format!("/containers/{id}/kill?signal={signal}"), None);
         host.ask(kill).await?;
@@ -133,7 +134,7 @@ impl Manager {
     /// Waits for a start that is under way, since it may have read the old data. `None` if the task has ended or starts later.
     async fn wait_until_started(&self, task: &Task) -> Option<Placement> {
         loop {
-            let (placement, is_up) = self.view(|view| {
+            let (placement, is_up) = self.core.view(|view| {
                 let task = view.cluster.task(task.service, task.id);
                 let task =
                     task.filter(|task| task.is_live() && task.desired >= TaskState::Running)?;

@@ -27,9 +27,10 @@ use http::{HeaderValue, Method};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use super::Services;
+use crate::Error;
 use crate::containers::bind_paths::{check_answer, question};
-use crate::manager::jobs::stop;
-use crate::{Error, Manager};
+use crate::engine_calls::stop;
 
 /// The directory's path in a container.
 const FOLDER: &str = "/.flotilla";
@@ -94,11 +95,11 @@ fn bound_to_folder(body: &[u8], folder: &str, socket: &str) -> Option<Vec<u8>> {
     serde_json::to_vec(&body).ok()
 }
 
-impl Manager {
+impl Services {
     /// What the client of a changed service should know about the sockets that its tasks bind.
     pub fn socket_warning(&self, service: &Service) -> Option<String> {
         let spec = service.spec.read().ok()?;
-        self.view(|view| view.socket_warning(&spec))
+        self.core.view(|view| view.socket_warning(&spec))
     }
 
     /// The body of a create with [`NODE_SOCKET`] in place of the engine's socket, if it is a task's and a manager serves that socket on
@@ -109,7 +110,7 @@ impl Manager {
         placement: &Placement,
         host: &Host,
     ) -> Result<Vec<u8>, Error> {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let node = cluster.node(placement.node);
         let folder = node.and_then(|node| node.socket_directory());
         let Some(folder) = folder.filter(|_| placement.is_of_task()) else {
@@ -133,10 +134,10 @@ impl Manager {
         folder: &Path,
         opened: Timestamp,
     ) -> Result<(), flotilla_engine::Error> {
-        let Some(host) = self.fleet.host(&node) else {
+        let Some(host) = self.core.fleet.host(&node) else {
             return Ok(());
         };
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let tasks = cluster.placements_on(node).filter_map(|placement| {
             let spec = spec_with_socket(&cluster, placement)?;
             Some((placement.container?, spec.task.restart.condition))
@@ -163,7 +164,7 @@ impl Manager {
     }
 
     /// Makes the links in a task's container that lead to the manager's socket. The container has not been started yet.
-    pub(crate) async fn link_sockets(
+    pub(super) async fn link_sockets(
         &self,
         cluster: &Cluster,
         placement: &Placement,

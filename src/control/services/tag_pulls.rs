@@ -23,7 +23,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use raft_store::watch;
 
-use crate::Manager;
+use super::Services;
 use crate::images::transfer::{finished, refusal};
 use crate::leader::term::Term;
 use crate::services::images::{PULL_STALLS, begin_pull};
@@ -86,11 +86,11 @@ fn step(need: Need, latest: Option<(Timestamp, Progress)>) -> Step {
     }
 }
 
-impl Manager {
+impl Services {
     /// Pulls the image of a task if it is a tag that a node already has, and waits for that as long as the task may.
-    pub(crate) async fn refresh_tag(self: &Arc<Self>, term: &Term, waiting: &Waiting) {
+    pub(super) async fn refresh_tag(self: &Arc<Self>, term: &Term, waiting: &Waiting) {
         let (service, task) = (&waiting.service, &waiting.task);
-        let Some(image) = self.image(&waiting.spec.task.container.image) else {
+        let Some(image) = self.core.image(&waiting.spec.task.container.image) else {
             return;
         };
         let Some(tag) = &image.tag else {
@@ -133,10 +133,10 @@ impl Manager {
     ) -> watch::Receiver<Progress> {
         let progress = watch::Sender::new(Progress::Connecting);
         let receiver = progress.subscribe();
-        let manager = Arc::clone(self);
+        let this = Arc::clone(self);
         let span = tracing::info_span!(parent: None, "pull", tag);
         spawn_stream(span, async move {
-            let pulled = manager.pull_tag(&service, &tag, &holders, &progress).await;
+            let pulled = this.pull_tag(&service, &tag, &holders, &progress).await;
             if let Err(reason) = &pulled {
                 tracing::info!(
                     service = service.name,

@@ -3,7 +3,6 @@
 //! **Invariant**: an engine's refusal ends the task and is never repeated: its service decides what follows. Only silence is
 //! asked again.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::swarm::task_state::TaskState;
@@ -12,19 +11,20 @@ use flotilla_model::{ContainerId, Owner, Placement, TaskId};
 use flotilla_planner::view::View;
 use flotilla_state::Command;
 
+use super::Services;
+use crate::Error;
 use crate::containers::engine_create::{is_name_taken, why_not};
+use crate::engine_calls::{stop, until_gone};
 use crate::leader::term::Term;
-use crate::manager::jobs::{stop, until_gone};
 use crate::services::file_upload;
 use crate::services::task_files::WithFiles;
-use crate::{Error, Manager};
 
 /// Time limit for the removal of a container.
 const REMOVAL_PATIENCE: Duration = Duration::from_secs(30);
 /// Time limit for all switches to take a task out of its services' addresses.
 const LEAVES_WITHIN: Duration = Duration::from_secs(3);
 
-impl Manager {
+impl Services {
     /// Ends the task whose container an engine has refused to make or start. Returns false if the container is no task's, or if
     /// the engine may do it yet.
     pub(crate) async fn is_refused(
@@ -63,13 +63,13 @@ impl Manager {
         let change = host.change(id).await;
         stop(host, id).await;
         change.finish(None).await;
-        let now = self.fleet.inventory.get(&id);
+        let now = self.core.fleet.inventory.get(&id);
         !now.is_some_and(|container| container.state.is_up())
     }
 
     /// Waits until no switch passes new connections to a task that is to stop.
     async fn leave_addresses(&self, term: &Term, id: ContainerId) {
-        let crossing = self.view(|view| {
+        let crossing = self.core.view(|view| {
             let container = view.inventory.get(&id);
             let joined = container.into_iter().flat_map(|one| &one.crossing);
             joined.map(|joined| joined.network).collect::<Vec<_>>()
@@ -77,12 +77,12 @@ impl Manager {
         if crossing.is_empty() {
             return;
         }
-        let mut applied = self.store.watch();
+        let mut applied = self.core.store.watch();
         let is_taking = |view: &View<'_>| {
             let container = view.inventory.get(&id);
             container.is_some_and(|container| view.takes_connections(container))
         };
-        while self.view(is_taking) {
+        while self.core.view(is_taking) {
             if applied.changed().await.is_err() {
                 return;
             }
@@ -91,14 +91,14 @@ impl Manager {
     }
 
     /// Removes the container of a task, with its volumes that have no name.
-    pub(crate) async fn remove_task(self: &Arc<Self>, host: &Host, id: ContainerId) -> bool {
+    pub(crate) async fn remove_task(&self, host: &Host, id: ContainerId) -> bool {
         let removed = host.within(REMOVAL_PATIENCE, remove(host, id)).await;
         if let Err(error) = removed {
             tracing::warn!(container = %id, node = %host.info.name, %error, "the container of a task was not removed");
             return false;
         }
-        self.fleet.inventory.remove(&id);
-        let cluster = self.cluster();
+        self.core.fleet.inventory.remove(&id);
+        let cluster = self.core.cluster();
         let Some(placement) = cluster.placement_of(id) else {
             return true;
         };
@@ -106,11 +106,11 @@ impl Manager {
             self.remove_files(host, known.task()).await;
         }
         let request = placement.request;
-        self.commit(Command::Remove { request }).await.is_ok()
+        self.core.commit(Command::Remove { request }).await.is_ok()
     }
 }
 
-impl Manager {
+impl Services {
     /// Removes the volume with the secrets and configs of a task whose container is gone. Returns true once it is gone.
     pub(crate) async fn remove_files(&self, host: &Host, task: TaskId) -> bool {
         let removed = file_upload::remove_files(host, task).await;

@@ -17,8 +17,9 @@ use flotilla_planner::scheduler::{has_files, with_node_facts};
 use flotilla_runtime::clock;
 use flotilla_state::Cluster;
 
+use super::Services;
+use crate::Error;
 use crate::services::file_upload::Upload;
-use crate::{Error, Manager};
 
 /// A task that has secrets or configs.
 pub(crate) struct WithFiles {
@@ -81,17 +82,20 @@ impl WithFiles {
     }
 }
 
-impl Manager {
+impl Services {
     /// The body of a create, with the mounts for a task's secrets and configs.
     pub(crate) fn with_files(
         &self,
         body: Vec<u8>,
         placement: &Placement,
     ) -> Result<Vec<u8>, Error> {
-        let Some(known) = WithFiles::find(&self.cluster(), placement) else {
+        let Some(known) = WithFiles::find(&self.core.cluster(), placement) else {
             return Ok(body);
         };
-        let (task, cluster) = (known.task.id.to_string(), self.cluster_id().to_string());
+        let (task, cluster) = (
+            known.task.id.to_string(),
+            self.core.cluster_id().to_string(),
+        );
         let body = task_files::with_mounts(&body, &known.files(), &task, &cluster);
         body.map_err(|error| Error::Conflict(error.message))
     }
@@ -114,12 +118,12 @@ impl Manager {
             return Ok(starting.await?);
         };
         let upload = self.upload(&known, placement.node, |_| true).await?;
-        let cluster = self.cluster_id().to_string();
+        let cluster = self.core.cluster_id().to_string();
         Ok(upload.start(host, id, starting, &cluster).await?)
     }
 
     /// The upload of the chosen files of a task.
-    pub(crate) async fn upload(
+    pub(super) async fn upload(
         &self,
         known: &WithFiles,
         node: NodeId,
@@ -130,8 +134,9 @@ impl Manager {
         for file in &files {
             data.push(self.data_of(file).await?);
         }
-        let contents =
-            self.view(|view| with_node_facts(view, node, |facts| known.contents(facts, &data)))?;
+        let contents = self
+            .core
+            .view(|view| with_node_facts(view, node, |facts| known.contents(facts, &data)))?;
         let chosen = files
             .iter()
             .zip(&contents)
@@ -159,7 +164,7 @@ impl Manager {
     /// The stored data of a task's secret or config. Returns true beside it if it is a template.
     async fn data_of(&self, file: &TaskFile<'_>) -> Result<(Vec<u8>, bool), Error> {
         let reference = file.reference;
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let known = reference.id.parse().ok().and_then(|id| cluster.file(id));
         let kind = if file.is_secret {
             Kind::Secret

@@ -24,11 +24,12 @@ use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command};
 use futures_util::StreamExt as _;
 
+use super::Services;
+use crate::Error;
 use crate::containers::create_spec::Recipe;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 use crate::services::sockets::with_managers_socket;
-use crate::{Error, Manager};
 
 /// The pause before tasks are looked at again for which no node had room.
 const ROOM_AGAIN: Duration = Duration::from_millis(500);
@@ -80,7 +81,7 @@ impl Term {
     }
 }
 
-impl Manager {
+impl Services {
     /// Finds nodes for tasks of a service, unless that is under way.
     pub(crate) fn place_tasks(
         self: &Arc<Self>,
@@ -91,13 +92,13 @@ impl Manager {
         if !term.placing.lock().insert(service) {
             return;
         }
-        let (manager, term) = (Arc::clone(self), Arc::clone(term));
+        let (this, term) = (Arc::clone(self), Arc::clone(term));
         let span = tracing::info_span!(parent: None, "place", %service);
         let running = term.tasks.clone();
         running.spawn(span, async move {
             let tried = futures_util::stream::iter(tasks).map(|task| {
-                let (manager, term) = (&manager, &term);
-                async move { (task, manager.place_task(term, service, task).await) }
+                let (this, term) = (&this, &term);
+                async move { (task, this.place_task(term, service, task).await) }
             });
             let begun = clock::instant();
             // Each one has its turn: a task that waits for its own node or volume must not keep others waiting.
@@ -190,13 +191,13 @@ impl Manager {
         request: RequestId,
     ) -> Result<Proposal, Error> {
         let image = self.image_for_task(&waiting.spec.task.container.image);
-        let (image, caller) = (image.as_deref(), self.as_caller());
-        let (mut reserved, body) = self.schedule_on(term, cluster, |scheduler, view| {
-            self.with_random(|random| {
+        let (image, caller) = (image.as_deref(), self.core.as_caller());
+        let (mut reserved, body) = self.core.schedule_on(term, cluster, |scheduler, view| {
+            self.core.with_random(|random| {
                 scheduler.place_task(view, waiting, image, (request, &caller), random)
             })
         })?;
-        self.volume_turns.discount_listed(&mut reserved);
+        self.volumes.discount_listed(&mut reserved);
         let node = cluster.node(reserved.node).map(AsRef::as_ref);
         let recipe = Recipe {
             version: ApiVersion::MAX,
@@ -204,7 +205,7 @@ impl Manager {
             body: with_managers_socket(body, node, &waiting.spec.task.placement).into(),
             image: image.map(|image| image.id.clone()),
         };
-        let blob = self.seal_recipe(&recipe, request);
+        let blob = self.containers.seal_recipe(&recipe, request);
         reserved.recipe = blob.as_ref().map(|blob| BlobId::from_bytes(blob.id.0));
         Ok(Proposal {
             blobs: blob.into_iter().collect(),
@@ -226,24 +227,26 @@ impl Manager {
         };
         let key = (task.service, task.spec_version, only);
         let now = clock::instant();
-        let known = self.why_tasks_wait.lock().get(&key).cloned();
+        let known = self.pending_reasons.lock().get(&key).cloned();
         if let Some((until, why)) = known.filter(|_| task.is_waiting())
             && now < until
         {
             return why;
         }
         let why = self.why_it_waits(task);
-        let mut answers = self.why_tasks_wait.lock();
+        let mut answers = self.pending_reasons.lock();
         answers.retain(|_, (until, _)| now < *until);
         answers.insert(key, (clock::deadline(VALID), why.clone()));
         why
     }
 
     fn why_it_waits(&self, task: &Task) -> Option<Obstacle> {
-        let term = self.term();
-        let cluster = self.cluster();
+        let term = self.core.term();
+        let cluster = self.core.cluster();
         let waiting = Waiting::find(&cluster, task.service, task.id)?;
-        let unmet = self.view(|view| view.unmet_dependency(&waiting.service, &waiting.spec));
+        let unmet = self
+            .core
+            .view(|view| view.unmet_dependency(&waiting.service, &waiting.spec));
         if let Some(why) = unmet {
             let nodes = Arc::default();
             return Some(Obstacle { why, nodes });
@@ -259,7 +262,7 @@ impl Manager {
     }
 
     /// Records that a task has ended because an engine refused to make or start its container. Returns true if that is committed.
-    pub(crate) async fn end_task(
+    pub(super) async fn end_task(
         &self,
         term: &Term,
         task: &Task,
@@ -267,12 +270,12 @@ impl Manager {
         why: String,
     ) -> bool {
         tracing::warn!(task = %task.id, why, "a task does not run");
-        let command = self.view_of(&term.log.expected(), |view| {
+        let command = self.core.view_of(&term.log.expected(), |view| {
             failed_task(view, task, state, why)
         });
-        let ended = self.commit(command).await;
+        let ended = self.core.commit(command).await;
         let is_committed = ended.is_ok();
-        self.log_failure(ended);
+        self.core.log_failure(ended);
         is_committed
     }
 }

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use flotilla_engine::{EngineReply, Host, ListKind};
 use flotilla_model::{Caller, Realm, Residence, VolumeSpec};
 
-use crate::{Error, Manager};
+use super::Volumes;
+use crate::Error;
 
-impl Manager {
+impl Volumes {
     /// Drops the record of a volume that its engine lacks. If a placement keeps the record, creates the volume again instead.
     /// Returns the engine's response if it refuses.
     pub async fn resolve_missing_volume(
@@ -19,7 +20,7 @@ impl Manager {
         let Some((host, _)) = self.missing_volume(name) else {
             return Ok(None);
         };
-        if self.cluster().volume_users(Realm::DEFAULT, name) == 0 {
+        if self.core.cluster().volume_users(Realm::DEFAULT, name) == 0 {
             self.confirm_volumes(&host).await;
         } else {
             host.reread(ListKind::Volumes).await;
@@ -32,12 +33,12 @@ impl Manager {
 
     /// The host and the spec of a volume that is recorded as created, and that its host does not list.
     fn missing_volume(&self, name: &str) -> Option<(Arc<Host>, VolumeSpec)> {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let volume = cluster.volume(Realm::DEFAULT, name)?;
         let Residence::On { node, made: true } = volume.residence else {
             return None;
         };
-        let host = self.fleet.host(&node)?;
+        let host = self.core.fleet.host(&node)?;
         (host.is_up() && !host.volumes().has(name)).then(|| (host, volume.spec.clone()))
     }
 }

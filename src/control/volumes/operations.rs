@@ -32,9 +32,10 @@ use http::StatusCode;
 use serde::Serialize;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
+use super::Volumes;
+use crate::Error;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
-use crate::{Error, Manager};
 
 /// Time limit for creating a volume. Third-party drivers may be slow.
 const MAKE_PATIENCE: Duration = Duration::from_secs(60);
@@ -63,14 +64,6 @@ impl Turns {
 
     pub(crate) async fn to_make(&self, node: NodeId) -> OwnedRwLockReadGuard<()> {
         self.of(node).read_owned().await
-    }
-
-    /// Treats the new volumes of a reservation as missing while a removal is in progress on its node. The node's list may still
-    /// show the removed volume, whose new record would then outlast a failed create.
-    pub(crate) fn discount_listed(&self, reservation: &mut Reservation) {
-        for volume in &mut reservation.new_volumes {
-            volume.made &= self.of(reservation.node).try_read().is_ok();
-        }
     }
 
     pub(crate) async fn to_remove(&self, node: NodeId) -> RemovalTurn {
@@ -116,7 +109,7 @@ pub struct VolumeRemovalOrder<'a> {
     pub force: bool,
 }
 
-impl Manager {
+impl Volumes {
     /// Adds the record of a volume. `has_it` is the node that already has the volume, if any.
     pub async fn add_volume(
         &self,
@@ -135,11 +128,15 @@ impl Manager {
         host: &Arc<Host>,
         caller: &Caller,
     ) -> Result<Option<EngineReply>, Error> {
-        let term = self.term();
-        let _turn = self.volume_turns.to_make(host.info.id).await;
+        let term = self.core.term();
+        let _turn = self.locks.to_make(host.info.id).await;
         host.ready()?;
         let node = host.info.id;
-        let before = self.cluster().volume(Realm::DEFAULT, &spec.name).cloned();
+        let before = self
+            .core
+            .cluster()
+            .volume(Realm::DEFAULT, &spec.name)
+            .cloned();
         self.record_volume(spec.clone(), Some(node), false, caller)
             .await?;
         let refused = match self.make_volume(&spec, host).await {
@@ -154,7 +151,8 @@ impl Manager {
         let was_here = |before: &Arc<Volume>| before.residence.nodes().any(|at| at == node);
         if !before.as_ref().is_some_and(was_here) {
             let on = before.map(|_| node);
-            self.log_failure(forget_volume(&term, &spec.name, on, Vec::new(), caller).await);
+            self.core
+                .log_failure(forget_volume(&term, &spec.name, on, Vec::new(), caller).await);
         }
         refused
     }
@@ -168,7 +166,8 @@ impl Manager {
     ) -> Result<(), Error> {
         let request = RequestId::from_bytes(flotilla_runtime::clock::random_bytes());
         let add = Command::AddVolume { spec, on, made };
-        self.commit_for(request, caller.clone(), add)
+        self.core
+            .commit_for(request, caller.clone(), add)
             .await
             .map(drop)
     }
@@ -184,8 +183,8 @@ impl Manager {
             return Ok((None, None));
         }
         self.wait_for_stray_removals(wanted, host.info.id).await?;
-        let turn = self.volume_turns.to_make(host.info.id).await;
-        let cluster = self.cluster();
+        let turn = self.locks.to_make(host.info.id).await;
+        let cluster = self.core.cluster();
         for mounted in &wanted.volumes {
             let record = cluster.volume(Realm::DEFAULT, &mounted.name);
             let lacking = record
@@ -205,7 +204,7 @@ impl Manager {
         wanted: &Create<'_>,
         node: NodeId,
     ) -> Result<(), Error> {
-        let (term, cluster) = (self.term(), self.cluster());
+        let (term, cluster) = (self.core.term(), self.core.cluster());
         let until = term.began + STRAY_REMOVAL_GRACE;
         let is_at_risk = |name: &str| {
             let watch = cluster.volume_watch(node, name);
@@ -243,12 +242,20 @@ impl Manager {
 
     /// Keeps volumes of this node from being removed until the result is dropped.
     pub async fn volume_creation_turn(&self, node: NodeId) -> OwnedRwLockReadGuard<()> {
-        self.volume_turns.to_make(node).await
+        self.locks.to_make(node).await
     }
 
     /// Keeps new containers from mounting volumes of this node until the result is dropped.
     pub async fn volume_removal_turn(&self, node: NodeId) -> RemovalTurn {
-        self.volume_turns.to_remove(node).await
+        self.locks.to_remove(node).await
+    }
+
+    /// Treats the new volumes of a reservation as missing while a removal is in progress on its node. The node's list may still
+    /// show the removed volume, whose new record would then outlast a failed create.
+    pub(crate) fn discount_listed(&self, reservation: &mut Reservation) {
+        for volume in &mut reservation.new_volumes {
+            volume.made &= self.locks.of(reservation.node).try_read().is_ok();
+        }
     }
 
     /// Removes a volume from its engines, then from the state. With `force`, removals on nodes that are down are
@@ -258,13 +265,13 @@ impl Manager {
         order: VolumeRemovalOrder<'_>,
         caller: &Caller,
     ) -> Result<VolumeRemoval, Error> {
-        let term = self.term();
+        let term = self.core.term();
         let name = order.name;
         let mut hosts = order.hosts;
         hosts.sort_by_key(|host| host.info.id);
         let mut turns = Vec::new();
         for host in &hosts {
-            turns.push(self.volume_turns.to_remove(host.info.id).await);
+            turns.push(self.locks.to_remove(host.info.id).await);
         }
         let on: BTreeSet<NodeId> = hosts.iter().map(|host| host.info.id).collect();
         self.expect_unmounted(name, on.clone(), order.in_part)
@@ -279,7 +286,7 @@ impl Manager {
         let mut outcome = Ok(VolumeRemoval::Done);
         for host in &up {
             // If one is left, its engine refuses the removal.
-            self.remove_kept_users(host, name).await;
+            self.cleanup.remove_kept_users(host, name).await;
             match host
                 .within(REMOVE_PATIENCE, host.call(order.call.clone()))
                 .await
@@ -348,15 +355,16 @@ impl Manager {
         names: &[String],
         caller: &Caller,
     ) -> Vec<String> {
-        let term = self.term();
+        let term = self.core.term();
         let mut gone = Vec::new();
         for name in names {
             let forgotten =
                 forget_volume(&term, name, Some(host.info.id), Vec::new(), caller).await;
-            self.log_failure(forgotten);
+            self.core.log_failure(forgotten);
             // A shared volume that other nodes still have is not lost.
             let is_shared = |volume: &Arc<Volume>| volume.spec.kind() == VolumeKind::Shared;
             if !self
+                .core
                 .cluster()
                 .volume(Realm::DEFAULT, name)
                 .is_some_and(is_shared)
@@ -369,7 +377,7 @@ impl Manager {
 
     /// Forgets records of volumes that no node has. Returns the names that were forgotten; volumes in use stay.
     pub async fn prune_records(&self, names: Vec<String>, caller: &Caller) -> Vec<String> {
-        let term = self.term();
+        let term = self.core.term();
         let mut gone = Vec::new();
         for name in names {
             match forget_volume(&term, &name, None, Vec::new(), caller).await {
@@ -391,7 +399,7 @@ impl Manager {
         mut nodes: BTreeSet<NodeId>,
         in_part: bool,
     ) -> Result<(), Error> {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         if let Some(volume) = cluster.volume(Realm::DEFAULT, name).filter(|_| !in_part) {
             nodes.extend(volume.residence.nodes());
         }
@@ -401,18 +409,23 @@ impl Manager {
             for user in cluster.placements_on(node).filter(|p| mounts(&p.volumes)) {
                 match user.container {
                     None => in_use.push(user.name.clone()),
-                    Some(id) if self.confirm_exists(node, id).await => in_use.push(id.to_string()),
+                    Some(id) if self.cleanup.confirm_exists(node, id).await => {
+                        in_use.push(id.to_string())
+                    }
                     Some(_) => {
                         let request = user.request;
-                        self.commit(Command::Remove { request }).await?;
+                        self.core.commit(Command::Remove { request }).await?;
                     }
                 }
             }
             // Containers that have the volume from another one (`--volumes-from`), and unmanaged containers.
-            for user in self.fleet.inventory.mounting(&node, name) {
+            for user in self.core.fleet.inventory.mounting(&node, name) {
                 let id = user.id.to_string();
-                let is_kept = self.view(|view| view.kept(&user).is_some());
-                if !is_kept && !in_use.contains(&id) && self.confirm_exists(node, user.id).await {
+                let is_kept = self.core.view(|view| view.kept(&user).is_some());
+                if !is_kept
+                    && !in_use.contains(&id)
+                    && self.cleanup.confirm_exists(node, user.id).await
+                {
                     in_use.push(id);
                 }
             }
@@ -430,15 +443,15 @@ impl Manager {
     /// commands, so the engine is asked while no volume can be created there. A volume that a late removal of a stray
     /// may have hit is recreated instead. Returns false if another attempt is needed.
     pub(crate) async fn confirm_volumes(&self, host: &Host) -> bool {
-        let (term, caller) = (self.term(), Caller::manager(self.me));
-        let _turn = self.volume_turns.to_remove(host.info.id).await;
+        let (term, caller) = (self.core.term(), Caller::manager(self.core.me));
+        let _turn = self.locks.to_remove(host.info.id).await;
         let answer = host.ask(EngineCall::get("/volumes"));
         let answer = tokio::time::timeout(LIST_PATIENCE, answer).await;
         let reply = answer.ok().and_then(Result::ok);
         let Some(names) = reply.and_then(|reply| names_in(&reply.body)) else {
             return false;
         };
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let mut is_done = true;
         for name in missing_volumes(&cluster, host.info.id, |name| names.contains(name)) {
             if let Some(spec) = replaced_stray(&cluster, host.info.id, &name) {
@@ -455,7 +468,7 @@ impl Manager {
             let on = Some(host.info.id);
             let forgotten = forget_volume(&term, &name, on, Vec::new(), &caller).await;
             is_done &= !matches!(forgotten, Err(Error::Commit(_)));
-            self.log_failure(forgotten);
+            self.core.log_failure(forgotten);
         }
         host.reread(ListKind::Volumes).await;
         is_done

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use bollard::query_parameters::RemoveVolumeOptions;
 use flotilla_engine::{EngineCall, Host, ListKind};
-use flotilla_model::inventory::Volumes;
+use flotilla_model::inventory;
 use flotilla_planner::reconcile::{StrayVerdict, stray_verdict};
 use flotilla_state::Command;
 
-use crate::{Error, Manager};
+use super::Volumes;
+use crate::Error;
 
 /// Time limit for an engine to measure its volumes. It walks through all their files.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -20,7 +21,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for removing an empty volume.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-impl Manager {
+impl Volumes {
     /// Removes a stray volume, or keeps it for good if it may hold data. Returns false if another attempt is needed.
     pub(crate) async fn remove_stray_volume(&self, host: &Host, name: &str) -> bool {
         let outcome = self.try_remove_stray_volume(host, name).await;
@@ -32,7 +33,7 @@ impl Manager {
 
     async fn try_remove_stray_volume(&self, host: &Host, name: &str) -> Result<bool, Error> {
         let node = host.info.id;
-        let Some(watch) = self.term().log.expected().volume_watch(node, name) else {
+        let Some(watch) = self.core.term().log.expected().volume_watch(node, name) else {
             return Ok(true);
         };
         let usage = host.ask(EngineCall::get("/system/df?type=volume"));
@@ -60,28 +61,28 @@ impl Manager {
     /// Asks the engine while no volume can be removed there, because the inventory may still list one that a client has removed.
     async fn try_keep_stray_volume(&self, host: &Host, name: &str) -> Result<bool, Error> {
         let node = host.info.id;
-        let _turn = self.volume_turns.to_make(node).await;
+        let _turn = self.locks.to_make(node).await;
         let listed = host.ask(EngineCall::get("/volumes"));
         let listed = host.within(LIST_TIMEOUT, listed).await?;
-        let Ok(listed) = Volumes::read(&listed.body) else {
+        let Ok(listed) = inventory::Volumes::read(&listed.body) else {
             return Ok(false);
         };
         if !listed.has(name) {
             host.reread(ListKind::Volumes).await;
             return Ok(true);
         }
-        if !self.term().log.expected().is_stray_volume(node, name) {
+        if !self.core.term().log.expected().is_stray_volume(node, name) {
             return Ok(true);
         }
         // A record would hide an unmanaged volume of this name on another node.
-        let is_unique = self.view(|view| view.volume_holders(name).is_empty());
+        let is_unique = self.core.view(|view| view.volume_holders(name).is_empty());
         let keep = Command::UnwatchVolume {
             node,
             name: name.to_owned(),
             kept: true,
             spec: listed.spec(name).filter(|_| is_unique),
         };
-        self.commit(keep).await?;
+        self.core.commit(keep).await?;
         Ok(true)
     }
 
@@ -91,8 +92,8 @@ impl Manager {
         name: &str,
     ) -> Result<bool, flotilla_engine::Error> {
         let node = host.info.id;
-        let _turn = self.volume_turns.to_remove(node).await;
-        let states = [self.cluster(), self.term().log.expected()];
+        let _turn = self.locks.to_remove(node).await;
+        let states = [self.core.cluster(), self.core.term().log.expected()];
         if !states.iter().all(|state| state.is_stray_volume(node, name)) {
             return Ok(false);
         }

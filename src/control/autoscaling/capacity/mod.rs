@@ -10,8 +10,8 @@ use flotilla_planner::scheduler::MoreReplicas;
 use flotilla_planner::view::{Image, View};
 use flotilla_state::Cluster;
 
+use super::Autoscaler;
 use super::scaled_service::Wish;
-use crate::Manager;
 use crate::leader::term::Term;
 
 const NO_RESERVE: &str =
@@ -23,20 +23,21 @@ trait Observed {
     fn image_of(&self, service: &Service) -> Option<Arc<Image>>;
 }
 
-impl Observed for Manager {
+impl Observed for Autoscaler {
     fn look<T>(&self, look: impl FnOnce(&View<'_>) -> T) -> T {
-        self.view(look)
+        self.core.view(look)
     }
 
     fn image_of(&self, service: &Service) -> Option<Arc<Image>> {
-        self.image_for_task(&service.spec.read().ok()?.task.container.image)
+        self.services
+            .image_for_task(&service.spec.read().ok()?.task.container.image)
     }
 }
 
-impl Manager {
+impl Autoscaler {
     /// Lowers the granted numbers to what has room, and says why.
     pub(super) fn limit_to_room(&self, term: &Term, wishes: &mut [Wish]) {
-        limit(self, &term.log.expected(), self.as_caller(), wishes);
+        limit(self, &term.log.expected(), self.core.as_caller(), wishes);
     }
 }
 

@@ -32,10 +32,11 @@ use flotilla_state::{Cluster, Command, MoveReason};
 use futures_util::future::join_all;
 use http::StatusCode;
 
+use super::Rescheduler;
+use crate::Error;
 use crate::containers::create_spec::Recipe;
+use crate::engine_calls::stop;
 use crate::leader::term::Term;
-use crate::manager::jobs::stop;
-use crate::{Error, Manager};
 use copy::{Place, Progress};
 use helper::{Access, gone, in_time};
 
@@ -91,16 +92,18 @@ fn check_no_service(
     }
 }
 
-impl Manager {
+impl Rescheduler {
     /// Decides what would go along with a volume.
     pub async fn plan_volume_move(
         &self,
         order: &VolumeMoveOrder,
     ) -> Result<VolumeDeparture, Error> {
         let plan = self.volume_plan(order).await;
-        let departure = self.schedule(|scheduler, view| scheduler.volume_departure(view, &plan));
+        let departure = self
+            .core
+            .schedule(|scheduler, view| scheduler.volume_departure(view, &plan));
         let departure = departure?;
-        check_no_service(&self.cluster(), order.from, &departure.volumes)?;
+        check_no_service(&self.core.cluster(), order.from, &departure.volumes)?;
         Ok(departure)
     }
 
@@ -114,7 +117,7 @@ impl Manager {
 
     /// Begins to move a volume. Returns the id of the move. The manager goes on with it whether anybody waits or not.
     pub async fn begin_volume_move(
-        self: &Arc<Self>,
+        &self,
         order: &VolumeMoveOrder,
         is_drain: bool,
         caller: &Caller,
@@ -123,9 +126,9 @@ impl Manager {
         self.prepare_volume_move(order, &departure, caller).await?;
         let plan = self.volume_plan(order).await;
         let id = RequestId::from_bytes(clock::random_bytes());
-        let term = self.term();
+        let term = self.core.term();
         let begun = term.log.decide(|cluster| {
-            let departure = self.schedule_on(&term, cluster, |scheduler, view| {
+            let departure = self.core.schedule_on(&term, cluster, |scheduler, view| {
                 scheduler.volume_departure(view, &plan)
             })?;
             check_no_service(cluster, order.from, &departure.volumes)?;
@@ -152,12 +155,8 @@ impl Manager {
     }
 
     /// Begins to move the next volumes off a drained node, one group at a time. Returns true if that has to be tried again.
-    pub(crate) async fn drain_volumes(
-        self: &Arc<Self>,
-        node: NodeId,
-        departures: &Departures,
-    ) -> bool {
-        let cluster = self.cluster();
+    pub(super) async fn drain_volumes(&self, node: NodeId, departures: &Departures) -> bool {
+        let cluster = self.core.cluster();
         let mut moves = cluster.volume_moves();
         let is_busy = moves.any(|one| one.is_open() && one.from == node);
         let next = departures.with_volumes.first().filter(|_| !is_busy);
@@ -170,7 +169,7 @@ impl Manager {
             to: next.to,
         };
         let begun = self
-            .begin_volume_move(&order, true, &self.as_caller())
+            .begin_volume_move(&order, true, &self.core.as_caller())
             .await;
         if let Err(error) = &begun {
             tracing::warn!(volume, %error, "a volume does not leave its drained node yet");
@@ -180,16 +179,18 @@ impl Manager {
 
     /// Gives each volume a record, and makes sure that the new node has no other one of its name.
     async fn prepare_volume_move(
-        self: &Arc<Self>,
+        &self,
         order: &VolumeMoveOrder,
         departure: &VolumeDeparture,
         caller: &Caller,
     ) -> Result<(), Error> {
         let (from, to) = (self.host_of(order.from)?, self.host_of(order.to)?);
         for volume in &departure.volumes {
-            let lacks = self.cluster().volume(Realm::DEFAULT, volume).is_none();
+            let lacks = self.core.cluster().volume(Realm::DEFAULT, volume).is_none();
             if let Some(spec) = from.volumes().spec(volume).filter(|_| lacks) {
-                self.add_volume(spec, Some(order.from), caller).await?;
+                self.volumes
+                    .add_volume(spec, Some(order.from), caller)
+                    .await?;
             }
             let asked = in_time(&to, to.call(EngineCall::get(format!("/volumes/{volume}"))));
             if asked.await?.status != StatusCode::NOT_FOUND {
@@ -203,31 +204,29 @@ impl Manager {
     }
 
     /// Brings the images of all containers that go along to the new node, while they still run.
-    async fn bring_images(
-        self: &Arc<Self>,
-        moving: &VolumeMove,
-        to: &Arc<Host>,
-    ) -> Result<(), Error> {
-        let cluster = self.cluster();
+    async fn bring_images(&self, moving: &VolumeMove, to: &Arc<Host>) -> Result<(), Error> {
+        let cluster = self.core.cluster();
         let there = cluster.placements_on(moving.from);
         let leaving = there.filter(|placement| cluster.volumes_leave(placement).is_some());
         for placement in leaving {
             let seen = placement.container;
-            let seen = seen.and_then(|id| self.fleet.inventory.get(&id));
+            let seen = seen.and_then(|id| self.core.fleet.inventory.get(&id));
             let Some((name, id)) = seen.and_then(|seen| seen.image()) else {
                 continue;
             };
-            let named = self.image(&name);
+            let named = self.core.image(&name);
             let is_same = named.is_some_and(|image| image.id == id || image.ids.contains(&id));
             let image = if is_same { &name } else { &id };
-            self.ensure_image(image, to, &self.as_caller()).await?;
+            self.images
+                .ensure_image(image, to, &self.core.as_caller())
+                .await?;
         }
         Ok(())
     }
 
     fn host_of(&self, node: NodeId) -> Result<Arc<Host>, Error> {
         let gone = || Error::Conflict("the node has just left the cluster".to_owned());
-        let host = self.fleet.host(&node).ok_or_else(gone)?;
+        let host = self.core.fleet.host(&node).ok_or_else(gone)?;
         host.ready()?;
         Ok(host)
     }
@@ -236,8 +235,8 @@ impl Manager {
     pub async fn give_up_volume_move(&self, id: RequestId, caller: &Caller) -> Result<(), Error> {
         let why = format!("{caller} has stopped it");
         let command = Command::GiveUpVolumeMove { id, why };
-        self.commit_for(id, caller.clone(), command).await?;
-        let cluster = self.cluster();
+        self.core.commit_for(id, caller.clone(), command).await?;
+        let cluster = self.core.cluster();
         match cluster.volume_move(id) {
             Some(known) if known.phase == VolumeMovePhase::Moved => Err(Error::Conflict(
                 "it is too late to stop the move: the volumes are on their new node".to_owned(),
@@ -257,7 +256,7 @@ impl Manager {
 
     /// Does what a volume move needs now. Returns true if nothing is left to do.
     pub(crate) async fn move_volumes(
-        self: &Arc<Self>,
+        &self,
         term: &Arc<Term>,
         host: &Arc<Host>,
         id: RequestId,
@@ -277,19 +276,27 @@ impl Manager {
                     return false;
                 }
                 tracing::warn!(volumes = ?moving.volumes, why, "volumes stay where they are");
-                let given_up = self.commit(Command::GiveUpVolumeMove { id, why }).await;
+                let given_up = self
+                    .core
+                    .commit(Command::GiveUpVolumeMove { id, why })
+                    .await;
                 let is_committed = given_up.is_ok();
-                self.log_failure(given_up);
+                self.core.log_failure(given_up);
                 if !is_committed {
                     return false;
                 }
             }
         }
-        let Some(given_up) = known(&self.cluster()).filter(|one| one.failure().is_some()) else {
+        let Some(given_up) = known(&self.core.cluster()).filter(|one| one.failure().is_some())
+        else {
             return true;
         };
         self.run_again(host, &given_up.running).await
-            && self.commit(Command::EndVolumeMove { id }).await.is_ok()
+            && self
+                .core
+                .commit(Command::EndVolumeMove { id })
+                .await
+                .is_ok()
     }
 
     /// Does a part of a move, unless the move is given up meanwhile.
@@ -307,9 +314,9 @@ impl Manager {
 
     /// Waits until a move is given up, or done by another leader.
     async fn until_not_copying(&self, id: RequestId) {
-        let mut applied = self.store.watch();
+        let mut applied = self.core.store.watch();
         let is_copying = || {
-            let cluster = self.cluster();
+            let cluster = self.core.cluster();
             cluster.volume_move(id).is_some_and(|one| one.is_copying())
         };
         while is_copying() {
@@ -321,7 +328,7 @@ impl Manager {
 
     /// Stops the containers, copies the volumes and has both begin anew on the other node.
     async fn carry(
-        self: &Arc<Self>,
+        &self,
         term: &Arc<Term>,
         moving: &VolumeMove,
         from: &Arc<Host>,
@@ -390,7 +397,7 @@ impl Manager {
         moving: &VolumeMove,
         from: &Arc<Host>,
     ) -> Result<users::Users, String> {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let placements = moving.running.keys();
         let placements = placements.filter_map(|request| cluster.placement(*request));
         let stopping = placements.filter_map(|placement| Some(stop(from, placement.container?)));
@@ -404,15 +411,15 @@ impl Manager {
 
     /// Makes the volumes on the new node. What an earlier attempt has left of them goes first.
     async fn make_empty(&self, moving: &VolumeMove, to: &Arc<Host>) -> Result<(), String> {
-        let cluster = self.cluster();
-        let _turn = self.volume_turns.to_make(to.info.id).await;
+        let cluster = self.core.cluster();
+        let _turn = self.volumes.volume_creation_turn(to.info.id).await;
         for name in &moving.volumes {
             let record = cluster.volume(moving.realm, name);
             let spec = record.map_or_else(|| VolumeSpec::plain(name), |record| record.spec.clone());
             let removal = EngineCall::delete(format!("/volumes/{name}"));
             let removed = gone(in_time(to, to.ask(removal)).await);
             removed.map_err(|error| format!("{}: {error}", to.info.name))?;
-            match self.make_volume(&spec, to).await {
+            match self.volumes.make_volume(&spec, to).await {
                 Ok(None) => {}
                 Ok(Some(refused)) => {
                     return Err(format!("{}: {}", to.info.name, refused.message()));
@@ -437,7 +444,7 @@ impl Manager {
             to: moving.to,
         });
         let decided = term.log.decide(|cluster| {
-            let departure = self.schedule_on(term, cluster, |scheduler, view| {
+            let departure = self.core.schedule_on(term, cluster, |scheduler, view| {
                 scheduler.volume_departure(view, &plan)
             })?;
             if departure.volumes != moving.volumes {
@@ -459,7 +466,7 @@ impl Manager {
     /// Waits until no client changes a container that goes along.
     async fn until_unchanged(&self, term: &Term, moving: &VolumeMove) {
         let is_changed = || {
-            let cluster = self.cluster();
+            let cluster = self.core.cluster();
             let mut there = cluster.placements_on(moving.from);
             there.any(|placement| {
                 cluster.volumes_leave(placement).is_some() && term.busy.contains(&placement.request)
@@ -496,7 +503,7 @@ impl Manager {
 
     /// Starts the containers of a move that was given up. Returns false if their engine does not answer.
     async fn run_again(&self, host: &Arc<Host>, running: &BTreeMap<RequestId, String>) -> bool {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let placements = running.keys();
         let placements = placements.filter_map(|request| cluster.placement(*request));
         let here = placements.filter(|placement| placement.node == host.info.id);
@@ -529,7 +536,7 @@ impl Manager {
     /// Removes the helpers that no move needs any more.
     pub(crate) async fn remove_helpers(&self, host: &Host) -> bool {
         // A volume that nothing mounts could be pruned. Whoever prunes looks first for containers that are being made.
-        let _turn = self.volume_turns.to_remove(host.info.id).await;
+        let _turn = self.volumes.volume_removal_turn(host.info.id).await;
         let needed = self.moves_with_helpers(None);
         let removed = helper::remove_all(host, &needed).await;
         if let Err(error) = &removed {
@@ -540,7 +547,7 @@ impl Manager {
 
     /// The ids of the moves that copy now, except one.
     fn moves_with_helpers(&self, except: Option<RequestId>) -> BTreeSet<String> {
-        let cluster = self.cluster();
+        let cluster = self.core.cluster();
         let copying = cluster.volume_moves().filter(|one| one.is_copying());
         let copying = copying.filter(|one| Some(one.id) != except);
         copying.map(|one| one.id.to_string()).collect()

@@ -1,0 +1,59 @@
+//! Checks whether a container still exists on its engine.
+
+use flotilla_engine::EngineCall;
+use flotilla_model::{ContainerId, NodeId};
+use flotilla_state::Command;
+use http::StatusCode;
+
+use super::Cleanup;
+use crate::containers::name_conflicts::ASK_PATIENCE;
+
+/// An engine's answer about a container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Presence {
+    /// The engine has the container.
+    There,
+    /// The engine does not have the container.
+    Gone,
+    /// The engine did not answer.
+    Unknown,
+}
+
+impl Cleanup {
+    /// Returns true if a container exists, or if its engine does not answer.
+    pub(crate) async fn confirm_exists(&self, node: NodeId, container: ContainerId) -> bool {
+        self.confirm(node, container).await != Presence::Gone
+    }
+
+    /// Asks the engine whether a container exists. If it does not, ends its placement.
+    pub(crate) async fn confirm(&self, node: NodeId, container: ContainerId) -> Presence {
+        let Some(host) = self.core.fleet.host(&node) else {
+            let known = self.core.cluster().node(node).is_some();
+            return if known {
+                Presence::Unknown
+            } else {
+                Presence::Gone
+            };
+        };
+        let call = EngineCall::get(format!("/containers/{container}/json"));
+        match tokio::time::timeout(ASK_PATIENCE, host.call(call)).await {
+            Ok(Ok(reply)) if reply.status == StatusCode::NOT_FOUND => {
+                self.core.fleet.inventory.remove(&container);
+                let request = self
+                    .core
+                    .cluster()
+                    .placement_of(container)
+                    .map(|p| p.request);
+                if let Some(request) =
+                    request.filter(|request| !self.core.term().busy.contains(request))
+                {
+                    self.core
+                        .log_failure(self.core.commit(Command::Remove { request }).await);
+                }
+                Presence::Gone
+            }
+            Ok(Ok(reply)) if reply.status.is_success() => Presence::There,
+            _ => Presence::Unknown,
+        }
+    }
+}

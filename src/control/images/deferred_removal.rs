@@ -1,0 +1,80 @@
+//! Completes image removals that were deferred while a node was down.
+
+use std::sync::Arc;
+
+use bollard::query_parameters::RemoveImageOptionsBuilder;
+use flotilla_engine::{Host, ListKind};
+use flotilla_model::inventory::Found;
+use flotilla_planner::reconcile::is_late_create;
+use flotilla_planner::view::View;
+use flotilla_state::ImageRemoval;
+
+use super::Images;
+use crate::engine_calls::{DISK_PATIENCE, is_final};
+
+impl Images {
+    /// Removes an image whose removal was deferred. Returns false if another attempt is needed.
+    pub(crate) async fn remove_deferred_image(
+        &self,
+        host: &Arc<Host>,
+        image: &str,
+        removal: &ImageRemoval,
+    ) -> bool {
+        let options = RemoveImageOptionsBuilder::new().force(removal.force);
+        let options = options.noprune(removal.noprune).build();
+        let docker = host.docker();
+        let removal = docker.remove_image(image, Some(options), None);
+        let removed = host.answer(DISK_PATIENCE, removal).await;
+        let user = match &removed {
+            Err(flotilla_engine::Error::Refused { message, .. }) => blocking_container(message),
+            _ => None,
+        };
+        let may_pass = user.is_some_and(|id| self.core.view(|view| may_be_orphan(view, id)));
+        let is_done = is_final(host, image, removed, may_pass);
+        host.reread(ListKind::Images).await;
+        is_done
+    }
+}
+
+/// The short ID of the container that an engine names as the reason why it does not remove an image.
+fn blocking_container(message: &str) -> Option<&str> {
+    let (_, rest) = message.rsplit_once(" container ")?;
+    let id = rest.split_whitespace().next()?;
+    (id.len() >= 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(id)
+}
+
+/// Returns true if the container is a late create that is about to be removed, or is not in the inventory and so may be one.
+fn may_be_orphan(view: &View<'_>, id: &str) -> bool {
+    let Found::One(container) = view.inventory.find(id) else {
+        return true;
+    };
+    let stone = container.request.and_then(|it| view.cluster.tombstone(it));
+    stone.is_some_and(|stone| is_late_create(&container, stone))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_image_removal_names_its_container() {
+        let id = Some("c0e16b163a85");
+        for (reason, expected) in [
+            (
+                "(must force) - container c0e16b163a85 is using its referenced image 513ed856b6b2",
+                id,
+            ),
+            (
+                "(must be forced) - image is being used by stopped container c0e16b163a85",
+                id,
+            ),
+            (
+                "(cannot be forced) - image has dependent child images",
+                None,
+            ),
+            ("(must force) - container is unknown", None),
+        ] {
+            assert_eq!(blocking_container(reason), expected, "{reason}");
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Lets an operation wait for the reconciler to catch up.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_model::{ContainerId, Key};
+use flotilla_planner::reconcile::{Action, Progress, reconcile};
+use flotilla_state::Cluster;
+
+use super::Core;
+use crate::Error;
+use crate::leader::term::Term;
+
+/// The longest time that a client waits for the commands that follow from observations.
+const SETTLE_PATIENCE: Duration = Duration::from_secs(5);
+
+impl Core {
+    /// The actions for an object, from the expected state and the observations.
+    pub(crate) fn actions(&self, term: &Term, key: Key) -> Vec<Action> {
+        let cluster = term.log.expected();
+        let (in_use, stale_tags) = (term.in_use.lock(), term.stale_tags.lock());
+        let without_room = term.without_room.lock();
+        let progress = Progress {
+            is_busy: &|request| term.busy.contains(&request),
+            was_tried: &|node, job| term.attempts.lock().was_tried(node, job),
+            lacks_room: &|service, task| {
+                let tasks = without_room.get(&service);
+                tasks.is_some_and(|tasks| tasks.contains(&task))
+            },
+            in_use: &in_use,
+            stale_tags: &stale_tags,
+        };
+        self.view_of(&cluster, |view| {
+            if let Key::Node(node) = key
+                && !view.is_up(node)
+            {
+                term.attempts.lock().forget(node);
+            }
+            reconcile(view, &progress, key)
+        })
+    }
+
+    /// Waits until the commands that follow from a container's observed state are committed. So the client's next
+    /// request sees the container's current resources, ports and networks.
+    pub async fn wait_until_reconciled(&self, container: ContainerId) {
+        let term = self.term();
+        let key = Key::Container(container);
+        if self.actions(&term, key).is_empty() {
+            return;
+        }
+        term.queue.add([key]);
+        let _ = tokio::time::timeout(SETTLE_PATIENCE, term.queue.drained()).await;
+    }
+
+    /// Waits until the commands that follow from all observations so far are committed. Returns false if the state
+    /// has not changed. Fails if this manager no longer leads, because a new leader may have freed resources.
+    pub(crate) async fn flush_observations(&self) -> Result<bool, Error> {
+        let before: Arc<Cluster> = self.cluster();
+        let drained = self.term().queue.drained();
+        let _ = tokio::time::timeout(SETTLE_PATIENCE, drained).await;
+        self.confirm_leadership().await?;
+        Ok(!Arc::ptr_eq(&before, &self.cluster()))
+    }
+}

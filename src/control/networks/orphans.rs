@@ -1,0 +1,50 @@
+//! Removes networks from nodes that no longer need them.
+
+use std::sync::Arc;
+
+use flotilla_engine::Host;
+use flotilla_model::{NetworkId, NodeId};
+use flotilla_planner::reconcile::is_orphaned;
+
+use super::Networks;
+
+impl Networks {
+    /// Removes the node's copy of a network, if the node no longer needs it. `name_is_needed` is true if another
+    /// network needs the name.
+    pub(crate) async fn remove_orphaned_network(
+        &self,
+        host: &Arc<Host>,
+        id: NetworkId,
+        name_is_needed: bool,
+    ) -> bool {
+        let node = host.info.id;
+        let crosses_hosts = host.info.networks.crosses(id) || self.has_switch(node, id);
+        let _turn = match crosses_hosts {
+            true => self.locks.turn_on(id, node).await,
+            false => self.locks.turn(id).await,
+        };
+        let Some(own) = host.info.networks.of(id) else {
+            // Somebody has removed the bridge, and left the switch.
+            let is_left = self.has_switch(node, id) && !self.is_part_needed(node, id);
+            return !is_left || self.remove_switch_of(host, id).await;
+        };
+        let is_orphaned = self
+            .core
+            .view(|view| is_orphaned(view, node, &own, name_is_needed));
+        !is_orphaned || self.delete_network(host, &own).await
+    }
+
+    fn has_switch(&self, node: NodeId, network: NetworkId) -> bool {
+        self.core
+            .view(|view| view.inventory.switches.of(node, network).is_some())
+    }
+
+    fn is_part_needed(&self, node: NodeId, id: NetworkId) -> bool {
+        let cluster = self.core.cluster();
+        let network = cluster.network(id);
+        network.is_some_and(|network| {
+            self.core
+                .view(|view| view.is_network_needed_on(network, node))
+        })
+    }
+}
