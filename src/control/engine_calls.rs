@@ -9,27 +9,27 @@ use flotilla_engine::Host;
 use flotilla_model::ContainerId;
 use http::StatusCode;
 
-/// Time limit for the removal of a container.
-pub(crate) const REMOVAL_PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout for the removal of a container.
+pub(crate) const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The pause between two requests to an engine that is already removing the container.
-pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// The interval between requests to an engine that is already removing the container.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Time limit for a rename.
-pub(crate) const RENAME_PATIENCE: Duration = Duration::from_secs(10);
+/// Timeout for a rename.
+pub(crate) const RENAME_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time limit for a stop. Containers may take as long as their create allows.
-pub(crate) const STOP_PATIENCE: Duration = Duration::from_secs(600);
+/// Timeout for a stop. Containers may take as long as their create allows.
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Time limit for the removal of a volume or an image. Large images take engines a while.
-pub(crate) const DISK_PATIENCE: Duration = Duration::from_secs(120);
+/// Timeout for the removal of a volume or an image. Large images take engines a while.
+pub(crate) const DISK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns true if the engine is already removing the container.
 pub fn is_at_it(status: StatusCode, message: &str) -> bool {
     status == StatusCode::CONFLICT && message.contains("is already in progress")
 }
 
-/// Asks for the removal of a container, again and again while the engine is already removing it. One that is gone counts as removed.
+/// Removes a container, retrying while another removal is in progress. A missing container counts as removed.
 pub(crate) async fn until_gone<T, F>(
     mut remove: impl FnMut() -> F,
 ) -> Result<(), flotilla_engine::Error>
@@ -40,7 +40,7 @@ where
         match remove().await.map(drop) {
             Err(flotilla_engine::Error::Refused {
                 status, message, ..
-            }) if is_at_it(status, &message) => tokio::time::sleep(LOOK_AGAIN).await,
+            }) if is_at_it(status, &message) => tokio::time::sleep(POLL_INTERVAL).await,
             Err(error) if !error.is_not_found() => return Err(error),
             _ => return Ok(()),
         }
@@ -57,16 +57,16 @@ pub(crate) async fn rename(
     let name = name.to_owned();
     let change = host.change(id).await;
     let rename = docker.rename_container(&container, RenameContainerOptions { name });
-    let renamed = host.answer(RENAME_PATIENCE, rename).await;
+    let renamed = host.answer(RENAME_TIMEOUT, rename).await;
     change.finish(renamed.is_ok().then_some("rename")).await;
     renamed
 }
 
-/// Stops a container that is to run no longer, with the signal and the time that its create asked for.
+/// Stops a container with its configured signal and timeout.
 pub(crate) async fn stop(host: &Host, container: ContainerId) {
     let (docker, id) = (host.docker(), container.to_string());
     let stopping = docker.stop_container(&id, None::<StopContainerOptions>);
-    if let Err(error) = host.answer(STOP_PATIENCE, stopping).await
+    if let Err(error) = host.answer(STOP_TIMEOUT, stopping).await
         && !error.is_not_found()
     {
         tracing::warn!(%container, node = %host.info.name, %error, "a container was not stopped");
@@ -82,22 +82,22 @@ pub(crate) async fn remove(
     let (docker, container) = (host.docker(), container.to_string());
     let options = RemoveContainerOptionsBuilder::new().force(force).build();
     let removal = || docker.remove_container(&container, Some(options.clone()));
-    until_gone(|| host.answer(REMOVAL_PATIENCE, removal())).await
+    until_gone(|| host.answer(REMOVAL_TIMEOUT, removal())).await
 }
 
-/// Judges the removal of a volume or an image. Returns true if no further attempt makes sense: the object is gone, or
-/// the engine refuses to remove it. `may_pass` is true if the reason for a refusal may be temporary.
+/// Returns true if a volume or image removal should not be retried: the object is gone, or the engine refused.
+/// `may_be_temporary` is true if a refusal may be temporary.
 pub(crate) fn is_final<T>(
     host: &Host,
     what: &str,
     removed: Result<T, flotilla_engine::Error>,
-    may_pass: bool,
+    may_be_temporary: bool,
 ) -> bool {
     match removed {
         Err(error) if !error.is_not_found() => {
-            tracing::warn!(what, node = %host.info.name, %error, "what was removed while the node was down is still there");
+            tracing::warn!(what, node = %host.info.name, %error, "deferred removal failed");
             let is_refused = matches!(error, flotilla_engine::Error::Refused { status, .. } if status.is_client_error());
-            is_refused && !may_pass
+            is_refused && !may_be_temporary
         }
         _ => true,
     }
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_engine_that_is_at_it_says_so() {
+    fn detects_removal_in_progress() {
         let check = |status: u16, message: &str, expected: bool| {
             let status = StatusCode::from_u16(status).expect("a status");
             assert_eq!(is_at_it(status, message), expected, "{message}");

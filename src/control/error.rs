@@ -8,7 +8,7 @@ use flotilla_transport::certificates::AuthorityError;
 use http::StatusCode;
 use raft_store::BlobError;
 
-/// The reason why the manager did not do what a client asked.
+/// An error from a manager operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Another container has the name.
@@ -43,7 +43,7 @@ pub enum Error {
         /// The reason.
         why: String,
     },
-    /// The store is too busy to read, or is ending. It can be tried again.
+    /// The store is overloaded or shutting down. The read can be retried.
     #[error("{0}: try again")]
     Late(BlobError),
     /// Containers join the network.
@@ -51,7 +51,7 @@ pub enum Error {
     NetworkInUse {
         /// The network's name.
         network: String,
-        /// The names and ids of the containers.
+        /// The names and IDs of the containers.
         holders: Vec<(String, ContainerId)>,
     },
     /// A service's spec refers to the network.
@@ -103,7 +103,7 @@ pub enum Error {
     NetworkNotMade {
         /// The network's name.
         network: String,
-        /// The status of the last engine's answer.
+        /// The status of the last engine's response.
         status: StatusCode,
         /// The message of each node's engine.
         why: String,
@@ -131,7 +131,7 @@ pub enum Error {
         /// The node.
         node: NodeName,
     },
-    /// A node fell silent while it created a network with a subnet of its own.
+    /// A node became unresponsive while it created a network with a subnet of its own.
     #[error(
         "{source}; it was to make network {network}, and no other node is asked to, because subnet {subnets} may hold an address \
          that nodes need: if so choose another subnet, else try again"
@@ -160,7 +160,7 @@ pub enum Error {
     /// No node can take the container.
     #[error(transparent)]
     Unplaceable(#[from] Unplaceable),
-    /// The node lacks room for the larger amount that a container needs after an update.
+    /// The node lacks capacity for the larger amount that a container needs after an update.
     #[error(
         "node {node} lacks {} for container {container} to claim {} ({})",
         .short.kind, .short.kind.need(*.claim), growth(*.claim, .short)
@@ -190,7 +190,7 @@ pub enum Error {
     /// The store did not confirm the command. It may or may not be committed.
     #[error("the cluster did not commit the change: {0}")]
     Commit(#[source] raft_store::ProposeError),
-    /// The store's answer cannot be read.
+    /// The store's response cannot be read.
     #[error("the outcome of a command cannot be read")]
     Outcome(#[source] serde_json::Error),
 }
@@ -234,8 +234,8 @@ mod tests {
     use flotilla_model::resources::Kind;
 
     #[test]
-    fn what_is_too_much_is_said_with_all_numbers() {
-        let said = |need: u64| {
+    fn capacity_error_includes_all_amounts() {
+        let message = |need: u64| {
             let short = Shortfall {
                 kind: Kind::Memory,
                 need: need << 20,
@@ -254,15 +254,18 @@ mod tests {
         };
         let start = "node host2 lacks memory for container a1 to claim 170MiB (need";
         assert_eq!(
-            said(30),
+            message(30),
             format!("{start} 30MiB more, 20MiB free of 300MiB)")
         );
-        assert_eq!(said(170), format!("{start} 170MiB, 20MiB free of 300MiB)"));
+        assert_eq!(
+            message(170),
+            format!("{start} 170MiB, 20MiB free of 300MiB)")
+        );
     }
 
     #[test]
-    fn each_node_that_could_not_make_a_network_says_why() {
-        let unmade = |network: &str, why: &str| Error::NetworkNotMade {
+    fn network_error_lists_the_reason_of_each_node() {
+        let network_error = |network: &str, why: &str| Error::NetworkNotMade {
             network: network.to_owned(),
             status: StatusCode::BAD_REQUEST,
             why: why.to_owned(),
@@ -271,21 +274,21 @@ mod tests {
         let check = |error: Error, earlier: Option<Error>, expected: &str| {
             assert_eq!(error.after(earlier).to_string(), expected);
         };
-        let said = "network n cannot be made on node a: full";
-        check(unmade("n", "node a: full"), None, said);
+        let message = "network n cannot be made on node a: full";
+        check(network_error("n", "node a: full"), None, message);
         check(
-            unmade("n", "node b: taken"),
-            Some(unmade("n", "node a: full")),
+            network_error("n", "node b: taken"),
+            Some(network_error("n", "node a: full")),
             "network n cannot be made on node a: full; on node b: taken",
         );
         check(
-            unmade("n", "node a: full"),
-            Some(unmade("m", "node b: taken")),
-            said,
+            network_error("n", "node a: full"),
+            Some(network_error("m", "node b: taken")),
+            message,
         );
         check(
             Error::Conflict("no".to_owned()),
-            Some(unmade("m", "node b: taken")),
+            Some(network_error("m", "node b: taken")),
             "no",
         );
     }

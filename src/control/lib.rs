@@ -1,14 +1,23 @@
-//! The leader's work: commits decisions and has engines act. Only this module proposes commands.
+//! The manager's control plane: commits decisions and carries them out on engines. Only this crate proposes commands.
 //!
-//! | file | purpose |
-//! | --- | --- |
-//! | `log.rs`, `expected.rs` | commits commands; each decision sees the effect of all earlier ones |
-//! | `term.rs` | the data of one term of leadership, dropped at its end |
-//! | `reconciler.rs` | the loop that checks changed objects and carries out the actions of `reconcile` |
-//! | `attempts.rs`, `jobs.rs` | tasks for engines that no client waits for, and their retries |
-//! | the others | operations for clients, with one file per kind of object |
+//! [`Manager`] wires the components below, and runs terms, the reconciler and its jobs. Each component holds handles
+//! only to components listed above it, so there are no reference cycles. State that must not outlive a leadership term
+//! belongs to the term (`leader/term.rs`).
 //!
-//! **Invariant**: no engine is asked to create, rename or start a container before the reservation is committed.
+//! | directory | component | responsibility |
+//! | --- | --- | --- |
+//! | `leader/` | [`Core`] | the log, the current term, views, peers and the CA |
+//! | `nodes/` | [`Nodes`] | registration and failure detection |
+//! | `images/` | [`Images`] | tags and image transfers |
+//! | `cleanup/` | [`Cleanup`] | removed, replaced and superseded containers |
+//! | `networks/` | [`Networks`] | networks and overlay switches |
+//! | `volumes/` | [`Volumes`] | volume creation and removal |
+//! | `containers/` | [`Containers`] | container creation and lifecycle |
+//! | `services/` | [`Services`] | services, tasks, secrets and configs |
+//! | `autoscaling/` | [`Autoscaler`] | replica counts |
+//! | `rescheduling/` | [`Rescheduler`] | failover, drains, rebalancing and volume moves |
+//!
+//! **Invariant**: a reservation is committed before any request to create, rename or start its container is sent.
 
 mod autoscaling;
 mod cleanup;
@@ -30,7 +39,7 @@ pub use crate::autoscaling::{TRAFFIC_PATH, WAKE_PATH};
 pub use crate::cleanup::Cleanup;
 pub use crate::containers::Containers;
 pub use crate::containers::create::Created;
-pub use crate::containers::create_spec::{Error as RecipeError, Recipe};
+pub use crate::containers::create_spec::{CreateSpec, Error as CreateSpecError};
 pub use crate::containers::ports::PORTS_PATH;
 pub use crate::engine_calls::is_at_it;
 pub use crate::images::Images;
@@ -55,6 +64,6 @@ pub use crate::services::connections::CONNECTIONS_PATH;
 pub use crate::services::sockets::{ENGINE_SOCKET, NODE_MARK, NODE_SOCKET, SOCKET};
 pub use crate::services::spec_change::ServiceOrder;
 pub use crate::volumes::Volumes;
-pub use crate::volumes::operations::{RemovalTurn, VolumeRemoval, VolumeRemovalOrder};
+pub use crate::volumes::operations::{VolumeRemoval, VolumeRemovalGuard, VolumeRemovalOrder};
 pub use error::Error;
-pub use networks::{Joining, Lent, NewNetwork};
+pub use networks::{Joining, NetworkLease, NewNetwork};

@@ -1,6 +1,6 @@
-//! Starts the first replica of a service for which a client waits at some manager's entry point.
+//! Scales a service up from zero when a client connects to any manager's ingress.
 //!
-//! **Invariant**: the leader decides, by the same check of room as for any other replica.
+//! **Invariant**: the leader decides, with the same capacity check as for any other replica.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,16 +11,17 @@ use flotilla_transport::full;
 use http::{Method, Request};
 
 use super::Autoscaler;
-use super::scaled_service::Wish;
+use super::scaled_service::Recommendation;
 use crate::Leader;
 
-/// The path by which a manager tells the leader that a client waits for the service that follows.
+/// The route, followed by a service ID, that notifies the leader of a waiting client.
 pub const WAKE_PATH: &str = "/flotilla/v1/managers/wake/";
-/// Time limit for telling the leader, and the pause before the next attempt.
-const AGAIN: Duration = Duration::from_secs(1);
+/// Timeout for notifying the leader, and the delay before the next attempt.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Autoscaler {
-    /// Has a replica started if the service sleeps. Waiting clients call it again and again, which makes up for any failure.
+    /// Starts a replica if the service is scaled to zero. Waiting clients call this repeatedly, which retries any
+    /// failure.
     pub fn wake(self: &Arc<Self>, id: ServiceId) {
         let waking = &self.waking;
         let Some(service) = self.sleeping(id).filter(|_| !waking.contains(&id)) else {
@@ -37,14 +38,14 @@ impl Autoscaler {
                             (format!("{WAKE_PATH}{id}"), Request::new(full(Bytes::new())));
                         *request.method_mut() = Method::POST;
                         let _ = tokio::time::timeout(
-                            AGAIN,
+                            RETRY_DELAY,
                             this.core.ask_manager(leader, &target, request),
                         )
                         .await;
                     }
                     Leader::Nobody => {}
                 }
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 drop(mark);
             });
     }
@@ -66,11 +67,11 @@ impl Autoscaler {
             tracing::warn!(
                 service = service.name,
                 why = why.text,
-                "a service cannot wake"
+                "failed to scale a service up from zero"
             );
             return;
         }
-        let wish = Wish {
+        let recommendation = Recommendation {
             service,
             replicas: 0,
             needed: 0.0,
@@ -79,6 +80,6 @@ impl Autoscaler {
             why: "a client has connected".to_owned(),
             room: None,
         };
-        self.grant(&self.core.term(), &mut [wish]).await;
+        self.grant(&self.core.term(), &mut [recommendation]).await;
     }
 }

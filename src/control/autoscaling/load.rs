@@ -1,6 +1,6 @@
-//! Measures the load of a service: the CPU of the replicas that can serve, and the clients of all managers.
+//! Measures a service's load: the CPU usage of its serving replicas, and its ingress traffic on all managers.
 //!
-//! **Invariant**: a figure that should be there and is not is a gap, never a zero.
+//! **Invariant**: a missing measurement is treated as a gap, never as zero.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -17,27 +17,27 @@ use http_body_util::{BodyExt as _, Limited};
 use super::Autoscaler;
 use super::scaled_service::Load;
 
-/// The path by which the leader asks a manager for the traffic at its entry point.
+/// The route that returns a manager's ingress traffic counters to the leader.
 pub const TRAFFIC_PATH: &str = "/flotilla/v1/managers/traffic";
-/// Time limit for an answer.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// Largest answer in bytes.
-const ANSWER_BYTES: usize = 8 << 20;
-/// The age from which a replica's figure counts as missing.
+/// Timeout for a response.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum response size in bytes.
+const MAX_RESPONSE_BYTES: usize = 8 << 20;
+/// The age at which a replica's measurement is treated as missing.
 const STALE: Duration = Duration::from_secs(30);
 
 type Counts = BTreeMap<ServiceId, Traffic>;
 
-/// Reads the counters of this manager's entry point.
-pub(super) struct Counting(Box<dyn Fn() -> Counts + Send + Sync>);
+/// Reads the counters of this manager's ingress.
+pub(super) struct TrafficSource(Box<dyn Fn() -> Counts + Send + Sync>);
 
-impl std::fmt::Debug for Counting {
+impl std::fmt::Debug for TrafficSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Counting")
+        f.write_str("TrafficSource")
     }
 }
 
-/// The clients of all managers between the last two counts.
+/// The traffic on all managers between the last two samples.
 #[derive(Debug, Default)]
 pub(super) struct Meter {
     last: BTreeMap<ManagerId, (Instant, Counts)>,
@@ -64,16 +64,16 @@ impl Meter {
 }
 
 impl Autoscaler {
-    /// Sets how this manager reads the traffic at its entry point. Call it only once.
+    /// Sets how this manager reads the traffic at its ingress. Call it only once.
     pub fn counts_by(&self, count: impl Fn() -> Counts + Send + Sync + 'static) {
-        let said_before = self.counting.set(Counting(Box::new(count)));
-        debug_assert!(said_before.is_ok(), "said twice");
+        let registered = self.traffic_source.set(TrafficSource(Box::new(count)));
+        debug_assert!(registered.is_ok(), "callback registered twice");
     }
 
-    /// Counts at all managers. One that is gone has no clients.
+    /// Samples the traffic on all managers. An unreachable manager is assumed to have none.
     pub(super) async fn count_clients(&self, before: Meter) -> Meter {
         let mut managers = self.core.other_managers();
-        managers.retain(|manager| self.core.hears(*manager));
+        managers.retain(|manager| self.core.is_peer_active(*manager));
         managers.push(self.core.me);
         let mut meter = Meter {
             last: before.last,
@@ -81,13 +81,13 @@ impl Autoscaler {
         };
         meter.last.retain(|manager, _| managers.contains(manager));
         let at = clock::instant();
-        let asked: Vec<_> = managers
+        let requests: Vec<_> = managers
             .iter()
-            .map(|one| tokio::time::timeout(PATIENCE, self.counts_at(*one)))
+            .map(|one| tokio::time::timeout(TIMEOUT, self.counts_at(*one)))
             .collect();
-        let answers = join_all(asked).await;
-        for (manager, answer) in managers.into_iter().zip(answers) {
-            match answer {
+        let responses = join_all(requests).await;
+        for (manager, response) in managers.into_iter().zip(responses) {
+            match response {
                 Ok(Some(counts)) => meter.add(manager, at, counts),
                 _ => meter.has_gaps = true,
             }
@@ -97,7 +97,10 @@ impl Autoscaler {
 
     async fn counts_at(&self, manager: ManagerId) -> Option<Counts> {
         if manager == self.core.me {
-            return self.counting.get().map(|counting| counting.0());
+            return self
+                .traffic_source
+                .get()
+                .map(|traffic_source| traffic_source.0());
         }
         let request = Request::new(full(Bytes::new()));
         let reply = self
@@ -105,11 +108,11 @@ impl Autoscaler {
             .ask_manager(manager, TRAFFIC_PATH, request)
             .await
             .ok()?;
-        let body = Limited::new(reply.into_body(), ANSWER_BYTES).collect();
+        let body = Limited::new(reply.into_body(), MAX_RESPONSE_BYTES).collect();
         serde_json::from_slice(&body.await.ok()?.to_bytes()).ok()
     }
 
-    /// The load of a service. Engines are asked only for a target of CPU.
+    /// Returns a service's load. Engines are queried only if it has a CPU target.
     pub(super) fn load_of(&self, service: ServiceId, spec: &ScaleSpec, meter: &Meter) -> Load {
         let mut load = meter.loads.get(&service).copied().unwrap_or_default();
         load.has_gaps = meter.has_gaps && spec.counts_clients();
@@ -129,7 +132,7 @@ impl Autoscaler {
         load
     }
 
-    /// The CPU with which a task serves. What it burns while it starts is no load.
+    /// Returns a task's CPU usage in cores. Usage during startup is ignored.
     fn cores_of(&self, view: &View<'_>, task: &Task) -> Option<f64> {
         match view.sight(task) {
             Sight::Running => {

@@ -1,13 +1,14 @@
-//! Autoscaling: the leader measures services with the label, asks [the rule](flotilla_planner::reconcile::scale), and commits changes.
+//! Autoscaling: the leader measures labelled services, applies [the scaling rule](flotilla_planner::reconcile::scale),
+//! and commits changes.
 //!
 //! | module | content |
 //! | --- | --- |
-//! | `load` | measurements of replicas and of all entry points |
-//! | `watched` | one service: its samples, its wish and the words for it; pure |
-//! | `room` | the part of each wish that the pool can afford |
-//! | `wake` | the first replica of a service that sleeps |
+//! | `load` | measures replicas and ingress traffic |
+//! | `scaled_service` | turns one service's samples into a recommendation; pure |
+//! | `capacity` | limits recommendations to the cluster's capacity |
+//! | `activation` | scales up from zero |
 //!
-//! **Invariant**: only changes are committed, and a service without the label is neither measured nor read.
+//! **Invariant**: only changes are committed, and a service without the label is neither measured nor parsed.
 
 mod activation;
 mod capacity;
@@ -25,8 +26,8 @@ use flotilla_runtime::clock;
 use flotilla_state::Command;
 use parking_lot::Mutex;
 
-use self::load::{Counting, Meter};
-use crate::autoscaling::scaled_service::{Watched, Wish};
+use self::load::{Meter, TrafficSource};
+use crate::autoscaling::scaled_service::{Recommendation, ScaledService};
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 use crate::{Core, Services, UnderWay};
@@ -34,12 +35,12 @@ use crate::{Core, Services, UnderWay};
 pub use self::load::TRAFFIC_PATH;
 pub use crate::autoscaling::activation::WAKE_PATH;
 
-/// The part of autoscaling that ends with a term.
+/// The autoscaler's state for one term.
 #[derive(Debug, Default)]
 pub(super) struct ScalingState {
-    latest: Mutex<BTreeMap<ServiceId, Wish>>,
-    /// Held from a look at the room to the commits, so that no room is given twice.
-    turn: tokio::sync::Mutex<()>,
+    latest: Mutex<BTreeMap<ServiceId, Recommendation>>,
+    /// Held from the capacity check until the commits, so that capacity is not granted twice.
+    lock: tokio::sync::Mutex<()>,
 }
 
 /// Scales services with their load.
@@ -48,7 +49,7 @@ pub struct Autoscaler {
     core: Arc<Core>,
     services: Arc<Services>,
     /// Reads the traffic counters of the ingress.
-    counting: OnceLock<Counting>,
+    traffic_source: OnceLock<TrafficSource>,
     /// Services that are being scaled up from zero.
     waking: UnderWay<ServiceId>,
 }
@@ -58,21 +59,21 @@ impl Autoscaler {
         Arc::new(Self {
             core: Arc::clone(core),
             services: Arc::clone(services),
-            counting: OnceLock::default(),
+            traffic_source: OnceLock::default(),
             waking: UnderWay::default(),
         })
     }
 
-    /// The reasons for a service's number of replicas. `None` without the label. Only the leader knows the load.
+    /// Explains a service's replica count. Returns `None` without the label. Only the leader knows the load.
     pub fn explain_scaling(&self, service: &Service) -> Option<ScaleDecision> {
         let scaling = service.spec.scaling.as_deref()?;
         let term = self.core.term();
         let latest = term.autoscaler.latest.lock();
-        let wish = latest.get(&service.id).filter(|_| !term.log.is_over());
-        Some(crate::autoscaling::scaled_service::explained(
+        let recommendation = latest.get(&service.id).filter(|_| !term.log.is_over());
+        Some(scaled_service::explained(
             &service.name,
             scaling,
-            wish,
+            recommendation,
         ))
     }
 
@@ -82,27 +83,31 @@ impl Autoscaler {
         loop {
             tokio::time::sleep(TICK).await;
             all = self.watched(all);
-            let is_counted = all.values().any(|one| one.spec.counts_clients());
-            meter = match is_counted {
+            let needs_traffic = all.values().any(|one| one.spec.counts_clients());
+            meter = match needs_traffic {
                 true => self.count_clients(meter).await,
                 false => Meter::default(),
             };
-            let mut wishes = self.wishes(&mut all, &meter);
-            self.grant(&term, &mut wishes).await;
-            for (one, wish) in all.values_mut().zip(&wishes) {
-                if let Some(news) = one.conclude(wish) {
-                    let entry =
-                        Entry::new(clock::now(), Kind::Service, &news).because(&wish.reason());
-                    self.core
-                        .record(entry.about([Subject::Service(wish.service.name.clone())]));
+            let mut recommendations = self.recommend_all(&mut all, &meter);
+            self.grant(&term, &mut recommendations).await;
+            for (one, recommendation) in all.values_mut().zip(&recommendations) {
+                if let Some(news) = one.conclude(recommendation) {
+                    let entry = Entry::new(clock::now(), Kind::Service, &news)
+                        .because(&recommendation.reason());
+                    self.core.record(
+                        entry.about([Subject::Service(recommendation.service.name.clone())]),
+                    );
                 }
             }
-            *term.autoscaler.latest.lock() = all.keys().copied().zip(wishes).collect();
+            *term.autoscaler.latest.lock() = all.keys().copied().zip(recommendations).collect();
         }
     }
 
-    /// The services to watch now, with what is known of them.
-    fn watched(&self, mut known: BTreeMap<ServiceId, Watched>) -> BTreeMap<ServiceId, Watched> {
+    /// Returns the currently autoscaled services, keeping their samples from `known`.
+    fn watched(
+        &self,
+        mut known: BTreeMap<ServiceId, ScaledService>,
+    ) -> BTreeMap<ServiceId, ScaledService> {
         let (cluster, now) = (
             self.core.cluster(),
             clock::instant().duration_since(self.core.began),
@@ -110,38 +115,42 @@ impl Autoscaler {
         let watch = |service: &Arc<Service>| {
             Some((
                 service.id,
-                Watched::of(service, known.remove(&service.id), now)?,
+                ScaledService::of(service, known.remove(&service.id), now)?,
             ))
         };
         cluster.services().filter_map(watch).collect()
     }
 
-    fn wishes(&self, all: &mut BTreeMap<ServiceId, Watched>, meter: &Meter) -> Vec<Wish> {
+    fn recommend_all(
+        &self,
+        all: &mut BTreeMap<ServiceId, ScaledService>,
+        meter: &Meter,
+    ) -> Vec<Recommendation> {
         let now = clock::instant().duration_since(self.core.began);
-        let wish = |one: &mut Watched| {
+        let recommendation = |one: &mut ScaledService| {
             let load = self.load_of(one.service.id, &one.spec, meter);
-            one.wish(now, load)
+            one.recommendation(now, load)
         };
-        all.values_mut().map(wish).collect()
+        all.values_mut().map(recommendation).collect()
     }
 
-    /// Commits as much of each wish as has room.
-    async fn grant(&self, term: &Term, wishes: &mut [Wish]) {
-        let _turn = term.autoscaler.turn.lock().await;
-        self.limit_to_room(term, wishes);
-        for wish in wishes {
-            if !wish.is_advice() && wish.granted != wish.replicas {
-                self.commit_wish(term, wish).await;
+    /// Commits each recommendation as far as capacity allows.
+    async fn grant(&self, term: &Term, recommendations: &mut [Recommendation]) {
+        let _guard = term.autoscaler.lock.lock().await;
+        self.limit_to_capacity(term, recommendations);
+        for recommendation in recommendations {
+            if !recommendation.is_advice() && recommendation.granted != recommendation.replicas {
+                self.commit_recommendation(term, recommendation).await;
             }
         }
     }
 
-    async fn commit_wish(&self, term: &Term, wish: &mut Wish) {
-        let (service, why) = (&wish.service.name, wish.reason());
+    async fn commit_recommendation(&self, term: &Term, recommendation: &mut Recommendation) {
+        let (service, why) = (&recommendation.service.name, recommendation.reason());
         let command = Command::ScaleService {
-            service: wish.service.id,
-            version: wish.service.version,
-            replicas: wish.granted,
+            service: recommendation.service.id,
+            version: recommendation.service.version,
+            replicas: recommendation.granted,
             why: why.clone(),
         };
         let request = RequestId::from_bytes(clock::random_bytes());
@@ -151,11 +160,11 @@ impl Autoscaler {
             .await
         {
             Ok(_) => {
-                tracing::info!(%service, from = wish.replicas, to = wish.granted, why, "a service is scaled")
+                tracing::info!(%service, from = recommendation.replicas, to = recommendation.granted, why, "a service is scaled")
             }
             Err(error) => {
-                tracing::debug!(%service, %error, "a service is not scaled yet");
-                wish.granted = wish.replicas;
+                tracing::debug!(%service, %error, "failed to scale a service");
+                recommendation.granted = recommendation.replicas;
             }
         }
     }

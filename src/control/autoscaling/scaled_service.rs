@@ -1,4 +1,4 @@
-//! One autoscaled service: turns its load into a wish, and the wish into words.
+//! Turns the load of one autoscaled service into a recommended replica count and its explanation.
 //!
 //! **Invariant**: nothing here awaits or reads a clock.
 
@@ -10,7 +10,7 @@ use flotilla_model::{Measure, ScaleSpec, Scaling, Service};
 use flotilla_planner::reconcile::scale::{Demand, Limits, Sample, Why};
 use humantime::format_duration;
 
-/// The least need of a service that has clients. Short connections may all fall between two samples.
+/// The minimum demand of a service that has clients. Short connections may all fall between two samples.
 const IN_USE: f64 = 0.001;
 
 /// The total load of a service.
@@ -24,18 +24,18 @@ pub(super) struct Load {
 
 /// A service with its recent load.
 #[derive(Debug)]
-pub(super) struct Watched {
+pub(super) struct ScaledService {
     pub(super) service: Arc<Service>,
     pub(super) spec: ScaleSpec,
     demand: Demand,
     replicas: u64,
-    /// The outcome of the last look.
-    last: Option<Wish>,
+    /// The previous recommendation.
+    last: Option<Recommendation>,
 }
 
-/// The number of replicas that a service wants, and the number that it gets.
+/// A service's desired and granted replica counts.
 #[derive(Debug, Clone)]
-pub(super) struct Wish {
+pub(super) struct Recommendation {
     pub(super) service: Arc<Service>,
     pub(super) replicas: u64,
     pub(super) needed: f64,
@@ -45,8 +45,8 @@ pub(super) struct Wish {
     pub(super) room: Option<String>,
 }
 
-impl Watched {
-    /// Goes on with what is `known`, unless the targets have changed. `None` if the service does not scale.
+impl ScaledService {
+    /// Keeps the samples in `known` unless the targets have changed. Returns `None` if the service is not autoscaled.
     pub(super) fn of(service: &Arc<Service>, known: Option<Self>, now: Duration) -> Option<Self> {
         let replicas = service
             .spec
@@ -72,8 +72,8 @@ impl Watched {
         })
     }
 
-    /// Records the load, and decides. Advice goes on as if it had been followed.
-    pub(super) fn wish(&mut self, now: Duration, load: Load) -> Wish {
+    /// Records the load and recommends a replica count. Advisory mode assumes that earlier advice was followed.
+    pub(super) fn recommendation(&mut self, now: Duration, load: Load) -> Recommendation {
         let sample = Sample {
             needed: self.needed_by(load),
             is_complete: !load.has_gaps,
@@ -87,27 +87,28 @@ impl Watched {
             .as_ref()
             .is_some_and(|it| it.state.is_under_way());
         let (wanted, why) = self.demand.decide(from, is_updating);
-        Wish {
+        Recommendation {
             service: Arc::clone(&self.service),
             replicas: self.replicas,
             needed: self.demand.needed(),
             wanted,
             granted: wanted,
-            why: self.words(why),
+            why: self.describe(why),
             room: None,
         }
     }
 
-    /// Notes what came of a wish. Returns news that the state does not show: other advice, or that room has run out.
-    pub(super) fn conclude(&mut self, wish: &Wish) -> Option<String> {
-        let last = self.last.replace(wish.clone());
-        let (name, to) = (&wish.service.name, wish.granted);
-        if wish.is_advice() {
-            let from = last.map_or(wish.replicas, |last| last.granted);
+    /// Records the outcome. Returns a history message if the advice changed or capacity ran out; the state shows
+    /// neither.
+    pub(super) fn conclude(&mut self, recommendation: &Recommendation) -> Option<String> {
+        let last = self.last.replace(recommendation.clone());
+        let (name, to) = (&recommendation.service.name, recommendation.granted);
+        if recommendation.is_advice() {
+            let from = last.map_or(recommendation.replicas, |last| last.granted);
             return (from != to).then(|| format!("service {name} would be scaled to {to}"));
         }
         self.replicas = to;
-        let is_news = wish.is_short() && !last.is_some_and(|last| last.is_short());
+        let is_news = recommendation.is_short() && !last.is_some_and(|last| last.is_short());
         is_news.then(|| format!("service {name} cannot grow beyond {to}"))
     }
 
@@ -128,7 +129,7 @@ impl Watched {
         each.fold(IN_USE, f64::max)
     }
 
-    fn words(&self, why: Why) -> String {
+    fn describe(&self, why: Why) -> String {
         let targets = self
             .spec
             .targets
@@ -142,12 +143,14 @@ impl Watched {
             Why::Recent(needed) => {
                 format!("the last 15s needed {needed:.1} replicas, at {each} each")
             }
-            Why::Burst(needed) => self.words(Why::Recent(needed)) + "; it grows if that lasts",
+            Why::Burst(needed) => self.describe(Why::Recent(needed)) + "; it grows if that lasts",
             Why::Peak(0.0) => format!("no client came for {calm}"),
             Why::Peak(peak) => {
                 format!("the peak of the last {calm} needed {peak:.1} replicas, at {each} each")
             }
-            Why::Near(peak) => self.words(Why::Peak(peak)) + "; fewer are not worth a change yet",
+            Why::Near(peak) => {
+                self.describe(Why::Peak(peak)) + "; fewer are not worth a change yet"
+            }
             Why::Unwatched => {
                 format!("nothing shrinks for {calm} after a client's change or a new leader")
             }
@@ -159,12 +162,12 @@ impl Watched {
     }
 }
 
-impl Wish {
+impl Recommendation {
     pub(super) fn is_advice(&self) -> bool {
         self.service.spec.autoscaled().is_none()
     }
 
-    /// The reason for the granted number.
+    /// Returns the reason for the granted number.
     pub(super) fn reason(&self) -> String {
         match &self.room {
             Some(room) => format!("{}; {room}", self.why),
@@ -177,10 +180,15 @@ impl Wish {
     }
 }
 
-/// Describes a service by its last wish, unless a client has set another number since.
-pub(super) fn explained(name: &str, scaling: &Scaling, wish: Option<&Wish>) -> ScaleDecision {
-    let wish = wish
-        .filter(|wish| !scaling.is_off && (scaling.is_advice || wish.granted == scaling.replicas));
+/// Describes a service's latest recommendation, unless a client has changed the replica count since.
+pub(super) fn explained(
+    name: &str,
+    scaling: &Scaling,
+    recommendation: Option<&Recommendation>,
+) -> ScaleDecision {
+    let recommendation = recommendation.filter(|recommendation| {
+        !scaling.is_off && (scaling.is_advice || recommendation.granted == scaling.replicas)
+    });
     let otherwise = match scaling.is_off {
         true => "a client has scaled it to 0, so it is off until one asks for more",
         false => "the leader looks at its load every 5s",
@@ -190,11 +198,13 @@ pub(super) fn explained(name: &str, scaling: &Scaling, wish: Option<&Wish>) -> S
         min: scaling.min,
         max: scaling.max,
         replicas: scaling.replicas,
-        needed: wish.map_or(0.0, |wish| wish.needed),
-        wanted: wish.map_or(scaling.replicas, |wish| wish.wanted),
+        needed: recommendation.map_or(0.0, |recommendation| recommendation.needed),
+        wanted: recommendation.map_or(scaling.replicas, |recommendation| recommendation.wanted),
         advice: scaling.is_advice,
-        why: wish.map_or(otherwise, |wish| &wish.why).to_owned(),
-        room: wish.and_then(|wish| wish.room.clone()),
+        why: recommendation
+            .map_or(otherwise, |recommendation| &recommendation.why)
+            .to_owned(),
+        room: recommendation.and_then(|recommendation| recommendation.room.clone()),
         last_change: Some(scaling.why.clone()).filter(|why| !why.is_empty()),
     }
 }

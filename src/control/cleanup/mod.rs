@@ -3,9 +3,9 @@
 //! This is separate from `containers` because networks and volumes, on which containers depend, need it too.
 
 pub(crate) mod presence;
-pub(crate) mod removal;
+mod removal;
 pub(crate) mod replaced;
-pub(crate) mod superseded;
+mod superseded;
 
 use std::sync::Arc;
 

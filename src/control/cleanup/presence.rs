@@ -6,21 +6,21 @@ use flotilla_state::Command;
 use http::StatusCode;
 
 use super::Cleanup;
-use crate::containers::name_conflicts::ASK_PATIENCE;
+use crate::containers::name_conflicts::INSPECT_TIMEOUT;
 
-/// An engine's answer about a container.
+/// Whether a container exists, according to its engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Presence {
     /// The engine has the container.
-    There,
+    Present,
     /// The engine does not have the container.
     Gone,
-    /// The engine did not answer.
+    /// The engine did not respond.
     Unknown,
 }
 
 impl Cleanup {
-    /// Returns true if a container exists, or if its engine does not answer.
+    /// Returns true if a container exists, or if its engine does not respond.
     pub(crate) async fn confirm_exists(&self, node: NodeId, container: ContainerId) -> bool {
         self.confirm(node, container).await != Presence::Gone
     }
@@ -36,7 +36,7 @@ impl Cleanup {
             };
         };
         let call = EngineCall::get(format!("/containers/{container}/json"));
-        match tokio::time::timeout(ASK_PATIENCE, host.call(call)).await {
+        match tokio::time::timeout(INSPECT_TIMEOUT, host.call(call)).await {
             Ok(Ok(reply)) if reply.status == StatusCode::NOT_FOUND => {
                 self.core.fleet.inventory.remove(&container);
                 let request = self
@@ -52,7 +52,7 @@ impl Cleanup {
                 }
                 Presence::Gone
             }
-            Ok(Ok(reply)) if reply.status.is_success() => Presence::There,
+            Ok(Ok(reply)) if reply.status.is_success() => Presence::Present,
             _ => Presence::Unknown,
         }
     }

@@ -6,7 +6,7 @@ use flotilla_planner::reconcile::is_removed_unbound;
 use flotilla_state::{Cause, DeferredJob, Tombstone};
 
 use super::Cleanup;
-use crate::engine_calls::{REMOVAL_PATIENCE, remove, stop};
+use crate::engine_calls::{REMOVAL_TIMEOUT, remove, stop};
 
 impl Cleanup {
     /// Runs a deferred container removal and commits its completion. Returns true if it is done.
@@ -30,44 +30,43 @@ impl Cleanup {
                 return false;
             }
         }
-        let stone = cluster.tombstone(request);
-        let is_due = |stone: &Tombstone| stone.cause == Cause::RemovalDeferred;
-        let Some(stone) = stone.filter(|stone| is_due(stone)) else {
-            // It may be decided and not committed yet. Until then nothing is removed.
+        let tombstone = cluster.tombstone(request);
+        let is_due = |tombstone: &Tombstone| tombstone.cause == Cause::RemovalDeferred;
+        let Some(tombstone) = tombstone.filter(|tombstone| is_due(tombstone)) else {
+            // The removal may be proposed but not yet committed. Nothing is removed until it is.
             let expected = self.core.term().log.expected();
             // A container whose move was cancelled may be moved again before this job is reported as done.
             let is_restored = cluster.placement(request).is_some();
             return !is_restored && !expected.tombstone(request).is_some_and(is_due);
         };
-        match stone.container.or_else(|| self.made_unseen(stone)) {
+        match tombstone.container.or_else(|| self.find_unbound(tombstone)) {
             Some(container) => {
-                // What has run elsewhere for a while has nothing to finish here.
+                // A container whose replacement has been running for a while needs no graceful stop.
                 let is_moving = cluster.replacement_of(container).is_some();
-                let is_graceful = is_moving && cluster.is_ready(stone.node);
-                if cluster.replaced(stone.node, request).is_some() {
+                let is_graceful = is_moving && cluster.is_ready(tombstone.node);
+                if cluster.replaced(tombstone.node, request).is_some() {
                     return self
-                        .retire_replaced(host, container, &stone.name, is_graceful)
+                        .retire_replaced(host, container, &tombstone.name, is_graceful)
                         .await;
                 }
                 if is_graceful {
                     stop(host, container).await;
                 }
-                self.remove_for_good(host, container, true).await
+                self.remove_container(host, container, true).await
             }
             None => true,
         }
     }
 
-    /// Finds the container of a create that was given up while its node was down. Nobody knew then whether the engine
-    /// had created it.
-    fn made_unseen(&self, tombstone: &Tombstone) -> Option<ContainerId> {
+    /// Finds the container of a create that was abandoned, with an unknown outcome, while its node was down.
+    fn find_unbound(&self, tombstone: &Tombstone) -> Option<ContainerId> {
         let named = self.core.fleet.inventory.named(&tombstone.name);
         let made = named.iter().find(|it| is_removed_unbound(it, tombstone));
         made.map(|container| container.id)
     }
 
     /// Removes a container on its engine. Without `force`, a container that a user has started in the meantime stays.
-    pub(crate) async fn remove_for_good(
+    pub(crate) async fn remove_container(
         &self,
         host: &Host,
         container: ContainerId,
@@ -75,13 +74,13 @@ impl Cleanup {
     ) -> bool {
         let node = &host.info.name;
         let removal = remove(host, container, force);
-        match host.within(REMOVAL_PATIENCE, removal).await {
+        match host.within(REMOVAL_TIMEOUT, removal).await {
             Err(error) => {
                 tracing::warn!(%container, %node, %error, "a removal failed");
                 false
             }
             Ok(()) => {
-                tracing::info!(%container, %node, "a container that is not the cluster's any more was removed");
+                tracing::info!(%container, %node, "an obsolete container was removed");
                 self.core.fleet.inventory.remove(&container);
                 true
             }

@@ -24,9 +24,9 @@ use serde_json::json;
 
 use super::Cleanup;
 use crate::Error;
-use crate::engine_calls::{STOP_PATIENCE, stop};
+use crate::engine_calls::{STOP_TIMEOUT, stop};
 
-/// Time limit for one request that does not wait for the container's process.
+/// Timeout for one request that does not wait for the container's process.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What an engine reports about a replaced container.
@@ -83,7 +83,7 @@ impl Cleanup {
             if is_graceful {
                 stop(host, id).await;
             }
-            return self.remove_for_good(host, id, true).await;
+            return self.remove_container(host, id, true).await;
         }
         if seen.name != name && superseded::name_before(&seen.name).is_some() {
             host.change(id).await.finish(None).await;
@@ -95,8 +95,8 @@ impl Cleanup {
         }
     }
 
-    /// Removes a kept container that has expired, forgets one that is gone, and takes one out of networks that it has joined
-    /// since. Returns false if another attempt is needed.
+    /// Removes an expired retained container, drops the record of a missing one, or disconnects it from networks that
+    /// it has since joined. Returns false if another attempt is needed.
     pub(crate) async fn check_replaced(&self, host: &Host, request: RequestId) -> bool {
         let node = host.info.id;
         let Some(id) = self
@@ -118,7 +118,7 @@ impl Cleanup {
             Err(error) => self.is_gone_after(host, id, &error),
             // It was renamed on its engine.
             Ok(seen) if has_expired && superseded::name_before(&seen.name).is_none() => true,
-            Ok(_) if has_expired => self.remove_for_good(host, id, false).await,
+            Ok(_) if has_expired => self.remove_container(host, id, false).await,
             Ok(seen) => {
                 let change = host.change(id).await;
                 let disconnected = disconnect(host, id, &seen.networks).await;
@@ -149,11 +149,11 @@ impl Cleanup {
         Ok(())
     }
 
-    /// Removes the kept containers that mount a volume, which a user removes. Returns false if one is left.
+    /// Removes the retained containers that mount a volume that is being removed. Returns false if any remains.
     pub(crate) async fn remove_kept_users(&self, host: &Host, volume: &str) -> bool {
         let mut are_gone = true;
         for user in self.core.view(|view| view.kept_users(host.info.id, volume)) {
-            are_gone &= self.remove_for_good(host, user.id, true).await;
+            are_gone &= self.remove_container(host, user.id, true).await;
         }
         are_gone
     }
@@ -205,7 +205,7 @@ async fn disable(
     is_graceful: bool,
 ) -> Result<(), flotilla_engine::Error> {
     let (query, timeout) = match is_graceful {
-        true => ("", STOP_PATIENCE),
+        true => ("", STOP_TIMEOUT),
         false => ("?t=0", TIMEOUT),
     };
     let call = EngineCall::post(format!("/containers/{id}/stop{query}"), None);

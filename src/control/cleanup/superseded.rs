@@ -1,5 +1,5 @@
 //! Renames and stops superseded containers. The cluster replaced or removed them while their node was down, and the
-//! node brought them back. Nobody must take them for the current ones.
+//! node brought them back. They must not be mistaken for the current ones.
 //!
 //! A container is *superseded* if another container has its name, or a volume that it mounts is on another node, by
 //! the time its node joins again. The engine renames it to `NAME.superseded`, so every later manager recognises it.
@@ -28,13 +28,13 @@ use http::StatusCode;
 use super::Cleanup;
 use crate::engine_calls::rename;
 
-/// Time limit for one stop. For a container that takes longer, the stop is repeated.
-const STOP_PATIENCE: Duration = Duration::from_secs(60);
-/// Limit for the number of names to try.
-const NAMES: usize = 100;
+/// Timeout for one stop. For a container that takes longer, the stop is repeated.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum number of names to try.
+const MAX_NAME_ATTEMPTS: usize = 100;
 
 impl Cleanup {
-    /// Gives a superseded container the first free name that says so. Returns false if another attempt is needed.
+    /// Renames a superseded container to the first free `.superseded` name. Returns false if another attempt is needed.
     pub(crate) async fn name_superseded(&self, host: &Host, id: ContainerId) -> bool {
         // The container may have been renamed since it was listed.
         let container = self.core.fleet.inventory.get(&id);
@@ -53,7 +53,7 @@ impl Cleanup {
             holders.iter().all(|holder| holder.id == id)
         };
         let names = (1..u32::MAX).map(|attempt| superseded::name(name, attempt));
-        for new_name in names.filter(is_free).take(NAMES) {
+        for new_name in names.filter(is_free).take(MAX_NAME_ATTEMPTS) {
             match rename(host, id, &new_name).await {
                 Ok(()) => {
                     tracing::warn!(
@@ -96,7 +96,7 @@ impl Cleanup {
             change.finish(has_event.then_some(last)).await;
             stopped
         };
-        match host.within(STOP_PATIENCE, stop).await {
+        match host.within(STOP_TIMEOUT, stop).await {
             // The container may have exited or disappeared by itself.
             Ok(reply) if !reply.status.is_client_error() && !reply.status.is_server_error() => true,
             Ok(reply) if reply.status == StatusCode::NOT_FOUND => true,
@@ -111,7 +111,7 @@ impl Cleanup {
         }
     }
 
-    /// Records whether a client has started a superseded container to look at its data.
+    /// Records whether a client has started a superseded container to inspect its data.
     pub(crate) fn note_use(&self, id: ContainerId) {
         let now = self.core.fleet.inventory.get(&id);
         let runs = now.is_some_and(|now| now.superseded.is_some() && now.state.is_up());

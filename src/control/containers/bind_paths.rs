@@ -6,7 +6,7 @@
 //! mounts, which must exist if they are given as `Mounts`, and only then looks for the image. So the manager sends a
 //! create with these mounts and an image that cannot exist. The error shows which of the two is missing.
 //!
-//! **Invariant**: this request never creates a container, since no engine has an image whose id is all zeros.
+//! **Invariant**: this request never creates a container, since no engine has an image whose ID is all zeros.
 
 use std::borrow::Cow;
 
@@ -21,24 +21,23 @@ use crate::Error;
 /// An engine's message for a missing path.
 const MISSING: &str = "bind source path does not exist";
 
-/// The question whether a node has these paths.
-pub(crate) fn question(paths: &[Cow<'_, str>]) -> EngineCall {
+/// Builds the request that probes a node for these paths.
+pub(crate) fn path_probe(paths: &[Cow<'_, str>]) -> EngineCall {
     let body = Bytes::from(body(paths));
     EngineCall::post("/containers/create", Some(body)).at(ApiVersion::MAX)
 }
 
-/// Fails if the engine's answer says that its node lacks one of the paths. The engine repeats any other error when the
-/// container itself is created.
-pub(crate) fn check_answer(answer: &EngineReply, node: &NodeName) -> Result<(), Error> {
-    let message = answer.message();
-    if answer.status == StatusCode::BAD_REQUEST && message.contains(MISSING) {
+/// Fails if the probe's response reports a missing path. Any other error recurs when the real container is created.
+pub(crate) fn check_path_probe(response: &EngineReply, node: &NodeName) -> Result<(), Error> {
+    let message = response.message();
+    if response.status == StatusCode::BAD_REQUEST && message.contains(MISSING) {
         let node = node.clone();
         return Err(Error::NoSuchPath { message, node });
     }
     Ok(())
 }
 
-/// The body of the create that cannot succeed.
+/// Returns the body of the create that cannot succeed.
 fn body(paths: &[Cow<'_, str>]) -> Vec<u8> {
     let mounts: Vec<_> = paths
         .iter()
@@ -61,13 +60,13 @@ mod tests {
     use api_compat::create::Body;
 
     #[test]
-    fn every_path_is_asked_for_once_and_strictly() {
-        let asked = body(&["/a \"b\"".into(), "/c".into()]);
-        let body = Body::parse(&asked).expect("a body");
+    fn probe_requires_every_path_to_exist() {
+        let probe = body(&["/a \"b\"".into(), "/c".into()]);
+        let body = Body::parse(&probe).expect("a body");
         let read = body.read().expect("reads");
         assert_eq!(read.host_paths, ["/a \"b\"", "/c"]);
         assert_eq!(read.image, format!("sha256:{}", "0".repeat(64)));
-        assert!(!String::from_utf8_lossy(&asked).contains("CreateMountpoint"));
+        assert!(!String::from_utf8_lossy(&probe).contains("CreateMountpoint"));
     }
 
     #[test]
@@ -77,9 +76,13 @@ mod tests {
                 status,
                 message: message.to_owned(),
             };
-            let answer = EngineReply::refusal(&refusal);
+            let response = EngineReply::refusal(&refusal);
             let node = "host1".parse().expect("a name");
-            assert_eq!(check_answer(&answer, &node).is_err(), expected, "{message}");
+            assert_eq!(
+                check_path_probe(&response, &node).is_err(),
+                expected,
+                "{message}"
+            );
         };
         let missing = "invalid mount config for type \"bind\": bind source path does not exist: /x";
         check(StatusCode::BAD_REQUEST, missing, true);

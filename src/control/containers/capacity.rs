@@ -1,6 +1,6 @@
-//! Checks that a container's node has room for it when it starts again or grows.
+//! Checks a node's capacity before a container restarts or raises its resource request.
 //!
-//! **Invariant**: lack of room is an error, and what would be if another node was lost at worst a warning.
+//! **Invariant**: insufficient capacity is an error; insufficient failover headroom is at most a warning.
 
 use flotilla_model::{Placement, Resources};
 use flotilla_planner::scheduler::{Growth, Scheduler};
@@ -26,7 +26,7 @@ pub(crate) fn check_start(
     Ok(scheduler.survives_claim(view, placement, placement.claim)?)
 }
 
-/// Fails if the node lacks room for the increase. Returns a warning if there is one.
+/// Fails if the node lacks capacity for the increase. Returns a warning if there is one.
 pub(crate) fn check_update(
     scheduler: &mut Scheduler,
     view: &View<'_>,

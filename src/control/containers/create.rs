@@ -3,9 +3,9 @@
 //! | step | after a crash |
 //! | --- | --- |
 //! | choose the node | nothing has happened |
-//! | commit the reservation | no container exists: the reservation is given up when the node is listed again |
-//! | ask the node for the paths that the container binds (`paths`) | the same |
-//! | bring the image to the node, if it lacks it (`images`) | the same; the image stays |
+//! | commit the reservation | no container exists: the reservation is released when the node is listed again |
+//! | ask the node for the paths that the container binds (`bind_paths`) | the same |
+//! | transfer the image to the node, if it lacks it (`images`) | the same; the image stays |
 //! | create the networks that the container joins | the same; see `networks` |
 //! | create the volumes that the container mounts | see `volumes` |
 //! | the engine creates the container, with the cluster's labels | the manager finds it by its labels and adopts it |
@@ -30,23 +30,23 @@ use raft_store::ProposeError;
 use super::Containers;
 use crate::Error;
 use crate::containers::engine_create::{
-    self, Prepared, created, is_name_taken, is_worth_another_node, why_not,
+    self, Prepared, created, failure_reason, is_name_taken, should_try_another_node,
 };
-use crate::containers::resumed_create::{UNTIL_KNOWN, id_of_attempt};
+use crate::containers::resumed_create::{OUTCOME_TIMEOUT, id_of_attempt};
 use crate::containers::{bind_paths, name_generator};
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 
-/// Time limit for one create. Engines answer within seconds, unless a disk is very slow.
+/// Timeout for one create. Engines answer within seconds, unless a disk is very slow.
 pub(crate) const CREATE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The longest time that a create waits until the usage of new nodes is known.
-const COUNTING_PATIENCE: Duration = Duration::from_secs(10);
-/// Time limit for an engine to check the paths that a container binds.
-const PATHS_PATIENCE: Duration = Duration::from_secs(30);
-/// The pause before a repeated create asks for a name again that its engine has given away.
-const NAME_PATIENCE: Duration = Duration::from_millis(250);
+/// How long a create waits for the resource usage of new nodes to be synced.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for an engine to check the paths that a container binds.
+const PATHS_TIMEOUT: Duration = Duration::from_secs(30);
+/// The delay before a retried create tries again after a name conflict on the engine.
+const NAME_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The interval at which a starting manager checks for its first ready node.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The result of a create.
 #[derive(Debug)]
@@ -84,13 +84,14 @@ impl Drop for Pending {
 impl Containers {
     /// Creates a container on the best node. When this returns, the manager's inventory shows the container.
     pub async fn create(&self, order: CreateOrder<'_>) -> Result<Created, Error> {
-        self.until_a_node_is_counted().await;
+        self.until_a_node_is_synced().await;
         if order.is_repeated {
             self.until_log_is_applied().await?;
         }
-        // A create that waits for its name must not go on in a later term: another leader may have refused it meanwhile.
+        // A create that waits for its name must not continue in a later term: another leader may have refused it
+        // meanwhile.
         let term = self.core.term();
-        let mut attempt = match self.continued(&order).await {
+        let mut attempt = match self.resume_create(&order).await {
             Ok(created) => return Ok(created),
             Err(next) => next,
         };
@@ -98,7 +99,7 @@ impl Containers {
         let mut not_on = BTreeSet::new();
         let mut earlier = None;
         let mut was_discarded = false;
-        let deadline = clock::deadline(UNTIL_KNOWN);
+        let deadline = clock::deadline(OUTCOME_TIMEOUT);
         loop {
             let name = match &order.name {
                 Some(name) => match self.expect_free_name(name, None).await {
@@ -113,7 +114,7 @@ impl Containers {
                 None => self.free_name(),
             };
             let request = id_of_attempt(order.request, attempt);
-            term.expect_to_last()?;
+            term.ensure_current()?;
             let _busy = term.busy_with(request);
             let reserved = self.reserve(&term, &order, &name, request, &not_on);
             let reserved = match reserved.await {
@@ -127,7 +128,7 @@ impl Containers {
                 }
                 Err(error) => return self.unless_own(&order, error),
             };
-            // Only a reservation leaves a trace, by which a later leader counts the attempts.
+            // Only reservations count as attempts, because only they are visible to a later leader.
             attempt = attempt.wrapping_add(1);
             let choice = &reserved.choice;
             let Some(host) = self.core.fleet.host(&choice.node) else {
@@ -136,14 +137,14 @@ impl Containers {
                 return Err(Error::Conflict(gone.to_owned()));
             };
             let image = self.core.image(&order.wanted.image);
-            let made = async {
+            let outcome = async {
                 self.until_name_released(&host, &name, None).await?;
-                self.prepare_and_make(&order, &name, request, choice, &host)
+                self.prepare_and_create(&order, &name, request, choice, &host)
                     .await
             };
-            let made = made.await;
-            let made = made.map_err(|error| error.after(earlier.take()));
-            let container = made.as_ref().ok().and_then(created);
+            let outcome = outcome.await;
+            let outcome = outcome.map_err(|error| error.after(earlier.take()));
+            let container = outcome.as_ref().ok().and_then(created);
             let is_outdated = match container.zip(image).filter(|_| !was_discarded) {
                 Some((container, image)) => {
                     self.images
@@ -152,8 +153,8 @@ impl Containers {
                 }
                 None => false,
             };
-            // A new term may have found the reservation without a container, and given it up.
-            term.expect_to_last()?;
+            // A new term may have found the reservation without a container, and released it.
+            term.ensure_current()?;
             match container {
                 Some(container) if is_outdated => {
                     self.discard(&host, request, container, &order.caller)
@@ -168,19 +169,22 @@ impl Containers {
                 Some(container) => self.bind(&term, request, container, &order.caller).await,
                 None => self.release(request, &order.caller).await?,
             }
-            if order.is_repeated && is_name_taken(&made) && clock::instant() < deadline {
-                // The engine may still be at the create of an earlier leader. The inventory soon shows who has the name.
-                tokio::time::sleep(NAME_PATIENCE).await;
+            if order.is_repeated && is_name_taken(&outcome) && clock::instant() < deadline {
+                // The engine may still be processing an earlier leader's create. The inventory will soon show the
+                // name's owner.
+                tokio::time::sleep(NAME_RETRY_DELAY).await;
                 continue;
             }
             not_on.insert(choice.node);
-            if is_worth_another_node(&made, not_on.len()) && self.place(&order, &not_on).is_ok() {
-                let reason = why_not(&made);
+            if should_try_another_node(&outcome, not_on.len())
+                && self.place(&order, &not_on).is_ok()
+            {
+                let reason = failure_reason(&outcome);
                 tracing::warn!(node = %host.info.name, name, reason, "a container could not be created, trying another node");
-                earlier = made.err();
+                earlier = outcome.err();
                 continue;
             }
-            return made.map(|reply| Created {
+            return outcome.map(|reply| Created {
                 node: host.info.name.clone(),
                 ports: choice.ports.clone(),
                 reply,
@@ -213,8 +217,8 @@ impl Containers {
         loop {
             let image = self.core.image(&order.wanted.image);
             let reserved = term.log.decide(|cluster| {
-                // A manager that leads again may still be handling an earlier copy of the request. This error has the request
-                // repeated, and then it finds that copy's container.
+                // A re-elected manager may still be handling an earlier copy of the request. This error triggers a
+                // retry, which finds that copy's container.
                 if cluster.placement(request).is_some() {
                     return Err(Error::Commit(ProposeError::NotLeader { hint: None }));
                 }
@@ -226,7 +230,7 @@ impl Containers {
                 Err(Error::Refused(Refusal::NameTaken { .. })) => {
                     self.expect_free_name(name, None).await?;
                 }
-                // The exit of another container may be observed and not committed yet. It could make room.
+                // Another container's exit may be observed but not yet committed, which could free capacity.
                 Err(Error::Unplaceable(why)) if !was_refused => {
                     was_refused = true;
                     if !self.core.flush_observations().await? {
@@ -239,7 +243,7 @@ impl Containers {
         }
     }
 
-    /// The reservation to commit, and the choice behind it.
+    /// Returns the reservation to commit, and the choice behind it.
     fn reservation(
         &self,
         term: &Term,
@@ -250,12 +254,12 @@ impl Containers {
         not_on: &BTreeSet<NodeId>,
     ) -> Result<(Proposal, Reserved), Unplaceable> {
         let (request, name) = named;
-        let recipe = self.sealed_recipe(order, image, request);
+        let spec = self.encrypted_spec(order, image, request);
         self.core.schedule_on(term, cluster, |scheduler, view| {
             let (choice, warning) = self.core.with_random(|random| {
                 scheduler.place_with_headroom(view, order, image, not_on, named, random)
             })?;
-            let blob = recipe.as_ref().map(|blob| BlobId::from_bytes(blob.id.0));
+            let blob = spec.as_ref().map(|blob| BlobId::from_bytes(blob.id.0));
             let mut reservation = choice.reservation(view, order, named, blob);
             self.volumes.discount_listed(&mut reservation);
             let pending = PendingContainer::new(order.wanted, name, choice.node);
@@ -264,7 +268,7 @@ impl Containers {
                 request,
                 caller: order.caller.clone(),
                 command: Command::Reserve(reservation),
-                blobs: recipe.into_iter().collect(),
+                blobs: spec.into_iter().collect(),
             };
             let reserved = Reserved {
                 choice,
@@ -279,7 +283,7 @@ impl Containers {
     }
 
     /// Prepares the node for the container, then creates it there.
-    pub(crate) async fn prepare_and_make(
+    pub(crate) async fn prepare_and_create(
         &self,
         order: &CreateOrder<'_>,
         name: &str,
@@ -289,8 +293,8 @@ impl Containers {
     ) -> Result<EngineReply, Error> {
         let paths = &order.wanted.host_paths;
         if order.paths_must_exist && !paths.is_empty() {
-            let answer = host.within(PATHS_PATIENCE, host.call(bind_paths::question(paths)));
-            bind_paths::check_answer(&answer.await?, &host.info.name)?;
+            let response = host.within(PATHS_TIMEOUT, host.call(bind_paths::path_probe(paths)));
+            bind_paths::check_path_probe(&response.await?, &host.info.name)?;
         }
         if choice.foreign.is_some() {
             self.images
@@ -298,10 +302,10 @@ impl Containers {
                 .await?;
         }
         let mut known = BTreeMap::new();
-        let mut making = Vec::new();
+        let mut pinned_tags = Vec::new();
         let mounted = order.wanted.mounted_images.iter();
         for image in std::iter::once(&order.wanted.image).chain(mounted) {
-            making.push(self.images.pin_tag(host.info.id, image));
+            pinned_tags.push(self.images.pin_tag(host.info.id, image));
             if self
                 .core
                 .view(|view| view.keeps_its_image(order.wanted, image, host.info.id))
@@ -313,7 +317,7 @@ impl Containers {
             }
         }
         let reply = self
-            .make(order, name, &known, request, choice, host)
+            .create_on_engine(order, name, &known, request, choice, host)
             .await?;
         match &choice.foreign {
             // The engine reports an image of another platform. A pull would not help the client.
@@ -326,9 +330,9 @@ impl Containers {
         }
     }
 
-    /// Creates the container on the engine. After a success, the inventory shows it before this returns. `images`
-    /// maps references to the ids that the engine knows, where the engine does not know the client's own reference.
-    async fn make(
+    /// Creates the container on the engine. After a success, the inventory shows it before this returns. `images` maps
+    /// references to the IDs that the engine knows, where the engine does not know the client's own reference.
+    async fn create_on_engine(
         &self,
         order: &CreateOrder<'_>,
         name: &str,
@@ -354,7 +358,7 @@ impl Containers {
             .core
             .view(|view| engine_create::call(view, order, &prepared))?;
         let dns = call.body.as_deref().and_then(ContainerDns::of_create);
-        let (_turn, refused) = self.volumes.make_volumes(order.wanted, host).await?;
+        let (_guard, refused) = self.volumes.ensure_volumes(order.wanted, host).await?;
         if let Some(refused) = refused {
             return Ok(refused);
         }
@@ -367,7 +371,7 @@ impl Containers {
             return Ok(reply);
         }
         let container = created(&reply).ok_or_else(|| {
-            self.invalid_response(host, "its answer to the create names no container")
+            self.invalid_response(host, "its create response has no container ID")
         })?;
         creation
             .finish(
@@ -405,9 +409,9 @@ impl Containers {
 
     /// Returns true if a create must not be acknowledged before its binding is committed:
     ///
-    /// - Another manager may become the leader without having listed the container. It would give the reservation up.
+    /// - Another manager may become the leader without having listed the container. It would release the reservation.
     /// - The container is the first to mount a volume. If it were removed without a binding, the volume would count as a stray.
-    /// - Its node fell silent before the container was listed. Nothing else would resolve its ID.
+    /// - Its node became unresponsive before the container was listed. Nothing else would resolve its ID.
     fn must_bind_first(&self, request: RequestId, container: ContainerId) -> bool {
         !self.core.is_alone()
             || self.core.cluster().has_unconfirmed_volumes(request)
@@ -446,20 +450,20 @@ impl Containers {
         tombstone.is_some_and(|tombstone| tombstone.cause == Cause::Released)
     }
 
-    /// Gives up a reservation. Fails if that is not committed: the name and resources stay taken until reconciliation releases
-    /// them, so the create must neither try another node nor report a refusal.
+    /// Releases a reservation. Fails if that is not committed: the name and resources stay taken until reconciliation
+    /// releases them, so the create must neither try another node nor report a refusal.
     async fn release(&self, request: RequestId, caller: &Caller) -> Result<(), Error> {
         let release = Command::Release { request };
         match self.core.commit_for(request, caller.clone(), release).await {
             Err(error @ Error::Commit(_)) => {
-                tracing::warn!(%error, "a reservation could not be given up yet");
+                tracing::warn!(%error, "failed to release a reservation");
                 Err(error)
             }
             _ => Ok(()),
         }
     }
 
-    /// Gives up a reservation whose container has the wrong image, and removes that container.
+    /// Releases a reservation whose container has the wrong image, and removes that container.
     async fn discard(
         &self,
         host: &Host,
@@ -469,7 +473,7 @@ impl Containers {
     ) -> Result<(), Error> {
         tracing::warn!(node = %host.info.name, %container, "a container has an outdated image; recreating it");
         self.release(request, caller).await?;
-        if self.cleanup.remove_for_good(host, container, false).await {
+        if self.cleanup.remove_container(host, container, false).await {
             return Ok(());
         }
         let why = "it created the container from an outdated image: try again";
@@ -498,21 +502,20 @@ impl Containers {
         }
     }
 
-    /// Waits until at least one node is ready, if the manager has just started and some nodes are up. Until then it
-    /// knows no free resources anywhere.
-    async fn until_a_node_is_counted(&self) {
-        let counted = async {
+    /// After startup, waits for the first ready node if any are up. No free capacity is known before that.
+    async fn until_a_node_is_synced(&self) {
+        let synced = async {
             while self.is_just_starting() {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        let _ = tokio::time::timeout(COUNTING_PATIENCE, counted).await;
+        let _ = tokio::time::timeout(SYNC_TIMEOUT, synced).await;
     }
 
     fn is_just_starting(&self) -> bool {
         let hosts = self.core.fleet.hosts();
         let mut up = hosts.values().filter(|host| host.is_up()).peekable();
-        clock::instant().duration_since(self.core.began) < COUNTING_PATIENCE
+        clock::instant().duration_since(self.core.began) < SYNC_TIMEOUT
             && up.peek().is_some()
             && !up.any(|host| self.takes_work(host))
     }

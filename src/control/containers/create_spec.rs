@@ -1,8 +1,8 @@
-//! Recipes: stored create requests, from which a container can be created on another node when its own is lost.
+//! Create specs: stored create requests, used to recreate a container on another node.
 //!
-//! A recipe has the client's own body of the create. It is encrypted and stored beside the log.
+//! A create spec contains the client's original request body. It is stored as an encrypted blob.
 //!
-//! **Invariant**: a recipe reads back as the client sent it, fields that nobody here knows included.
+//! **Invariant**: the body round-trips unchanged, including unknown fields.
 
 use std::collections::BTreeSet;
 
@@ -19,40 +19,40 @@ use raft_store::BlobError;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-/// Size limit for a recipe. A larger one would delay the writes beside it.
-const MOST_BYTES: usize = 4 << 20;
+/// Maximum size of a create spec. A larger one would delay other log writes.
+const MAX_BYTES: usize = 4 << 20;
 /// The first API version in which a create may name several networks.
 pub(crate) const SEVERAL_NETWORKS: ApiVersion = ApiVersion::new(1, 44);
 
 /// A stored create request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Recipe {
+pub struct CreateSpec {
     /// The API version of the body.
     pub version: ApiVersion,
     /// The query parameters except the name, which may have changed since.
     pub query: Query,
     /// The body as the client sent it.
     pub body: Bytes,
-    /// The id of the container's image. Its name may mean another image since.
+    /// The ID of the container's image. Its tag may since have moved.
     pub image: Option<String>,
 }
 
-/// The reason why an existing recipe cannot be read.
+/// The reason why an existing create spec cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The disk does not return the recipe.
+    /// The blob could not be read from disk.
     #[error(transparent)]
     Disk(#[from] BlobError),
-    /// The recipe has another key or is damaged.
-    #[error("the recipe of request {request} cannot be opened: {why}")]
+    /// The blob is corrupt or was encrypted with another key.
+    #[error("failed to decrypt the create spec of request {request}: {why}")]
     Sealed {
         /// The placement's request.
         request: RequestId,
         /// The reason.
         why: Unsealable,
     },
-    /// The decrypted bytes are not a recipe.
-    #[error("the recipe of request {request} cannot be read: {why}")]
+    /// The decrypted bytes are not a create spec.
+    #[error("the create spec of request {request} cannot be read: {why}")]
     InvalidResponse {
         /// The placement's request.
         request: RequestId,
@@ -80,8 +80,8 @@ struct Written<'a> {
     image: Option<String>,
 }
 
-impl Recipe {
-    /// The recipe of a new container.
+impl CreateSpec {
+    /// Returns the create spec of a new container.
     pub(crate) fn of(order: &CreateOrder<'_>, image: Option<&Image>) -> Self {
         Self {
             version: order.version,
@@ -91,8 +91,8 @@ impl Recipe {
         }
     }
 
-    /// The recipe of an existing container, from an inspect: the one of before with what was changed since, or a new one.
-    /// `hostname` is the name of the engine's machine.
+    /// Builds a create spec from an inspect response, updating `before` if present. `hostname` is the engine's host
+    /// name.
     pub(crate) fn inspected(
         before: Option<Self>,
         inspect: &[u8],
@@ -124,7 +124,7 @@ impl Recipe {
         })
     }
 
-    /// The recipe without networks that the container has left.
+    /// Returns the create spec without networks that the container has left.
     pub(crate) fn without_networks(&self, left: &BTreeSet<String>) -> Result<Self, Malformed> {
         let body = without_networks(&self.body, |name| left.contains(name))?;
         Ok(Self {
@@ -133,7 +133,7 @@ impl Recipe {
         })
     }
 
-    /// The bytes to encrypt and store. `None` if they are too many.
+    /// Serialises the create spec. Returns `None` if it is too large.
     pub(crate) fn encode(&self) -> Option<Vec<u8>> {
         let body = std::str::from_utf8(&self.body).ok()?;
         let written = Written {
@@ -143,7 +143,7 @@ impl Recipe {
             image: self.image.clone(),
         };
         let written = serde_json::to_vec(&written).ok()?;
-        (written.len() <= MOST_BYTES).then_some(written)
+        (written.len() <= MAX_BYTES).then_some(written)
     }
 
     /// Reads decrypted bytes.
@@ -164,16 +164,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_recipe_reads_back_as_it_was_written() {
-        let recipe = Recipe {
+    fn create_spec_round_trips() {
+        let spec = CreateSpec {
             version: ApiVersion::new(1, 44),
             query: Query::parse("platform=linux%2Famd64").expect("a query"),
             body: Bytes::from_static(br#"{"Image":"x", "Unheard":[1,2]}"#),
             image: Some("sha256:1".to_owned()),
         };
-        let plain = recipe.encode().expect("is written");
-        assert_eq!(Recipe::decode(&plain), Ok(recipe.clone()));
-        let body = format!("\"{}\"", "x".repeat(MOST_BYTES)).into();
-        assert!(Recipe { body, ..recipe }.encode().is_none());
+        let plain = spec.encode().expect("is written");
+        assert_eq!(CreateSpec::decode(&plain), Ok(spec.clone()));
+        let body = format!("\"{}\"", "x".repeat(MAX_BYTES)).into();
+        assert!(CreateSpec { body, ..spec }.encode().is_none());
     }
 }

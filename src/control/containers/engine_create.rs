@@ -1,6 +1,6 @@
-//! A create as one engine gets it, and the meaning of the engine's answer.
+//! Builds the create request for an engine, and interprets the response.
 //!
-//! **Invariant**: the client's body is edited in place. No field that nobody here knows is lost.
+//! **Invariant**: the client's body is edited in place, so unknown fields are preserved.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -25,16 +25,16 @@ use crate::Error;
 /// The number of nodes that are tried if engines fail.
 const ATTEMPTS: usize = 3;
 
-/// The container's place, and what its node has for it.
+/// The container's placement and the resources prepared on its node.
 #[derive(Debug)]
 pub(crate) struct Prepared<'a> {
     /// The container's name.
     pub(crate) name: &'a str,
-    /// The request id that the container carries as a label.
+    /// The request ID that the container carries as a label.
     pub(crate) request: RequestId,
     /// The node and the ports.
     pub(crate) choice: &'a Choice,
-    /// The ids that the engine knows for the client's images, where it does not know the client's own reference.
+    /// The IDs that the engine knows for the client's images, where it does not know the client's own reference.
     pub(crate) images: &'a BTreeMap<&'a str, String>,
     /// The node's networks by the client's references.
     pub(crate) networks: &'a BTreeMap<String, Joined>,
@@ -42,7 +42,7 @@ pub(crate) struct Prepared<'a> {
     pub(crate) dns_options: &'a [String],
 }
 
-/// The request to the engine.
+/// Returns the request to the engine.
 pub(crate) fn call(
     view: &View<'_>,
     order: &CreateOrder<'_>,
@@ -55,30 +55,30 @@ pub(crate) fn call(
         view.settings.cluster.to_string(),
     );
     let restart = order.wanted.exclusive.map(|policy| policy.to_string());
-    let mut ours = vec![(labels::ID, &*request), (labels::CLUSTER, &*cluster)];
+    let mut managed = vec![(labels::ID, &*request), (labels::CLUSTER, &*cluster)];
     if let Some(restart) = &restart {
-        ours.push((labels::RESTART, restart));
+        managed.push((labels::RESTART, restart));
         body.never_restart();
     }
     let at_managers = ports_at_managers(order.wanted, &prepared.choice.numbers);
     let at_managers = ingress::write(&at_managers);
     if !at_managers.is_empty() {
-        ours.push((labels::INGRESS, &at_managers));
+        managed.push((labels::INGRESS, &at_managers));
     }
     for label in inherited_labels(view, order, prepared, &mut body) {
-        if ours.iter().all(|(own, _)| *own != label) {
-            ours.push((label, ""));
+        if managed.iter().all(|(own, _)| *own != label) {
+            managed.push((label, ""));
         }
     }
-    body.add_labels(&ours);
+    body.add_labels(&managed);
     if let Some(image) = prepared.images.get(&*order.wanted.image) {
         body.set_image(image);
     }
     body.set_mounted_images(|named| prepared.images.get(named).cloned());
     set_ports(&mut body, prepared.choice);
     body.set_networks(|reference| {
-        let ours = prepared.networks.get(reference).cloned();
-        ours.or_else(|| view.unmanaged_network_on(prepared.choice.node, reference))
+        let managed = prepared.networks.get(reference).cloned();
+        managed.or_else(|| view.unmanaged_network_on(prepared.choice.node, reference))
     });
     let body = with_cluster_names(view, body.finish(), prepared, order.version)?;
     let body = Requested::record_more(order.body, body, Some(&request));
@@ -88,7 +88,8 @@ pub(crate) fn call(
     Ok(EngineCall::post(target, Some(Bytes::from(body))).at(order.version))
 }
 
-/// The reserved labels that the container would inherit, for example from an image that was committed from a task.
+/// Returns the reserved labels that the container would inherit, for example from an image that was committed from a
+/// task.
 fn inherited_labels(
     view: &View<'_>,
     order: &CreateOrder<'_>,
@@ -106,8 +107,8 @@ fn inherited_labels(
     image.map_or_else(Vec::new, |image| internal_objects::inherited(image, body))
 }
 
-/// The body with the switches as name servers, if the container joins networks that cross hosts. An engine would know the
-/// aliases of its own containers only.
+/// Returns the body with the switches as name servers, if the container joins overlay networks. An engine would know
+/// the aliases of its own containers only.
 fn with_cluster_names(
     view: &View<'_>,
     body: Vec<u8>,
@@ -144,8 +145,8 @@ fn with_cluster_names(
     Ok(edited.finish())
 }
 
-/// The body with the node's own names for the containers that the new one needs. `None` if the client gave those. The
-/// other changes come after it, because they may move an endpoint with its links.
+/// Rewrites references to other containers to their names on the node. Returns `None` if none changes. This runs before
+/// the other edits, which may move an endpoint together with its links.
 fn with_needs(
     view: &View<'_>,
     body: &[u8],
@@ -163,34 +164,33 @@ fn with_needs(
 
 /// Writes the host ports that the cluster chose.
 fn set_ports(body: &mut Body<'_>, choice: &Choice) {
-    let mut besides = Vec::new();
+    let mut additional = Vec::new();
     for port in &choice.numbers {
         match port.index {
             Some(index) => body.set_host_port(&port.key, index, port.number),
-            None => besides.push((&*port.key, port.number)),
+            None => additional.push((&*port.key, port.number)),
         }
     }
-    body.bind_ports(&besides);
+    body.bind_ports(&additional);
 }
 
 fn parsed(body: &[u8]) -> Result<Body<'_>, Error> {
     Body::parse(body).map_err(|error| Error::Conflict(error.message))
 }
 
-/// Returns true if another node may succeed after this result, the last of `tried` nodes: the engine failed, not the
-/// request.
-pub(crate) fn is_worth_another_node(made: &Result<EngineReply, Error>, tried: usize) -> bool {
+/// Returns true if the create should be retried on another node after `tried` nodes, because the engine was at fault.
+pub(crate) fn should_try_another_node(outcome: &Result<EngineReply, Error>, tried: usize) -> bool {
     // An engine without free network addresses refuses at once, so such a node does not count as an attempt.
-    is_of_its_node(made) && (tried < ATTEMPTS || lacks_addresses(made))
+    is_node_specific(outcome) && (tried < ATTEMPTS || lacks_addresses(outcome))
 }
 
 /// Returns true if a create failed for a reason that may not apply on another node.
-fn is_of_its_node(made: &Result<EngineReply, Error>) -> bool {
-    match made {
+fn is_node_specific(outcome: &Result<EngineReply, Error>) -> bool {
+    match outcome {
         Ok(reply) => reply.status.is_server_error(),
         Err(Error::Engine(error)) => error.is_transient(),
         Err(Error::NetworkNotMade { status, .. }) => {
-            status.is_server_error() || lacks_addresses(made)
+            status.is_server_error() || lacks_addresses(outcome)
         }
         // Another node may have the missing path or image, and may not have the orphaned network or the name's former holder.
         Err(
@@ -199,31 +199,31 @@ fn is_of_its_node(made: &Result<EngineReply, Error>) -> bool {
             | Error::NoSuchPath { .. }
             | Error::NetworkNotGone { .. },
         ) => true,
-        // A node that fell silent while it created a network with a subnet is not such a reason: the subnet might
-        // silence the next node too.
+        // A node that became unresponsive while it created a network with a subnet is not such a reason: the subnet
+        // might silence the next node too.
         Err(_) => false,
     }
 }
 
 /// Returns true if the engine has another container with the name, or is creating one.
-pub(crate) fn is_name_taken(made: &Result<EngineReply, Error>) -> bool {
-    made.as_ref().is_ok_and(|reply| {
+pub(crate) fn is_name_taken(outcome: &Result<EngineReply, Error>) -> bool {
+    outcome.as_ref().is_ok_and(|reply| {
         reply.status == StatusCode::CONFLICT
             && reply.message().contains("is already in use by container")
     })
 }
 
-/// The reason why a create failed, in words.
-pub(crate) fn why_not(made: &Result<EngineReply, Error>) -> String {
-    match made {
+/// Returns the error message of a failed create.
+pub(crate) fn failure_reason(outcome: &Result<EngineReply, Error>) -> String {
+    match outcome {
         Ok(reply) => reply.message(),
         Err(error) => error.to_string(),
     }
 }
 
-fn lacks_addresses(made: &Result<EngineReply, Error>) -> bool {
+fn lacks_addresses(outcome: &Result<EngineReply, Error>) -> bool {
     matches!(
-        made,
+        outcome,
         Err(Error::NetworkNotMade {
             lacks_addresses: true,
             ..
@@ -231,7 +231,7 @@ fn lacks_addresses(made: &Result<EngineReply, Error>) -> bool {
     )
 }
 
-/// The id of the container that an engine has created.
+/// Returns the ID of the container that an engine has created.
 pub(crate) fn created(reply: &EngineReply) -> Option<ContainerId> {
     #[derive(serde::Deserialize)]
     struct Created {
@@ -252,12 +252,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_node_is_asked_if_the_engine_failed_and_not_the_request() {
-        let said = |status| {
+    fn only_engine_failures_are_retried_on_another_node() {
+        let response = |status| {
             let message = String::new();
             Ok(EngineReply::refusal(&ApiError { status, message }))
         };
-        let unmade = |status, lacks_addresses| {
+        let network_error = |status, lacks_addresses| {
             Err(Error::NetworkNotMade {
                 network: "n".to_owned(),
                 status,
@@ -265,16 +265,19 @@ mod tests {
                 lacks_addresses,
             })
         };
-        let check = |made: Result<EngineReply, Error>, expected: [bool; 2]| {
-            let is_worth = [1, ATTEMPTS].map(|tried| is_worth_another_node(&made, tried));
-            assert_eq!(is_worth, expected, "{made:?}");
+        let check = |outcome: Result<EngineReply, Error>, expected: [bool; 2]| {
+            let is_worth = [1, ATTEMPTS].map(|tried| should_try_another_node(&outcome, tried));
+            assert_eq!(is_worth, expected, "{outcome:?}");
         };
-        check(said(StatusCode::CREATED), [false, false]);
-        check(said(StatusCode::CONFLICT), [false, false]);
-        check(said(StatusCode::INTERNAL_SERVER_ERROR), [true, false]);
-        check(unmade(StatusCode::BAD_REQUEST, false), [false, false]);
-        check(unmade(StatusCode::BAD_REQUEST, true), [true, true]);
-        check(unmade(StatusCode::BAD_GATEWAY, false), [true, false]);
+        check(response(StatusCode::CREATED), [false, false]);
+        check(response(StatusCode::CONFLICT), [false, false]);
+        check(response(StatusCode::INTERNAL_SERVER_ERROR), [true, false]);
+        check(
+            network_error(StatusCode::BAD_REQUEST, false),
+            [false, false],
+        );
+        check(network_error(StatusCode::BAD_REQUEST, true), [true, true]);
+        check(network_error(StatusCode::BAD_GATEWAY, false), [true, false]);
         check(Err(Error::Conflict(String::new())), [false, false]);
     }
 }

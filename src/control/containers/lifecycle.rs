@@ -1,4 +1,4 @@
-//! Changes to existing containers: the commands before the engine is asked, and after it has answered.
+//! Changes to existing containers: the commands committed before and after each engine request.
 
 use std::sync::Arc;
 
@@ -22,13 +22,14 @@ use crate::leader::in_progress::Mark;
 use crate::leader::log::{COMMIT_TIMEOUT, Proposal};
 use crate::leader::term::Busy;
 
-/// Returns true if the container's create was given up, and it joins a single-node network of the cluster. It would run there without
-/// a reservation, so the network could be removed or bound to another node while its node is out of sight.
+/// Returns true if the container's create was abandoned, and it joins a single-node network of the cluster. It would
+/// run there without a reservation, so the network could be removed or bound to another node while its node is
+/// unreachable.
 fn is_late_network_member(view: &View<'_>, container: &Container, request: RequestId) -> bool {
-    let stone = view.cluster.tombstone(request);
+    let tombstone = view.cluster.tombstone(request);
     let mut networks = container.networks.iter();
     view.cluster.placement(request).is_none()
-        && stone.is_some_and(|stone| is_late_create(container, stone))
+        && tombstone.is_some_and(|tombstone| is_late_create(container, tombstone))
         && networks.any(|id| {
             view.cluster
                 .network(*id)
@@ -52,7 +53,7 @@ pub struct Changing {
 impl Changing {
     /// Fails if a new term has begun since, which may have undone what was reserved for the change.
     pub fn expect_same_term(&self) -> Result<(), Error> {
-        self.busy.as_ref().map_or(Ok(()), Busy::expect_to_last)
+        self.busy.as_ref().map_or(Ok(()), Busy::ensure_current)
     }
 }
 
@@ -61,8 +62,8 @@ impl Containers {
     /// already, because the change would be lost with the original. Fails between two terms too: the next one would ignore it.
     pub fn changing(&self, container: &Arc<Container>) -> Result<Changing, Error> {
         let term = self.core.term();
-        term.expect_to_last()?;
-        // Comes first: a move that is decided from now on sees the mark, and the state below shows all others.
+        term.ensure_current()?;
+        // Mark first: later move decisions see the mark, and the state read below includes all earlier ones.
         let busy = container.request.map(|request| term.busy_with(request));
         self.expect_not_moved(&term.log.expected(), container)?;
         if container.superseded.is_some() {
@@ -92,7 +93,7 @@ impl Containers {
         changing.expect_same_term()
     }
 
-    /// Ends a change, once the engine has answered and the inventory shows the result. Returns when the resulting
+    /// Ends a change, once the engine has responded and the inventory shows the result. Returns when the resulting
     /// commands are committed.
     pub async fn changed_by_us(&self, changing: Changing) {
         let Changing { busy, container } = changing;
@@ -103,8 +104,8 @@ impl Containers {
         self.core.wait_until_reconciled(container.id).await;
     }
 
-    /// Takes resources again for a container that has exited. Call it before a start. Fails if the cluster has removed
-    /// a network of the container, or bound it to another node.
+    /// Reserves resources again before an exited container starts. Fails if one of its networks was removed or bound to
+    /// another node.
     pub async fn claim_for_start(
         &self,
         container: &Container,
@@ -121,12 +122,12 @@ impl Containers {
             return Err(Error::Conflict(why));
         }
         let term = self.core.term();
-        // Comes first: a removal that is decided from now on sees the mark, and the state below shows all others.
+        // Mark first: later removal decisions see the mark, and the state read below includes all earlier ones.
         let starting = Starting {
             _mark: Some(term.starting.mark(request)),
         };
         self.check_former_gone(request)?;
-        self.nodes.note_back(container.host.id).await?;
+        self.nodes.clear_confirmed_loss(container.host.id).await?;
         self.settle_removals(container, request, caller).await?;
         self.networks.refresh_missing_networks(container).await?;
         let gone = |view: &View<'_>| {
@@ -151,7 +152,7 @@ impl Containers {
         if let Some(host) = self.core.fleet.host(&container.host.id) {
             host.ready()?;
         }
-        self.claim_if_ended(container, request, caller).await?;
+        self.reacquire_if_exited(container, request, caller).await?;
         Ok(starting)
     }
 
@@ -197,7 +198,7 @@ impl Containers {
         self.expect_not_moved(&self.core.cluster(), container)
     }
 
-    /// Fails if a container mounts volumes that are on their way to another node.
+    /// Fails if a container mounts volumes that are being moved.
     pub fn expect_volumes_stay(&self, container: &Container) -> Result<(), Error> {
         let cluster = self.core.cluster();
         let request = container.request;
@@ -211,8 +212,8 @@ impl Containers {
         }))
     }
 
-    /// Waits for the log if the removal of one of the container's networks may yet take effect. Whatever was logged
-    /// before the claim has its outcome once the claim is committed.
+    /// Resolves pending removals of the container's networks by committing the reservation: every earlier log entry has
+    /// an outcome after that.
     async fn settle_removals(
         &self,
         container: &Container,
@@ -220,21 +221,21 @@ impl Containers {
         caller: &Caller,
     ) -> Result<(), Error> {
         let term = self.core.term();
-        let is_open = |id: &&NetworkId| term.perhaps_removed.lock().contains(*id);
+        let is_open = |id: &&NetworkId| term.pending_network_removals.lock().contains(*id);
         let open: Vec<_> = container.networks.iter().filter(is_open).copied().collect();
         if open.is_empty() {
             return Ok(());
         }
-        match self.claim_again(request, caller).await {
+        match self.reacquire_resources(request, caller).await {
             Ok(()) | Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => {}
             Err(error) => return Err(error),
         }
-        let mut perhaps_removed = term.perhaps_removed.lock();
-        perhaps_removed.retain(|id| !open.contains(id));
+        let mut pending_network_removals = term.pending_network_removals.lock();
+        pending_network_removals.retain(|id| !open.contains(id));
         Ok(())
     }
 
-    async fn claim_if_ended(
+    async fn reacquire_if_exited(
         &self,
         container: &Container,
         request: RequestId,
@@ -253,31 +254,35 @@ impl Containers {
         {
             return Ok(());
         }
-        self.generic_anew(container, request).await?;
-        match self.claim_again(request, caller).await {
-            // The exit of another container may be observed and not committed yet. It could make room.
+        self.refresh_generic_resources(container, request).await?;
+        match self.reacquire_resources(request, caller).await {
+            // Another container's exit may be observed but not yet committed, which could free capacity.
             Err(Error::Refused(_) | Error::Conflict(_))
                 if self.core.flush_observations().await? =>
             {
-                self.claim_again(request, caller).await
+                self.reacquire_resources(request, caller).await
             }
             claimed => claimed,
         }
     }
 
     /// Recomputes generic resources for containers that want all of a kind, since the node's number may have changed.
-    async fn generic_anew(&self, container: &Container, request: RequestId) -> Result<(), Error> {
+    async fn refresh_generic_resources(
+        &self,
+        container: &Container,
+        request: RequestId,
+    ) -> Result<(), Error> {
         let cluster = self.core.cluster();
-        let wishes = container.details.as_ref().map(|details| &details.generic);
-        let (Some(wishes), Some(placement)) = (wishes, cluster.placement(request)) else {
+        let requested = container.details.as_ref().map(|details| &details.generic);
+        let (Some(requested), Some(placement)) = (requested, cluster.placement(request)) else {
             return Ok(());
         };
-        if placement.holds_resources || !wishes.iter().any(|(_, amount)| amount == Amount::All) {
+        if placement.holds_resources || !requested.iter().any(|(_, amount)| amount == Amount::All) {
             return Ok(());
         }
         let generic = self
             .core
-            .view(|view| view.generic_claim(wishes, placement.node));
+            .view(|view| view.generic_claim(requested, placement.node));
         if generic == placement.generic {
             return Ok(());
         }
@@ -287,7 +292,7 @@ impl Containers {
             .map(drop)
     }
 
-    async fn claim_again(&self, request: RequestId, caller: &Caller) -> Result<(), Error> {
+    async fn reacquire_resources(&self, request: RequestId, caller: &Caller) -> Result<(), Error> {
         let reclaim = Command::AcquireResources {
             request,
             running: false,
@@ -310,7 +315,7 @@ impl Containers {
         Ok(())
     }
 
-    /// Reserves the new amounts for a container. Call it before an update. Fails if the node lacks room.
+    /// Reserves the new amounts for a container. Call it before an update. Fails if the node lacks capacity.
     pub async fn claim_for_update(
         &self,
         container: &Container,
@@ -346,8 +351,8 @@ impl Containers {
         Ok(())
     }
 
-    /// Restores the former amounts after a failed update. The engine still grants them, so lack of room is no reason
-    /// to refuse.
+    /// Restores the previous resource request after a failed update. Capacity is not checked, since the engine still
+    /// grants it.
     pub async fn claims_as_before(&self, container: &Container, claim: Resources, caller: &Caller) {
         let Some(request) = container.request else {
             return;
@@ -360,7 +365,7 @@ impl Containers {
         match self.core.commit_for(request, caller.clone(), before).await {
             Ok(_) | Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => {}
             Err(error) => {
-                tracing::warn!(%error, container = %container.id, "a claim could not be taken back");
+                tracing::warn!(%error, container = %container.id, "failed to restore a resource request");
             }
         }
     }
@@ -473,8 +478,8 @@ impl Containers {
         Ok(())
     }
 
-    /// Removes what is left on a drained node of a container that a client has removed. If that fails, clients see it no more, and
-    /// its deferred job goes on.
+    /// Removes a removed container's predecessor from a drained node. On failure it is hidden, and its deferred job
+    /// retries.
     async fn remove_former(&self, id: ContainerId) {
         let former = self.core.fleet.inventory.get(&id);
         let is_due =
@@ -483,7 +488,7 @@ impl Containers {
             return;
         };
         if let Some(host) = self.core.fleet.host(&former.host.id) {
-            self.cleanup.remove_for_good(&host, id, true).await;
+            self.cleanup.remove_container(&host, id, true).await;
         }
         self.core.fleet.hide_lost(&id);
     }
@@ -500,7 +505,7 @@ impl Containers {
         if let Some(placement) = cluster.placement_of(container.id) {
             self.check_gone(placement)?;
         }
-        self.nodes.note_down(host).await?;
+        self.nodes.ensure_marked_down(host).await?;
         self.ensure_bound(container).await?;
         let removed = match self.promised_for(container) {
             Some(request) => Some(self.remove_from_lost(host, request, caller).await?),
@@ -513,8 +518,8 @@ impl Containers {
         }
     }
 
-    /// Makes up for a binding that was not committed. Without it, a deferred removal would spare a container that has been started,
-    /// the volumes of a removed container would be taken for strays, and a connect or rename would not be recorded.
+    /// Commits a missing binding. Without it, a deferred removal would skip a started container, a removed container's
+    /// volumes would be treated as strays, and a connect or rename would not be recorded.
     pub async fn ensure_bound(&self, container: &Container) -> Result<(), Error> {
         let cluster = self.core.cluster();
         let placement = container.request.and_then(|id| cluster.placement(id));
@@ -530,8 +535,8 @@ impl Containers {
             .map(drop)
     }
 
-    /// Removes a container that is only [last known](Self::last_known). Its name is free at once, and the engine
-    /// removes the container once the node is back.
+    /// Removes a container that is only [last known](crate::Core::last_known). Its name is freed immediately, and the
+    /// engine removes it when the node returns.
     pub async fn remove_last_known(
         &self,
         host: &Host,
@@ -542,14 +547,14 @@ impl Containers {
         if placement.original.is_some() && !self.cleanup.confirm_move(placement.request).await? {
             return Err(has_moved(&placement.name));
         }
-        self.nodes.note_down(host).await?;
+        self.nodes.ensure_marked_down(host).await?;
         let removed = self.remove_from_lost(host, placement.request, caller);
         removed.await.map(drop)
     }
 
-    /// Ends the placement of a container whose node is down, and defers the removal. Fails if the node is back: its container would
-    /// run on, and nothing would remember the removal. Fails too if the container has just been rescheduled: its replacement
-    /// would stay.
+    /// Ends the placement of a container whose node is down, and defers the removal. Fails if the node is back: its
+    /// container would keep running, and nothing would remember the removal. Fails too if the container has just been
+    /// rescheduled: its replacement would stay.
     async fn remove_from_lost(
         &self,
         host: &Host,
@@ -566,7 +571,7 @@ impl Containers {
         Ok(change)
     }
 
-    /// The request that a container was made for. `None` if it only carries copies of another one's labels.
+    /// Returns the request that created a container, or `None` if its labels were only copied from another container.
     pub fn promised_for(&self, container: &Container) -> Option<RequestId> {
         let request = container.request?;
         let bound = self
@@ -599,7 +604,7 @@ fn is_back(host: &Host) -> Error {
     Error::Conflict(format!("node {node} has just come back: try again"))
 }
 
-/// Logs a warning, because the answer to a start or update has no place for it.
+/// Logs a warning, because start and update responses cannot carry it.
 fn warn(request: RequestId, warning: Option<String>) {
     if let Some(warning) = warning {
         tracing::warn!(%request, "{warning}");

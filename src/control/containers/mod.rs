@@ -1,19 +1,19 @@
 //! Containers: creation, lifecycle changes, names and stored create specs.
 
 pub(crate) mod bind_paths;
-pub(crate) mod capacity;
+mod capacity;
 pub(crate) mod create;
 pub(crate) mod create_spec;
 pub(crate) mod engine_create;
-pub(crate) mod lifecycle;
+mod lifecycle;
 pub(crate) mod name_conflicts;
 pub(crate) mod name_generator;
 pub(crate) mod ports;
-pub(crate) mod restarts;
-pub(crate) mod resumed_create;
-pub(crate) mod reverts;
+mod restarts;
+mod resumed_create;
+mod reverts;
 pub(crate) mod spec_refresh;
-pub(crate) mod spec_store;
+mod spec_store;
 
 use std::sync::{Arc, OnceLock};
 
@@ -29,7 +29,7 @@ pub struct Containers {
     networks: Arc<Networks>,
     volumes: Arc<Volumes>,
     /// Closes ingress listeners on this machine.
-    port_releaser: OnceLock<ports::Listening>,
+    port_releaser: OnceLock<ports::PortReleaser>,
 }
 
 impl Containers {

@@ -3,8 +3,8 @@
 //! Placements are in the state. Containers are observed, and one may have been removed a moment ago. So the manager
 //! asks its engine before it refuses a name.
 //!
-//! **Invariant**: where the state and the inventory disagree about a name, no response rests on the inventory alone. The engine
-//! is asked, and while its node is down the state decides.
+//! **Invariant**: where the state and the inventory disagree about a name, no response depends on the inventory alone.
+//! The engine is queried, and while its node is down the state decides.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ use super::Containers;
 use crate::Error;
 use crate::containers::create::CREATE_TIMEOUT;
 
-/// Time limit for an engine's answer. After that, the container counts as existing.
-pub(crate) const ASK_PATIENCE: Duration = Duration::from_secs(5);
+/// Timeout for an engine's response. After that, the container counts as existing.
+pub(crate) const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which a request checks whether an engine has released a name.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -87,7 +87,7 @@ impl Containers {
         name: &str,
         except: Option<ContainerId>,
     ) -> Result<(), Error> {
-        let deadline = clock::deadline(ASK_PATIENCE);
+        let deadline = clock::deadline(INSPECT_TIMEOUT);
         while self
             .core
             .view(|view| view.is_name_retained(host.info.id, name, except))
@@ -145,7 +145,7 @@ impl Containers {
             // The wait also ends when the node goes down.
             host.ready()
         };
-        Ok(host.within(ASK_PATIENCE, read).await?)
+        Ok(host.within(INSPECT_TIMEOUT, read).await?)
     }
 
     /// Asks the engine of a reservation which container has the reserved name.
@@ -154,7 +154,7 @@ impl Containers {
             return Ok(None);
         };
         let call = EngineCall::get(format!("/containers/{}/json", reserved.name));
-        match host.within(ASK_PATIENCE, host.ask(call)).await {
+        match host.within(INSPECT_TIMEOUT, host.ask(call)).await {
             Ok(reply) => {
                 let body = Json::parse(&reply.body).ok();
                 Ok(body.and_then(|body| body.text_of("Id").parse().ok()))
@@ -164,7 +164,7 @@ impl Containers {
         }
     }
 
-    /// Waits until a reservation has a container or was given up. So a second create with the same name learns which
+    /// Waits until a reservation has a container or was abandoned. So a second create with the same name learns which
     /// container has it. Returns false after `timeout`.
     pub async fn until_bound(&self, request: RequestId, timeout: Duration) -> bool {
         let mut applied = self.core.store.watch();

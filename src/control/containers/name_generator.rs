@@ -11,7 +11,7 @@ const ADJECTIVES: [&str; 64] = [
     "tidy", "vivid", "wise",
 ];
 
-/// The surnames: people of ships, charts and seas.
+/// The surnames: navigators, cartographers and oceanographers.
 const SURNAMES: [&str; 64] = [
     "amundsen",
     "anson",
@@ -79,17 +79,16 @@ const SURNAMES: [&str; 64] = [
     "zheng",
 ];
 
-/// Makes a name from random bytes. From the third attempt on it ends in a number, so that there are always more
-/// names.
-pub(crate) fn name(dice: [u8; 4], attempt: u32) -> String {
-    let adjective = ADJECTIVES[usize::from(dice[0]) % ADJECTIVES.len()];
-    let surname = SURNAMES[usize::from(dice[1]) % SURNAMES.len()];
+/// Generates a name from random bytes. From the third attempt on, appends a number so that names do not run out.
+pub(crate) fn name(random: [u8; 4], attempt: u32) -> String {
+    let adjective = ADJECTIVES[usize::from(random[0]) % ADJECTIVES.len()];
+    let surname = SURNAMES[usize::from(random[1]) % SURNAMES.len()];
     if attempt < 2 {
         return format!("{adjective}_{surname}");
     }
     format!(
         "{adjective}_{surname}{}",
-        u16::from_be_bytes([dice[2], dice[3]])
+        u16::from_be_bytes([random[2], random[3]])
     )
 }
 

@@ -1,12 +1,12 @@
-//! Restarts containers that must not run twice, whose engines have no restart policy, and keeps the policy that clients see.
+//! Restart policies of exclusive containers, which the cluster restarts instead of their engines.
 //!
 //! | step | after a crash |
 //! | --- | --- |
-//! | commit: the container has ended, and is to start after a pause | the next leader waits for the rest of the pause |
-//! | its engine starts it | the same: a container that runs is not started twice |
-//! | commit: it runs again | the next leader sees it run, and commits that |
+//! | commit the exit and the restart delay | the next leader waits for the remaining delay |
+//! | the engine starts the container | the same; a running container is not started twice |
+//! | commit the restart | the next leader observes and commits it |
 //!
-//! **Invariant**: a container that a client has stopped does not go on running, whichever of both its engine does first.
+//! **Invariant**: if a client's stop races with a restart, the container ends up stopped.
 
 use api_compat::restart_policy::RestartPolicy;
 use flotilla_model::inventory::Container;
@@ -17,7 +17,7 @@ use super::Containers;
 use crate::Error;
 
 impl Containers {
-    /// The restart policy that a client asked for, of a container that the cluster restarts. `None` for any other.
+    /// Returns the requested restart policy of an exclusive container, or `None` for any other.
     pub fn restart_policy(&self, container: &Container) -> Option<RestartPolicy> {
         self.core
             .cluster()
@@ -87,7 +87,7 @@ impl Containers {
         }
     }
 
-    /// Returns an error if the container must not run twice, and its silent node may still run it.
+    /// Fails if the container is exclusive and may still be running on its unreachable node.
     pub(super) fn check_gone(&self, placement: &Placement) -> Result<(), Error> {
         let cluster = self.core.cluster();
         let node = cluster.node(placement.node);
@@ -100,7 +100,7 @@ impl Containers {
         }
     }
 
-    /// Returns an error if another node may still run a former container of one that must not run twice.
+    /// Fails if the container is exclusive and its predecessor may still be running on another node.
     pub fn check_former_gone(&self, request: RequestId) -> Result<(), Error> {
         let former = self.core.view(|view| {
             let placement = view.cluster.placement(request)?;

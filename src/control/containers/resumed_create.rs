@@ -1,8 +1,8 @@
-//! Continues a create that an earlier leader has begun for the same request.
+//! Resumes a create that an earlier leader began for the same request.
 //!
-//! Each node that is tried has an id of its own, which follows from the request's.
+//! Each attempt has its own ID, derived from the request ID.
 //!
-//! **Invariant**: a request leads to one container, whichever leaders it met.
+//! **Invariant**: a request creates one container, however many leaders handle it.
 
 use std::time::{Duration, Instant};
 
@@ -18,13 +18,12 @@ use crate::containers::create::Created;
 use crate::leader::log::COMMIT_TIMEOUT;
 use crate::{Error, Leader};
 
-/// The time for which a repeated request waits until it is known what became of the first one. Its node may have to be
-/// listed again.
-pub(crate) const UNTIL_KNOWN: Duration = Duration::from_secs(30);
-/// The pause between two looks at the state.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// How long a retried request waits for the outcome of the original. Its node may have to resync first.
+pub(crate) const OUTCOME_TIMEOUT: Duration = Duration::from_secs(30);
+/// The polling interval for the state.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The id for the attempt with this number.
+/// Returns the ID for the attempt with this number.
 pub(crate) fn id_of_attempt(request: RequestId, number: u8) -> RequestId {
     let mut bytes = *request.as_bytes();
     bytes[15] = bytes[15].wrapping_add(number);
@@ -52,17 +51,17 @@ impl Containers {
         }
     }
 
-    /// The container that an earlier leader has created for this request, or the number of the next attempt.
-    pub(super) async fn continued(&self, order: &CreateOrder<'_>) -> Result<Created, u8> {
+    /// Returns the container that an earlier leader has created for this request, or the number of the next attempt.
+    pub(super) async fn resume_create(&self, order: &CreateOrder<'_>) -> Result<Created, u8> {
         if !order.is_repeated {
             return Err(0);
         }
-        let deadline = clock::deadline(UNTIL_KNOWN);
+        let deadline = clock::deadline(OUTCOME_TIMEOUT);
         for number in 0..=u8::MAX {
             let request = id_of_attempt(order.request, number);
-            // Reconciliation finds the container, or gives the reservation up.
+            // Reconciliation either finds the container or releases the reservation.
             while self.is_undecided(request) && clock::instant() < deadline {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             let cluster = self.core.cluster();
             if let Some(placement) = cluster.placement(request) {
@@ -75,8 +74,8 @@ impl Containers {
         Err(0)
     }
 
-    /// Waits a moment if the name of a create is held by an earlier attempt at it: its engine carried that out after it was given up,
-    /// and the container is about to be removed. Returns false if somebody else has the name.
+    /// Waits briefly if the name is held by an abandoned attempt of this create that completed late and is about to be
+    /// removed. Returns false if another container has the name.
     pub(super) async fn is_held_by_late_create(
         &self,
         order: &CreateOrder<'_>,
@@ -95,13 +94,13 @@ impl Containers {
         let is_leaving = is_own && self.core.cluster().placement_of(holder).is_none();
         let is_late = is_leaving && clock::instant() < deadline;
         if is_late {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         is_late
     }
 
-    /// The answer to a create whose name is in use: by the container of an earlier attempt, if another client has found and used that
-    /// meanwhile, so that it stays.
+    /// Turns a name conflict into success if the holder is an earlier attempt's container, kept because another client
+    /// used it.
     pub(super) fn unless_own(
         &self,
         order: &CreateOrder<'_>,
@@ -117,8 +116,7 @@ impl Containers {
         created.ok_or_else(|| self.unless_undecided(order, error))
     }
 
-    /// The error for a create whose name is still reserved for an earlier attempt at it. Nobody knows what became of that one,
-    /// because its node does not answer.
+    /// Turns a name conflict into a timeout if the name is reserved by an earlier attempt whose node is unresponsive.
     fn unless_undecided(&self, order: &CreateOrder<'_>, error: Error) -> Error {
         let Error::NameInUse { name, holder: None } = &error else {
             return error;
@@ -127,7 +125,7 @@ impl Containers {
         let placement = cluster.placement_named(Realm::DEFAULT, name);
         let own = placement.filter(|own| is_attempt_of(order.request, own.request));
         let host = own.and_then(|own| self.core.fleet.host(&own.node));
-        host.map_or(error, |host| host.no_answer(UNTIL_KNOWN).into())
+        host.map_or(error, |host| host.no_answer(OUTCOME_TIMEOUT).into())
     }
 
     /// Fails if the attempt before `next` still has a reservation and no container. Its engine may have created one, and without a
@@ -140,7 +138,7 @@ impl Containers {
         let placement = cluster.placement(id_of_attempt(order.request, last));
         let undecided = placement.filter(|placement| placement.container.is_none());
         match undecided.and_then(|placement| self.core.fleet.host(&placement.node)) {
-            Some(host) => Err(host.no_answer(UNTIL_KNOWN).into()),
+            Some(host) => Err(host.no_answer(OUTCOME_TIMEOUT).into()),
             None => Ok(()),
         }
     }
@@ -151,7 +149,7 @@ impl Containers {
         placement.is_some_and(|placement| placement.container.is_none())
     }
 
-    /// The answer to a create whose container exists.
+    /// Returns the response to a create whose container exists.
     fn created_before(&self, placement: &Placement) -> Option<Created> {
         let container = placement.container?;
         let node = self.core.fleet.host(&placement.node)?;

@@ -1,7 +1,7 @@
-//! Asks engines how containers are made: those that were changed since their create, and those that were found.
+//! Refreshes the create specs of modified and adopted containers by inspecting them.
 //!
-//! **Invariant**: a recipe says what the container is, or the state says that the recipe is outdated. So a read that fails or is
-//! never begun is made up for when the container is looked at again.
+//! **Invariant**: a create spec is either current or marked as outdated in the state, so reconciliation retries a
+//! failed or missed refresh.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,28 +23,28 @@ use tokio::sync::Notify;
 
 use super::Containers;
 use crate::Error;
-use crate::containers::create_spec::Recipe;
+use crate::containers::create_spec::CreateSpec;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 
-/// Reads at once. After an upgrade, all containers may be due.
-const AT_ONCE: usize = 4;
-/// Time limit for one read.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// The pause after a read has failed.
-const READ_AGAIN: Duration = Duration::from_secs(10);
+/// Maximum number of concurrent refreshes. After an upgrade, all containers may need one.
+const MAX_CONCURRENCY: usize = 4;
+/// Timeout for one read.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay after a read has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// The time for which a client waits until its change is in the recipe.
-const UNTIL_STORED: Duration = Duration::from_secs(1);
+/// How long a client waits for its change to reach the create spec.
+const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The containers whose engines are to be asked.
+/// The containers whose create specs need a refresh.
 #[derive(Debug, Default)]
-pub(crate) struct RecipesDue {
+pub(crate) struct SpecRefreshQueue {
     due: Mutex<BTreeSet<RequestId>>,
     wake: Notify,
 }
 
-impl RecipesDue {
+impl SpecRefreshQueue {
     pub(crate) fn add(&self, request: RequestId) {
         self.due.lock().insert(request);
         self.wake.notify_one();
@@ -62,17 +62,17 @@ impl RecipesDue {
 }
 
 impl Containers {
-    /// Begins to ask engines. Ends with the term.
-    pub(crate) fn read_recipes(self: &Arc<Self>, term: &Arc<Term>) {
-        for _ in 0..AT_ONCE {
+    /// Starts the refresh workers, which end with the term.
+    pub(crate) fn start_spec_refresh(self: &Arc<Self>, term: &Arc<Term>) {
+        for _ in 0..MAX_CONCURRENCY {
             let (this, of) = (Arc::clone(self), Arc::clone(term));
             let (mut over, mut stopping) = (term.tasks.stopping(), self.core.tasks.stopping());
             let reading = async move {
                 loop {
-                    let request = of.recipes.next().await;
-                    if let Err(error) = this.read_recipe(&of, request).await {
-                        tracing::warn!(%request, %error, "it is not known yet how a container is made");
-                        let again = clock::deadline(READ_AGAIN);
+                    let request = of.create_specs.next().await;
+                    if let Err(error) = this.refresh_spec(&of, request).await {
+                        tracing::warn!(%request, %error, "failed to refresh a create spec");
+                        let again = clock::deadline(RETRY_DELAY);
                         of.queue.add_at(Key::Request(request), again);
                     }
                 }
@@ -90,8 +90,8 @@ impl Containers {
         }
     }
 
-    /// Marks a container's recipe as outdated. Call it before a change that is not committed otherwise. `leaves` is the
-    /// name of the network if that change is a disconnect.
+    /// Marks a container's create spec as outdated. Call it before a change that is not committed otherwise. `leaves`
+    /// is the name of the network if that change is a disconnect.
     pub async fn outdate_recipe(
         &self,
         container: &Container,
@@ -111,7 +111,7 @@ impl Containers {
         }
     }
 
-    /// Waits until the recipe of a container has what a client changed. If that takes long, the client is answered first.
+    /// Waits briefly until a container's create spec includes a client's change.
     pub async fn until_recipe_follows(&self, container: &Container) {
         let Some(request) = container.request else {
             return;
@@ -123,11 +123,11 @@ impl Containers {
             placement.is_some_and(|placement| placement.recipe_outdated > 0)
         };
         let stored = async { while is_outdated() && applied.changed().await.is_ok() {} };
-        let _ = tokio::time::timeout(UNTIL_STORED, stored).await;
+        let _ = tokio::time::timeout(STORE_TIMEOUT, stored).await;
     }
 
-    /// Asks the engine of a container how it is made, and commits that.
-    async fn read_recipe(&self, term: &Term, request: RequestId) -> Result<(), Error> {
+    /// Inspects a container and commits its create spec.
+    async fn refresh_spec(&self, term: &Term, request: RequestId) -> Result<(), Error> {
         let cluster = term.log.expected();
         let placement = cluster.placement(request);
         let Some(placement) = placement.filter(|placement| placement.lacks_recipe()) else {
@@ -138,48 +138,48 @@ impl Containers {
         else {
             return Ok(());
         };
-        // Looked at after the state: a change that begins from now on makes the answer outdated. When one ends, the container is
-        // looked at again.
+        // Checked after reading the state: a later change marks the result as outdated, and requeues the container when
+        // it ends.
         if term.busy.contains(&request) {
             return Ok(());
         }
         let call = EngineCall::get(format!("/containers/{container}/json"));
-        let answer = host.within(PATIENCE, host.ask(call)).await?;
+        let response = host.within(TIMEOUT, host.ask(call)).await?;
         if term.busy.contains(&request) {
             return Ok(());
         }
-        let before = self.recipe(request).await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "a recipe is written anew");
+        let before = self.create_spec(request).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "rebuilding an unreadable create spec");
             None
         });
         let unreadable = |why: String| Error::Conflict(format!("an inspect cannot be read: {why}"));
         let malformed = |error: Malformed| unreadable(error.to_string());
         // The engine's own policy is `no` if the cluster restarts the container.
         let exclusive = placement.if_lost.exclusive;
-        let exclusive = exclusive.or_else(|| restart_policy::kept_in(&answer.body));
+        let exclusive = exclusive.or_else(|| restart_policy::kept_in(&response.body));
         let inspect = match exclusive {
-            Some(policy) => restart_policy::shown_in(&answer.body, policy).map_err(malformed)?,
-            None => answer.body.to_vec(),
+            Some(policy) => restart_policy::shown_in(&response.body, policy).map_err(malformed)?,
+            None => response.body.to_vec(),
         };
         let inspect = asked_names::restored(&inspect).map_err(malformed)?;
         let aliases = cluster.connected_aliases(container);
         let inspect = with_aliases(&inspect, &aliases).map_err(malformed)?;
-        let recipe = Recipe::inspected(before, &inspect, &host.facts().hostname);
-        let recipe = recipe.map_err(malformed)?;
-        let body = Body::parse(&recipe.body).map_err(|error| unreadable(error.message))?;
+        let spec = CreateSpec::inspected(before, &inspect, &host.facts().hostname);
+        let spec = spec.map_err(malformed)?;
+        let body = Body::parse(&spec.body).map_err(|error| unreadable(error.message))?;
         let wanted = body.read().map_err(|error| unreadable(error.message))?;
         let labels = wanted.labels.iter().map(|(key, value)| (&**key, &**value));
         let policies = Policies::of_valid_labels(&labels.collect::<Vec<_>>());
-        let wishes = wishes_if_lost(&wanted, &policies);
-        let Some(blob) = self.seal_recipe(&recipe, request) else {
+        let preferences = wishes_if_lost(&wanted, &policies);
+        let Some(blob) = self.encrypt_spec(&spec, request) else {
             return Ok(());
         };
         let command = Command::SetRecipe(NewRecipe {
             request,
             recipe: BlobId::from_bytes(blob.id.0),
             outdated: placement.recipe_outdated,
-            restarts: wishes.restarts,
-            asked: wishes.asked,
+            restarts: preferences.restarts,
+            asked: preferences.asked,
             exclusive,
         });
         let proposal = Proposal {

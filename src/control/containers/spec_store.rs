@@ -1,6 +1,6 @@
-//! Writes recipes beside the log, encrypted, and reads them back.
+//! Stores create specs as encrypted blobs, and loads them.
 //!
-//! **Invariant**: a recipe is in memory only while it is written or read.
+//! **Invariant**: a create spec is in memory only while it is written or read.
 
 use bytes::Bytes;
 use flotilla_model::{BlobId, RequestId};
@@ -10,24 +10,24 @@ use flotilla_runtime::clock;
 use raft_store::Blob;
 
 use super::Containers;
-use crate::containers::create_spec::{Error, Recipe};
+use crate::containers::create_spec::{CreateSpec, Error};
 use crate::leader::log::COMMIT_TIMEOUT;
 
 impl Containers {
-    /// The encrypted recipe of a new container. `None` if it is too large.
-    pub(super) fn sealed_recipe(
+    /// Returns the encrypted create spec of a new container. `None` if it is too large.
+    pub(super) fn encrypted_spec(
         &self,
         order: &CreateOrder<'_>,
         image: Option<&Image>,
         request: RequestId,
     ) -> Option<Blob> {
-        self.seal_recipe(&Recipe::of(order, image), request)
+        self.encrypt_spec(&CreateSpec::of(order, image), request)
     }
 
-    /// Encrypts a recipe for a request.
-    pub(crate) fn seal_recipe(&self, recipe: &Recipe, request: RequestId) -> Option<Blob> {
-        let Some(plain) = recipe.encode() else {
-            tracing::warn!(%request, bytes = recipe.body.len(), "a create is too large to be remembered: its container does not move");
+    /// Encrypts a create spec for a request.
+    pub(crate) fn encrypt_spec(&self, spec: &CreateSpec, request: RequestId) -> Option<Blob> {
+        let Some(plain) = spec.encode() else {
+            tracing::warn!(%request, bytes = spec.body.len(), "create spec is too large to store; the container cannot be rescheduled");
             return None;
         };
         let nonce = clock::random_bytes();
@@ -37,14 +37,14 @@ impl Containers {
         })
     }
 
-    /// The recipe of a placement, or `None` if it has none.
-    pub async fn recipe(&self, request: RequestId) -> Result<Option<Recipe>, Error> {
-        let recipe = self
+    /// Returns the create spec of a placement, or `None` if it has none.
+    pub async fn create_spec(&self, request: RequestId) -> Result<Option<CreateSpec>, Error> {
+        let spec = self
             .core
             .cluster()
             .placement(request)
             .and_then(|p| p.recipe);
-        let Some(id) = recipe else {
+        let Some(id) = spec else {
             return Ok(None);
         };
         let deadline = clock::deadline(COMMIT_TIMEOUT);
@@ -55,7 +55,7 @@ impl Containers {
         };
         let plain = self.core.seal.open(request.as_bytes(), &sealed);
         let plain = plain.map_err(|why| Error::Sealed { request, why })?;
-        Recipe::decode(&plain)
+        CreateSpec::decode(&plain)
             .map(Some)
             .map_err(|why| Error::InvalidResponse { request, why })
     }

@@ -10,7 +10,7 @@ use flotilla_planner::view::View;
 use flotilla_state::ImageRemoval;
 
 use super::Images;
-use crate::engine_calls::{DISK_PATIENCE, is_final};
+use crate::engine_calls::{DISK_TIMEOUT, is_final};
 
 impl Images {
     /// Removes an image whose removal was deferred. Returns false if another attempt is needed.
@@ -24,19 +24,20 @@ impl Images {
         let options = options.noprune(removal.noprune).build();
         let docker = host.docker();
         let removal = docker.remove_image(image, Some(options), None);
-        let removed = host.answer(DISK_PATIENCE, removal).await;
+        let removed = host.answer(DISK_TIMEOUT, removal).await;
         let user = match &removed {
             Err(flotilla_engine::Error::Refused { message, .. }) => blocking_container(message),
             _ => None,
         };
-        let may_pass = user.is_some_and(|id| self.core.view(|view| may_be_orphan(view, id)));
-        let is_done = is_final(host, image, removed, may_pass);
+        let may_be_temporary =
+            user.is_some_and(|id| self.core.view(|view| may_be_orphan(view, id)));
+        let is_done = is_final(host, image, removed, may_be_temporary);
         host.reread(ListKind::Images).await;
         is_done
     }
 }
 
-/// The short ID of the container that an engine names as the reason why it does not remove an image.
+/// Returns the short ID of the container that an engine names as the reason why it does not remove an image.
 fn blocking_container(message: &str) -> Option<&str> {
     let (_, rest) = message.rsplit_once(" container ")?;
     let id = rest.split_whitespace().next()?;
@@ -48,8 +49,8 @@ fn may_be_orphan(view: &View<'_>, id: &str) -> bool {
     let Found::One(container) = view.inventory.find(id) else {
         return true;
     };
-    let stone = container.request.and_then(|it| view.cluster.tombstone(it));
-    stone.is_some_and(|stone| is_late_create(&container, stone))
+    let tombstone = container.request.and_then(|it| view.cluster.tombstone(it));
+    tombstone.is_some_and(|tombstone| is_late_create(&container, tombstone))
 }
 
 #[cfg(test)]

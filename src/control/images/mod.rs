@@ -1,8 +1,8 @@
 //! Images: cluster-wide tags, and distribution to the nodes that need them.
 
-pub(crate) mod deferred_removal;
+mod deferred_removal;
 pub(crate) mod moved_tags;
-pub(crate) mod replication;
+mod replication;
 pub(crate) mod tags;
 pub(crate) mod transfer;
 
@@ -15,7 +15,7 @@ use crate::Core;
 pub struct Images {
     core: Arc<Core>,
     transfers: transfer::Transfers,
-    tag_locks: moved_tags::Turns,
+    tag_locks: moved_tags::Locks,
 }
 
 impl Images {
@@ -23,7 +23,7 @@ impl Images {
         Arc::new(Self {
             core: Arc::clone(core),
             transfers: transfer::Transfers::default(),
-            tag_locks: moved_tags::Turns::default(),
+            tag_locks: moved_tags::Locks::default(),
         })
     }
 }

@@ -1,9 +1,8 @@
 //! Removes a moved tag from its former image, on all nodes that still have it there. The former image then looks as
 //! on a single engine: it has no name, a prune removes it, and no build uses it as a base.
 //!
-//! No engine can remove the last name of an image and keep the image. So the tag first goes to an empty image, which
-//! is then removed by its id. The empty image has a label, by which lists of images leave it out
-//! (`inventory::Images`).
+//! No engine can remove the last name of an image and keep the image. So the tag first goes to an empty image, which is
+//! then removed by its ID. The empty image has a label, by which lists of images leave it out (`inventory::Images`).
 //!
 //! | step | after a crash |
 //! | --- | --- |
@@ -40,17 +39,17 @@ use crate::Error;
 use crate::leader::in_progress::{Mark, UnderWay};
 use crate::leader::term::Term;
 
-/// Time limit for creating and removing an empty image.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout for creating and removing an empty image.
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// An empty tar archive.
-const NOTHING: Bytes = Bytes::from_static(&[0; 1024]);
+const EMPTY_TAR: Bytes = Bytes::from_static(&[0; 1024]);
 
 /// Locks for moving tags, one per node.
 #[derive(Debug, Default)]
-pub(crate) struct Turns {
-    turns: DashMap<NodeId, Arc<tokio::sync::Mutex<()>>>,
+pub(crate) struct Locks {
+    locks: DashMap<NodeId, Arc<tokio::sync::Mutex<()>>>,
     /// The tags that running creates use.
-    making: UnderWay<(NodeId, String)>,
+    pinned: UnderWay<(NodeId, String)>,
     /// The tags that clients are moving, each with the flag that its [`TagMove`]s share.
     moving: Mutex<BTreeMap<String, Weak<AtomicBool>>>,
 }
@@ -74,31 +73,32 @@ enum Step {
     Untag,
 }
 
-/// Decides the next step. `there` is the node's image under the tag, and `meant` has the ids of the cluster's image.
-fn step(former: &str, there: Option<&str>, meant: &[String], is_making: bool) -> Step {
-    if there != Some(former) {
+/// Decides the next step. `local` is the image that has the tag on the node, and `resolved` has the IDs of the cluster's
+/// image.
+fn step(former: &str, local: Option<&str>, resolved: &[String], is_pinned: bool) -> Step {
+    if local != Some(former) {
         return Step::Forget;
     }
     // No ready node has the new image, or the tag has moved back to the former one.
-    let is_meant = meant.is_empty() || meant.iter().any(|id| id == former);
-    if is_meant || is_making {
+    let is_current = resolved.is_empty() || resolved.iter().any(|id| id == former);
+    if is_current || is_pinned {
         Step::Keep
     } else {
         Step::Untag
     }
 }
 
-impl Turns {
-    /// The lock of a node.
+impl Locks {
+    /// Returns the lock of a node.
     pub(crate) fn of(&self, node: NodeId) -> Arc<tokio::sync::Mutex<()>> {
-        Arc::clone(&self.turns.entry(node).or_default())
+        Arc::clone(&self.locks.entry(node).or_default())
     }
 }
 
 impl Images {
     /// Marks `image` as used by a create on a node, until the result is dropped.
     pub(crate) fn pin_tag(&self, node: NodeId, image: &str) -> Option<Mark<(NodeId, String)>> {
-        tag_name(image).map(|tag| self.tag_locks.making.mark((node, tag)))
+        tag_name(image).map(|tag| self.tag_locks.pinned.mark((node, tag)))
     }
 
     /// Begins the move of a tag that may have to be undone.
@@ -155,8 +155,8 @@ impl Images {
         let mut having = Vec::new();
         for (node, host) in hosts.iter() {
             let images = host.images();
-            let there = images.named(&tag).map(|image| &image.id);
-            if let Some(former) = there.filter(|there| before.contains(there.as_str())) {
+            let local = images.named(&tag).map(|image| &image.id);
+            if let Some(former) = local.filter(|local| before.contains(local.as_str())) {
                 let (node, tag, former) = (*node, tag.clone(), former.clone());
                 having.push((host, StaleTag { node, tag, former }));
             }
@@ -182,8 +182,8 @@ impl Images {
 
     /// Removes a stale tag from its former image, unless a create is using it. Returns true if nothing is left to do.
     pub(crate) async fn untag(&self, term: &Term, host: &Host, stale: &StaleTag) -> bool {
-        let turns = self.tag_locks.of(host.info.id);
-        let _turn = turns.lock().await;
+        let locks = self.tag_locks.of(host.info.id);
+        let _guard = locks.lock().await;
         host.reread(ListKind::Images).await;
         let remove_stale_tag = self.remove_stale_tag(stale, host).await;
         if remove_stale_tag {
@@ -194,31 +194,31 @@ impl Images {
 
     async fn remove_stale_tag(&self, stale: &StaleTag, host: &Host) -> bool {
         let StaleTag { node, tag, former } = stale;
-        let there = host.images().named(tag).map(|image| image.id.clone());
+        let local = host.images().named(tag).map(|image| image.id.clone());
         // The order matters: the tag's image is read before the running creates. A create that starts later uses the
         // tag's new image.
-        let meant = self.core.image(tag);
-        let meant = meant.as_ref().map_or(&[][..], |image| &image.ids);
-        let is_making = self.tag_locks.making.contains(&(*node, tag.clone()));
-        match step(former, there.as_deref(), meant, is_making) {
+        let resolved = self.core.image(tag);
+        let resolved = resolved.as_ref().map_or(&[][..], |image| &image.ids);
+        let is_pinned = self.tag_locks.pinned.contains(&(*node, tag.clone()));
+        match step(former, local.as_deref(), resolved, is_pinned) {
             Step::Forget => return true,
             Step::Keep => return false,
             Step::Untag => {}
         }
         let change = host.change_images().await;
-        let untagged = host.within(PATIENCE, untag(host, tag)).await;
+        let untagged = host.within(TIMEOUT, untag(host, tag)).await;
         change.finish(vec![former.clone()], "delete").await;
         if let Err(error) = untagged {
-            tracing::warn!(node = %host.info.name, tag, %error, "a tag that was moved could not be taken from what it meant");
+            tracing::warn!(node = %host.info.name, tag, %error, "failed to remove a stale tag");
             return false;
         }
-        tracing::info!(node = %host.info.name, tag, image = former, "what a tag meant has lost it");
+        tracing::info!(node = %host.info.name, tag, image = former, "removed a stale tag");
         // The tag has moved back in the meantime, and its engine had done so before the tag was removed here.
         let cluster = self.core.cluster();
         let tag_now = cluster.tag(Realm::DEFAULT, tag);
         if tag_now.is_some_and(|now| now.ids().any(|id| id == former)) {
             self.core
-                .log_failure(self.tag_in_turn(host, former, tag).await);
+                .log_failure(self.tag_locked(host, former, tag).await);
         }
         true
     }
@@ -226,14 +226,14 @@ impl Images {
 
 /// Removes a tag from its image. The image stays.
 async fn untag(host: &Host, tag: &str) -> Result<(), EngineError> {
-    let id = import_nothing(host, ImageRef::parse(tag).ok()).await?;
-    // The removal is by id. If a user has moved the tag in the meantime, it stays.
+    let id = import_empty_image(host, ImageRef::parse(tag).ok()).await?;
+    // The removal is by ID. If a user has moved the tag in the meantime, it stays.
     let removed = host.ask(EngineCall::delete(Operation::ImageRemove.target(&[&id])));
     removed.await.map(drop)
 }
 
-/// Makes an empty image that lists leave out, and returns its id.
-pub(crate) async fn import_nothing(
+/// Imports an empty image that is hidden from lists, and returns its ID.
+pub(crate) async fn import_empty_image(
     host: &Host,
     name: Option<ImageRef>,
 ) -> Result<String, EngineError> {
@@ -247,7 +247,7 @@ pub(crate) async fn import_nothing(
     let target = format!("{}?{}", Operation::ImageCreate.target(&[]), query.encode());
     let call = EngineCall {
         content_type: Some(HeaderValue::from_static("application/x-tar")),
-        ..EngineCall::post(target, Some(NOTHING))
+        ..EngineCall::post(target, Some(EMPTY_TAR))
     };
     let imported = host.ask(call).await?;
     imported_id(&imported.body).ok_or_else(|| EngineError::InvalidResponse {
@@ -256,9 +256,9 @@ pub(crate) async fn import_nothing(
     })
 }
 
-/// The id at the end of an engine's answer to an import.
-fn imported_id(told: &[u8]) -> Option<String> {
-    let lines = told.rsplit(|byte| *byte == b'\n');
+/// Returns the ID at the end of an engine's response to an import.
+fn imported_id(output: &[u8]) -> Option<String> {
+    let lines = output.rsplit(|byte| *byte == b'\n');
     let mut ids = lines.filter_map(|line| {
         let view = View::parse(line.trim_ascii()).ok()?;
         let status = view.text_of("status").into_owned();
@@ -272,12 +272,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_meant_no_more_loses_its_tag() {
-        let check = |there: &str, meant: &str, is_making: bool, wanted: Step| {
-            let there = Some(there).filter(|there| !there.is_empty());
-            let meant: Vec<_> = meant.split_whitespace().map(str::to_owned).collect();
-            let step = step("old", there, &meant, is_making);
-            assert_eq!(step, wanted, "{there:?} {meant:?} {is_making}");
+    fn only_outdated_images_are_untagged() {
+        let check = |local: &str, resolved: &str, is_pinned: bool, wanted: Step| {
+            let local = Some(local).filter(|local| !local.is_empty());
+            let resolved: Vec<_> = resolved.split_whitespace().map(str::to_owned).collect();
+            let step = step("old", local, &resolved, is_pinned);
+            assert_eq!(step, wanted, "{local:?} {resolved:?} {is_pinned}");
         };
         check("old", "new", false, Step::Untag);
         check("old", "new twin", false, Step::Untag);
@@ -294,9 +294,13 @@ mod tests {
     }
 
     #[test]
-    fn an_import_tells_the_id() {
-        let check = |told: &str, wanted: Option<&str>| {
-            assert_eq!(imported_id(told.as_bytes()).as_deref(), wanted, "{told}");
+    fn parses_imported_image_id() {
+        let check = |output: &str, wanted: Option<&str>| {
+            assert_eq!(
+                imported_id(output.as_bytes()).as_deref(),
+                wanted,
+                "{output}"
+            );
         };
         check(
             "{\"status\":\"Importing\"}\r\n{\"status\":\"sha256:ab\"}\r\n",

@@ -1,4 +1,5 @@
-//! Copies images to a second node in the background, so that containers can be made anew elsewhere when their node is lost.
+//! Copies images to a second node in the background, so that containers can be recreated elsewhere when their node is
+//! lost.
 //!
 //! **Invariant**: one image is copied at a time.
 
@@ -9,14 +10,14 @@ use flotilla_runtime::clock;
 
 use super::Images;
 
-/// The pause between two looks at the images. It also leaves the network to others after each copy.
-const LOOK_AGAIN: Duration = Duration::from_secs(10);
+/// The interval between checks. It also limits the bandwidth that replication uses.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Images {
-    /// Copies what needs a copy, until the term ends.
-    pub(crate) async fn keep_second_copies(self: Arc<Self>) {
+    /// Replicates images that exist on only one node, until the term ends.
+    pub(crate) async fn replicate(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             for name in self.core.view(|view| view.images_that_move()) {
                 self.copy_if_needed(&name).await;
             }

@@ -1,12 +1,12 @@
-//! Makes sure that a node has the right image before a container is created from it.
+//! Ensures that a node has the right image before a container is created from it.
 //!
-//! The image of a reference follows from the tags in the state and from the images on ready nodes (`state::meant`).
-//! Before a container is created, the manager brings the image to its node if needed (`transfer`). It also moves the
-//! tag if it points at another image there.
+//! The image of a reference follows from the tags in the state and from the images on ready nodes. Before a container
+//! is created, the manager transfers the image to its node if needed (`transfer`). It also moves the tag if it points
+//! at another image there.
 //!
 //! | step | after a crash |
 //! | --- | --- |
-//! | commit the reservation | it is given up at the next start, since it has no container |
+//! | commit the reservation | it is abandoned at the next start, since it has no container |
 //! | commit the tag's image | the next create continues from there |
 //! | the node pulls or loads the image | the engine drops a partial image, or keeps the image without a name |
 //! | move the tag on the node | the node agrees with the state; nothing else was reserved |
@@ -30,13 +30,13 @@ use flotilla_state::{Change, Command, ImageRemoval};
 use super::Images;
 use crate::Error;
 
-/// Time limit for moving a tag.
-const TAG_PATIENCE: Duration = Duration::from_secs(30);
-/// Time limit for inspecting an image.
-const LOOK_PATIENCE: Duration = Duration::from_secs(2);
+/// Timeout for moving a tag.
+const TAG_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for inspecting an image.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Images {
-    /// Inspects an image on one of the nodes that have it. Returns `None` if the node does not answer in time.
+    /// Inspects an image on one of the nodes that have it. Returns `None` if the node does not respond in time.
     async fn inspect_image(&self, image: &Image) -> Option<EngineReply> {
         let mut holders = self.core.fleet.hosts_of(&image.holders).into_iter();
         let (host, id) = holders.find_map(|host| {
@@ -44,12 +44,11 @@ impl Images {
             Some((host, id))
         })?;
         let call = EngineCall::get(format!("/images/{id}/json"));
-        let reply = tokio::time::timeout(LOOK_PATIENCE, host.call(call)).await;
+        let reply = tokio::time::timeout(INSPECT_TIMEOUT, host.call(call)).await;
         reply.ok()?.ok().filter(|reply| reply.status.is_success())
     }
 
-    /// Fails if `host` lacks the image and the image has another platform than `asked`. Called before the image is
-    /// brought there.
+    /// Fails if `host` lacks the image and its platform differs from the requested one. Called before the transfer.
     pub(crate) async fn check_platform(
         &self,
         reference: &str,
@@ -74,7 +73,7 @@ impl Images {
         }
     }
 
-    /// The ports that an image exposes, such as `80/tcp`. Empty if no node answers in time.
+    /// Returns the ports that an image exposes, such as `80/tcp`. Empty if no node responds in time.
     pub async fn exposed_by(&self, reference: &str) -> Vec<String> {
         let Some(image) = self.core.image(reference) else {
             return Vec::new();
@@ -108,7 +107,7 @@ impl Images {
             .map(drop)
     }
 
-    /// [`Self::point_tag`] with all known ids of the image.
+    /// [`Self::point_tag`] with all known IDs of the image.
     pub async fn point_tag_at(
         &self,
         tag: &str,
@@ -142,7 +141,7 @@ impl Images {
         Ok(())
     }
 
-    /// The record of a tag before it is moved.
+    /// Returns the record of a tag before it is moved.
     pub fn tag_before(&self, tag: &str) -> Option<Arc<Tag>> {
         let cluster = self.core.cluster();
         cluster.tag(Realm::DEFAULT, &tag_name(tag)?).cloned()
@@ -213,8 +212,8 @@ impl Images {
         self.core.commit_for(request, caller.clone(), command).await
     }
 
-    /// Makes sure that `host` has the image of `reference`. Returns the image's id if the engine does not know the
-    /// reference itself. Examples are a digest whose image did not come from a registry there, or an ambiguous id.
+    /// Ensures that `host` has the image of `reference`. Returns the image's ID if the engine does not know the
+    /// reference itself. Examples are a digest whose image did not come from a registry there, or an ambiguous ID.
     pub async fn ensure_image(
         self: &Arc<Self>,
         reference: &str,
@@ -231,13 +230,13 @@ impl Images {
         if let Some(tag) = image
             .tag
             .as_ref()
-            .filter(|tag| !self.may_be_out_of_sight(tag, &image))
+            .filter(|tag| !self.may_be_on_unreachable_node(tag, &image))
         {
             self.point_tag(tag, &image.id, caller).await?;
         }
         let id = match image.id_on(&host.images()) {
             Some(id) => id,
-            None => self.bring(&image, reference, host).await?,
+            None => self.transfer_to(&image, reference, host).await?,
         };
         if let Some(tag) = &image.tag {
             self.tag_on(host, &id, tag).await?;
@@ -249,7 +248,7 @@ impl Images {
 
     /// Returns true if the tag's record names another image than `resolved`, which a node that is down may still have. The tag
     /// resolves to that image again once the node is back.
-    fn may_be_out_of_sight(&self, tag: &str, resolved: &Image) -> bool {
+    fn may_be_on_unreachable_node(&self, tag: &str, resolved: &Image) -> bool {
         let is_away = |host: &Arc<Host>| !host.is_up() || !host.is_synced();
         self.is_substitute(tag, resolved) && self.core.fleet.hosts().values().any(is_away)
     }
@@ -285,13 +284,13 @@ impl Images {
 
     /// Points a tag at an image on the node.
     async fn tag_on(&self, host: &Host, id: &str, tag: &str) -> Result<(), Error> {
-        let turns = self.tag_locks.of(host.info.id);
-        let _turn = turns.lock().await;
-        self.tag_in_turn(host, id, tag).await
+        let locks = self.tag_locks.of(host.info.id);
+        let _guard = locks.lock().await;
+        self.tag_locked(host, id, tag).await
     }
 
     /// [`Self::tag_on`] for callers that hold the node's lock.
-    pub(super) async fn tag_in_turn(&self, host: &Host, id: &str, tag: &str) -> Result<(), Error> {
+    pub(super) async fn tag_locked(&self, host: &Host, id: &str, tag: &str) -> Result<(), Error> {
         if host.images().named(tag).is_some_and(|image| image.id == id) {
             return Ok(());
         }
@@ -301,27 +300,27 @@ impl Images {
         });
         let docker = host.docker();
         let change = host.change_images().await;
-        host.answer(TAG_PATIENCE, docker.tag_image(id, options))
+        host.answer(TAG_TIMEOUT, docker.tag_image(id, options))
             .await?;
-        tracing::info!(node = %host.info.name, tag, image = id, "a tag was moved to what it means in the cluster");
+        tracing::info!(node = %host.info.name, tag, image = id, "updated a node's tag to the cluster's image");
         change.finish(vec![id.to_owned()], "tag").await;
         Ok(())
     }
 
-    /// The id of the image of an observed container.
+    /// Returns the ID of the image of an observed container.
     pub(crate) fn image_id_of(&self, container: ContainerId) -> Option<String> {
         let (_, id) = self.core.fleet.inventory.get(&container)?.image()?;
         (!id.is_empty()).then_some(id)
     }
 }
 
-/// The platform of an inspected image. `None` if the image may have several, as in containerd's image store.
+/// Returns the platform of an inspected image. `None` if the image may have several, as in containerd's image store.
 fn sole_platform(inspected: &[u8]) -> Option<Platform> {
     let view = View::parse(inspected).ok()?;
     let platform = Platform {
         os: view.text_of("Os").into_owned(),
         arch: view.text_of("Architecture").into_owned(),
     };
-    let is_said = !platform.os.is_empty() && !platform.arch.is_empty();
-    (is_said && view.get("Descriptor").is_none()).then_some(platform)
+    let is_specified = !platform.os.is_empty() && !platform.arch.is_empty();
+    (is_specified && view.get("Descriptor").is_none()).then_some(platform)
 }

@@ -1,12 +1,12 @@
-//! Brings an image to a node that lacks it. The node pulls it from the registry if it can do so by digest and without a
-//! password. Otherwise the manager streams it from another node.
+//! Transfers an image to a node that lacks it. The node pulls it from the registry if it can do so by digest and
+//! without a password. Otherwise the manager streams it from another node.
 //!
 //! Callers that want the same image on the same node share one transfer. A node receives at most two images at a time;
 //! further transfers wait. A transfer continues even if all its callers leave. If a source fails, the next one is tried.
 //! A partial image never has a name.
 //!
 //! **Invariant**: the manager never stores an image. It reads from one engine only as fast as the other accepts. Every
-//! wait has a time limit.
+//! wait has a timeout.
 
 use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
@@ -38,24 +38,24 @@ use tokio::sync::Semaphore;
 use super::Images;
 use crate::Error;
 
-/// Limit for the number of images that a node receives at a time.
-const AT_ONCE: usize = 2;
-/// Time limit for a registry's first answer to a pull.
-const PULL_BEGINS: Duration = Duration::from_secs(3);
-/// Time limit for a pull without any progress.
-const PULL_STALLS: Duration = Duration::from_secs(20);
-/// The pause after a registry has not answered.
+/// Maximum number of images that a node receives at a time.
+const MAX_CONCURRENCY: usize = 2;
+/// Timeout for a registry's first response to a pull.
+const PULL_START_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for a pull without any progress.
+const PULL_STALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// The delay after a registry has not answered.
 const REGISTRY_PAUSE: Duration = Duration::from_secs(60);
-/// Time limit for the first bytes of a saved image. An engine may have to unpack a large image first.
-const SAVE_BEGINS: Duration = Duration::from_secs(300);
-/// Time limit for a source that sends nothing.
-const SAVE_STALLS: Duration = Duration::from_secs(60);
-/// Time limit for one transfer, whatever the image's size.
-const LONGEST: Duration = Duration::from_secs(2 * 3600);
+/// Timeout for the first bytes of a saved image. An engine may have to unpack a large image first.
+const SAVE_START_TIMEOUT: Duration = Duration::from_secs(300);
+/// Timeout for a source that sends nothing.
+const SAVE_STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for one transfer, whatever the image's size.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 /// Size limit for one line of an engine's progress messages.
 const LINE_MAX_BYTES: usize = 1 << 20;
 
-/// The image's id on the node, or one reason per failed source.
+/// The image's ID on the node, or one reason per failed source.
 type Outcome = Result<String, Vec<Reason>>;
 
 /// The reason why one source did not provide the image.
@@ -98,16 +98,16 @@ impl Reason {
 /// The running transfers, and the limit for each node.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
-    under_way: DashMap<(NodeId, String), watch::Receiver<Option<Outcome>>>,
-    turns: DashMap<NodeId, Arc<Semaphore>>,
-    /// Registries that did not answer, each with the end of its pause.
+    in_progress: DashMap<(NodeId, String), watch::Receiver<Option<Outcome>>>,
+    semaphores: DashMap<NodeId, Arc<Semaphore>>,
+    /// Registries that did not respond, each with the end of its pause.
     paused: DashMap<String, Instant>,
 }
 
 impl Transfers {
-    fn turns(&self, node: NodeId) -> Arc<Semaphore> {
-        let turns = self.turns.entry(node);
-        Arc::clone(&turns.or_insert_with(|| Arc::new(Semaphore::new(AT_ONCE))))
+    fn semaphores(&self, node: NodeId) -> Arc<Semaphore> {
+        let semaphores = self.semaphores.entry(node);
+        Arc::clone(&semaphores.or_insert_with(|| Arc::new(Semaphore::new(MAX_CONCURRENCY))))
     }
 
     fn is_paused(&self, registry: &str) -> bool {
@@ -124,19 +124,19 @@ impl Transfers {
 }
 
 impl Images {
-    /// Brings an image to a node and returns its id there. `reference` is the client's name for the image.
-    pub(super) async fn bring(
+    /// Transfers an image to a node and returns its ID there. `reference` is the client's name for the image.
+    pub(super) async fn transfer_to(
         self: &Arc<Self>,
         image: &Image,
         reference: &str,
         host: &Arc<Host>,
     ) -> Result<String, Error> {
         let key = (host.info.id, image.id.clone());
-        let mut flight = match self.transfers.under_way.entry(key.clone()) {
+        let mut flight = match self.transfers.in_progress.entry(key.clone()) {
             Entry::Occupied(flight) => flight.get().clone(),
             Entry::Vacant(place) => {
-                let told = watch::Sender::new(None);
-                let flight = told.subscribe();
+                let sender = watch::Sender::new(None);
+                let flight = sender.subscribe();
                 place.insert(flight.clone());
                 let images = Arc::clone(self);
                 let (image, host) = (image.clone(), Arc::clone(host));
@@ -145,7 +145,7 @@ impl Images {
                     let guard = TransferGuard { images, key };
                     let outcome = guard.images.run_transfer(&image, &host).await;
                     drop(guard);
-                    told.send_replace(Some(outcome));
+                    sender.send_replace(Some(outcome));
                 });
                 flight
             }
@@ -163,7 +163,7 @@ impl Images {
                 image: reference.to_owned(),
                 node: host.info.name.clone(),
                 why: texts.join("; "),
-                // Without a reason, no source was left to ask.
+                // No reasons means that no source was available.
                 is_transient: reasons.is_empty()
                     || !host.is_up()
                     || reasons.iter().any(|reason| reason.is_transient),
@@ -172,9 +172,9 @@ impl Images {
     }
 
     pub(crate) async fn run_transfer(&self, image: &Image, host: &Arc<Host>) -> Outcome {
-        let turns = self.transfers.turns(host.info.id);
-        // This cannot fail, since nobody closes the semaphore.
-        let _turn = turns.acquire().await;
+        let semaphores = self.transfers.semaphores(host.info.id);
+        // The semaphore is never closed, so this cannot fail.
+        let _permit = semaphores.acquire().await;
         let began = clock::instant();
         let mut reasons = Vec::new();
         if let Some(id) = image.id_on(&host.images()) {
@@ -205,7 +205,7 @@ impl Images {
             let why = match transfer(image, source, host).await {
                 Ok(()) => match self.arrived(image, host, None).await {
                     Some(id) => {
-                        tracing::info!(%from, ms = millis(began), "an image was brought to a node that lacked it");
+                        tracing::info!(%from, ms = millis(began), "image transferred");
                         return Ok(id);
                     }
                     None => Reason::permanent(format!(
@@ -220,13 +220,13 @@ impl Images {
                     break;
                 }
             };
-            tracing::warn!(%from, why = why.text, "an image could not be brought");
+            tracing::warn!(%from, why = why.text, "image transfer failed");
             reasons.push(why.about(format_args!("from {from}")));
         }
         Err(reasons)
     }
 
-    /// The name to pull the image by: a digest in a registry that answers.
+    /// Returns the name to pull the image by: a digest in a registry that responds.
     fn pullable(&self, image: &Image) -> Option<ImageRef> {
         let digests = self.core.fleet.hosts_of(&image.holders);
         let digests = digests.iter().flat_map(|holder| {
@@ -244,21 +244,22 @@ impl Images {
             .find(|name| is_wanted(name) && !self.transfers.is_paused(&name.domain))
     }
 
-    /// Pulls the image by digest. Gives up quickly if the registry does not answer.
+    /// Pulls the image by digest. Gives up quickly if the registry does not respond.
     async fn pull(&self, image: &Image, name: &ImageRef, host: &Arc<Host>) -> Result<(), Reason> {
         let digest = name.digest.as_deref().unwrap_or_default();
         let silent = || {
             self.transfers.pause(&name.domain);
-            let seconds = PULL_BEGINS.as_secs();
+            let seconds = PULL_START_TIMEOUT.as_secs();
             Reason::permanent(format!("{} did not answer within {seconds}s", name.domain))
         };
         let tag = match image.tag.as_deref().map(ImageRef::parse) {
             // In containerd's image store, a digest is a name like any other and would keep the image from being
             // pruned. Also, every image there has a digest, even if no registry has the image.
             Some(Ok(tag)) if host.facts().images_in_containerd => {
-                let meant = tokio::time::timeout(PULL_BEGINS, in_registry(&tag, host)).await;
-                let meant = meant.map_err(|_| silent())?.map_err(Reason::permanent)?;
-                tag.tag.filter(|_| meant == digest)
+                let resolved =
+                    tokio::time::timeout(PULL_START_TIMEOUT, in_registry(&tag, host)).await;
+                let resolved = resolved.map_err(|_| silent())?.map_err(Reason::permanent)?;
+                tag.tag.filter(|_| resolved == digest)
             }
             _ => None,
         };
@@ -269,15 +270,15 @@ impl Images {
         let mut request = Request::new(empty());
         *request.method_mut() = Method::POST;
         let begun = host.send(ApiVersion::MAX, &target, request);
-        let reply = match tokio::time::timeout(PULL_BEGINS, begun).await {
+        let reply = match tokio::time::timeout(PULL_START_TIMEOUT, begun).await {
             Ok(reply) => reply.map_err(|error| Reason::of(&error))?,
             Err(_) => return Err(silent()),
         };
-        finished(reply, host, PULL_STALLS).await
+        finished(reply, host, PULL_STALL_TIMEOUT).await
     }
 
-    /// The image's id on the node after a transfer. If the node's image store uses another id, that one is recorded
-    /// with the tag.
+    /// Returns the image's ID on the node after a transfer. If the node's image store uses another ID, that one is
+    /// recorded with the tag.
     async fn arrived(
         &self,
         image: &Image,
@@ -308,7 +309,7 @@ impl Images {
     }
 }
 
-/// The digest that a tag has in its registry now.
+/// Returns the digest that a tag has in its registry now.
 async fn in_registry(tag: &ImageRef, host: &Host) -> Result<String, String> {
     let target = Operation::DistributionInspect.target(&[&tag.familiar()]);
     let reply = host.ask(EngineCall::get(target)).await;
@@ -327,11 +328,11 @@ struct TransferGuard {
 
 impl Drop for TransferGuard {
     fn drop(&mut self) {
-        self.images.transfers.under_way.remove(&self.key);
+        self.images.transfers.in_progress.remove(&self.key);
     }
 }
 
-/// Returns true if two engines have different kinds of image stores, which give one image different ids.
+/// Returns true if two engines have different kinds of image stores, which give one image different IDs.
 pub(crate) fn differ(one: &Host, other: &Host) -> bool {
     one.facts().images_in_containerd != other.facts().images_in_containerd
 }
@@ -350,19 +351,19 @@ enum Failure {
 /// Streams an image from one engine to another.
 async fn transfer(image: &Image, source: &Arc<Host>, host: &Arc<Host>) -> Result<(), Failure> {
     let whole = stream_image(image, source, host);
-    let late = || format!("it took longer than {}h", LONGEST.as_secs() / 3600);
-    tokio::time::timeout(LONGEST, whole)
+    let late = || format!("it took longer than {}h", TRANSFER_TIMEOUT.as_secs() / 3600);
+    tokio::time::timeout(TRANSFER_TIMEOUT, whole)
         .await
         .unwrap_or_else(|_| Err(Failure::Target(Reason::permanent(late()))))
 }
 
 async fn stream_image(image: &Image, source: &Arc<Host>, host: &Arc<Host>) -> Result<(), Failure> {
-    let gone = || Failure::Source(Reason::permanent("it has the image no more"));
+    let gone = || Failure::Source(Reason::permanent("it no longer has the image"));
     let name = name_on(image, source, host).ok_or_else(gone)?;
     let target = Operation::ImageSave.target(&[&name]);
     let saved = source.send(ApiVersion::MAX, &target, Request::new(empty()));
     let saved = source
-        .within(SAVE_BEGINS, saved)
+        .within(SAVE_START_TIMEOUT, saved)
         .await
         .map_err(|error| Failure::Source(Reason::of(&error)))?;
     if !saved.status().is_success() {
@@ -380,18 +381,19 @@ async fn stream_image(image: &Image, source: &Arc<Host>, host: &Arc<Host>) -> Re
     let target = format!("{}?quiet=1", Operation::ImageLoad.target(&[]));
     let loaded = host.send_long(ApiVersion::MAX, &target, request).await;
     let outcome = match loaded {
-        Ok(reply) => finished(reply, host, SAVE_BEGINS).await,
+        Ok(reply) => finished(reply, host, SAVE_START_TIMEOUT).await,
         Err(error) => Err(Reason::of(&error)),
     };
-    // If the source broke off, the target only reports missing data. The source's reason is better.
+    // If the source was interrupted, the target only reports missing data. The source's reason is better.
     match broken.get() {
         Some(why) => Err(Failure::Source(Reason::transient(why))),
         None => outcome.map_err(Failure::Target),
     }
 }
 
-/// The name to save the image by. With an id, the source sends only the image, and no tag moves before the image is
-/// complete. If the target's store is of another kind, the image gets another id there, and only the tag finds it.
+/// Returns the name to save the image by. With an ID, the source sends only the image, and no tag moves before the
+/// image is complete. If the target's store is of another kind, the image gets another ID there, and only the tag finds
+/// it.
 fn name_on(image: &Image, source: &Host, host: &Host) -> Option<String> {
     let id = image.id_on(&source.images())?;
     let tag = image.tag.as_ref().filter(|tag| {
@@ -401,18 +403,18 @@ fn name_on(image: &Image, source: &Host, host: &Host) -> Option<String> {
     Some(tag.cloned().unwrap_or(id))
 }
 
-/// The source's archive as the body for the target. Fails when the source stops sending, and keeps the reason in
-/// `broken`.
+/// Returns the source's archive as the body for the target. Fails when the source stops sending, and keeps the reason
+/// in `broken`.
 pub(crate) fn archive(body: Incoming, source: Arc<Host>, broken: Arc<OnceLock<String>>) -> Body {
     let parts = stream::try_unfold((body, source, broken), |(mut body, source, broken)| async {
         let part = loop {
             let frame = tokio::select! {
                 biased;
-                frame = tokio::time::timeout(SAVE_STALLS, body.frame()) => match frame {
+                frame = tokio::time::timeout(SAVE_STALL_TIMEOUT, body.frame()) => match frame {
                     Ok(None) => break None,
                     Ok(Some(Ok(frame))) => Ok(frame),
                     Ok(Some(Err(error))) => Err(format!("it broke off: {error}")),
-                    Err(_) => Err(format!("it sent nothing for {}s", SAVE_STALLS.as_secs())),
+                    Err(_) => Err(format!("it sent nothing for {}s", SAVE_STALL_TIMEOUT.as_secs())),
                 },
                 lost = source.lost() => Err(lost.to_string()),
             };
@@ -437,24 +439,24 @@ pub(crate) fn archive(body: Incoming, source: Arc<Host>, broken: Arc<OnceLock<St
 pub(crate) async fn finished(
     reply: http::Response<Incoming>,
     host: &Host,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(), Reason> {
     if reply.status() != StatusCode::OK {
         return Err(Reason::permanent(refusal(reply).await));
     }
     let mut body = reply.into_body();
-    let mut kept = BytesMut::new();
+    let mut buffer = BytesMut::new();
     loop {
         let frame = tokio::select! {
             biased;
-            frame = tokio::time::timeout(patience, body.frame()) => {
-                // The engine still answers probes, so the source of the image has stalled.
-                frame.map_err(|_| Reason::permanent(host.no_answer(patience).to_string()))?
+            frame = tokio::time::timeout(timeout, body.frame()) => {
+                // The engine still responds to probes, so the source of the image has stalled.
+                frame.map_err(|_| Reason::permanent(host.no_answer(timeout).to_string()))?
             }
             lost = host.lost() => return Err(Reason::of(&lost)),
         };
         let Some(frame) = frame else {
-            return failure(&kept).map_or(Ok(()), |why| Err(Reason::permanent(why)));
+            return failure(&buffer).map_or(Ok(()), |why| Err(Reason::permanent(why)));
         };
         let frame = frame.map_err(|error| {
             Reason::transient(format!("the engine's answer broke off: {error}"))
@@ -462,13 +464,13 @@ pub(crate) async fn finished(
         let Ok(part) = frame.into_data() else {
             continue;
         };
-        kept.extend_from_slice(&part);
-        while let Some(end) = memchr::memchr(b'\n', &kept) {
-            if let Some(why) = failure(&kept.split_to(end + 1)) {
+        buffer.extend_from_slice(&part);
+        while let Some(end) = memchr::memchr(b'\n', &buffer) {
+            if let Some(why) = failure(&buffer.split_to(end + 1)) {
                 return Err(Reason::permanent(why));
             }
         }
-        if kept.len() > LINE_MAX_BYTES {
+        if buffer.len() > LINE_MAX_BYTES {
             return Err(Reason::permanent(
                 "the engine's answer has a line that does not end",
             ));
@@ -476,14 +478,14 @@ pub(crate) async fn finished(
     }
 }
 
-/// The error in a progress message, if it has one.
+/// Returns the error in a progress message, if it has one.
 fn failure(line: &[u8]) -> Option<String> {
     let view = View::parse(line.trim_ascii()).ok()?;
     let error = view.get("error")?;
     error.str().map(std::borrow::Cow::into_owned)
 }
 
-/// The message of an engine that refused.
+/// Returns the message of an engine that refused.
 pub(crate) async fn refusal(reply: http::Response<Incoming>) -> String {
     let (parts, body) = reply.into_parts();
     let body = Limited::new(body, LINE_MAX_BYTES).collect().await;
@@ -500,7 +502,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_of_progress_may_say_what_went_wrong() {
+    fn parses_error_from_progress_line() {
         let check = |line: &str, expected: Option<&str>| {
             assert_eq!(failure(line.as_bytes()).as_deref(), expected, "{line}");
         };

@@ -11,20 +11,20 @@ use super::Core;
 use crate::Error;
 use crate::leader::term::Term;
 
-/// The longest time that a client waits for the commands that follow from observations.
-const SETTLE_PATIENCE: Duration = Duration::from_secs(5);
+/// How long a client waits for the commands that follow from observations.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Core {
-    /// The actions for an object, from the expected state and the observations.
+    /// Returns the actions for an object, from the expected state and the observations.
     pub(crate) fn actions(&self, term: &Term, key: Key) -> Vec<Action> {
         let cluster = term.log.expected();
         let (in_use, stale_tags) = (term.in_use.lock(), term.stale_tags.lock());
-        let without_room = term.without_room.lock();
+        let unschedulable = term.unschedulable.lock();
         let progress = Progress {
             is_busy: &|request| term.busy.contains(&request),
             was_tried: &|node, job| term.attempts.lock().was_tried(node, job),
             lacks_room: &|service, task| {
-                let tasks = without_room.get(&service);
+                let tasks = unschedulable.get(&service);
                 tasks.is_some_and(|tasks| tasks.contains(&task))
             },
             in_use: &in_use,
@@ -49,7 +49,7 @@ impl Core {
             return;
         }
         term.queue.add([key]);
-        let _ = tokio::time::timeout(SETTLE_PATIENCE, term.queue.drained()).await;
+        let _ = tokio::time::timeout(SETTLE_TIMEOUT, term.queue.drained()).await;
     }
 
     /// Waits until the commands that follow from all observations so far are committed. Returns false if the state
@@ -57,7 +57,7 @@ impl Core {
     pub(crate) async fn flush_observations(&self) -> Result<bool, Error> {
         let before: Arc<Cluster> = self.cluster();
         let drained = self.term().queue.drained();
-        let _ = tokio::time::timeout(SETTLE_PATIENCE, drained).await;
+        let _ = tokio::time::timeout(SETTLE_TIMEOUT, drained).await;
         self.confirm_leadership().await?;
         Ok(!Arc::ptr_eq(&before, &self.cluster()))
     }

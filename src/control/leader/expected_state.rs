@@ -1,20 +1,19 @@
-//! The state as it will be once all proposals are applied. Decisions are made on it.
+//! The state after all pending proposals, on which decisions are made.
 //!
-//! If a proposal fails, the ones after it are applied again without it. So their proposers, and those who were refused
-//! because of it, decide anew.
+//! If a proposal fails, the later ones are reapplied without it, and the decisions that depended on it are repeated.
 //!
-//! **Invariant**: a refusal counts only once all proposals that it rests on are committed.
+//! **Invariant**: a refusal is final only once all proposals that it depends on are committed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use flotilla_state::{Cluster, Envelope, Refusal};
 
-/// The expected state, and the proposals that it rests on.
+/// The expected state, and the proposals that it depends on.
 #[derive(Debug, Default)]
 pub(crate) struct Expected {
     cluster: Arc<Cluster>,
-    /// The proposals without an answer, oldest first.
+    /// The proposals without a response, oldest first.
     pending: VecDeque<(u64, Envelope)>,
     /// The number of the last proposal.
     last: u64,
@@ -22,7 +21,7 @@ pub(crate) struct Expected {
     failures: u64,
 }
 
-/// The proposals that a refusal rests on: all up to one, as long as none has failed since.
+/// The proposals that a refusal depends on: all up to one, as long as none has failed since.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Basis {
     last: u64,
@@ -30,7 +29,7 @@ pub(crate) struct Basis {
 }
 
 impl Expected {
-    /// The state to decide on. It is the committed one if no proposal is under way.
+    /// Returns the state to decide on. It is the committed one if no proposal is in progress.
     pub(crate) fn cluster(&mut self, committed: impl FnOnce() -> Arc<Cluster>) -> &Arc<Cluster> {
         if self.pending.is_empty() {
             self.cluster = committed();
@@ -38,7 +37,7 @@ impl Expected {
         &self.cluster
     }
 
-    /// The expected state after one more command.
+    /// Returns the expected state after one more command.
     pub(crate) fn after(&self, envelope: &Envelope) -> Result<Cluster, Refusal> {
         let mut next = Cluster::clone(&self.cluster);
         next.apply(envelope.clone()).map(|_| next)
@@ -52,7 +51,7 @@ impl Expected {
         self.last
     }
 
-    /// Removes a proposal that was answered. If it failed, rebuilds the expected state without it.
+    /// Removes a proposal that has completed. If it failed, rebuilds the expected state without it.
     pub(crate) fn answered(&mut self, number: u64, is_applied: bool, committed: &Cluster) {
         self.pending.retain(|(pending, _)| *pending != number);
         if is_applied {
@@ -67,7 +66,7 @@ impl Expected {
         self.cluster = Arc::new(cluster);
     }
 
-    /// The proposals that a refusal rests on now.
+    /// Returns the proposals that a refusal depends on now.
     pub(crate) const fn basis(&self) -> Basis {
         Basis {
             last: self.last,
@@ -75,7 +74,7 @@ impl Expected {
         }
     }
 
-    /// Returns true if all these proposals are committed, false if one has failed, and `None` as long as that is open.
+    /// Returns true if all these proposals are committed, false if one has failed, and `None` while any is pending.
     pub(crate) fn verdict(&self, basis: Basis) -> Option<bool> {
         if self.failures != basis.failures {
             return Some(false);
@@ -124,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn what_rested_on_a_failed_proposal_is_decided_anew() {
+    fn failed_proposal_invalidates_dependent_decisions() {
         let mut committed = Cluster::new();
         let settings = Settings {
             name: "c".to_owned(),

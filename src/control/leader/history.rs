@@ -17,7 +17,7 @@ impl Core {
         self.history.lock().add(entry);
     }
 
-    /// The wanted entries of the history, newest first.
+    /// Returns the matching history entries, newest first.
     pub fn history(&self, is_wanted: impl Fn(&Entry) -> bool) -> Vec<Arc<Entry>> {
         self.history.lock().newest(is_wanted)
     }
@@ -41,8 +41,8 @@ impl Core {
         }
     }
 
-    /// Records that no node fits a new container, and returns the error. A missing image is no refusal: the client pulls it
-    /// and asks again.
+    /// Records that no node fits a new container, and returns the error. A missing image is not recorded: the client
+    /// pulls it and retries.
     pub(crate) fn refuse(&self, name: &str, why: Unplaceable) -> Error {
         if !matches!(why, Unplaceable::NoImage { .. }) {
             self.metrics.refused(&why);

@@ -8,7 +8,7 @@ use super::Core;
 use crate::Error;
 
 impl Core {
-    /// Makes all tokens worthless that were printed so far.
+    /// Invalidates all previously issued join tokens.
     pub async fn rotate_join_token(&self, caller: Caller) -> Result<(), Error> {
         let generation = self.cluster().join_generation() + 1;
         let request = RequestId::from_bytes(clock::random_bytes());

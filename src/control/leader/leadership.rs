@@ -1,6 +1,4 @@
-//! Begins a term when this manager is elected, and ends it when it leads no more.
-//!
-//! **Invariant**: a term begins only once this manager has applied all that earlier leaders have committed.
+//! Confirms leadership with a quorum, and raises the cluster's feature level.
 
 use std::sync::Arc;
 
@@ -18,16 +16,16 @@ use crate::{Error, Leader};
 pub struct Leadership(Arc<Term>);
 
 impl Core {
-    /// The current term, for [`Self::confirm_unchanged`].
+    /// Returns the current term, for [`Self::confirm_unchanged`].
     pub fn leadership(&self) -> Leadership {
         Leadership(self.term())
     }
 
     /// Fails unless a quorum confirms that the term has lasted until now. Then no other manager has changed the state in it.
     pub async fn confirm_unchanged(&self, since: &Leadership) -> Result<(), Error> {
-        since.0.expect_to_last()?;
+        since.0.ensure_current()?;
         self.confirm_leadership().await?;
-        since.0.expect_to_last()
+        since.0.ensure_current()
     }
 
     /// Allows newer commands if all managers understand them.
@@ -37,8 +35,8 @@ impl Core {
             return;
         }
         match self.commit(Command::RaiseFeatureLevel { level }).await {
-            Ok(_) => tracing::info!(level, "all managers understand newer commands"),
-            Err(error) => tracing::warn!(%error, level, "the feature level stays as it is"),
+            Ok(_) => tracing::info!(level, "feature level raised"),
+            Err(error) => tracing::warn!(%error, level, "failed to raise the feature level"),
         }
     }
 

@@ -1,8 +1,7 @@
 //! Commits commands. Each decision sees the state as it will be after all earlier proposals.
 //!
-//! So parallel decisions give the same results as decisions in a row, and still share one disk write. Every answer,
-//! even a refusal, waits for the commits that it depends on. If one of those fails, the later decisions are made
-//! again.
+//! So parallel decisions give the same results as decisions in a row, and still share one disk write. Every response,
+//! even a refusal, waits for the commits that it depends on. If one of those fails, the later decisions are made again.
 //!
 //! **Invariant**: the log has the commands in the order of their decisions. After the end of the term, nothing is
 //! proposed.
@@ -23,7 +22,7 @@ use crate::Error;
 use crate::leader::expected_state::{Basis, Expected};
 use crate::metrics::{Commit, Metrics};
 
-/// Time limit for a commit.
+/// Timeout for a commit.
 pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A command with its request and caller.
@@ -32,12 +31,12 @@ pub(crate) struct Proposal {
     pub(crate) request: RequestId,
     pub(crate) caller: Caller,
     pub(crate) command: Command,
-    /// Data to store beside the log.
+    /// Data to store in the blob store.
     pub(crate) blobs: Vec<Blob>,
 }
 
 impl Proposal {
-    /// A command without data beside the log.
+    /// A command without data in the blob store.
     pub(crate) fn new(request: RequestId, caller: Caller, command: Command) -> Self {
         Self {
             request,
@@ -56,8 +55,8 @@ pub(crate) struct Log(Arc<Shared>);
 struct Shared {
     store: Store<Cluster>,
     expected: Mutex<Expected>,
-    /// Changes with each answer to a proposal.
-    answers: watch::Sender<u64>,
+    /// Changes with each response to a proposal.
+    responses: watch::Sender<u64>,
     /// The Raft term in which this manager was elected. `None` while the manager starts.
     raft_term: Option<u64>,
     is_over: AtomicBool,
@@ -74,7 +73,7 @@ pub(crate) struct Proposed {
 impl Proposed {
     /// Waits until the command is applied.
     pub(crate) async fn outcome(mut self) -> Result<Change, Error> {
-        let pending = self.pending.take().expect("asked for once");
+        let pending = self.pending.take().expect("taken only once");
         outcome(self.log.clone(), self.number, pending).await
     }
 }
@@ -83,7 +82,7 @@ impl Drop for Proposed {
     fn drop(&mut self) {
         if let Some(pending) = self.pending.take() {
             let outcome = outcome(self.log.clone(), self.number, pending);
-            // Whoever dropped it looks at the object again.
+            // The caller that dropped it reconciles the object again.
             spawn_stream(tracing::debug_span!("unwatched"), outcome.map(drop));
         }
     }
@@ -94,30 +93,30 @@ async fn outcome(
     number: u64,
     (pending, commit): (Pending<Cluster>, Commit),
 ) -> Result<Change, Error> {
-    let mut answer = Answer {
+    let mut guard = OutcomeGuard {
         log,
         number,
         is_applied: false,
     };
     let applied = pending.outcome().await;
-    let applied = applied.map_err(|error| answer.log.not_committed(error))?;
+    let applied = applied.map_err(|error| guard.log.not_committed(error))?;
     let outcome = flotilla_state::read_outcome(&applied.outcome).map_err(Error::Outcome)?;
-    answer.is_applied = outcome.is_ok();
-    if answer.is_applied {
-        answer.log.0.metrics.applied(commit);
+    guard.is_applied = outcome.is_ok();
+    if guard.is_applied {
+        guard.log.0.metrics.applied(commit);
     }
     outcome.map_err(Error::Refused)
 }
 
 /// Records the outcome of a proposal when dropped. A caller that stops waiting leaves it unknown, which counts as a
-/// failure: the expected state is built anew from what is committed.
-struct Answer {
+/// failure: the expected state is rebuilt from what is committed.
+struct OutcomeGuard {
     log: Log,
     number: u64,
     is_applied: bool,
 }
 
-impl Drop for Answer {
+impl Drop for OutcomeGuard {
     fn drop(&mut self) {
         self.log.answered(self.number, self.is_applied);
     }
@@ -126,7 +125,7 @@ impl Drop for Answer {
 /// The result of a decision on the expected state.
 enum Decided<T> {
     Proposed(Proposed, T),
-    /// A refusal, with the proposals that it rests on.
+    /// A refusal, with the proposals that it depends on.
     Refused(Error, Basis),
 }
 
@@ -139,7 +138,7 @@ impl Log {
         Self(Arc::new(Shared {
             store,
             expected: Mutex::default(),
-            answers: watch::Sender::new(0),
+            responses: watch::Sender::new(0),
             raft_term,
             is_over: AtomicBool::new(false),
             metrics,
@@ -161,8 +160,8 @@ impl Log {
         self.0.is_over.load(Ordering::Acquire) || self.0.raft_term.is_some_and(is_lost)
     }
 
-    /// The error when a command was not committed. A manager whose disk is full has another one lead, if there is any, and the
-    /// command is repeated there.
+    /// Maps a failed proposal to an error. A leader with a full disk steps down if it has peers, so the command is
+    /// retried at the next leader.
     fn not_committed(&self, error: ProposeError) -> Error {
         if !matches!(error, ProposeError::NotLeader { .. }) {
             self.0.metrics.not_committed();
@@ -204,13 +203,13 @@ impl Log {
         }
     }
 
-    /// Waits for a free place in the store's queue.
+    /// Waits for a free slot in the store's queue.
     pub(crate) async fn place(&self) -> Result<Place, Error> {
         let place = self.0.store.place(clock::deadline(COMMIT_TIMEOUT)).await;
         place.map_err(Error::Commit)
     }
 
-    /// The state as it will be once all proposals are applied.
+    /// Returns the state as it will be once all proposals are applied.
     pub(crate) fn expected(&self) -> Arc<Cluster> {
         let mut expected = self.0.expected.lock();
         Arc::clone(expected.cluster(|| self.0.store.view()))
@@ -221,7 +220,7 @@ impl Log {
         let mut proposal = Some(proposal);
         let mut decide = |_: &Arc<Cluster>| {
             let proposal = proposal.take();
-            Ok::<_, Error>((proposal.expect("asked for once"), ()))
+            Ok::<_, Error>((proposal.expect("taken only once"), ()))
         };
         match self.propose(place, &mut decide)? {
             Decided::Proposed(proposed, ()) => Ok(proposed),
@@ -271,23 +270,23 @@ impl Log {
         let mut expected = self.0.expected.lock();
         expected.answered(number, is_applied, &self.0.store.view());
         drop(expected);
-        self.0.answers.send_modify(|count| *count += 1);
+        self.0.responses.send_modify(|count| *count += 1);
     }
 
-    /// The proposals that a decision on the expected state rests on now.
+    /// Returns the proposals that a decision on the expected state depends on now.
     pub(crate) fn basis(&self) -> Basis {
         self.0.expected.lock().basis()
     }
 
-    /// Waits for the answers to these proposals. Returns false if one of them has failed.
+    /// Waits for the responses to these proposals. Returns false if one of them has failed.
     pub(crate) async fn are_committed(&self, basis: Basis) -> bool {
-        let mut answers = self.0.answers.subscribe();
+        let mut responses = self.0.responses.subscribe();
         loop {
-            answers.borrow_and_update();
+            responses.borrow_and_update();
             if let Some(verdict) = self.0.expected.lock().verdict(basis) {
                 return verdict;
             }
-            if answers.changed().await.is_err() {
+            if responses.changed().await.is_err() {
                 return true;
             }
         }

@@ -1,18 +1,18 @@
 //! The core that all components share: the replicated log, the current term, and access to engines and peers.
 
 pub(crate) mod attempts;
-pub(crate) mod barriers;
-pub(crate) mod certificates;
-pub(crate) mod expected_state;
-pub(crate) mod history;
+mod barriers;
+mod certificates;
+mod expected_state;
+mod history;
 pub(crate) mod in_progress;
-pub(crate) mod join_tokens;
-pub(crate) mod leadership;
+mod join_tokens;
+mod leadership;
 pub(crate) mod log;
 pub(crate) mod peers;
-pub(crate) mod queries;
+mod queries;
 pub(crate) mod term;
-pub(crate) mod work_queue;
+mod work_queue;
 
 use std::sync::{Arc, OnceLock};
 
@@ -41,20 +41,20 @@ use crate::metrics::Metrics;
 pub struct Log {
     /// The replicated state and its log.
     pub store: Store<Cluster>,
-    /// This manager's id in the cluster.
+    /// This manager's ID in the cluster.
     pub member: ManagerId,
-    /// Encrypts and decrypts the blobs beside the log.
+    /// Encrypts and decrypts stored blobs.
     pub seal: Arc<Seal>,
     /// Dials the other managers.
     pub managers: Arc<dyn PeerDialer>,
 }
 
 /// Returns true for ports that another process on this machine uses.
-struct Avoided(Box<dyn Fn(Protocol, u16) -> bool + Send + Sync>);
+struct PortFilter(Box<dyn Fn(Protocol, u16) -> bool + Send + Sync>);
 
-impl std::fmt::Debug for Avoided {
+impl std::fmt::Debug for PortFilter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Avoided")
+        f.write_str("PortFilter")
     }
 }
 
@@ -65,14 +65,14 @@ pub struct Core {
     pub(crate) store: Store<Cluster>,
     pub(crate) fleet: Arc<Fleet>,
     pub(crate) me: ManagerId,
-    others: peers::Others,
+    others: peers::Peers,
     pub(crate) seal: Arc<Seal>,
     pub(crate) settings: Settings,
     term: ArcSwap<Term>,
     tags: Mutex<TagCache>,
     history: Mutex<History>,
     /// Host ports that the scheduler must not allocate. See [`Self::avoid_ports`].
-    avoided: OnceLock<Avoided>,
+    avoided: OnceLock<PortFilter>,
     pub(crate) tasks: Tasks,
     /// When this manager started, on the monotonic clock.
     pub(crate) began: std::time::Instant,
@@ -95,7 +95,7 @@ impl Core {
             store: log.store,
             fleet,
             me: log.member,
-            others: crate::leader::peers::Others::new(log.managers),
+            others: peers::Peers::new(log.managers),
             seal: log.seal,
             settings: settings.clone(),
             tags: Mutex::default(),
@@ -105,7 +105,7 @@ impl Core {
             began: clock::instant(),
             started_at: clock::now(),
         };
-        let found = Command::InitCluster {
+        let init = Command::InitCluster {
             cluster: settings.cluster,
             settings: flotilla_state::Settings {
                 name: settings.cluster_name,
@@ -113,12 +113,12 @@ impl Core {
             },
         };
         if core.cluster().id() != Some(settings.cluster) {
-            core.commit(found).await?;
+            core.commit(init).await?;
         }
         let core = Arc::new(core);
-        let of = Arc::downgrade(&core);
+        let weak = Arc::downgrade(&core);
         let standing = move |container: &_| {
-            let core = of.upgrade()?;
+            let core = weak.upgrade()?;
             Some(core.view(|view| view.standing(container)))
         };
         let inventory = &core.fleet.inventory;
@@ -139,23 +139,23 @@ impl Core {
         self.term.load_full()
     }
 
-    /// The settings of the cluster.
+    /// Returns the settings of the cluster.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// The cluster's id.
+    /// Returns the cluster's ID.
     pub fn cluster_id(&self) -> ClusterId {
         self.settings.cluster
     }
 
-    /// The cluster as last committed.
+    /// Returns the cluster as last committed.
     pub fn cluster(&self) -> Arc<Cluster> {
         self.store.view()
     }
 
-    /// Changes the settings by which the cluster decides. Fails if they are no longer as they were `before`, since
-    /// another change would be undone.
+    /// Updates the cluster's policy. Fails if it no longer equals `before`, so that a concurrent change is not
+    /// overwritten.
     pub async fn set_policy(
         &self,
         before: Policy,
@@ -177,23 +177,23 @@ impl Core {
         self.term().log.decide(decide).await.map(drop)
     }
 
-    /// Changes with each command that is applied.
+    /// Returns a receiver that is notified of each applied command.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.store.watch()
     }
 
-    /// Calls `look` with the current state and observations.
-    pub fn view<T>(&self, look: impl FnOnce(&View<'_>) -> T) -> T {
-        self.view_of(&self.cluster(), look)
+    /// Calls `read` with the current state and observations.
+    pub fn view<T>(&self, read: impl FnOnce(&View<'_>) -> T) -> T {
+        self.view_of(&self.cluster(), read)
     }
 
     pub(crate) fn view_of<T>(
         &self,
         cluster: &Arc<Cluster>,
-        look: impl FnOnce(&View<'_>) -> T,
+        read: impl FnOnce(&View<'_>) -> T,
     ) -> T {
         let inventory = self.fleet.inventory.read();
-        look(&View {
+        read(&View {
             cluster,
             inventory: &inventory,
             settings: &self.settings,
@@ -201,7 +201,7 @@ impl Core {
         })
     }
 
-    /// Lets the scheduler decide. Only one decision runs at a time.
+    /// Runs a scheduling decision. Decisions are serialised.
     pub(crate) fn schedule<T>(&self, decide: impl FnOnce(&mut Scheduler, &View<'_>) -> T) -> T {
         self.schedule_on(&self.term(), &self.cluster(), decide)
     }
@@ -235,13 +235,13 @@ impl Core {
         avoided.is_some_and(|avoided| avoided.0(protocol, number))
     }
 
-    /// The image that `reference` means, or `None` if no node that is up has it.
+    /// Resolves an image reference. Returns `None` if no node that is up has the image.
     pub fn image(&self, reference: &str) -> Option<Arc<Image>> {
         let mut tags = self.tags.lock();
         self.view(|view| tags.image(view, reference))
     }
 
-    /// Differences between the scheduler's cache and a fresh build: always none.
+    /// Returns the differences between the scheduler's cache and a rebuilt one. Any difference is a bug.
     pub fn stale_nodes(&self) -> Vec<String> {
         self.schedule(|scheduler, view| scheduler.nodes.stale(view))
     }
@@ -249,8 +249,8 @@ impl Core {
     /// Sets the check for host ports that another process on this machine uses. The cluster does not choose such
     /// ports, because clients of the manager would reach that process. Call it only once.
     pub fn avoid_ports(&self, is_taken: impl Fn(Protocol, u16) -> bool + Send + Sync + 'static) {
-        let said_before = self.avoided.set(Avoided(Box::new(is_taken)));
-        debug_assert!(said_before.is_ok(), "said twice");
+        let registered = self.avoided.set(PortFilter(Box::new(is_taken)));
+        debug_assert!(registered.is_ok(), "callback registered twice");
     }
 
     /// This manager as the caller of a command.
@@ -258,7 +258,7 @@ impl Core {
         Caller::manager(self.me)
     }
 
-    /// This manager's id.
+    /// This manager's ID.
     pub fn id(&self) -> ManagerId {
         self.me
     }
@@ -296,7 +296,7 @@ impl Core {
         }
     }
 
-    /// Logs the failure of a commit that nobody waits for. Reconciliation checks the object again.
+    /// Logs a failed background commit. Reconciliation checks the object again.
     pub(crate) fn log_failure<T>(&self, outcome: Result<T, Error>) {
         if let Err(error) = outcome {
             tracing::warn!(%error, "a change could not be committed");

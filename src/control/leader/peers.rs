@@ -1,8 +1,8 @@
-//! Reaches the manager that leads, for commands and requests that only a leader can carry out.
+//! Requests to other managers, including commands that are forwarded to the leader.
 //!
-//! A manager is asked by HTTP over a connection on which both ends have proved which manager they are.
+//! Managers use HTTP over mutually authenticated connections.
 //!
-//! **Invariant**: a command that is passed on more than once takes effect once, because its request id stays the same.
+//! **Invariant**: a command that is forwarded repeatedly takes effect once, because it keeps its request ID.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use flotilla_model::{Caller, ManagerId, RequestId};
 use flotilla_planner::scheduler::Shared;
 use flotilla_runtime::clock;
 use flotilla_state::{Change, Command};
-use flotilla_transport::{Dial, PeerDialer, full};
+use flotilla_transport::{PeerDialer, full};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
@@ -26,15 +26,15 @@ use super::Core;
 use crate::Error;
 use crate::leader::log::{COMMIT_TIMEOUT, Proposal};
 
-/// The path by which a manager passes a command on to the leader.
+/// The route for forwarding a command to the leader.
 pub const COMMANDS_PATH: &str = "/flotilla/v1/managers/commands";
-/// The path by which a manager tells the leader what a Compose project shares.
+/// The route for reporting a Compose project's shared networks and volumes to the leader.
 pub const HINTS_PATH: &str = "/flotilla/v1/managers/hints";
-/// The header with the index of the log that a manager has applied when it answers.
+/// The response header with a manager's applied log index.
 pub const APPLIED: &str = "flotilla-applied";
-/// The pause before the next attempt to find the leader.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
-/// Largest answer to a command in bytes.
+/// The delay before the next attempt to find the leader.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum size of a command's outcome in bytes.
 const OUTCOME_BYTES: usize = 1 << 20;
 
 tokio::task_local! {
@@ -50,12 +50,12 @@ pub fn as_forwarded<F: Future>(handling: F) -> impl Future<Output = F::Output> {
 
 /// The connections to other managers.
 #[derive(Debug)]
-pub(crate) struct Others {
+pub(crate) struct Peers {
     managers: Arc<dyn PeerDialer>,
     clients: DashMap<ManagerId, Arc<Client>>,
 }
 
-impl Others {
+impl Peers {
     pub(crate) fn new(managers: Arc<dyn PeerDialer>) -> Self {
         Self {
             managers,
@@ -63,7 +63,7 @@ impl Others {
         }
     }
 
-    /// The newest feature level that all managers understand.
+    /// Returns the newest feature level that all managers understand.
     pub(crate) fn feature_level(&self) -> u32 {
         self.managers.feature_level()
     }
@@ -81,27 +81,27 @@ impl Others {
     }
 }
 
-/// The manager that leads, as this one sees it.
+/// The leader as known to this manager.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Leader {
     /// This manager.
     Me,
     /// Another one.
     Other(ManagerId),
-    /// Nobody: an election is under way, or most managers are gone.
+    /// No leader: an election is in progress, or quorum is lost.
     Nobody,
 }
 
-/// A command on its way to the leader.
+/// A command forwarded to the leader.
 #[derive(Debug, Serialize, Deserialize)]
-struct PassedOn {
+struct ForwardedCommand {
     request: RequestId,
     caller: Caller,
     command: Command,
 }
 
 impl Core {
-    /// The manager that leads now.
+    /// Returns the current leader.
     pub fn leader(&self) -> Leader {
         let status = self.store.status();
         let status = status.borrow();
@@ -112,12 +112,12 @@ impl Core {
         }
     }
 
-    /// The addresses at which hosts reach the managers. No network of containers may hold one.
+    /// Returns the managers' addresses. No container subnet may contain one.
     pub fn manager_addresses(&self) -> Vec<Ipv4Addr> {
         self.others.addresses()
     }
 
-    /// The managers besides this one.
+    /// Returns the managers besides this one.
     pub fn other_managers(&self) -> Vec<ManagerId> {
         let status = self.store.status();
         let status = status.borrow();
@@ -125,7 +125,7 @@ impl Core {
         others.map(|id| ManagerId::from_bytes(id.0)).collect()
     }
 
-    /// Resolves once another manager than `leader` leads, or nobody.
+    /// Waits until the leader differs from `leader`.
     pub async fn until_not_led_by(&self, leader: Leader) {
         let mut status = self.store.status();
         while self.leader() == leader {
@@ -145,19 +145,20 @@ impl Core {
         self.others.client(manager).send_bare(target, request).await
     }
 
-    /// Waits until this manager's state shows what another one had applied when it gave this answer.
+    /// Waits until this manager has applied the log index in a peer's response.
     pub async fn catch_up_with(&self, reply: &Response<impl Sized>) {
         let index = reply.headers().get(APPLIED);
         let index = index.and_then(|index| index.to_str().ok()?.parse().ok());
         if let Some(index) = index {
             let deadline = clock::deadline(COMMIT_TIMEOUT);
-            // Without a leader, the state may stay behind. The client has its answer all the same.
+            // Without a leader the state may lag. The client gets its response regardless.
             let _ = self.store.at_least(index, deadline).await;
         }
     }
 
-    /// Tells the leader what a Compose project shares, without waiting. The project's first container comes later.
-    pub(super) fn pass_on_hint(&self, leader: ManagerId, group: &str, shared: &Shared) {
+    /// Sends a Compose project's placement hint to the leader in the background, ahead of the project's first
+    /// container.
+    pub(super) fn forward_hint(&self, leader: ManagerId, group: &str, shared: &Shared) {
         let Ok(hint) = serde_json::to_vec(&(group, shared)) else {
             return;
         };
@@ -166,31 +167,31 @@ impl Core {
         let client = self.others.client(leader);
         let hinting = async move {
             if let Err(error) = client.send_bare(HINTS_PATH, request).await {
-                tracing::debug!(%error, "the leader was not told what a project shares");
+                tracing::debug!(%error, "failed to forward a placement hint");
             }
         };
         self.tasks.spawn(tracing::debug_span!("hint"), hinting);
     }
 
-    /// Notes what another manager has told of a Compose project.
+    /// Records a placement hint from another manager.
     pub fn take_hint(&self, body: &[u8]) -> Result<(), Error> {
         let (group, shared): (String, Shared) = serde_json::from_slice(body)
             .map_err(|error| Error::Conflict(format!("the hint cannot be read: {error}")))?;
-        // Whoever led a moment ago does not pass it on again.
+        // A former leader does not forward the hint again.
         if self.leader() == Leader::Me {
             self.looked_for(&group, shared);
         }
         Ok(())
     }
 
-    /// The index of the last command that the state shows.
+    /// Returns the index of the last command that the state shows.
     pub fn applied(&self) -> u64 {
         self.store.applied()
     }
 
-    /// Has the leader commit a command that needs no decision.
+    /// Commits, through the leader, a command that needs no decision.
     pub(super) async fn commit_at_leader(&self, proposal: Proposal) -> Result<Change, Error> {
-        let passed_on = PassedOn {
+        let passed_on = ForwardedCommand {
             request: proposal.request,
             caller: proposal.caller.clone(),
             command: proposal.command.clone(),
@@ -222,11 +223,11 @@ impl Core {
             if clock::instant() >= deadline {
                 return Err(Error::Commit(ProposeError::NotLeader { hint: None }));
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// The outcome of a command that another manager has committed. `None` if it did not, or did not say.
+    /// Forwards a command and returns its outcome, or `None` if the commit failed or was not confirmed.
     async fn outcome_at(&self, leader: ManagerId, body: &Bytes) -> Option<Bytes> {
         let mut request = Request::new(full(body.clone()));
         *request.method_mut() = Method::POST;
@@ -240,9 +241,9 @@ impl Core {
         Some(body.await.ok()?.to_bytes())
     }
 
-    /// Commits a command that another manager has passed on. Returns its outcome as the log has it.
+    /// Commits a command that another manager has forwarded, and returns its logged outcome.
     pub async fn commit_passed_on(&self, body: &[u8]) -> Result<flotilla_state::Outcome, Error> {
-        let PassedOn {
+        let ForwardedCommand {
             request,
             caller,
             command,
@@ -256,8 +257,8 @@ impl Core {
         }
     }
 
-    /// Returns true if this manager, which leads, has heard from another one a moment ago.
-    pub(crate) fn hears(&self, manager: ManagerId) -> bool {
+    /// Returns true if this leader has recently heard from the manager.
+    pub(crate) fn is_peer_active(&self, manager: ManagerId) -> bool {
         let status = self.store.status();
         let status = status.borrow();
         let peer = status.members.get(&MemberId(*manager.as_bytes()));

@@ -1,6 +1,6 @@
-//! Answers questions to the scheduler: why a container is on its node, and the results of dry runs.
+//! Scheduler queries: placement explanations and dry runs.
 //!
-//! **Invariant**: nothing here commits a command or asks an engine.
+//! **Invariant**: nothing here commits a command or calls an engine.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::Core;
 use crate::{Error, Leader};
 
 impl Core {
-    /// The decision about a container, found by name, id or prefix. Also finds containers that were refused.
+    /// Returns the decision about a container, found by name, ID or prefix. Also finds containers that were refused.
     pub fn explain(&self, reference: &str) -> Option<Decision> {
         self.schedule(|scheduler, view| scheduler.recent.about(view, reference))
     }
@@ -36,7 +36,7 @@ impl Core {
     /// Records that the client of a Compose project looked up a network or volume that it may share with others.
     pub fn looked_for(&self, group: &str, shared: Shared) {
         if let Leader::Other(leader) = self.leader() {
-            return self.pass_on_hint(leader, group, &shared);
+            return self.forward_hint(leader, group, &shared);
         }
         self.schedule(|scheduler, view| scheduler.hints.looked_for(view, group, shared));
     }

@@ -21,13 +21,13 @@ use raft_store::{ProposeError, Store};
 
 use crate::Error;
 use crate::autoscaling::ScalingState;
-use crate::containers::spec_refresh::RecipesDue;
+use crate::containers::spec_refresh::SpecRefreshQueue;
 use crate::leader::attempts::Attempts;
 use crate::leader::in_progress::{Mark, UnderWay};
 use crate::leader::log::Log;
 use crate::leader::work_queue::WorkQueue;
 use crate::metrics::Metrics;
-use crate::networks::switches::SwitchesDue;
+use crate::networks::switches::SwitchQueue;
 use crate::services::tag_pulls::TagPulls;
 
 /// One term of leadership.
@@ -46,30 +46,31 @@ pub(crate) struct Term {
     /// Containers that are being started. The networks that they join are in use.
     pub(crate) starting: UnderWay<RequestId>,
     /// Networks whose removal failed to commit, for example on a full disk. It may take effect later.
-    pub(crate) perhaps_removed: Mutex<BTreeSet<NetworkId>>,
-    /// Request ids that must not be used for another create, because an engine may still carry out an earlier one: those without a
-    /// container when the term began, and those that could not be renewed after a create got no response.
+    pub(crate) pending_network_removals: Mutex<BTreeSet<NetworkId>>,
+    /// Request IDs that must not be used for another create, because an engine may still carry out an earlier one:
+    /// those without a container when the term began, and those that could not be renewed after a create got no
+    /// response.
     pub(crate) unanswered: Mutex<BTreeSet<RequestId>>,
     /// The objects to check.
     pub(crate) queue: WorkQueue,
-    /// The containers whose engines are to be asked how they are made.
-    pub(crate) recipes: RecipesDue,
-    /// The networks that cross hosts whose switches may have to be told something.
-    pub(crate) switches: SwitchesDue,
+    /// The containers whose create specs need a refresh.
+    pub(crate) create_specs: SpecRefreshQueue,
+    /// The overlay networks whose switches may need an update.
+    pub(crate) switches: SwitchQueue,
     /// The attempts of all jobs, and the times for the next ones.
     pub(crate) attempts: Mutex<Attempts>,
     /// Tags that may still point at their former images on some nodes.
     pub(crate) stale_tags: Mutex<BTreeSet<StaleTag>>,
-    /// Superseded containers that clients have started to look at their data.
+    /// Superseded containers that clients have started to inspect their data.
     pub(crate) in_use: Mutex<BTreeSet<ContainerId>>,
-    /// Nodes about which the other managers are being asked.
-    pub(crate) asked_about: Mutex<BTreeSet<NodeId>>,
+    /// Nodes whose reachability is being checked with the other managers.
+    pub(crate) reachability_checks: Mutex<BTreeSet<NodeId>>,
     /// The nodes whose containers are being moved. True if something has changed since the decision may have been made.
     pub(crate) moving: Mutex<BTreeMap<NodeId, bool>>,
-    /// Services whose tasks are being given nodes.
+    /// Services whose tasks are being placed.
     pub(crate) placing: Mutex<BTreeSet<ServiceId>>,
-    /// The tasks of services for which no node had room when they were last tried.
-    pub(crate) without_room: Mutex<BTreeMap<ServiceId, BTreeSet<TaskId>>>,
+    /// The tasks of services for which no node had capacity when they were last tried.
+    pub(crate) unschedulable: Mutex<BTreeMap<ServiceId, BTreeSet<TaskId>>>,
     /// The latest pull of each tag that services use.
     pub(crate) tag_pulls: TagPulls,
     /// The latest decisions of autoscaling.
@@ -93,17 +94,17 @@ impl Term {
             scheduler: Arc::default(),
             busy: UnderWay::default(),
             starting: UnderWay::default(),
-            perhaps_removed: Mutex::default(),
+            pending_network_removals: Mutex::default(),
             queue: WorkQueue::default(),
-            recipes: RecipesDue::default(),
-            switches: SwitchesDue::default(),
+            create_specs: SpecRefreshQueue::default(),
+            switches: SwitchQueue::default(),
             attempts: Mutex::default(),
             stale_tags: Mutex::default(),
             in_use: Mutex::default(),
-            asked_about: Mutex::default(),
+            reachability_checks: Mutex::default(),
             moving: Mutex::default(),
             placing: Mutex::default(),
-            without_room: Mutex::default(),
+            unschedulable: Mutex::default(),
             tag_pulls: TagPulls::default(),
             autoscaler: ScalingState::default(),
             tasks: Tasks::new(),
@@ -120,7 +121,7 @@ impl Term {
     }
 
     /// Fails if the term is over, since a new leader may have decided otherwise.
-    pub(crate) fn expect_to_last(&self) -> Result<(), Error> {
+    pub(crate) fn ensure_current(&self) -> Result<(), Error> {
         match self.log.is_over() {
             true => Err(Error::Commit(ProposeError::NotLeader { hint: None })),
             false => Ok(()),
@@ -144,8 +145,8 @@ pub(crate) struct Busy {
 
 impl Busy {
     /// Fails if the term is over. The next one reconciles without regard to this mark.
-    pub(crate) fn expect_to_last(&self) -> Result<(), Error> {
-        self.term.expect_to_last()
+    pub(crate) fn ensure_current(&self) -> Result<(), Error> {
+        self.term.ensure_current()
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) struct Due {
     pub(crate) waiting: Vec<oneshot::Sender<()>>,
     later: BTreeMap<Key, Instant>,
     /// Objects that are not taken out before these times.
-    resting: BTreeMap<Key, Instant>,
+    throttled: BTreeMap<Key, Instant>,
 }
 
 impl WorkQueue {
@@ -46,9 +46,9 @@ impl WorkQueue {
         self.wake.notify_one();
     }
 
-    /// Keeps an object in the queue until this time, whenever it is added.
-    pub(crate) fn rest(&self, key: Key, until: Instant) {
-        self.due.lock().resting.insert(key, until);
+    /// Holds an object back until this time, whenever it is added.
+    pub(crate) fn throttle(&self, key: Key, until: Instant) {
+        self.due.lock().throttled.insert(key, until);
     }
 
     /// Resolves once all objects that are due now have been checked and the resulting commands are committed.
@@ -91,9 +91,11 @@ impl WorkQueue {
             }
             is_later
         });
-        let Due { resting, later, .. } = &mut *due;
-        resting.retain(|_, until| *until > now);
-        later.extend(resting.iter().filter(|(key, _)| taken.keys.remove(key)));
+        let Due {
+            throttled, later, ..
+        } = &mut *due;
+        throttled.retain(|_, until| *until > now);
+        later.extend(throttled.iter().filter(|(key, _)| taken.keys.remove(key)));
         taken
     }
 }
@@ -106,11 +108,11 @@ mod tests {
     use flotilla_model::ServiceId;
 
     #[test]
-    fn an_object_that_rests_is_due_afterwards_and_holds_up_no_other() {
+    fn throttled_key_is_delayed_without_blocking_others() {
         let [large, small] = [1, 2].map(|number| Key::Service(ServiceId::from_number(number)));
         let (queue, now) = (WorkQueue::default(), flotilla_runtime::clock::instant());
         let at = |millis| now + Duration::from_millis(millis);
-        queue.rest(large, at(100));
+        queue.throttle(large, at(100));
         queue.add([large, small]);
         assert_eq!(queue.take(at(0)).keys, [small].into());
         queue.add_at(large, at(10));

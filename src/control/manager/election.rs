@@ -12,11 +12,11 @@ use raft_store::Status;
 use super::Manager;
 use crate::leader::term::Term;
 
-/// The pause after a term could not begin.
-const BEGIN_AGAIN: Duration = Duration::from_millis(100);
+/// The delay after a term could not begin.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The pause between two looks at the term.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+/// The polling interval for the term.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Manager {
     /// Leads whenever this manager is elected, until it stops.
@@ -36,7 +36,7 @@ impl Manager {
     /// Waits until a term has begun after this one. Nothing can be committed in between.
     pub(super) async fn until_next_term(&self, before: &Arc<Term>) {
         while Arc::ptr_eq(before, &self.core.term()) {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -55,7 +55,7 @@ impl Manager {
             };
             let Ok(number) = elected else { return };
             if !self.core.has_caught_up().await {
-                tokio::time::sleep(BEGIN_AGAIN).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
             tracing::info!(term = number, "this manager leads");
@@ -90,7 +90,7 @@ impl Manager {
         }
     }
 
-    /// Drops the list of changed objects from time to time. Only a leader looks at them, and it begins with all objects.
+    /// Discards queued changes on a follower. A new leader reconciles all objects anyway.
     async fn forget_changes(&self) {
         let term = self.core.term();
         loop {

@@ -1,6 +1,6 @@
-//! Jobs: tasks for engines that no client waits for.
+//! Dispatches background jobs to the components that run them.
 //!
-//! **Invariant**: every job is safe to repeat, and checks the current state before it asks an engine.
+//! **Invariant**: every job is idempotent, and checks the current state before it calls an engine.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ impl Manager {
                     || self.core.cluster().placement_of(*id).is_none()
                     || self.cleanup.confirm(host.info.id, *id).await == Presence::Gone
             }
-            Job::MakeAnew(request) => self.rescheduler.make_anew(term, host, *request).await,
+            Job::MakeAnew(request) => self.rescheduler.recreate(term, host, *request).await,
             Job::CheckReplacement(id) => self.rescheduler.check_replacement(term, *id).await,
             Job::Start(id) => {
                 // While this job waited for a commit, its task may have ended and released its resources.
@@ -33,14 +33,14 @@ impl Manager {
                 };
                 let request = placement.request;
                 let _starting = term.starting.mark(request);
-                // A task that is being started may run already: its service looks at it once that is known.
+                // A starting task may already be running, so its service is reconciled only once the result is known.
                 let _busy = placement.is_of_task().then(|| term.busy_with(request));
-                self.rescheduler.start_made_anew(term, host, *id).await
+                self.rescheduler.start_container(term, host, *id).await
             }
             Job::Restart { container, run } => {
                 Box::pin(self.rescheduler.restart(term, host, *container, *run)).await
             }
-            Job::RemoveOrphan(id) => self.cleanup.remove_for_good(host, *id, false).await,
+            Job::RemoveOrphan(id) => self.cleanup.remove_container(host, *id, false).await,
             Job::RevertRename(id) => self.containers.revert_rename(host, *id).await,
             Job::RevertStart(id) => self.containers.revert_start(host, *id).await,
             Job::NameSuperseded(id) => self.cleanup.name_superseded(host, *id).await,
@@ -54,7 +54,7 @@ impl Manager {
                     .remove_orphaned_network(host, *id, false)
                     .await
             }
-            Job::CompletePart(id) => self.networks.complete_part(host, *id).await,
+            Job::CompletePart(id) => self.networks.complete_segment(host, *id).await,
             Job::ReplaceSwitch(id, switch) => {
                 self.networks.replace_switch(host, *id, *switch).await
             }

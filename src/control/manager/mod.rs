@@ -1,8 +1,8 @@
 //! The manager: wires the components together, starts their background tasks, and runs the reconciler and its jobs.
 
-pub(crate) mod election;
-pub(crate) mod jobs;
-pub(crate) mod reconciler;
+mod election;
+mod jobs;
+mod reconciler;
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use raft_store::watch;
 
 use crate::leader::peers::Leader;
 use crate::metrics::Metrics;
-use crate::nodes::registration::FIRST_LISTS;
+use crate::nodes::registration::FIRST_SYNC_TIMEOUT;
 use crate::{
     Autoscaler, Cleanup, Containers, Core, Images, Log, Member, Networks, Nodes, Rescheduler,
     Services, Volumes,
@@ -95,11 +95,11 @@ impl Manager {
     pub fn begin_term(self: &Arc<Self>) {
         let term = self.core.replace_term();
         let reconciling = Arc::clone(self).reconcile(Arc::clone(&term), self.core.tasks.stopping());
-        let copying = Arc::clone(&self.images).keep_second_copies();
-        let telling = Arc::clone(&self.networks).tell_switches(Arc::clone(&term));
-        let balancing = Arc::clone(&self.rescheduler).keep_balance(Arc::clone(&term));
+        let copying = Arc::clone(&self.images).replicate();
+        let configuring = Arc::clone(&self.networks).update_switches(Arc::clone(&term));
+        let balancing = Arc::clone(&self.rescheduler).auto_rebalance(Arc::clone(&term));
         let scaling = Arc::clone(&self.autoscaler).autoscale(Arc::clone(&term));
-        self.containers.read_recipes(&term);
+        self.containers.start_spec_refresh(&term);
         let mut over = term.tasks.stopping();
         self.core
             .tasks
@@ -109,16 +109,16 @@ impl Manager {
                     () = over.wait() => {}
                     () = reconciling => {}
                     () = copying => {}
-                    () = telling => {}
+                    () = configuring => {}
                     () = balancing => {}
                     () = scaling => {}
                 }
             });
     }
 
-    /// Contacts all engines: the nodes of the state and those in `given`. Returns once each has answered or failed, and
-    /// this manager leads whenever it is elected. So equal host names get their numbers in the order of `given`, and the first client sees
-    /// all containers of the engines that answered.
+    /// Connects to the known nodes and the engines in `given`, and starts the background tasks. Returns once each
+    /// engine has responded or failed, so duplicate host names are numbered in the order of `given`, and the first
+    /// client sees the containers of all responsive engines.
     pub async fn pool(self: &Arc<Self>, given: Vec<Member>) {
         self.nodes.connect_all(given).await;
         if self.core.is_alone() {
@@ -152,9 +152,10 @@ impl Manager {
         let listed = hosts.values().filter(|host| host.is_up());
         let listed = listed.map(|host| host.until_synced());
         // A failing engine must not keep the manager from serving the others.
-        let _ = tokio::time::timeout(FIRST_LISTS, futures_util::future::join_all(listed)).await;
+        let _ =
+            tokio::time::timeout(FIRST_SYNC_TIMEOUT, futures_util::future::join_all(listed)).await;
         if self.core.is_alone() {
-            let _ = tokio::time::timeout(FIRST_LISTS, self.until_next_term(&before)).await;
+            let _ = tokio::time::timeout(FIRST_SYNC_TIMEOUT, self.until_next_term(&before)).await;
         }
     }
 }
@@ -182,8 +183,8 @@ impl Manager {
     }
 
     /// See [`Core::view`].
-    pub fn view<T>(&self, look: impl FnOnce(&View<'_>) -> T) -> T {
-        self.core.view(look)
+    pub fn view<T>(&self, read: impl FnOnce(&View<'_>) -> T) -> T {
+        self.core.view(read)
     }
 
     /// See [`Core::watch`].

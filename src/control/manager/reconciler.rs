@@ -1,7 +1,7 @@
-//! The reconciliation loop: checks changed objects, commits the commands that follow, and has engines act.
+//! The reconciliation loop: checks changed objects, commits the resulting commands, and starts jobs.
 //!
-//! **Invariant**: a missed change does no harm. The loop checks everything at the start of a term and regularly after
-//! that.
+//! **Invariant**: a missed change is harmless, because all objects are resynced at the start of a term and
+//! periodically.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,37 +17,37 @@ use flotilla_state::{Command, Refusal};
 
 use super::Manager;
 use crate::Error;
-use crate::leader::attempts::Turn;
+use crate::leader::attempts::Admission;
 use crate::leader::log::{Proposal, Proposed};
 use crate::leader::term::Term;
 
 /// The interval between checks of all objects.
-const ALL_AGAIN: Duration = Duration::from_secs(180);
-/// The pause after a commit has failed.
-const COMMIT_AGAIN: Duration = Duration::from_secs(1);
-/// The least pause for a service after a commit has failed, whatever requeues it.
-const REST_AFTER_FAILURE: Duration = Duration::from_millis(100);
-/// The pause after the state has refused a command, unless the object changes earlier.
-const REFUSED_AGAIN: Duration = Duration::from_secs(30);
-/// Limit for the commands that follow from one object in a row.
-const STEPS: usize = 32;
-/// Limit for the number of commits in progress.
-const AT_ONCE: usize = 256;
-/// Limit for the jobs that one look at an object begins. Thousands at once would hold up clients and probes.
-const JOBS_AT_ONCE: usize = 256;
-/// The pause before the next of them begin.
-const JOBS_AGAIN: Duration = Duration::from_millis(50);
-/// A look at a service takes time for each of its tasks. One with more than these rests after two looks.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(180);
+/// The delay after a commit has failed.
+const COMMIT_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The minimum delay for a service after a failed commit, whatever requeues it.
+const THROTTLE_AFTER_FAILURE: Duration = Duration::from_millis(100);
+/// The delay after the state has refused a command, unless the object changes earlier.
+const REFUSAL_RETRY_DELAY: Duration = Duration::from_secs(30);
+/// Maximum number of consecutive passes over one object.
+const MAX_PASSES: usize = 32;
+/// Maximum number of commits in progress.
+const MAX_CONCURRENCY: usize = 256;
+/// Maximum number of jobs started per reconciliation of an object. Thousands at once would delay clients and probes.
+const MAX_JOBS_PER_BATCH: usize = 256;
+/// The delay before the next batch of jobs.
+const JOB_BATCH_DELAY: Duration = Duration::from_millis(50);
+/// Reconciling a service takes time per task. A service with more tasks than this is throttled after two passes.
 const MANY_TASKS: u32 = 500;
-/// The time for which it rests, for each task.
-const REST: Duration = Duration::from_micros(3);
+/// The throttling delay per task.
+const THROTTLE_PER_TASK: Duration = Duration::from_micros(3);
 
 impl Manager {
     /// Reconciles until the term ends.
     pub(super) async fn reconcile(self: Arc<Self>, term: Arc<Term>, mut stopping: Stopping) {
         let mut applied = self.core.store.watch();
         let mut seen = Arc::default();
-        let mut all_again = clock::instant();
+        let mut next_resync = clock::instant();
         if !self.core.is_alone() {
             self.refresh_mismatches(&term);
         }
@@ -58,11 +58,11 @@ impl Manager {
                 () = term.queue.wait() => {}
                 () = self.core.fleet.inventory.changes().wait() => {}
                 changed = applied.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep_until(all_again.into()) => {}
+                () = tokio::time::sleep_until(next_resync.into()) => {}
             }
             // Not in the branch above, which a busy cluster might never reach.
-            if clock::instant() >= all_again {
-                all_again = clock::deadline(ALL_AGAIN);
+            if clock::instant() >= next_resync {
+                next_resync = clock::deadline(RESYNC_INTERVAL);
                 term.queue.add(self.core.view(all_keys));
             }
             let now = self.core.cluster();
@@ -124,10 +124,10 @@ impl Manager {
         let mut shown = Vec::new();
         for key in keys {
             self.step(term, key, &mut proposed, &mut shown).await;
-            if let Some(rest) = rest_of(term, key) {
-                term.queue.rest(key, clock::deadline(rest));
+            if let Some(throttle) = throttle_delay(term, key) {
+                term.queue.throttle(key, clock::deadline(throttle));
             }
-            if proposed.len() >= AT_ONCE {
+            if proposed.len() >= MAX_CONCURRENCY {
                 committed(term, std::mem::take(&mut proposed)).await;
             }
         }
@@ -156,7 +156,7 @@ impl Manager {
             Key::ContainersOf(_) | Key::Container(_) | Key::Request(_) | Key::Service(_) => {}
         }
         let mut jobs = 0;
-        for look in 0..STEPS {
+        for pass in 0..MAX_PASSES {
             let mut has_more = false;
             for action in self.core.actions(term, key) {
                 match action {
@@ -172,15 +172,15 @@ impl Manager {
                         }
                         Err(error) => return not_committed(term, key, &error, Some(&command)),
                     },
-                    Action::Run(..) if jobs == JOBS_AT_ONCE => {
-                        term.queue.add_at(key, clock::deadline(JOBS_AGAIN));
+                    Action::Run(..) if jobs == MAX_JOBS_PER_BATCH => {
+                        term.queue.add_at(key, clock::deadline(JOB_BATCH_DELAY));
                     }
                     Action::Run(node, job) => jobs += usize::from(self.run(term, node, job, key)),
                     Action::MarkUnmanaged(id) => self.core.fleet.inventory.mark_unmanaged(&id),
                     Action::ShowAgain(id) => shown.push(id),
-                    Action::ReadRecipe(request) => term.recipes.add(request),
+                    Action::ReadRecipe(request) => term.create_specs.add(request),
                     Action::MoveAway(node, because) => {
-                        self.rescheduler.move_away(term, node, because)
+                        self.rescheduler.evacuate(term, node, because)
                     }
                     Action::PlaceTasks(service, tasks) => {
                         self.services.place_tasks(term, service, tasks)
@@ -188,16 +188,13 @@ impl Manager {
                     Action::LookAgain(pause) => term.queue.add_at(key, clock::deadline(pause)),
                 }
             }
-            // A large service nearly always has more. Its commit brings it back into the queue.
-            if !has_more || (look > 0 && rest_of(term, key).is_some()) {
+            // A large service nearly always has more work. Its commit requeues it.
+            if !has_more || (pass > 0 && throttle_delay(term, key).is_some()) {
                 return;
             }
         }
-        tracing::warn!(
-            ?key,
-            "an object does not come to rest: it is looked at again later"
-        );
-        term.queue.add_at(key, clock::deadline(REFUSED_AGAIN));
+        tracing::warn!(?key, "reconciliation did not converge; requeued");
+        term.queue.add_at(key, clock::deadline(REFUSAL_RETRY_DELAY));
     }
 
     async fn submit(&self, term: &Term, command: Command) -> Result<Proposed, Error> {
@@ -210,11 +207,11 @@ impl Manager {
     /// Starts a job on a node, unless the job is already running or has to wait for its next attempt. Returns true if it
     /// has started.
     fn run(self: &Arc<Self>, term: &Arc<Term>, node: NodeId, job: Job, key: Key) -> bool {
-        let turn = term.attempts.lock().begin(node, &job, clock::instant());
-        if let Turn::Later(at) = turn {
+        let admission = term.attempts.lock().begin(node, &job, clock::instant());
+        if let Admission::Later(at) = admission {
             term.queue.add_at(key, at);
         }
-        if turn != Turn::Now {
+        if admission != Admission::Now {
             return false;
         }
         let (manager, term) = (Arc::clone(self), Arc::clone(term));
@@ -223,7 +220,8 @@ impl Manager {
         // parent.
         let span = tracing::info_span!(parent: None, "job", ?job);
         let tasks = term.tasks.clone();
-        // If what led to these is not committed after all, nobody knows of a container that runs, or of one that has run.
+        // These jobs wait for their commit. If it failed, the state would have no record that the container runs or has
+        // run.
         let must_wait = matches!(job, Job::Start(_) | Job::RemoveTask(_));
         let basis = term.log.basis();
         tasks.spawn(span, async move {
@@ -258,7 +256,7 @@ fn is_unstarted_and_unwanted(view: &View<'_>, id: ContainerId) -> bool {
     })
 }
 
-/// The request and the node of a container, unless the container is known to be gone.
+/// Returns the request and the node of a container, unless the container is known to be gone.
 fn request_and_node(view: &View<'_>, id: ContainerId) -> Option<(RequestId, NodeId)> {
     if let Some(container) = view.inventory.get(&id) {
         return Some((container.request?, container.host.id));
@@ -267,14 +265,15 @@ fn request_and_node(view: &View<'_>, id: ContainerId) -> Option<(RequestId, Node
     (!view.inventory.was_destroyed(&id)).then_some((placement.request, placement.node))
 }
 
-/// The pause after a look at a large service. Its tasks change all the time, and no observation is recorded during a look.
-fn rest_of(term: &Term, key: Key) -> Option<Duration> {
+/// Returns the throttling delay for a large service. Its tasks change constantly, and each pass blocks inventory
+/// updates.
+fn throttle_delay(term: &Term, key: Key) -> Option<Duration> {
     let Key::Service(id) = key else {
         return None;
     };
     let tasks = term.log.expected().tasks_of(id).count();
     let tasks = u32::try_from(tasks).unwrap_or(u32::MAX);
-    (tasks > MANY_TASKS).then(|| REST * tasks)
+    (tasks > MANY_TASKS).then(|| THROTTLE_PER_TASK * tasks)
 }
 
 /// Waits for commits. Objects with a failed one are checked again.
@@ -295,18 +294,19 @@ fn not_committed(term: &Term, key: Key, error: &Error, command: Option<&Command>
             | Refusal::Tombstoned { .. }
             | Refusal::MoveIsFinal { .. }
             | Refusal::Stale { .. },
-        ) => COMMIT_AGAIN,
+        ) => COMMIT_RETRY_DELAY,
         Error::Refused(_) => {
-            tracing::warn!(%error, ?key, ?command, "what was observed cannot be promised");
-            REFUSED_AGAIN
+            tracing::warn!(%error, ?key, ?command, "reconcile command rejected");
+            REFUSAL_RETRY_DELAY
         }
         _ => {
-            tracing::warn!(%error, ?key, "what was observed could not be committed yet");
+            tracing::warn!(%error, ?key, "failed to commit a reconcile command; requeued");
             // Placing the tasks of the failed command may requeue the service at once, and a full disk fails at once too.
             if matches!(key, Key::Service(_)) {
-                term.queue.rest(key, clock::deadline(REST_AFTER_FAILURE));
+                term.queue
+                    .throttle(key, clock::deadline(THROTTLE_AFTER_FAILURE));
             }
-            COMMIT_AGAIN
+            COMMIT_RETRY_DELAY
         }
     };
     term.queue.add_at(key, clock::deadline(again));

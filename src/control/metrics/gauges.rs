@@ -1,6 +1,6 @@
-//! The cluster as it is now, in figures.
+//! Gauges for the current state of the cluster.
 //!
-//! **Invariant**: the gauges are made anew for each scrape, so a node or service that is gone leaves no series behind.
+//! **Invariant**: gauges are rebuilt for each scrape, so a removed node or service leaves no series behind.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -49,13 +49,13 @@ pub struct Gauges {
 
 impl Gauges {
     /// Describes the cluster. `used` has the usage of nodes, where it is known.
-    pub fn of(view: &View<'_>, leads: bool, used: impl Fn(NodeId) -> Option<Used>) -> Self {
+    pub fn of(view: &View<'_>, is_leader: bool, used: impl Fn(NodeId) -> Option<Used>) -> Self {
         let mut gauges = Self {
             series: BTreeMap::new(),
             requests: None,
         };
         gauges.set(BUILD, &[("version", env!("CARGO_PKG_VERSION"))], 1.0);
-        gauges.set(LEADER, &[], leads.into());
+        gauges.set(LEADER, &[], is_leader.into());
         for node in view.cluster.nodes() {
             gauges.node(view, node);
             gauges.resources(view, node, used(node.id));
@@ -66,7 +66,7 @@ impl Gauges {
         gauges
     }
 
-    /// Adds what the entry point has counted for a service.
+    /// Adds what the ingress has counted for a service.
     pub fn traffic(&mut self, service: &str, requests: u64, open: u64) {
         self.set(OPEN, &[("service", service)], open as f64);
         let all = self.requests.get_or_insert_default();

@@ -1,7 +1,7 @@
-//! A manager's figures for Prometheus: counters of its own work here, and the cluster as it is now in `gauges.rs`.
+//! A manager's Prometheus metrics. Counters are defined here, and cluster gauges in `gauges.rs`.
 //!
-//! **Invariant**: nothing is global, so the managers of a simulation do not share figures. A label's value is a fixed word, or
-//! the name of a node or service that exists.
+//! **Invariant**: nothing is global, so simulated managers do not share metrics. A label value is a constant or the
+//! name of an existing node or service.
 
 mod gauges;
 
@@ -94,7 +94,7 @@ impl Metrics {
         }
     }
 
-    /// All figures in the OpenMetrics format.
+    /// Encodes all metrics in the OpenMetrics format.
     pub fn text(&self, gauges: Gauges) -> Result<String, fmt::Error> {
         let mut all = String::new();
         text::encode_registry(&mut all, &gauges.into_registry())?;
@@ -131,12 +131,12 @@ impl Metrics {
         }
     }
 
-    /// Counts a command that the log did not take.
+    /// Counts a failed commit.
     pub fn not_committed(&self) {
         self.failed_commits.inc();
     }
 
-    /// Counts a connection that the entry point has led to a container.
+    /// Counts a connection that the ingress has routed to a container.
     pub fn connected(&self) -> OpenConnection<'_> {
         self.connections
             .get_or_create(&[("outcome", "connected")])
@@ -161,7 +161,7 @@ impl Metrics {
     }
 }
 
-/// A command on its way into the log.
+/// A commit that is being timed.
 #[derive(Debug)]
 pub struct Commit {
     began: Instant,

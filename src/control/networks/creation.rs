@@ -10,8 +10,9 @@ use flotilla_state::Command;
 use super::NewNetwork;
 use crate::Error;
 
-/// The command for a create. If the request is repeated and its network has been removed since, the command only confirms the
-/// removal. The state cannot decide that, because adopted containers may bring a removed network back.
+/// Returns the command for a create. If the request is repeated and its network has been removed since, the command
+/// only confirms the removal. The state cannot decide that, because adopted containers may bring a removed network
+/// back.
 pub(super) fn creation(
     view: &View<'_>,
     id: NetworkId,

@@ -1,4 +1,4 @@
-//! Takes containers out of networks after the fact: when their node is back, or when a delayed request has taken effect.
+//! Defers network disconnects while a node is down, and completes them when it returns.
 
 use bollard::models::NetworkDisconnectRequest;
 use flotilla_engine::Host;
@@ -6,12 +6,12 @@ use flotilla_model::inventory::OwnNetwork;
 use flotilla_model::{Caller, ContainerId, NetworkId, Placement, RequestId};
 use flotilla_state::{Command, DeferredJob};
 
-use super::{Networks, PATIENCE};
+use super::{Networks, TIMEOUT};
 use crate::Error;
 
 impl Networks {
     /// Disconnects a container from a network while its node is down. The state changes at once, and the engine is
-    /// told once the node is back.
+    /// updated once the node is back.
     pub async fn leave_network_later(
         &self,
         id: NetworkId,
@@ -37,14 +37,14 @@ impl Networks {
         request: RequestId,
         network: NetworkId,
     ) -> bool {
-        let cut_off = self.cut_off(host, request, network).await;
-        if let Err(error) = &cut_off {
-            tracing::warn!(%error, node = %host.info.name, "a container could not be cut off from a network yet");
+        let complete_disconnect = self.complete_disconnect(host, request, network).await;
+        if let Err(error) = &complete_disconnect {
+            tracing::warn!(%error, node = %host.info.name, "deferred network disconnect failed");
         }
-        cut_off.is_ok()
+        complete_disconnect.is_ok()
     }
 
-    pub(super) async fn cut_off(
+    pub(super) async fn complete_disconnect(
         &self,
         host: &Host,
         request: RequestId,
@@ -56,7 +56,7 @@ impl Networks {
         if !is_due() {
             return Ok(());
         }
-        let _turn = self.locks.turn(network).await;
+        let _guard = self.locks.lock(network).await;
         // Another caller may have done it while this one waited.
         if !is_due() {
             return Ok(());
@@ -89,15 +89,15 @@ async fn disconnect(
     };
     let (docker, id) = (host.docker(), own.engine_id.to_string());
     let change = host.change(container).await;
-    let answer = host.answer(PATIENCE, docker.disconnect_network(&id, request));
+    let answer = host.answer(TIMEOUT, docker.disconnect_network(&id, request));
     if let Err(error) = answer.await
         && !error.is_not_found()
         && !error.to_string().contains("is not connected to")
     {
         return Err(error);
     }
-    // An engine sends no event for a stopped container, so this wait may end only by its time limit.
+    // An engine sends no event for a stopped container, so this wait may end only by its timeout.
     change.finish(Some("disconnect")).await;
-    tracing::info!(%container, network = own.name, node = %host.info.name, "container cut off from a network");
+    tracing::info!(%container, network = own.name, node = %host.info.name, "container disconnected from a network");
     Ok(())
 }

@@ -17,15 +17,15 @@ use flotilla_state::{Command, DeferredJob};
 use futures_util::future::join_all;
 use http::StatusCode;
 
-use super::{Networks, PATIENCE, Turn};
+use super::{NetworkGuard, Networks, TIMEOUT};
 use crate::Error;
 
-/// Time limit for reading the containers of a network from an engine.
+/// Timeout for reading the containers of a network from an engine.
 pub(super) const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Networks {
-    /// Makes sure that the engine has the networks that a container joins. Returns the engine's names and ids for
-    /// them. The kind of error says whether another node may succeed.
+    /// Ensures that the engine has the networks that a container joins. Returns the engine's names and IDs for them.
+    /// The kind of error says whether another node may succeed.
     pub(crate) async fn joined_on(
         &self,
         host: &Arc<Host>,
@@ -46,7 +46,7 @@ impl Networks {
         Ok(joined)
     }
 
-    /// The engine's copy of a network that is bound to its node. Creates it if it is missing.
+    /// Returns the engine's copy of a network that is bound to its node. Creates it if it is missing.
     pub(super) async fn network_on(
         &self,
         host: &Arc<Host>,
@@ -54,17 +54,17 @@ impl Networks {
     ) -> Result<OwnNetwork, Error> {
         let network = self.expect_network(id)?;
         if network.crosses_hosts() {
-            return self.part_on(host, &network).await;
+            return self.ensure_segment(host, &network).await;
         }
         if let Some(own) = host.info.networks.of(id)
             && is_recorded(&network, host.info.id, &own)
         {
             return Ok(own);
         }
-        let turn = self.locks.turn(id).await;
+        let lock = self.locks.lock(id).await;
         // Another caller may have created or removed the network while this one waited.
         let network = self.expect_network(id)?;
-        let own = self.ensure_network(host, &network, &turn).await?;
+        let own = self.ensure_network(host, &network, &lock).await?;
         if !is_recorded(&network, host.info.id, &own) {
             let realise = Command::RealiseNetwork {
                 network: id,
@@ -80,7 +80,7 @@ impl Networks {
         &self,
         host: &Arc<Host>,
         network: &Network,
-        _turn: &Turn,
+        _guard: &NetworkGuard,
     ) -> Result<OwnNetwork, Error> {
         // A delayed removal would leave a new container without its network. It cannot hit a new copy.
         if let Some(own) = host.info.networks.of(network.id)
@@ -96,8 +96,8 @@ impl Networks {
         if let Some(own) = host.info.networks.of(network.id) {
             return Ok(own);
         }
-        if self.make_network(host, network).await? != StatusCode::CONFLICT {
-            return as_made(host, network).await;
+        if self.create_copy(host, network).await? != StatusCode::CONFLICT {
+            return created_copy(host, network).await;
         }
         // The engine has a network of that name. It may be this one, created before a crash, or an earlier one of the
         // cluster, or an unmanaged one.
@@ -112,19 +112,19 @@ impl Networks {
             // The other network has disappeared in the meantime.
             None => {}
         }
-        if self.make_network(host, network).await? == StatusCode::CONFLICT {
+        if self.create_copy(host, network).await? == StatusCode::CONFLICT {
             return Err(Error::NetworkNotGone {
                 network: network.name.clone(),
                 node: host.info.name.clone(),
             });
         }
-        as_made(host, network).await
+        created_copy(host, network).await
     }
 
     /// Removes an earlier network whose name is needed. First runs the deferred jobs that take containers out of it,
     /// because the node may have just come back, or those jobs may have failed.
     async fn free_network_name(&self, host: &Arc<Host>, earlier: &OwnNetwork) {
-        let way = async {
+        let cleanup = async {
             let cluster = self.core.cluster();
             // Only jobs for the earlier network may run. The caller holds the lock of another network, and a job that
             // waits for that one would never end.
@@ -144,14 +144,14 @@ impl Networks {
             }
             self.remove_orphaned_network(host, earlier.id, true).await;
         };
-        if tokio::time::timeout(PATIENCE, way).await.is_err() {
+        if tokio::time::timeout(TIMEOUT, cleanup).await.is_err() {
             tracing::warn!(network = earlier.name, node = %host.info.name, "an earlier network is not gone yet");
         }
     }
 
     /// Creates the network on the engine. Returns the status, which is `CONFLICT` if the engine has a network of that
     /// name.
-    async fn make_network(&self, host: &Host, network: &Network) -> Result<StatusCode, Error> {
+    async fn create_copy(&self, host: &Host, network: &Network) -> Result<StatusCode, Error> {
         let (id, cluster) = (
             network.id.to_string(),
             self.core.settings.cluster.to_string(),
@@ -168,10 +168,10 @@ impl Networks {
         };
         let call = EngineCall::post("/networks/create", Some(Bytes::from(body)));
         host.info.networks.expect(&network.name, network.id);
-        let answer = host.within(PATIENCE, host.call(call)).await;
+        let answer = host.within(TIMEOUT, host.call(call)).await;
         match answer {
             Ok(reply) if reply.status.is_success() => {
-                tracing::info!(network = network.name, node = %host.info.name, "network made");
+                tracing::info!(network = network.name, node = %host.info.name, "network created");
                 Ok(reply.status)
             }
             Ok(reply) if reply.status == StatusCode::CONFLICT => {
@@ -184,14 +184,14 @@ impl Networks {
             }
             Err(error) => {
                 host.info.networks.expect_no_more(&network.name);
-                tracing::warn!(network = network.name, %error, "a node did not say whether it made a network");
+                tracing::warn!(network = network.name, %error, "no response to a network create");
                 Err(error.into())
             }
         }
     }
 
-    /// Brings the inventory up to date with the containers that run in a network, since their events may be late or lost.
-    /// Returns the nodes that did not answer.
+    /// Brings the inventory up to date with the containers that run in a network, since their events may be late or
+    /// lost. Returns the nodes that did not respond.
     pub(super) async fn refresh_members(&self, id: NetworkId) -> BTreeSet<NodeId> {
         let hosts = self.core.fleet.hosts();
         let mut refreshes = Vec::new();
@@ -273,12 +273,12 @@ impl Networks {
 /// Removes an engine's copy of a network, and lists its networks again.
 async fn remove_copy(host: &Host, own: &OwnNetwork) -> Result<(), flotilla_engine::Error> {
     let (docker, id) = (host.docker(), own.engine_id.to_string());
-    match host.answer(PATIENCE, docker.remove_network(&id)).await {
+    match host.answer(TIMEOUT, docker.remove_network(&id)).await {
         Err(error) if !error.is_not_found() => {
             tracing::warn!(network = own.name, node = %host.info.name, %error, "a network could not be removed");
             if !matches!(error, flotilla_engine::Error::Refused { .. }) {
-                // It may be gone all the same, and whoever needs it next must know that.
-                let _ = tokio::time::timeout(PATIENCE, host.reread(ListKind::Networks)).await;
+                // The removal may have succeeded anyway, which the network's next user must see.
+                let _ = tokio::time::timeout(TIMEOUT, host.reread(ListKind::Networks)).await;
             }
             Err(error)
         }
@@ -290,7 +290,7 @@ async fn remove_copy(host: &Host, own: &OwnNetwork) -> Result<(), flotilla_engin
     }
 }
 
-/// The containers in an engine's response to the inspect of a network.
+/// Returns the containers in an engine's response to the inspect of a network.
 fn members_in(inspect: &[u8]) -> Vec<ContainerId> {
     let inspect = json_view::View::parse(inspect).ok();
     let containers = inspect.and_then(|inspect| inspect.get("Containers"));
@@ -300,8 +300,8 @@ fn members_in(inspect: &[u8]) -> Vec<ContainerId> {
         .collect()
 }
 
-/// The network as the engine lists it after its creation.
-async fn as_made(host: &Host, network: &Network) -> Result<OwnNetwork, Error> {
+/// Returns the network as the engine lists it after its creation.
+async fn created_copy(host: &Host, network: &Network) -> Result<OwnNetwork, Error> {
     host.reread(ListKind::Networks).await;
     host.info.networks.of(network.id).ok_or_else(|| {
         Error::Conflict(format!(
@@ -311,7 +311,7 @@ async fn as_made(host: &Host, network: &Network) -> Result<OwnNetwork, Error> {
     })
 }
 
-/// The error for an unmanaged network with the same name.
+/// Returns the error for an unmanaged network with the same name.
 fn unmanaged_name_conflict(network: &Network, host: &Host) -> Error {
     Error::Conflict(format!(
         "network {} cannot be made on node {}: its engine has another one of that name, which was not made by the cluster; \
@@ -320,7 +320,7 @@ fn unmanaged_name_conflict(network: &Network, host: &Host) -> Error {
     ))
 }
 
-/// The error for an engine that refused to create a network.
+/// Returns the error for an engine that refused to create a network.
 pub(super) fn refused(network: &str, node: &NodeName, reply: &EngineReply) -> Error {
     let message = reply.message();
     Error::NetworkNotMade {
@@ -346,8 +346,8 @@ fn lacks_addresses(message: &str) -> bool {
     words.iter().any(|words| message.contains(words))
 }
 
-/// The error for a node that was lost while it created a network. If the network's subnet may be the cause, the next
-/// node would be lost too, so no other node is tried.
+/// Returns the error for a node that was lost while it created a network. If the network's subnet may be the cause, the
+/// next node would be lost too, so no other node is tried.
 fn lost(network: &Network, error: flotilla_engine::Error) -> Error {
     let subnets = subnets(network.spec.as_bytes());
     if subnets.is_empty() || !is_silence(&error) {
@@ -360,7 +360,7 @@ fn lost(network: &Network, error: flotilla_engine::Error) -> Error {
     }
 }
 
-/// Returns true if the node does not answer at all. A machine whose engine has stopped still refuses connections.
+/// Returns true if the node does not respond at all. A machine whose engine has stopped still refuses connections.
 fn is_silence(error: &flotilla_engine::Error) -> bool {
     match error {
         flotilla_engine::Error::Down { .. } => true,
@@ -376,8 +376,8 @@ fn is_silence(error: &flotilla_engine::Error) -> bool {
     }
 }
 
-/// Returns true if this or an earlier leader may have asked the engine to remove its copy. The state forgets the id of a copy before
-/// that is removed, and an overlay network loses its switch first.
+/// Returns true if this or an earlier leader may have asked the engine to remove its copy. The state forgets the ID of
+/// a copy before that is removed, and an overlay network loses its switch first.
 fn may_have_been_orphaned(
     view: &View<'_>,
     network: &Network,
@@ -390,7 +390,7 @@ fn may_have_been_orphaned(
         && view.inventory.joined(&node, own.id).is_empty()
 }
 
-/// Returns true if the state has the id of the engine's network.
+/// Returns true if the state has the ID of the engine's network.
 fn is_recorded(network: &Network, node: NodeId, own: &OwnNetwork) -> bool {
     network.realised
         == Realised::On {
@@ -456,10 +456,10 @@ mod tests {
         };
         let with_subnet = r#"{"IPAM":{"Config":[{"Subnet":"10.0.0.0/8"}]}}"#;
         let check = |error: flotilla_engine::Error, expected: bool| {
-            let said = error.to_string();
+            let message = error.to_string();
             let error = lost(with_subnet, error);
             let is_the_networks = matches!(error, Error::LostMakingNetwork { .. });
-            assert_eq!(is_the_networks, expected, "{said}");
+            assert_eq!(is_the_networks, expected, "{message}");
         };
         check(down(), true);
         check(unreachable(io::ErrorKind::TimedOut), true);

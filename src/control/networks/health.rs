@@ -1,10 +1,9 @@
-//! Asks the switches of networks that cross hosts how they are: all the time, a few at once, for `docker info`, and right away
-//! for whoever wants to know it exactly.
+//! Health checks of overlay switches: periodic ones for `docker info`, and others on demand.
 //!
-//! Switches measure by themselves, so a question costs them a few lines. Each manager asks, since each one answers clients.
-//! The leader also gives a network another number on the wire if a host cannot use the present one.
+//! Switches probe each other continuously, so a report is cheap. Every manager polls, because every manager serves
+//! clients. The leader also assigns a new VNI if a host cannot use the current one.
 //!
-//! **Invariant**: `docker info` waits for no switch. It says what the last round has found.
+//! **Invariant**: `docker info` never waits for a switch. It reports the results of the last round.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,33 +21,33 @@ use futures_util::{StreamExt as _, stream};
 
 use super::Networks;
 
-/// The pause between two rounds.
-const PAUSE: Duration = Duration::from_secs(15);
-/// Time limit for an answer. A switch that works needs a few milliseconds.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// Number of switches that are asked at once.
-const AT_ONCE: usize = 16;
+/// The interval between rounds.
+const CHECK_INTERVAL: Duration = Duration::from_secs(15);
+/// Timeout for a response. A switch that works needs a few milliseconds.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of switches queried concurrently.
+const MAX_CONCURRENCY: usize = 16;
 
 impl Networks {
-    /// Asks all switches of a network. `None` if it does not cross hosts.
+    /// Queries all switches of a network. Returns `None` if it is not an overlay.
     pub async fn check_network(&self, network: &Network) -> Option<NetworkCheck> {
-        Some(self.ask_switches(network).await?.0)
+        Some(self.query_switches(network).await?.0)
     }
 
-    /// The check of a network, and its number on the wire if that is blocked on some host.
-    async fn ask_switches(&self, network: &Network) -> Option<(NetworkCheck, Option<u32>)> {
+    /// Returns the check's result, and the network's VNI if a host blocks it.
+    async fn query_switches(&self, network: &Network) -> Option<(NetworkCheck, Option<u32>)> {
         let vni = network.overlay.as_ref()?.vni;
         let mut is_blocked = false;
         let Switches { mut check, running } = self.core.view(|view| view.switches_of(network))?;
         let running = running.into_iter();
-        let asked: Vec<_> = running
-            .filter_map(|(node, switch)| Some(ask(self.core.fleet.host(&node)?, switch)))
+        let requests: Vec<_> = running
+            .filter_map(|(node, switch)| Some(request_report(self.core.fleet.host(&node)?, switch)))
             .collect();
-        let mut answers = stream::iter(asked).buffer_unordered(AT_ONCE);
-        while let Some((host, said)) = answers.next().await {
-            if let Some(said) = said {
-                is_blocked |= said.blocked_vni == Some(vni);
-                said.add_to(&mut check, host.info.name.as_str());
+        let mut responses = stream::iter(requests).buffer_unordered(MAX_CONCURRENCY);
+        while let Some((host, report)) = responses.next().await {
+            if let Some(report) = report {
+                is_blocked |= report.blocked_vni == Some(vni);
+                report.add_to(&mut check, host.info.name.as_str());
             }
         }
         check
@@ -60,7 +59,7 @@ impl Networks {
         Some((check, is_blocked.then_some(vni)))
     }
 
-    /// What is wrong with networks that cross hosts, a sentence each.
+    /// Returns one warning for each problem with an overlay network.
     pub fn network_warnings(&self) -> Vec<String> {
         self.warnings.lock().clone()
     }
@@ -76,11 +75,11 @@ impl Networks {
 
     async fn keep_network_warnings(&self) {
         loop {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
             let mut found = Vec::new();
             let networks: Vec<_> = self.core.cluster().networks().cloned().collect();
             for network in networks {
-                let Some((check, blocked)) = self.ask_switches(&network).await else {
+                let Some((check, blocked)) = self.query_switches(&network).await else {
                     continue;
                 };
                 if check.nodes.len() > 1 {
@@ -94,7 +93,7 @@ impl Networks {
         }
     }
 
-    /// Replaces a blocked number, if this manager leads. After a failure the next round tries again.
+    /// Replaces a blocked VNI if this manager is the leader. The next round retries a failure.
     async fn renumber(&self, network: &Network, from: u32) {
         if !self.core.store.status().borrow().is_leader() {
             return;
@@ -116,12 +115,15 @@ impl Networks {
     }
 }
 
-/// Asks one switch. `None` if it does not answer.
-pub(crate) async fn ask(host: Arc<Host>, switch: ContainerId) -> (Arc<Host>, Option<Said>) {
+/// Requests a switch's report, which is `None` if the switch does not respond.
+pub(crate) async fn request_report(
+    host: Arc<Host>,
+    switch: ContainerId,
+) -> (Arc<Host>, Option<Said>) {
     let order = serde_json::to_string(&Order::Report).expect("an order is plain data");
-    // An earlier connection may have ended in the midst of a line.
+    // An earlier connection may have ended in the middle of a line.
     let lines = format!("\n{order}\n");
-    let asking = tokio::time::timeout(PATIENCE, host.say(switch, &lines, Said::read));
-    let said = asking.await.ok().and_then(Result::ok);
-    (host, said)
+    let sending = tokio::time::timeout(TIMEOUT, host.say(switch, &lines, Said::read));
+    let report = sending.await.ok().and_then(Result::ok);
+    (host, report)
 }

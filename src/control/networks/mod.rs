@@ -1,4 +1,4 @@
-//! Networks of the cluster. Each is a record with an id of its own, and exists on one node's engine as long as
+//! Networks of the cluster. Each is a record with an ID of its own, and exists on one node's engine as long as
 //! containers join it.
 //!
 //! The node of a network follows from the containers that join it (`state::networks`). This module makes the engines
@@ -9,15 +9,15 @@
 //! | step | after a crash |
 //! | --- | --- |
 //! | commit the record | the record exists, and no engine has the network |
-//! | commit the reservation, which binds the network | the reservation is given up, which unbinds the network |
+//! | commit the reservation, which binds the network | the reservation is released, which unbinds the network |
 //! | the engine creates the network, with the cluster's label | the same; the network is orphaned, and removed when the node is listed |
-//! | commit the engine's id of the network | the same |
+//! | commit the engine's ID of the network | the same |
 //! | commit the end of the last container, which unbinds the network | the network is orphaned, and removed when the node is listed |
 //! | commit the end of the record | the same |
 //!
 //! The same happens when a node is lost: its orphaned networks are removed once it is back. A container can be
-//! disconnected in the meantime. That is recorded (`LeaveNetworkLater`), observations do not undo it, and the engine
-//! is told before the node accepts work.
+//! disconnected in the meantime. That is recorded (`LeaveNetworkLater`), observations do not undo it, and the engine is
+//! updated before the node accepts work.
 //!
 //! **Invariant**: a network stays on an engine as long as it is bound to that node or a container there runs in it.
 //! While the record exists, stopped containers keep it there too. Only one operation at a time creates or removes a
@@ -28,11 +28,11 @@ mod disconnection;
 mod engines;
 pub(crate) mod health;
 mod name_servers;
-pub(crate) mod orphans;
+mod orphans;
 mod overlay;
-pub(crate) mod redirects;
-pub(crate) mod switch_round;
-pub(crate) mod switch_updates;
+mod redirects;
+mod switch_round;
+mod switch_updates;
 pub(crate) mod switches;
 mod unmanaged;
 
@@ -57,8 +57,8 @@ use self::unmanaged::Inspected;
 use crate::leader::log::Proposal;
 use crate::{Cleanup, Core, Error};
 
-/// Time limit for an engine to create or remove a network, or to disconnect a container.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for an engine to create or remove a network, or to disconnect a container.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The arguments of a new network.
 #[derive(Debug)]
@@ -71,60 +71,60 @@ pub struct NewNetwork {
     pub group: Option<String>,
     /// The node to create the network on.
     pub node: Option<NodeId>,
-    /// The addresses that the client asks for, if the network crosses hosts.
+    /// The requested addressing, for an overlay network.
     pub overlay: Option<WantedOverlay>,
 }
 
-/// Locks for creating and removing networks, one per network. One that crosses hosts has a lock for each node.
+/// Locks for creating and removing networks: one per network, or one per node for an overlay.
 #[derive(Debug, Default)]
-pub(super) struct Turns(DashMap<(NetworkId, Option<NodeId>), Arc<tokio::sync::Mutex<()>>>);
+pub(super) struct Locks(DashMap<(NetworkId, Option<NodeId>), Arc<tokio::sync::Mutex<()>>>);
 
 /// The lock of one network.
-type Turn = OwnedMutexGuard<()>;
+type NetworkGuard = OwnedMutexGuard<()>;
 
-impl Turns {
-    pub(super) async fn turn(&self, id: NetworkId) -> Turn {
+impl Locks {
+    pub(super) async fn lock(&self, id: NetworkId) -> NetworkGuard {
         self.of((id, None)).await
     }
 
-    /// The lock of a node's part of a network that crosses hosts.
-    pub(super) async fn turn_on(&self, id: NetworkId, node: NodeId) -> Turn {
+    /// Locks a node's segment of an overlay network.
+    pub(super) async fn lock_on(&self, id: NetworkId, node: NodeId) -> NetworkGuard {
         self.of((id, Some(node))).await
     }
 
-    async fn of(&self, id: (NetworkId, Option<NodeId>)) -> Turn {
-        // A lock that only the map has is free, and nobody waits for it.
-        self.0.retain(|_, turn| Arc::strong_count(turn) > 1);
-        let turn = Arc::clone(&self.0.entry(id).or_default());
-        turn.lock_owned().await
+    async fn of(&self, id: (NetworkId, Option<NodeId>)) -> NetworkGuard {
+        // A lock that only the map references has no holder and no waiters.
+        self.0.retain(|_, lock| Arc::strong_count(lock) > 1);
+        let lock = Arc::clone(&self.0.entry(id).or_default());
+        lock.lock_owned().await
     }
 }
 
 /// A container is joining a network. The network is not removed in the meantime.
 #[derive(Debug)]
 pub struct Joining {
-    /// The engine's id of the network.
+    /// The engine's ID of the network.
     pub engine_id: NetworkId,
     /// The lock of the network, if no placement keeps it in place.
-    _turn: Option<Turn>,
+    _guard: Option<NetworkGuard>,
 }
 
 /// A network that a build uses. When this is dropped, the node is checked, since it may no longer need the network.
 #[derive(Debug)]
-pub struct Lent {
+pub struct NetworkLease {
     joining: Joining,
     networks: Arc<Networks>,
     node: NodeId,
 }
 
-impl Lent {
-    /// The engine's id of the network.
+impl NetworkLease {
+    /// Returns the engine's ID of the network.
     pub fn engine_id(&self) -> NetworkId {
         self.joining.engine_id
     }
 }
 
-impl Drop for Lent {
+impl Drop for NetworkLease {
     fn drop(&mut self) {
         self.networks.core.term().queue.add([Key::Node(self.node)]);
     }
@@ -145,7 +145,7 @@ fn check_no_service_uses(cluster: &Cluster, id: NetworkId) -> Result<(), Error> 
 pub struct Networks {
     core: Arc<Core>,
     cleanup: Arc<Cleanup>,
-    locks: Turns,
+    locks: Locks,
     /// Problems found by the latest overlay health checks.
     warnings: Mutex<Vec<String>>,
 }
@@ -155,7 +155,7 @@ impl Networks {
         Arc::new(Self {
             core: Arc::clone(core),
             cleanup: Arc::clone(cleanup),
-            locks: Turns::default(),
+            locks: Locks::default(),
             warnings: Mutex::default(),
         })
     }
@@ -187,11 +187,11 @@ impl Networks {
         };
         let (_, node) = self.core.term().log.decide(decide).await?;
         let Some(node) = node else { return Ok(id) };
-        let made = match self.core.fleet.host(&node) {
+        let outcome = match self.core.fleet.host(&node) {
             Some(host) => self.network_on(&host, id).await.map(drop),
             None => Err(Error::Refused(Refusal::NoSuchNode { node })),
         };
-        if let Err(error) = made {
+        if let Err(error) = outcome {
             let remove = Command::RemoveNetwork {
                 network: id,
                 at_rest: BTreeSet::new(),
@@ -209,7 +209,7 @@ impl Networks {
 
     /// Removes a network that no service needs and in which no container runs. A node that is down removes its copy once it is back.
     pub async fn remove_network(&self, id: NetworkId, caller: &Caller) -> Result<(), Error> {
-        // A leader that has been replaced would take a copy that the next one has created for an orphan.
+        // A deposed leader would mistake a copy created by its successor for an orphan.
         self.core.confirm_leadership().await?;
         // An engine may still carry out a connect that has failed for its client. It cannot once its copy is gone.
         self.remove_unneeded_copies(id).await;
@@ -223,7 +223,7 @@ impl Networks {
                 Err(Error::Refused(Refusal::NetworkInUse { .. }))
                     if self.forget_one_gone(id).await => {}
                 Err(Error::Refused(refusal @ Refusal::NetworkInUse { .. })) => {
-                    return Err(self.in_use_by_promise(id, &silent, refusal));
+                    return Err(self.in_use_error(id, &silent, refusal));
                 }
                 Err(error) => return Err(error),
             }
@@ -264,16 +264,16 @@ impl Networks {
             };
             Ok::<_, Error>((Proposal::new(any_request(), caller.clone(), remove), ()))
         };
-        term.perhaps_removed.lock().insert(id);
+        term.pending_network_removals.lock().insert(id);
         let outcome = term.log.decide(decide).await;
         if !matches!(outcome, Err(Error::Commit(_))) {
-            term.perhaps_removed.lock().remove(&id);
+            term.pending_network_removals.lock().remove(&id);
         }
         outcome.map(drop)
     }
 
     /// Fails if containers run in the network. One of them may have been removed a moment ago, so its engine is
-    /// asked.
+    /// queried.
     async fn expect_none_running(&self, id: NetworkId) -> Result<(), Error> {
         loop {
             let mut seen = self.core.view(|view| view.seen_in(id));
@@ -310,15 +310,10 @@ impl Networks {
     }
 
     /// Adds the names of the containers in the network to a refusal, if any of them exist.
-    fn in_use_by_promise(
-        &self,
-        id: NetworkId,
-        silent: &BTreeSet<NodeId>,
-        refusal: Refusal,
-    ) -> Error {
+    fn in_use_error(&self, id: NetworkId, silent: &BTreeSet<NodeId>, refusal: Refusal) -> Error {
         let at_rest = self.core.view(|view| view.at_rest_in(id, silent));
-        let promised = self.core.view(|view| view.promised_in(id)).into_iter();
-        let holders: Vec<_> = promised
+        let placements = self.core.view(|view| view.promised_in(id)).into_iter();
+        let holders: Vec<_> = placements
             .filter(|placement| !at_rest.contains(&placement.request))
             .filter_map(|placement| Some((placement.name.to_string(), placement.container?)))
             .collect();
@@ -351,7 +346,7 @@ impl Networks {
         if let Some(placement) = self.core.view(|view| view.placement_of(container).cloned()) {
             let request = placement.request;
             // A deferred disconnect must run first, or it would disconnect the container later.
-            self.cut_off(host, request, id).await?;
+            self.complete_disconnect(host, request, id).await?;
             let join = Command::JoinNetwork {
                 request,
                 network: id,
@@ -362,10 +357,10 @@ impl Networks {
             let engine_id = self.network_on(host, id).await?.engine_id;
             return Ok(Joining {
                 engine_id,
-                _turn: None,
+                _guard: None,
             });
         }
-        let joining = self.join_unpromised(id, host).await?;
+        let joining = self.join_unmanaged(id, host).await?;
         self.set_unmanaged_use(id, host.info.id, joining.engine_id, true)
             .await?;
         Ok(joining)
@@ -376,28 +371,28 @@ impl Networks {
         self: &Arc<Self>,
         id: NetworkId,
         host: &Arc<Host>,
-    ) -> Result<Lent, Error> {
+    ) -> Result<NetworkLease, Error> {
         let joining = if self.expect_network(id)?.node() == Some(host.info.id) {
             let engine_id = self.network_on(host, id).await?.engine_id;
             Joining {
                 engine_id,
-                _turn: None,
+                _guard: None,
             }
         } else {
-            self.join_unpromised(id, host).await?
+            self.join_unmanaged(id, host).await?
         };
-        Ok(Lent {
+        Ok(NetworkLease {
             joining,
             networks: Arc::clone(self),
             node: host.info.id,
         })
     }
 
-    async fn join_unpromised(&self, id: NetworkId, host: &Arc<Host>) -> Result<Joining, Error> {
-        let turn = self.locks.turn(id).await;
+    async fn join_unmanaged(&self, id: NetworkId, host: &Arc<Host>) -> Result<Joining, Error> {
+        let lock = self.locks.lock(id).await;
         let network = self.expect_network(id)?;
         if network.crosses_hosts() {
-            return self.join_part_unpromised(host, &network).await;
+            return self.join_segment_unmanaged(host, &network).await;
         }
         if let Some(bound) = self
             .core
@@ -415,15 +410,16 @@ impl Networks {
                 node: host.info.name.clone(),
             }));
         }
-        let engine_id = self.ensure_network(host, &network, &turn).await?.engine_id;
+        let engine_id = self.ensure_network(host, &network, &lock).await?.engine_id;
         Ok(Joining {
             engine_id,
-            _turn: Some(turn),
+            _guard: Some(lock),
         })
     }
 
-    /// A container without a placement can use a part that is there for others, and brings none.
-    async fn join_part_unpromised(
+    /// Joins a container without a placement to an existing overlay segment. Such a container cannot cause a new
+    /// segment.
+    async fn join_segment_unmanaged(
         &self,
         host: &Arc<Host>,
         network: &Network,
@@ -437,10 +433,10 @@ impl Networks {
                 network.name, host.info.name
             )));
         }
-        let engine_id = self.part_on(host, network).await?.engine_id;
+        let engine_id = self.ensure_segment(host, network).await?.engine_id;
         Ok(Joining {
             engine_id,
-            _turn: None,
+            _guard: None,
         })
     }
 
@@ -450,7 +446,7 @@ impl Networks {
     }
 }
 
-/// The id of the network that a request creates: the same at the next leader.
+/// Derives a network's ID from its create request, so that a retry at the next leader gets the same ID.
 fn id_of_new(request: RequestId) -> NetworkId {
     let digest = ring::digest::digest(&ring::digest::SHA256, request.as_bytes());
     let bytes = digest.as_ref().try_into();

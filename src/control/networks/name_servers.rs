@@ -27,7 +27,7 @@ use super::Networks;
 use super::overlay::{import_image, remove_switch, switch_name};
 use crate::Error;
 
-/// The time limit for a read and for a rewrite.
+/// Timeout for a read and for a rewrite.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The default resolver options of nodes, as found in the files of their switches.
@@ -38,7 +38,8 @@ pub(crate) struct DefaultOptions(Mutex<BTreeMap<NodeId, OfNode>>);
 type OfNode = BTreeMap<(ContainerId, Option<i64>), Arc<OnceCell<Vec<String>>>>;
 
 impl Networks {
-    /// The resolver options that a node's engine gives a container without any. Empty if none of the networks is an overlay.
+    /// Returns the resolver options that a node's engine gives a container without any. Empty if none of the networks
+    /// is an overlay.
     pub(crate) async fn default_dns_options(
         &self,
         host: &Host,
@@ -77,7 +78,7 @@ impl Networks {
         let body = redirect_body(&image.name(), &cluster, &container.to_string(), servers);
         let target = format!("/containers/create?name={name}");
         let create = EngineCall::post(target, Some(Bytes::from(body.to_string())));
-        let _lock = self.locks.turn_on(id, host.info.id).await;
+        let _lock = self.locks.lock_on(id, host.info.id).await;
         let run = async {
             let status = host.call(create.clone()).await?.status;
             if status != StatusCode::CREATED {
@@ -107,7 +108,7 @@ impl Networks {
     }
 }
 
-/// The options in a switch's `resolv.conf`. Empty if the engine refuses to show the file.
+/// Returns the options in a switch's `resolv.conf`. Empty if the engine refuses to show the file.
 async fn read_options(
     host: &Host,
     switch: ContainerId,

@@ -19,13 +19,13 @@ impl Networks {
     ) -> bool {
         let node = host.info.id;
         let crosses_hosts = host.info.networks.crosses(id) || self.has_switch(node, id);
-        let _turn = match crosses_hosts {
-            true => self.locks.turn_on(id, node).await,
-            false => self.locks.turn(id).await,
+        let _guard = match crosses_hosts {
+            true => self.locks.lock_on(id, node).await,
+            false => self.locks.lock(id).await,
         };
         let Some(own) = host.info.networks.of(id) else {
-            // Somebody has removed the bridge, and left the switch.
-            let is_left = self.has_switch(node, id) && !self.is_part_needed(node, id);
+            // The bridge was removed externally, but the switch may remain.
+            let is_left = self.has_switch(node, id) && !self.is_segment_needed(node, id);
             return !is_left || self.remove_switch_of(host, id).await;
         };
         let is_orphaned = self
@@ -39,7 +39,7 @@ impl Networks {
             .view(|view| view.inventory.switches.of(node, network).is_some())
     }
 
-    fn is_part_needed(&self, node: NodeId, id: NetworkId) -> bool {
+    fn is_segment_needed(&self, node: NodeId, id: NetworkId) -> bool {
         let cluster = self.core.cluster();
         let network = cluster.network(id);
         network.is_some_and(|network| {

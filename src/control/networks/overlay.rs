@@ -1,12 +1,12 @@
-//! A node's part of a network that crosses hosts: a bridge, and the switch that joins it to those of other nodes.
+//! A node's segment of an overlay network: a bridge, and the switch that connects it to other nodes.
 //!
 //! | step | after a crash |
 //! | --- | --- |
-//! | make the bridge | the part is completed, or removed if the node does not need it |
-//! | import the switch's image, if the engine lacks it | the same |
-//! | create the switch, and start it | the same: its name follows from the network, so there is never a second one |
+//! | create the bridge | the segment is completed, or removed if the node does not need it |
+//! | import the switch image if it is missing | the same |
+//! | create and start the switch | the same; its name is derived from the network, so there is never a duplicate |
 //!
-//! **Invariant**: a switch begins with a whole configuration, so a part works without any manager.
+//! **Invariant**: a switch starts with a complete configuration, so a segment works without a manager.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,34 +27,34 @@ use flotilla_planner::view::{View, has_its_addresses, is_internal};
 use http::{HeaderValue, StatusCode};
 
 use super::engines::refused;
-use super::{Networks, PATIENCE};
+use super::{Networks, TIMEOUT};
 use crate::Error;
 use crate::engine_calls::until_gone;
 
-/// The time until the inventory shows a switch that was started.
-const UNTIL_SHOWN: Duration = Duration::from_secs(2);
-/// The pause between two looks at the inventory.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+/// Timeout for a started switch to appear in the inventory.
+const OBSERVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The polling interval for the inventory.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Networks {
-    /// The node's part of a network that crosses hosts. Completes it if something is missing.
-    pub(super) async fn part_on(
+    /// Returns the node's segment of an overlay network, creating whatever is missing.
+    pub(super) async fn ensure_segment(
         &self,
         host: &Arc<Host>,
         network: &Network,
     ) -> Result<OwnNetwork, Error> {
         let (id, node) = (network.id, host.info.id);
-        // Also if it is complete: its removal may have begun before this container was promised.
-        let turn = self.locks.turn_on(id, node).await;
-        // Another caller may have made or removed the part while this one waited.
+        // Lock even if the segment is complete: its removal may have begun before this container's reservation.
+        let lock = self.locks.lock_on(id, node).await;
+        // Another caller may have created or removed the segment during the wait.
         let network = self.expect_network(id)?;
         if let Some(own) = self.core.view(|view| view.network_part(&network, node)) {
             return Ok(own);
         }
-        self.expect_able(host, &network)?;
+        self.check_overlay_support(host, &network)?;
         let earlier = host.info.networks.of(id);
         if let Some(earlier) = earlier.filter(|own| !has_its_addresses(&network, own, node))
-            // As long as containers run in it, its switch goes on as it is.
+            // The switch is left unchanged while containers run in the segment.
             && (self.core.view(|view| view.runs_in(id, node)) || !self.delete_network(host, &earlier).await)
         {
             return Err(Error::Conflict(format!(
@@ -62,47 +62,47 @@ impl Networks {
                 network.name, host.info.name
             )));
         }
-        let own = self.ensure_network(host, &network, &turn).await?;
+        let own = self.ensure_network(host, &network, &lock).await?;
         let switch = self.ensure_switch(host, &network);
-        host.within(PATIENCE, switch).await?;
+        host.within(TIMEOUT, switch).await?;
         let is_shown = async {
             while self
                 .core
                 .view(|view| view.network_part(&network, node))
                 .is_none()
             {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        // If it takes longer, the next look finds the part complete.
-        let _ = tokio::time::timeout(UNTIL_SHOWN, is_shown).await;
+        // After a timeout, the next reconciliation finds the segment complete.
+        let _ = tokio::time::timeout(OBSERVE_TIMEOUT, is_shown).await;
         Ok(own)
     }
 
-    /// Completes a part that a node needs. Returns false if another attempt is needed.
-    pub(crate) async fn complete_part(&self, host: &Arc<Host>, id: NetworkId) -> bool {
+    /// Completes a segment that a node needs. Returns false if another attempt is needed.
+    pub(crate) async fn complete_segment(&self, host: &Arc<Host>, id: NetworkId) -> bool {
         let needed = self.core.cluster().network(id).cloned();
         let needed = needed.filter(|it| {
             self.core
                 .view(|view| view.is_network_needed_on(it, host.info.id))
         });
         let Some(network) = needed else { return true };
-        let part = self.part_on(host, &network).await;
+        let part = self.ensure_segment(host, &network).await;
         if let Err(error) = &part {
-            tracing::warn!(network = network.name, node = %host.info.name, %error, "a node has no part of a network yet");
+            tracing::warn!(network = network.name, node = %host.info.name, %error, "failed to set up an overlay network on a node");
         }
         part.is_ok()
     }
 
-    /// Replaces a switch by one with this manager's program. The bridge and its containers stay. Returns false if another attempt is
-    /// needed. If that fails after the removal, the part is incomplete and is completed as any other.
+    /// Upgrades a switch to this manager's version, keeping the bridge and its containers. Returns false if another
+    /// attempt is needed. A failure after the removal leaves an incomplete segment, which reconciliation completes.
     pub(crate) async fn replace_switch(
         &self,
         host: &Host,
         id: NetworkId,
         old: ContainerId,
     ) -> bool {
-        let _lock = self.locks.turn_on(id, host.info.id).await;
+        let _lock = self.locks.lock_on(id, host.info.id).await;
         let Some(network) = self.core.cluster().network(id).cloned() else {
             return true;
         };
@@ -114,8 +114,8 @@ impl Networks {
             return true;
         }
         let replacement = async {
-            // The old switch runs on until the new one can be created.
-            self.expect_able(host, &network)?;
+            // The old switch keeps running until the new one can be created.
+            self.check_overlay_support(host, &network)?;
             let image = self
                 .core
                 .view(|view| view.switch_image(&host.observed()).cloned());
@@ -124,27 +124,27 @@ impl Networks {
             if host.call(inspect).await?.status == StatusCode::NOT_FOUND {
                 import_image(host, &image).await?;
             }
-            // By id, since the name may belong to its replacement by now.
+            // By ID, since the name may belong to its replacement by now.
             let target = format!("/containers/{old}?force=1&v=1");
             until_gone(|| host.ask(EngineCall::delete(target.as_str()))).await?;
             self.ensure_switch(host, &network).await?;
             Ok::<_, Error>(prune_images(host).await?)
         };
-        let replaced = host.within(PATIENCE, replacement).await;
+        let replaced = host.within(TIMEOUT, replacement).await;
         if let Err(error) = &replaced {
             tracing::warn!(network = network.name, node = %host.info.name, %error, "cannot upgrade a switch");
         }
         replaced.is_ok()
     }
 
-    fn expect_able(&self, host: &Host, network: &Network) -> Result<(), Error> {
+    fn check_overlay_support(&self, host: &Host, network: &Network) -> Result<(), Error> {
         let obstacle = self
             .core
             .view(|view| view.overlay_obstacle(network, &host.observed()));
         obstacle.map_or(Ok(()), |why| Err(unable(host, network, &why)))
     }
 
-    /// The body that creates the bridge.
+    /// Returns the body that creates the bridge.
     pub(super) fn bridge_body(
         &self,
         host: &Host,
@@ -179,7 +179,7 @@ impl Networks {
         }
         // The status is 404 also if the switch is there and its network is not.
         if !started.message().starts_with("No such container") {
-            // Its network was made anew, or the engine has lost a part of it.
+            // Its network was recreated, or the engine has lost a part of it.
             remove_switch(host, network.id).await?;
         }
         let image = self
@@ -203,7 +203,7 @@ impl Networks {
         };
         match is_done(&started) {
             true => {
-                tracing::info!(network = network.name, node = %host.info.name, "switch made");
+                tracing::info!(network = network.name, node = %host.info.name, "switch created");
                 Ok(())
             }
             false => Err(refused(&network.name, &host.info.name, &started)),
@@ -233,7 +233,7 @@ impl Networks {
         Ok(EngineCall::post(target, Some(body)))
     }
 
-    /// Removes the switch of a part that goes, and the image if no other switch is there.
+    /// Removes a segment's switch, and the switch image if no other switch remains.
     pub(super) async fn remove_switch_of(&self, host: &Host, id: NetworkId) -> bool {
         let removal = async {
             remove_switch(host, id).await?;
@@ -242,17 +242,17 @@ impl Networks {
                 false => prune_images(host).await,
             }
         };
-        let removed = host.within(PATIENCE, removal).await;
+        let removed = host.within(TIMEOUT, removal).await;
         if let Err(error) = &removed {
             tracing::warn!(node = %host.info.name, %error, "a switch could not be removed");
         }
         removed.is_ok()
     }
 
-    /// Removes the switches' image from a node that needs it no more.
+    /// Removes the switches' image from a node that no longer needs it.
     pub(crate) async fn remove_switch_image(&self, host: &Host) -> bool {
         let removal = async {
-            // A bridge is made before the image is imported, but its event may be read later.
+            // A bridge is created before the image is imported, but its event may be read later.
             host.reread(ListKind::Networks).await;
             if self
                 .core
@@ -263,11 +263,11 @@ impl Networks {
             }
             Ok::<_, flotilla_engine::Error>(())
         };
-        host.within(PATIENCE, removal).await.is_ok()
+        host.within(TIMEOUT, removal).await.is_ok()
     }
 }
 
-/// The name of a network's switches, the same on all nodes.
+/// Returns the name of a network's switches, the same on all nodes.
 pub(super) fn switch_name(network: NetworkId) -> String {
     format!("{SWITCH_NAME_PREFIX}{}", &network.to_string()[..12])
 }
@@ -299,8 +299,8 @@ pub(super) async fn remove_switch(
     until_gone(|| host.ask(EngineCall::delete(target.as_str()))).await
 }
 
-/// Has the switch of an internal network join another one. Its engine finds no names from outside for it otherwise, and some of the
-/// network's containers may have another way out.
+/// Connects an internal network's switch to the uplink network. Otherwise it could not resolve external names for
+/// containers that have external access through another network.
 async fn join_uplink(host: &Host, switch: &str) -> Result<(), flotilla_engine::Error> {
     let body = serde_json::json!({"Container": switch}).to_string();
     let target = format!("/networks/{UPLINK}/connect");
@@ -309,7 +309,7 @@ async fn join_uplink(host: &Host, switch: &str) -> Result<(), flotilla_engine::E
         .await?;
     if !joined.status.is_success() {
         let (node, why) = (&host.info.name, joined.message());
-        tracing::warn!(%node, why, "an internal network has no names from outside");
+        tracing::warn!(%node, why, "an internal network cannot resolve external names");
     }
     Ok(())
 }
@@ -350,8 +350,8 @@ async fn prune_images(host: &Host) -> Result<(), flotilla_engine::Error> {
     let listed = host.ask(list).await?;
     let listed = Json::parse(&listed.body).map_err(|why| host.client.invalid_response(why))?;
     // A prune by label would also take the images of users that have it.
-    let ours = listed.elements().filter(|image| is_switch_image(*image));
-    let targets: Vec<_> = ours
+    let switch_images = listed.elements().filter(|image| is_switch_image(*image));
+    let targets: Vec<_> = switch_images
         .map(|image| format!("/images/{}", image.text_of("Id")))
         .collect();
     for target in targets {

@@ -1,5 +1,5 @@
-//! Decides when a container's `resolv.conf` is rewritten. That is needed while its engine does not forward to its resolver, and
-//! again after each start, because the engine writes the file anew.
+//! Decides when a container's `resolv.conf` is rewritten. That is needed while its engine does not forward to its
+//! resolver, and again after each start, because the engine regenerates the file.
 //!
 //! **Invariant**: at most one rewrite of a container is in progress. A new term repeats all of them, which is harmless.
 
@@ -9,10 +9,10 @@ use std::net::Ipv4Addr;
 use flotilla_model::{ContainerId, NetworkId};
 use flotilla_switch::dns::EMBEDDED_SERVER;
 
-/// Each attempt creates a container, so a rewrite that keeps failing is given up until its target changes.
+/// Each attempt creates a container, so a rewrite that keeps failing is abandoned until its target changes.
 const MAX_ATTEMPTS: u32 = 5;
 
-/// What a container's `resolv.conf` should say.
+/// The desired content of a container's `resolv.conf`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Target {
     /// The name servers.
@@ -40,7 +40,7 @@ enum Progress {
 }
 
 impl Target {
-    /// The engine's own name server.
+    /// Returns the engine's own name server.
     pub(crate) fn original() -> Self {
         Self {
             servers: vec![EMBEDDED_SERVER],
@@ -50,13 +50,13 @@ impl Target {
 }
 
 impl Redirects {
-    /// The containers that were redirected to the switches of a network.
+    /// Returns the containers that were redirected to the switches of a network.
     pub(crate) fn of(&self, network: NetworkId) -> Vec<ContainerId> {
         let redirects = self.0.get(&network).into_iter().flatten();
         redirects.map(|(container, _)| *container).collect()
     }
 
-    /// Those for which the last attempt failed.
+    /// Returns the containers whose last rewrite failed.
     pub(crate) fn failed(&self, network: NetworkId) -> Vec<ContainerId> {
         let redirects = self.0.get(&network).into_iter().flatten();
         let failed = redirects.filter(|(_, redirect)| redirect.failures > 0);

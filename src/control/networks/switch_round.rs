@@ -1,9 +1,9 @@
-//! Computes what switches have to know, for the networks that are due at one moment.
+//! Computes switch configurations for one batch of changed networks.
 //!
-//! A switch also has the names of its clients' other networks. So a change in one network is due in the networks whose switches
-//! resolve for its containers.
+//! A switch also serves the names of its clients' other networks, so a change propagates to every network whose
+//! switches resolve for the affected containers.
 //!
-//! **Invariant**: the names of a network are computed once in a round, however many switches get them.
+//! **Invariant**: a network's DNS zone is computed once per round, however many switches receive it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -24,7 +24,7 @@ pub(crate) struct Round {
     zones: BTreeMap<NetworkId, (Arc<Zone>, u64)>,
 }
 
-/// What one switch has to know.
+/// A configuration update for one switch.
 #[derive(Debug)]
 pub(crate) struct Update {
     pub(crate) network: NetworkId,
@@ -39,7 +39,7 @@ pub(crate) struct Update {
 }
 
 impl Update {
-    /// The whole configuration.
+    /// Returns the whole configuration.
     pub(crate) fn complete(&self) -> Configuration {
         let mut configuration = Configuration {
             members: self.own_zone.members.clone(),
@@ -73,7 +73,7 @@ impl Round {
         zones.into_iter().all(|id| view.knows_members(id))
     }
 
-    /// What the running switches of a network have to know now.
+    /// Returns the current configurations for a network's running switches.
     pub(crate) fn updates(&mut self, view: &View<'_>, id: NetworkId) -> Vec<Update> {
         let (Some(network), Some((own_zone, own_hash))) =
             (view.cluster.network(id), self.zone(view, id))
@@ -87,7 +87,7 @@ impl Round {
         }
         let update = |node: NodeId| {
             let switch = view.inventory.switches.of(node, id)?.id;
-            // One with other addresses than its node has now goes on as it is.
+            // A switch whose addresses no longer match its node's is left unchanged.
             view.network_part(network, node)?;
             let mut configuration = view.configuration_without_members(network, node, &located)?;
             let clients = by_node.remove(&node).unwrap_or_default();
@@ -117,8 +117,8 @@ impl Round {
         nodes.filter_map(update).collect()
     }
 
-    /// What the `resolv.conf` files should say that lead to a network's switches, or did: those of `redirected`. `None` for a
-    /// container that needs nothing from this network any more.
+    /// Returns the desired `resolv.conf` of containers that use a network's switches, or did (`redirected`). The value
+    /// is `None` for a container that no longer needs this network.
     pub(crate) fn redirects(
         &mut self,
         view: &View<'_>,

@@ -1,21 +1,21 @@
-//! Decides whether a switch is to be told something now, and what follows once it was.
+//! Tracks the configuration of each switch, and decides when to send an update.
 //!
-//! **Invariant**: a switch is told one thing at a time, each with a higher revision than the one before. So no answer about one
-//! is taken for an answer about the next.
+//! **Invariant**: a switch receives one update at a time, with increasing revisions, so a response is never attributed
+//! to the wrong update.
 
 use std::collections::BTreeMap;
 
 use flotilla_model::ContainerId;
 
-/// What switches are known to have, and which of them are being told something.
+/// The known configurations of switches, and the updates in progress.
 #[derive(Debug, Default)]
-pub(crate) struct SwitchesTold {
+pub(crate) struct UpdateTracker {
     known: BTreeMap<ContainerId, Known>,
-    /// True for those that are to be told more afterwards.
+    /// Switches with an update in progress. The value is true if another update is pending.
     busy: BTreeMap<ContainerId, bool>,
 }
 
-/// What a switch is known to have.
+/// A switch's last known configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Known {
     /// The revision of its configuration.
@@ -24,20 +24,20 @@ pub(crate) struct Known {
     pub(crate) content: Option<u64>,
 }
 
-/// What follows after a switch was told something.
+/// The next step after an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Next {
     /// Nothing, until something changes.
-    Rest,
+    Idle,
     /// Something has changed meanwhile.
-    Tell,
+    SendAgain,
     /// Another attempt after a pause.
-    TellLater,
+    RetryLater,
 }
 
-impl SwitchesTold {
-    /// Begins to tell a switch something, and returns the revision for it. `None` if the switch has it already, or is still
-    /// being told something else. `revision` is the lowest that will do.
+impl UpdateTracker {
+    /// Begins an update and returns its revision, which is at least `revision`. Returns `None` if the switch is up to
+    /// date or another update is in progress.
     pub(crate) fn begin(
         &mut self,
         switch: ContainerId,
@@ -57,16 +57,16 @@ impl SwitchesTold {
         Some(revision.max(above))
     }
 
-    /// Records what a switch has after it was told something. `None` if another manager tells it by now.
+    /// Records a switch's configuration after an update. `known` is `None` if another leader has taken over.
     pub(crate) fn end(&mut self, switch: ContainerId, known: Option<Known>) -> Next {
         let has_more = self.busy.remove(&switch) == Some(true);
         if let Some(known) = known {
             self.known.insert(switch, known);
         }
         match known.and_then(|known| known.content) {
-            None => Next::TellLater,
-            Some(_) if has_more => Next::Tell,
-            Some(_) => Next::Rest,
+            None => Next::RetryLater,
+            Some(_) if has_more => Next::SendAgain,
+            Some(_) => Next::Idle,
         }
     }
 
@@ -87,26 +87,26 @@ mod tests {
     }
 
     #[test]
-    fn a_switch_is_told_what_it_does_not_have() {
-        let mut told = SwitchesTold::default();
-        assert_eq!(told.begin(SWITCH, 7, 100), Some(100));
-        assert_eq!(told.end(SWITCH, has(100, Some(7))), Next::Rest);
-        assert_eq!(told.begin(SWITCH, 7, 105), None);
+    fn only_changed_configurations_are_sent() {
+        let mut tracker = UpdateTracker::default();
+        assert_eq!(tracker.begin(SWITCH, 7, 100), Some(100));
+        assert_eq!(tracker.end(SWITCH, has(100, Some(7))), Next::Idle);
+        assert_eq!(tracker.begin(SWITCH, 7, 105), None);
         // The state is the same, and a container has another address.
-        assert_eq!(told.begin(SWITCH, 8, 100), Some(101));
-        assert_eq!(told.begin(SWITCH, 9, 100), None);
-        assert_eq!(told.end(SWITCH, has(101, Some(8))), Next::Tell);
-        assert_eq!(told.begin(SWITCH, 9, 110), Some(110));
+        assert_eq!(tracker.begin(SWITCH, 8, 100), Some(101));
+        assert_eq!(tracker.begin(SWITCH, 9, 100), None);
+        assert_eq!(tracker.end(SWITCH, has(101, Some(8))), Next::SendAgain);
+        assert_eq!(tracker.begin(SWITCH, 9, 110), Some(110));
     }
 
     #[test]
-    fn a_switch_with_a_later_revision_is_told_again_above_it() {
-        let mut told = SwitchesTold::default();
-        assert_eq!(told.begin(SWITCH, 7, 100), Some(100));
-        assert_eq!(told.end(SWITCH, has(500, None)), Next::TellLater);
-        assert_eq!(told.begin(SWITCH, 7, 100), Some(501));
+    fn update_is_resent_above_a_newer_revision() {
+        let mut tracker = UpdateTracker::default();
+        assert_eq!(tracker.begin(SWITCH, 7, 100), Some(100));
+        assert_eq!(tracker.end(SWITCH, has(500, None)), Next::RetryLater);
+        assert_eq!(tracker.begin(SWITCH, 7, 100), Some(501));
         // Another manager leads.
-        assert_eq!(told.end(SWITCH, None), Next::TellLater);
-        assert_eq!(told.begin(SWITCH, 7, 100), Some(501));
+        assert_eq!(tracker.end(SWITCH, None), Next::RetryLater);
+        assert_eq!(tracker.begin(SWITCH, 7, 100), Some(501));
     }
 }

@@ -1,11 +1,11 @@
-//! Tells the switches of networks that cross hosts what has changed: nodes, names and addresses.
+//! Sends changes of nodes, names and addresses to overlay switches.
 //!
-//! A network is due when its record, its containers or its nodes have changed, when a term begins, and every few minutes. What
-//! changes together is told together. A switch that already has its configuration is left alone.
+//! A network is queued when its record, containers or nodes change, when a term begins, and every few minutes. Changes
+//! are batched, and up-to-date switches are skipped.
 //!
-//! A task that is to stop is taken out of its services' addresses first (`until_told`).
+//! A stopping task is first removed from its services' virtual addresses (`until_updated`).
 //!
-//! **Invariant**: a switch that missed something is told again, whoever leads then.
+//! **Invariant**: a missed update is resent, even after a leader change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,27 +27,27 @@ use crate::leader::term::Term;
 use crate::networks::DefaultOptions;
 use crate::networks::redirects::{Redirects, Target};
 use crate::networks::switch_round::{Round, Update};
-use crate::networks::switch_updates::{Known, Next, SwitchesTold};
+use crate::networks::switch_updates::{Known, Next, UpdateTracker};
 
-/// The time for which changes are collected.
-const TOGETHER: Duration = Duration::from_millis(50);
-/// Time limit for a switch to take its configuration.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// The pause before a switch is told again that did not answer.
-const TELL_AGAIN: Duration = Duration::from_secs(2);
-/// The pause before another look whether all nodes of a network have listed their containers.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// How long changes are batched.
+const BATCH_WINDOW: Duration = Duration::from_millis(50);
+/// Timeout for a switch to take its configuration.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// The delay before an unacknowledged update is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// The interval between checks that all nodes of a network are synced.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long `network connect` and `disconnect` wait until the container resolves the right names.
 const NAMES_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of `resolv.conf` files that are rewritten at once.
 const CONCURRENT_REDIRECTS: usize = 16;
 
-/// The networks whose switches may have to be told something.
+/// The networks whose switches may need an update.
 #[derive(Debug, Default)]
-pub(crate) struct SwitchesDue {
+pub(crate) struct SwitchQueue {
     open: Mutex<Open>,
     wake: Notify,
-    told: Notify,
+    updates: Notify,
     redirects: Mutex<Redirects>,
     pub(crate) default_options: DefaultOptions,
 }
@@ -55,11 +55,11 @@ pub(crate) struct SwitchesDue {
 #[derive(Debug, Default)]
 struct Open {
     due: BTreeSet<NetworkId>,
-    /// The number of switches of each network that are being told something.
-    telling: BTreeMap<NetworkId, usize>,
+    /// The number of updates in progress for each network.
+    updating: BTreeMap<NetworkId, usize>,
 }
 
-impl SwitchesDue {
+impl SwitchQueue {
     pub(crate) fn add(&self, network: NetworkId) {
         self.open.lock().due.insert(network);
         self.wake.notify_one();
@@ -69,43 +69,46 @@ impl SwitchesDue {
         while self.open.lock().due.is_empty() {
             self.wake.notified().await;
         }
-        tokio::time::sleep(TOGETHER).await;
+        tokio::time::sleep(BATCH_WINDOW).await;
         let mut open = self.open.lock();
         let due = std::mem::take(&mut open.due);
         for network in &due {
-            *open.telling.entry(*network).or_default() += 1;
+            *open.updating.entry(*network).or_default() += 1;
         }
         due
     }
 
     fn begin(&self, network: NetworkId) {
-        *self.open.lock().telling.entry(network).or_default() += 1;
+        *self.open.lock().updating.entry(network).or_default() += 1;
     }
 
     fn end(&self, network: NetworkId) {
         let mut open = self.open.lock();
-        let left = open.telling.get(&network).map_or(0, |telling| telling - 1);
+        let left = open
+            .updating
+            .get(&network)
+            .map_or(0, |updating| updating - 1);
         match left {
-            0 => open.telling.remove(&network),
-            some => open.telling.insert(network, some),
+            0 => open.updating.remove(&network),
+            some => open.updating.insert(network, some),
         };
-        self.told.notify_waiters();
+        self.updates.notify_waiters();
     }
 
-    /// Waits until all switches of these networks that answer know what is so now.
-    pub(crate) async fn until_told(&self, networks: &[NetworkId]) {
+    /// Waits until all responsive switches of these networks are up to date.
+    pub(crate) async fn until_updated(&self, networks: &[NetworkId]) {
         networks.iter().for_each(|network| self.add(*network));
         loop {
-            let told = self.told.notified();
-            tokio::pin!(told);
-            // Before the look, so that no news is missed.
-            told.as_mut().enable();
-            let is_open = |open: &Open, id| open.due.contains(id) || open.telling.contains_key(id);
-            let is_told = |open: &Open| !networks.iter().any(|id| is_open(open, id));
-            if is_told(&self.open.lock()) {
+            let updates = self.updates.notified();
+            tokio::pin!(updates);
+            // Register before checking, so that no notification is missed.
+            updates.as_mut().enable();
+            let is_open = |open: &Open, id| open.due.contains(id) || open.updating.contains_key(id);
+            let is_updated = |open: &Open| !networks.iter().any(|id| is_open(open, id));
+            if is_updated(&self.open.lock()) {
                 return;
             }
-            told.await;
+            updates.await;
         }
     }
 }
@@ -119,15 +122,15 @@ struct Rewrite {
 }
 
 impl Networks {
-    /// Tells switches, and points containers at them, until the term ends. None of them waits for another one.
-    pub(crate) async fn tell_switches(self: Arc<Self>, term: Arc<Term>) {
-        let mut told = SwitchesTold::default();
+    /// Concurrently updates switches and points containers at them, until the term ends.
+    pub(crate) async fn update_switches(self: Arc<Self>, term: Arc<Term>) {
+        let mut updates = UpdateTracker::default();
         // A configuration of an earlier term may still arrive, and the state's time does not advance without a commit.
         let first_revision = u64::try_from(clock::now().as_millisecond()).unwrap_or_default();
         let permits = Semaphore::new(CONCURRENT_REDIRECTS);
-        let (mut under_way, mut rewriting) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let (mut in_progress, mut rewriting) = (FuturesUnordered::new(), FuturesUnordered::new());
         let retry = |network| {
-            let again = clock::deadline(TELL_AGAIN);
+            let again = clock::deadline(RETRY_DELAY);
             term.queue.add_at(Key::Network(network), again);
         };
         // The wait for due networks is not restarted when something else ends.
@@ -142,10 +145,10 @@ impl Networks {
                         for mut one in self.core.view(|view| round.updates(view, id)) {
                             let Some(host) = self.core.fleet.host(&one.node) else { continue };
                             let revision = one.configuration.revision.max(first_revision);
-                            if let Some(revision) = told.begin(one.switch, one.content, revision) {
+                            if let Some(revision) = updates.begin(one.switch, one.content, revision) {
                                 one.configuration.revision = revision;
                                 term.switches.begin(id);
-                                under_way.push(self.tell(host, one));
+                                in_progress.push(self.update_switch(host, one));
                             }
                         }
                         for one in self.rewrites(&term, &mut round, id) {
@@ -154,13 +157,13 @@ impl Networks {
                         }
                     }
                     due.into_iter().for_each(|network| term.switches.end(network));
-                    self.core.view(|view| told.retain(|switch| view.inventory.switches.contains(switch)));
+                    self.core.view(|view| updates.retain(|switch| view.inventory.switches.contains(switch)));
                 }
-                Some((one, known)) = under_way.next() => {
-                    match told.end(one.switch, known) {
-                        Next::Rest => {}
-                        Next::Tell => term.switches.add(one.network),
-                        Next::TellLater => retry(one.network),
+                Some((one, known)) = in_progress.next() => {
+                    match updates.end(one.switch, known) {
+                        Next::Idle => {}
+                        Next::SendAgain => term.switches.add(one.network),
+                        Next::RetryLater => retry(one.network),
                     }
                     term.switches.end(one.network);
                 }
@@ -186,15 +189,15 @@ impl Networks {
         let memberships = before.crossing.iter().chain(&now.crossing);
         let networks: Vec<_> = memberships.map(|membership| membership.network).collect();
         let term = self.core.term();
-        let _ = tokio::time::timeout(NAMES_TIMEOUT, term.switches.until_told(&networks)).await;
+        let _ = tokio::time::timeout(NAMES_TIMEOUT, term.switches.until_updated(&networks)).await;
     }
 
-    /// The containers that could not be pointed at a network's switches. Only the leader knows them.
+    /// Returns the containers that could not be pointed at a network's switches. Only the leader knows them.
     pub fn failed_redirects(&self, network: NetworkId) -> Vec<ContainerId> {
         self.core.term().switches.redirects.lock().failed(network)
     }
 
-    /// The networks of a round. Requeues those of which some containers are not known yet.
+    /// Returns the networks of a round. Requeues those of which some containers are not known yet.
     fn known_networks(
         &self,
         term: &Term,
@@ -205,7 +208,7 @@ impl Networks {
         networks.retain(|id| {
             let is_known = self.core.view(|view| round.is_known(view, *id));
             if !is_known {
-                let again = clock::deadline(LOOK_AGAIN);
+                let again = clock::deadline(POLL_INTERVAL);
                 term.queue.add_at(Key::Network(*id), again);
             }
             is_known
@@ -213,7 +216,7 @@ impl Networks {
         networks
     }
 
-    /// The rewrites that begin now for a network.
+    /// Returns the rewrites that begin now for a network.
     fn rewrites(&self, term: &Term, round: &mut Round, network: NetworkId) -> Vec<Rewrite> {
         let redirected = term.switches.redirects.lock().of(network);
         let targets = self
@@ -249,15 +252,15 @@ impl Networks {
         (one, written.is_ok())
     }
 
-    /// Tells one switch, and says what it is known to have then. That is `None` if another manager tells it by now.
-    async fn tell(&self, host: Arc<Host>, one: Update) -> (Update, Option<Known>) {
+    /// Updates one switch and returns its known configuration, or `None` if another leader has taken over.
+    async fn update_switch(&self, host: Arc<Host>, one: Update) -> (Update, Option<Known>) {
         let revision = one.configuration.revision;
         let unknown = |revision| Known {
             revision,
             content: None,
         };
         let node = &host.info.name;
-        let known = match say(&host, &one).await {
+        let known = match send_update(&host, &one).await {
             Ok(Answer::Taken) => Some(Known {
                 revision,
                 content: Some(one.content),
@@ -270,7 +273,7 @@ impl Networks {
                 leads.then(|| unknown(revision))
             }
             Err(error) => {
-                tracing::debug!(%node, %error, "a switch could not be told what has changed");
+                tracing::debug!(%node, %error, "failed to update a switch");
                 Some(unknown(revision))
             }
         };
@@ -278,8 +281,8 @@ impl Networks {
     }
 }
 
-/// The configuration, and a question whose answer shows that it was read. They begin with an end of line, because an earlier
-/// connection may have ended in the midst of one.
+/// Encodes the configuration, followed by a report request that acknowledges it. The leading newline ends any partial
+/// line from an earlier connection.
 fn lines(one: &Update) -> String {
     let configure = Order::Configure(Box::new(one.complete()));
     let orders = [configure, Order::Report].map(|order| {
@@ -289,9 +292,9 @@ fn lines(one: &Update) -> String {
     format!("\n{}", orders.concat())
 }
 
-async fn say(host: &Host, one: &Update) -> Result<Answer, flotilla_engine::Error> {
+async fn send_update(host: &Host, one: &Update) -> Result<Answer, flotilla_engine::Error> {
     let lines = lines(one);
-    let answer = |said: &[u8]| Answer::read(said, one.configuration.revision);
-    let saying = host.say(one.switch, &lines, answer);
-    host.within(PATIENCE, saying).await
+    let response = |output: &[u8]| Answer::read(output, one.configuration.revision);
+    let exchange = host.say(one.switch, &lines, response);
+    host.within(TIMEOUT, exchange).await
 }

@@ -10,7 +10,7 @@ use flotilla_state::{Cluster, Command, SAFE_MOVES};
 use futures_util::future::join_all;
 
 use super::engines::REFRESH_TIMEOUT;
-use super::{Networks, Turn};
+use super::{NetworkGuard, Networks};
 use crate::Error;
 
 /// The recorded copies of a network whose containers are up to date in the inventory.
@@ -18,7 +18,7 @@ use crate::Error;
 pub(super) struct Inspected {
     copies: Vec<(NodeId, NetworkId)>,
     /// Holds off further connects of unmanaged containers.
-    _lock: Option<Turn>,
+    _lock: Option<NetworkGuard>,
 }
 
 impl Inspected {
@@ -72,7 +72,7 @@ impl Networks {
         let Some(network) = network.filter(|network| !network.unmanaged_use.is_empty()) else {
             return Inspected::default();
         };
-        let lock = self.locks.turn(id).await;
+        let lock = self.locks.lock(id).await;
         let inspect = |(node, engine_id): (NodeId, NetworkId)| async move {
             let host = self.core.fleet.host(&node)?;
             let refresh = self.refresh_members_on(&host, id, engine_id);

@@ -1,6 +1,6 @@
 //! Decides whether an engine can become a node, and under which name.
 //!
-//! **Invariant**: no two nodes are one engine, and no two have one name.
+//! **Invariant**: engine IDs and node names are unique.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,12 +18,12 @@ pub struct Member {
     pub name: Option<NodeName>,
     /// The address that clients see for the node's published ports. The default is the endpoint's address.
     pub address: Option<String>,
-    /// The manager assumed this engine, since none was given. It is left out if it does not answer at the start.
+    /// The manager assumed this engine, since none was given. It is left out if it does not respond at the start.
     pub assumed: bool,
 }
 
 impl Member {
-    /// The engine at an endpoint, without further settings.
+    /// Returns the engine at an endpoint, without further settings.
     pub(crate) const fn at(endpoint: Endpoint) -> Self {
         Self {
             endpoint,
@@ -34,8 +34,8 @@ impl Member {
     }
 }
 
-/// The reason why an engine with these facts cannot join.
-pub(crate) fn why_not(
+/// Returns the reason why an engine with these facts cannot join.
+pub(crate) fn rejection_reason(
     member: &Member,
     facts: &Facts,
     cluster: ClusterId,
@@ -56,7 +56,7 @@ pub(crate) fn why_not(
     ))
 }
 
-/// The name of a new node: the given one, or its host's with a number if that is taken.
+/// Returns the name of a new node: the given one, or its host's with a number if that is taken.
 pub(crate) fn name(
     member: &Member,
     facts: &Facts,
@@ -73,7 +73,7 @@ pub(crate) fn name(
     }
 }
 
-/// The name for an engine in errors before it has joined.
+/// Returns the name for an engine in errors before it has joined.
 pub(crate) fn provisional_name(member: &Member) -> NodeName {
     let from_endpoint = member
         .endpoint
@@ -97,7 +97,7 @@ fn hostname(facts: &Facts, endpoint: &Endpoint) -> NodeName {
     own.or_else(address).unwrap_or_else(unnamed)
 }
 
-/// The first free name of `host`, `host-2`, `host-3` …
+/// Returns the first free name of `host`, `host-2`, `host-3` …
 fn distinct(wanted: &NodeName, taken: &BTreeSet<NodeName>) -> NodeName {
     let numbered = |number| format!("{wanted}-{number}").parse::<NodeName>().ok();
     std::iter::once(Some(wanted.clone()))

@@ -43,16 +43,16 @@ pub(crate) fn contacts(cluster: &Cluster, given: Vec<Member>) -> (Vec<Contact>, 
     }
     for member in given {
         let endpoint = member.endpoint.to_string();
-        let there = contacts
+        let existing = contacts
             .iter_mut()
             .find(|contact| contact.member.endpoint.shown() == member.endpoint.shown());
-        if let Some(there) = there
-            && let Some(node) = there.node.and_then(|id| cluster.node(id))
+        if let Some(existing) = existing
+            && let Some(node) = existing.node.and_then(|id| cluster.node(id))
         {
             notices.extend(without_effect(node, &member));
             // The paths of TLS files belong to this manager and not to the replicated state.
             if matches!(member.endpoint, Endpoint::Tcp { tls: Some(_), .. }) {
-                there.member.endpoint = member.endpoint;
+                existing.member.endpoint = member.endpoint;
             }
         } else if let Some(node) = cluster
             .retired(&endpoint)
@@ -70,8 +70,7 @@ pub(crate) fn contacts(cluster: &Cluster, given: Vec<Member>) -> (Vec<Contact>, 
                 || "before it had joined".to_owned(),
                 |name| format!("as node {name}"),
             );
-            // Without `--engine`, the manager assumes a local engine. Nobody asked for that one, so there is no
-            // message.
+            // Without `--engine`, the local engine is only a default, so it needs no notice.
             notices.extend((!member.assumed).then(|| {
                 format!(
                     "engine {endpoint} stays out: it was removed {named}. `flotilla node add {endpoint}` brings it back; \
@@ -160,7 +159,7 @@ mod tests {
     }
 
     fn check(cluster: &Cluster, given: Vec<Member>, expected: &[&str], notices: &[&str]) {
-        let (contacts, said) = contacts(cluster, given);
+        let (contacts, reported) = contacts(cluster, given);
         let shown: Vec<_> = contacts
             .iter()
             .map(|contact| {
@@ -171,9 +170,9 @@ mod tests {
             })
             .collect();
         assert_eq!(shown, expected);
-        assert_eq!(said.len(), notices.len(), "{said:?}");
-        for (said, part) in said.iter().zip(notices) {
-            assert!(said.contains(part), "{said}");
+        assert_eq!(reported.len(), notices.len(), "{reported:?}");
+        for (reported, part) in reported.iter().zip(notices) {
+            assert!(reported.contains(part), "{reported}");
         }
     }
 
@@ -210,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn the_settings_say_which_files_a_node_is_reached_with() {
+    fn settings_override_tls_paths() {
         let mut by_tls = add(1, "alpha");
         if let Command::AddNode { endpoint, .. } = &mut by_tls {
             endpoint.push_str("?tls=/old");
@@ -254,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_operator_removed_stays_out_until_it_is_added_again() {
+    fn removed_engine_is_excluded_until_added_again() {
         let remove = Command::RemoveNode {
             node: NodeId::from_bytes([1; 16]),
             force: false,

@@ -18,7 +18,7 @@ use super::Nodes;
 const LIST_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Nodes {
-    /// Looks for a cold boot once. `before` is the state with which the manager has started.
+    /// Checks for a cold boot once. `before` is the state with which the manager has started.
     pub(crate) async fn detect_cold_boot(self: Arc<Self>, before: Arc<Cluster>) {
         let hosts = self.core.fleet.hosts();
         let ready_since = |host: &Host| {
@@ -49,7 +49,7 @@ impl Nodes {
         }
     }
 
-    /// Returns true if the node was ready before a cold boot, and did not answer when the manager started.
+    /// Returns true if the node was ready before a cold boot, and did not respond when the manager started.
     pub(super) fn was_missing_after_cold_boot(&self, node: NodeId) -> bool {
         let missing = self.missing_after_cold_boot.get();
         missing.is_some_and(|missing| missing.contains(&node))

@@ -1,6 +1,6 @@
-//! Records that an operator says that a node's machine is off. From then on, what must not run twice may leave it too.
+//! Records an operator's confirmation that a node is powered off, which allows rescheduling its exclusive containers.
 //!
-//! **Invariant**: a node that answers any manager is not off, whatever its operator says.
+//! **Invariant**: the confirmation is refused if any manager can reach the node.
 
 use std::time::Duration;
 
@@ -13,19 +13,19 @@ use flotilla_state::{Command, Refusal};
 use super::Nodes;
 use crate::Error;
 
-/// Time limit for an answer of the node. By then, its probes have missed it too.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// The pause between two looks at its health.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// Timeout for the node's response. Its health probes have also failed by then.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// The polling interval for its health.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Nodes {
-    /// Takes an operator's word that a node's machine is off. Fails if the node answers.
+    /// Records that a node is powered off. Fails if the node responds.
     pub async fn confirm_lost(&self, node: NodeId) -> Result<(), Error> {
         let Some(host) = self.core.fleet.host(&node) else {
             return Err(Error::Refused(Refusal::NoSuchNode { node }));
         };
         let name = &host.info.name;
-        if answers(&host).await {
+        if responds(&host).await {
             return Err(Error::Conflict(format!(
                 "node {name} answers, so it is not lost: `flotilla node drain {name}` has its containers leave it"
             )));
@@ -39,12 +39,12 @@ impl Nodes {
         self.core
             .commit(Command::ConfirmLost { node, is_off })
             .await?;
-        tracing::warn!(%name, "an operator says that the node is off: what it ran may run elsewhere");
+        tracing::warn!(%name, "node confirmed as powered off; its containers may be rescheduled");
         Ok(())
     }
 
-    /// Records that a node is back before it is asked to start something.
-    pub(crate) async fn note_back(&self, node: NodeId) -> Result<(), Error> {
+    /// Clears the confirmation before a container is started on the node.
+    pub(crate) async fn clear_confirmed_loss(&self, node: NodeId) -> Result<(), Error> {
         let is_off = false;
         match self.core.cluster().node(node) {
             Some(known) if known.confirmed_lost => {
@@ -56,14 +56,14 @@ impl Nodes {
     }
 }
 
-async fn answers(host: &Host) -> bool {
+async fn responds(host: &Host) -> bool {
     let ping = host.call(EngineCall::get("/_ping".to_owned()));
-    if let Ok(Ok(_)) = tokio::time::timeout(PATIENCE, ping).await {
+    if let Ok(Ok(_)) = tokio::time::timeout(TIMEOUT, ping).await {
         return true;
     }
-    let deadline = clock::deadline(PATIENCE);
+    let deadline = clock::deadline(TIMEOUT);
     while host.health().liveness == Liveness::Ready && clock::instant() < deadline {
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     host.health().liveness == Liveness::Ready
 }

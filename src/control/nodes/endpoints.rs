@@ -1,7 +1,7 @@
-//! Changes where managers reach a node's engine. The node keeps its id, and with it all that it has.
+//! Changes where managers reach a node's engine. The node keeps its ID, and with it all that it has.
 //!
 //! The leader checks the engine at the new endpoint and commits the change. Other managers follow the state
-//! ([`follow_nodes`](crate::nodes::watchers)).
+//! ([`watchers`](crate::nodes::watchers)).
 //!
 //! **Invariant**: the former endpoint is never contacted, and the new one is committed only if the node's own engine answers there.
 
@@ -11,7 +11,7 @@ use flotilla_model::{Endpoint, Node, NodeId};
 use flotilla_state::{Command, Refusal};
 
 use super::Nodes;
-use crate::nodes::registration::FIRST_LISTS;
+use crate::nodes::registration::FIRST_SYNC_TIMEOUT;
 use crate::{Error, Member};
 
 impl Nodes {
@@ -50,7 +50,7 @@ impl Nodes {
         if let Some(host) = self.core.fleet.host(&id) {
             self.share_files_for(&host, &mut BTreeMap::new()).await;
         }
-        let _ = tokio::time::timeout(FIRST_LISTS, self.until_ready(id)).await;
+        let _ = tokio::time::timeout(FIRST_SYNC_TIMEOUT, self.until_ready(id)).await;
         Ok(())
     }
 }
@@ -68,7 +68,7 @@ fn check_same_engine(node: &str, known: Option<&str>, found: &str) -> Result<(),
     }
 }
 
-/// The node's address once it has this endpoint. An address that an operator chose stays.
+/// Returns the node's address once it has this endpoint. An address that an operator chose stays.
 fn address_at(node: &Node, endpoint: &Endpoint) -> Option<String> {
     let former = node.endpoint.parse::<Endpoint>().ok();
     let former = former.as_ref().and_then(Endpoint::published_address);

@@ -20,8 +20,8 @@ use raft_store::Store;
 
 use super::Nodes;
 
-/// The pause between two looks at this machine's files.
-const LOOK_AGAIN: Duration = Duration::from_secs(2);
+/// The polling interval for this machine's files.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The TLS files in the state.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ fn files_in(cluster: &Cluster, seal: &Seal, endpoint: &Endpoint) -> Option<TlsCo
 impl Nodes {
     /// Shares this machine's files when they are new or renewed, until the manager stops.
     pub(crate) async fn share_tls_files(self: Arc<Self>, mut stopping: Stopping) {
-        // Files that were looked at are not looked at again. So two managers with different files do not take turns.
+        // Each set of files is handled once, so managers with different files do not keep overwriting each other.
         let mut done = BTreeMap::new();
         loop {
             for host in self.core.fleet.hosts().values() {
@@ -55,7 +55,7 @@ impl Nodes {
             tokio::select! {
                 biased;
                 () = stopping.wait() => return,
-                () = tokio::time::sleep(LOOK_AGAIN) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
     }

@@ -1,5 +1,6 @@
-//! Gathers evidence about a node whose engine does not answer: whether its host is running, and which containers still serve.
-//! [`View::lost_in`](flotilla_planner::view::View::lost_in) decides with it. Every manager checks, so a new leader has the results.
+//! Gathers evidence about a node whose engine does not respond: whether its host is running, and which containers still
+//! serve. [`View::lost_in`](flotilla_planner::view::View::lost_in) decides with it. Every manager checks, so a new
+//! leader has the results.
 //!
 //! One connection attempt proves nothing on a lossy network, and TCP repeats a lost SYN only after a second. So a check makes
 //! many attempts at short intervals, and stops at the first reply.
@@ -23,7 +24,7 @@ use futures_util::future::{join, join_all};
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 
 use super::Nodes;
-use crate::networks::health::ask;
+use crate::networks::health::request_report;
 
 /// The interval between the connection attempts of one check.
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(100);
@@ -32,17 +33,19 @@ const FIRST_CHECK: Duration = Duration::from_millis(1500);
 /// The duration of a check of a host that has replied within [`RECENT`] while its engine did not.
 const THOROUGH_CHECK: Duration = Duration::from_millis(2500);
 const RECENT: Duration = Duration::from_secs(60);
-/// The pause between two checks of a host. sshd penalises clients that connect more than once a second without logging in.
+/// The interval between checks of a host. sshd penalises clients that connect more than once a second without logging
+/// in.
 const HOST_INTERVAL: Duration = Duration::from_secs(2);
-/// The pause between two checks of a node's containers.
+/// The interval between checks of a node's containers.
 const CONTAINER_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of containers of one node that are checked at once.
-const CONTAINERS_AT_ONCE: usize = 16;
+const CONCURRENT_CHECKS: usize = 16;
 /// The time after which switches are asked about a node. They probe each other every second.
 const WITNESS_DELAY: Duration = Duration::from_millis(1100);
 
 impl Nodes {
-    /// Starts a task for each node that checks its host whenever its engine does not answer. Runs until the manager stops.
+    /// Starts a task for each node that checks its host whenever its engine does not respond. Runs until the manager
+    /// stops.
     pub(crate) async fn check_hosts(self: Arc<Self>, mut stopping: Stopping) {
         let mut nodes = self.core.fleet.watch_nodes();
         let mut checked: Arc<BTreeMap<NodeId, Arc<Host>>> = Arc::default();
@@ -121,7 +124,7 @@ impl Nodes {
                 node: id,
                 liveness: health.liveness,
                 last_seen: health.last_seen,
-                // Of several managers, one that leads reaches others.
+                // With several managers, being the leader proves network connectivity.
                 is_local: is_own && is_alone,
                 is_silent: node.evidence.host == HostStatus::Silent,
                 was_reached,
@@ -180,7 +183,7 @@ impl Nodes {
         inventory.outage.is_suspected() && !inventory.outage.contains(node)
     }
 
-    /// Returns true if a node that is marked down answers another manager again, though not this one, which leads.
+    /// Returns true if this manager is the leader and another manager can reach a node that is marked down.
     async fn is_back_for_others(&self, node: NodeId) -> bool {
         let is_leader = self.core.store.status().borrow().is_leader();
         is_leader && self.core.cluster().is_down(node) && self.is_reached_elsewhere(node).await
@@ -230,8 +233,9 @@ impl Nodes {
         // Measured before the request, so that a slow response cannot make an old packet look new.
         let waited = clock::instant().duration_since(began);
         let requests = witnesses.into_iter();
-        let requests =
-            requests.filter_map(|(node, switch)| Some(ask(self.core.fleet.host(&node)?, switch)));
+        let requests = requests.filter_map(|(node, switch)| {
+            Some(request_report(self.core.fleet.host(&node)?, switch))
+        });
         let reports = join_all(requests).await.into_iter();
         let paths = reports
             .filter_map(|(_, report)| report)
@@ -257,7 +261,7 @@ impl Nodes {
                 .into_iter()
                 .map(|(request, ports)| self.if_serving(host, request, ports))
                 .collect();
-            let results = stream::iter(checks).buffer_unordered(CONTAINERS_AT_ONCE);
+            let results = stream::iter(checks).buffer_unordered(CONCURRENT_CHECKS);
             let serving: BTreeSet<_> = results.filter_map(std::future::ready).collect().await;
             if is_due() && !self.is_doubtful(host.info.id) {
                 host.show_evidence(|evidence| evidence.serving = Some(serving));

@@ -1,9 +1,9 @@
-//! Records on which node's machine this manager is, and where containers there find its socket.
+//! Records which node this manager runs on, and where containers there find its socket.
 //!
-//! A container that binds a folder sees what its engine sees there, and the manager may see another one: it may run in a container
-//! itself. So the engine is asked whether the folder has this manager's mark.
+//! The manager may itself run in a container and see a different file system than the engine. So it checks through the
+//! engine that the socket directory contains its marker file.
 //!
-//! **Invariant**: an engine that does not answer changes nothing.
+//! **Invariant**: an unresponsive engine causes no change.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,14 +13,14 @@ use flotilla_state::{Cluster, Command, SERVICES};
 
 use super::Nodes;
 use crate::Error;
-use crate::containers::bind_paths::{check_answer, question};
+use crate::containers::bind_paths::{check_path_probe, path_probe};
 
-/// Time limit for the engine's answer.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Timeout for the engine's response.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Nodes {
-    /// Tells the cluster which node this machine is. `sockets` is the folder where the manager listens for containers, with a file
-    /// that has the manager's id as its name.
+    /// Records this machine's node. `sockets` is the directory with the manager's sockets for containers, and a marker
+    /// file named after its ID.
     pub async fn report_own_node(
         &self,
         here: Option<NodeId>,
@@ -33,8 +33,8 @@ impl Nodes {
         if !is_known {
             self.locate(here, None).await?;
         }
-        let Some((node, folder)) = here.zip(sockets.and_then(Path::to_str)) else {
-            // It may have served a folder before it was started again.
+        let Some((node, directory)) = here.zip(sockets.and_then(Path::to_str)) else {
+            // It may have served a directory before it was started again.
             let is_served =
                 place(&self.core.cluster(), self.core.id()).is_some_and(|(_, had)| had.is_some());
             return match is_served {
@@ -42,13 +42,13 @@ impl Nodes {
                 false => Ok(()),
             };
         };
-        let Some(is_there) = self.ask_for_mark(node, folder).await else {
+        let Some(is_there) = self.has_marker(node, directory).await else {
             return Ok(());
         };
-        let folder = is_there.then(|| folder.to_owned());
-        match place(&self.core.cluster(), self.core.id()) == Some((node, folder.as_deref())) {
+        let directory = is_there.then(|| directory.to_owned());
+        match place(&self.core.cluster(), self.core.id()) == Some((node, directory.as_deref())) {
             true => Ok(()),
-            false => self.locate(here, folder).await,
+            false => self.locate(here, directory).await,
         }
     }
 
@@ -62,16 +62,16 @@ impl Nodes {
         self.core.commit(command).await.map(drop)
     }
 
-    /// Asks the engine whether it sees this manager's file in the folder. `None` if it does not answer.
-    async fn ask_for_mark(&self, node: NodeId, folder: &str) -> Option<bool> {
+    /// Asks the engine whether it sees this manager's file in the directory. `None` if it does not respond.
+    async fn has_marker(&self, node: NodeId, directory: &str) -> Option<bool> {
         let host = self.core.fleet.host(&node)?;
-        let mark = format!("{folder}/{}", self.core.id());
-        let answer = tokio::time::timeout(PATIENCE, host.call(question(&[mark.into()])));
-        let answer = answer.await.ok()?.ok()?;
-        Some(check_answer(&answer, &host.info.name).is_ok())
+        let mark = format!("{directory}/{}", self.core.id());
+        let response = tokio::time::timeout(TIMEOUT, host.call(path_probe(&[mark.into()])));
+        let response = response.await.ok()?.ok()?;
+        Some(check_path_probe(&response, &host.info.name).is_ok())
     }
 
-    /// Forgets where managers are that the cluster has no more. Returns false if it has to be tried again.
+    /// Clears the locations of removed managers. Returns false if another attempt is needed.
     pub(crate) async fn forget_all_but(&self, others: &[ManagerId]) -> bool {
         let is_there = |id: &ManagerId| *id == self.core.id() || others.contains(id);
         let cluster = self.core.cluster();
@@ -84,7 +84,7 @@ impl Nodes {
                 sockets: None,
             };
             if let Err(error) = self.core.commit(command).await {
-                tracing::debug!(%error, "a manager is not forgotten yet");
+                tracing::debug!(%error, "failed to clear a removed manager's location");
                 return false;
             }
         }
@@ -92,7 +92,7 @@ impl Nodes {
     }
 }
 
-/// The node of a manager, with the folder of its sockets.
+/// Returns the node of a manager, with the directory of its sockets.
 fn place(cluster: &Cluster, manager: ManagerId) -> Option<(NodeId, Option<&str>)> {
     let node: &Node = cluster.node_of_manager(manager)?;
     let sockets = node.managers.get(&manager)?;

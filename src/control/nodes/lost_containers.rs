@@ -1,6 +1,6 @@
-//! Containers whose nodes are lost and that are being made anew: lists go on showing them.
+//! Keeps the containers of lost nodes visible in lists while they are rescheduled.
 //!
-//! **Invariant**: what is shown is never more than a picture. What becomes of the container follows from the state.
+//! **Invariant**: this data is only displayed. Decisions use the replicated state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::Nodes;
 #[derive(Debug, Default)]
 pub(crate) struct LastSeen(Mutex<BTreeMap<ContainerId, Arc<Container>>>);
 
-/// A container that is being made anew.
+/// A container that is being recreated.
 #[derive(Debug)]
 pub struct BeingMoved {
     /// The container as it was.
@@ -37,7 +37,7 @@ impl Nodes {
         }
     }
 
-    /// The containers that are being made anew, without those that are still listed themselves.
+    /// Returns the containers that are being recreated, without those that are still listed themselves.
     pub fn being_moved(&self) -> Vec<BeingMoved> {
         let cluster = self.core.cluster();
         let mut last_seen = self.last_seen.0.lock();
@@ -52,7 +52,7 @@ impl Nodes {
                 return None;
             }
             let had = last_seen.get(id).cloned();
-            let container = had.or_else(|| self.as_promised(new))?;
+            let container = had.or_else(|| self.container_from_placement(new))?;
             let to = new.node;
             Some(BeingMoved { container, to })
         });
@@ -64,10 +64,10 @@ impl Nodes {
         seen.is_some_and(|seen| seen.superseded.is_some())
     }
 
-    /// A container that this manager has not seen since it started.
-    fn as_promised(&self, new: &Placement) -> Option<Arc<Container>> {
+    /// Builds a container from its placement, if this manager has never observed it.
+    fn container_from_placement(&self, new: &Placement) -> Option<Arc<Container>> {
         let host = self.core.fleet.host(&new.node)?;
-        let promised = Unlisted {
+        let unlisted = Unlisted {
             id: *new.past.last()?,
             name: new.name.clone(),
             request: new.request,
@@ -76,7 +76,7 @@ impl Nodes {
             networks: Vec::new(),
             volumes: new.volumes.clone(),
         };
-        let container = Container::unlisted(&promised, &host.info).ok()?;
+        let container = Container::unlisted(&unlisted, &host.info).ok()?;
         Some(Arc::new(container))
     }
 }

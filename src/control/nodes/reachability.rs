@@ -1,8 +1,8 @@
-//! Asks the other managers whether they reach a node, before it counts as down.
+//! Checks a node's reachability with the other managers before marking it down.
 //!
-//! A node that only the leader misses takes no new work, and keeps what it has.
+//! A node that only the leader cannot reach gets no new containers, but keeps its existing ones.
 //!
-//! **Invariant**: a node is marked down only if no manager that answers the leader reaches it.
+//! **Invariant**: a node is marked down only if no responsive manager can reach it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,26 +20,26 @@ use super::Nodes;
 use crate::leader::term::Term;
 use crate::{Error, Leader};
 
-/// The path by which a manager asks another one whether it reaches the node whose id follows.
+/// The route, followed by a node ID, that reports whether a manager can reach the node.
 pub const REACHED_PATH: &str = "/flotilla/v1/managers/reached/";
-/// Time limit for the other managers' answers.
-const PATIENCE: Duration = Duration::from_millis(500);
-/// The pause before a node is looked at again that only the leader misses.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+/// Timeout for the other managers' responses.
+const TIMEOUT: Duration = Duration::from_millis(500);
+/// The interval between checks of a node that only the leader cannot reach.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time after a node's timeout until it is down in the state too, unless another manager reaches it.
-const UNTIL_DECIDED: Duration = Duration::from_secs(3);
-/// The reason that a manager gives if it alone misses a node, before its own.
+const DECISION_DELAY: Duration = Duration::from_secs(3);
+/// The prefix of the health reason when only this follower cannot reach a node.
 const MISSED_HERE: &str = "this manager does not reach it, others do";
 /// The same at the leader, whose view counts when containers are placed.
 const MISSED_BY_LEADER: &str =
     "another manager reaches it, but not the one that leads (`flotilla manager step-down`)";
-/// The pause before the other managers are asked again, while a client waits.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+/// The delay before the other managers are asked again, while a client waits.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl Nodes {
     /// Marks a node down, unless another manager reaches it.
     pub(crate) fn mark_down(self: &Arc<Self>, term: &Arc<Term>, node: NodeId, reason: String) {
-        if !term.asked_about.lock().insert(node) {
+        if !term.reachability_checks.lock().insert(node) {
             return;
         }
         let (this, term) = (Arc::clone(self), Arc::clone(term));
@@ -47,20 +47,20 @@ impl Nodes {
         let tasks = term.tasks.clone();
         tasks.spawn(span, async move {
             let reached = this.is_reached_elsewhere(node).await;
-            term.asked_about.lock().remove(&node);
+            term.reachability_checks.lock().remove(&node);
             // It may have come back in the meantime.
             if !reached && !this.core.view(|view| view.is_up(node)) {
                 let down = Command::MarkNodeDown { node, reason };
                 this.core.log_failure(this.core.commit(down).await);
             }
-            let again = clock::deadline(LOOK_AGAIN);
+            let again = clock::deadline(POLL_INTERVAL);
             term.queue.add_at(Key::Node(node), again);
         });
     }
 
-    /// Marks the node as down in the state too, because only then a removal is deferred. Fails if another manager reaches it:
-    /// what runs there would run elsewhere, too.
-    pub(crate) async fn note_down(&self, host: &Host) -> Result<(), Error> {
+    /// Marks the node down in the state, which deferring a removal requires. Fails if another manager can reach it,
+    /// since its containers would then run twice.
+    pub(crate) async fn ensure_marked_down(&self, host: &Host) -> Result<(), Error> {
         let node = host.info.id;
         let is_known = || self.core.cluster().is_down(node);
         if is_known() {
@@ -79,7 +79,7 @@ impl Nodes {
                     name = host.info.name
                 )));
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         let reason = host.health().reason;
         self.core
@@ -90,26 +90,27 @@ impl Nodes {
 
     pub(super) async fn is_reached_elsewhere(&self, node: NodeId) -> bool {
         let others = self.core.other_managers().into_iter();
-        let answers = others.map(|other| self.is_reached_by(other, node));
-        let answers = futures_util::future::join_all(answers).await;
-        answers.contains(&true)
+        let responses = others.map(|other| self.is_reached_by(other, node));
+        let responses = futures_util::future::join_all(responses).await;
+        responses.contains(&true)
     }
 
     async fn is_reached_by(&self, manager: ManagerId, node: NodeId) -> bool {
         let target = format!("{REACHED_PATH}{node}");
         let request = Request::new(full(Bytes::new()));
-        let asked = self.core.ask_manager(manager, &target, request);
-        let answer = tokio::time::timeout(PATIENCE, asked).await;
-        matches!(answer, Ok(Ok(reply)) if reply.status() == StatusCode::NO_CONTENT)
+        let sending = self.core.ask_manager(manager, &target, request);
+        let response = tokio::time::timeout(TIMEOUT, sending).await;
+        matches!(response, Ok(Ok(reply)) if reply.status() == StatusCode::NO_CONTENT)
     }
 
-    /// The health of a node for operators. The reason says if other managers reach it, or why its containers stay.
+    /// Returns the health of a node for operators. The reason says if other managers reach it, or why its containers
+    /// stay.
     pub fn health_of(&self, host: &Host) -> Health {
         let mut health = host.health();
         let cluster = self.core.cluster();
         let is_down = cluster.node(host.info.id).is_none_or(|node| node.is_down());
         let silent = clock::now().duration_since(health.last_seen);
-        let decided = cluster.policy().node_timeout + UNTIL_DECIDED;
+        let decided = cluster.policy().node_timeout + DECISION_DELAY;
         let is_undecided = Duration::try_from(silent).unwrap_or_default() < decided;
         let is_missed = health.liveness == Liveness::Down && !is_down && !is_undecided;
         let elsewhere = match self.core.leader() {

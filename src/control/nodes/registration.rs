@@ -21,14 +21,14 @@ use crate::nodes::admission;
 use crate::nodes::bootstrap::contacts;
 use crate::{Error, Member, NodeChange};
 
-/// The longest time that a starting manager waits for a silent engine.
-pub(crate) const START_PATIENCE: Duration = Duration::from_millis(1500);
-/// The pause between two attempts to contact a new engine.
-const CONTACT_EVERY: Duration = Duration::from_secs(1);
+/// How long a starting manager waits for a silent engine.
+pub(crate) const START_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The interval between attempts to contact a new engine.
+const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which [`Nodes::add_node`] checks whether the new node is ready.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
-/// The longest time that a starting manager waits for the first lists of its engines.
-pub(crate) const FIRST_LISTS: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a starting manager waits for the first lists of its engines.
+pub(crate) const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Nodes {
     /// Connects to the known nodes and to the engines in `given`. Returns once each has responded or failed.
@@ -39,19 +39,19 @@ impl Nodes {
         }
         let contacts = contacts.into_iter().map(|contact| async move {
             let member = &contact.member;
-            let meeting = async {
+            let connecting = async {
                 let address = member.address.as_deref();
                 tokio::join!(
                     biased;
-                    tokio::time::timeout(START_PATIENCE, self.meet(member)),
+                    tokio::time::timeout(START_TIMEOUT, self.contact_engine(member)),
                     self.resolve_address(&member.endpoint, address, None),
                 )
             };
-            let (met, address) = self.core.fleet.turns.take(Box::pin(meeting)).await;
-            (contact, met, address)
+            let (contacted, address) = self.core.fleet.turns.take(Box::pin(connecting)).await;
+            (contact, contacted, address)
         });
-        for (contact, met, address) in futures_util::future::join_all(contacts).await {
-            if let Ok(Err(reason)) = &met
+        for (contact, contacted, address) in futures_util::future::join_all(contacts).await {
+            if let Ok(Err(reason)) = &contacted
                 && contact.member.assumed
             {
                 let engine = contact.member.endpoint.shown();
@@ -63,17 +63,17 @@ impl Nodes {
                 tracing::warn!("{NO_NODES}");
                 continue;
             }
-            // An engine that accepts a connection and does not answer may be starting.
-            let silent = |_| Err(format!("no answer within {}ms", START_PATIENCE.as_millis()));
-            let met = met.unwrap_or_else(silent);
+            // An engine that accepts a connection and does not respond may be starting.
+            let silent = |_| Err(format!("no answer within {}ms", START_TIMEOUT.as_millis()));
+            let contacted = contacted.unwrap_or_else(silent);
             match contact.node {
-                Some(node) => self.resume(node, &contact.member, met, address),
-                None => self.join(contact.member, met).await,
+                Some(node) => self.resume(node, &contact.member, contacted, address),
+                None => self.join(contact.member, contacted).await,
             }
         }
     }
 
-    /// Adds an engine as a node for an operator. Fails if the engine does not answer. This can bring back a node that
+    /// Adds an engine as a node for an operator. Fails if the engine does not respond. This can bring back a node that
     /// was removed.
     pub async fn add_node(
         &self,
@@ -93,7 +93,7 @@ impl Nodes {
         let node = self.add_engine(&joining, member, facts, labels).await?;
         drop(joining);
         // An operator who continues at once should find the node ready and its containers listed.
-        let _ = tokio::time::timeout(FIRST_LISTS, self.until_ready(node)).await;
+        let _ = tokio::time::timeout(FIRST_SYNC_TIMEOUT, self.until_ready(node)).await;
         Ok(node)
     }
 
@@ -102,12 +102,12 @@ impl Nodes {
         let is_ready = |view: &View<'_>| {
             let known = view.cluster.node(node);
             let superseded = view.inventory.superseded_on(&node);
-            let is_counted = view.inventory.node(node).is_some_and(|it| it.usage_known);
-            known.is_none_or(|node| node.is_ready() && is_counted)
+            let is_synced = view.inventory.node(node).is_some_and(|it| it.usage_known);
+            known.is_none_or(|node| node.is_ready() && is_synced)
                 && superseded.iter().all(|one| one.state != RunState::Running)
         };
         while !self.core.view(is_ready) {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -121,7 +121,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// Gives up an engine of the configuration that has not joined. It stays out until an operator adds it.
+    /// Stops contacting a configured engine that has not joined. It stays excluded until an operator adds it.
     pub async fn retire_engine(&self, endpoint: &Endpoint) -> Result<(), Error> {
         let _joining = self.membership_lock.lock().await;
         let endpoint_text = endpoint.to_string();
@@ -134,7 +134,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// The name that the configuration gives to the engine at this endpoint.
+    /// Returns the name that the configuration gives to the engine at this endpoint.
     pub fn given_name(&self, endpoint: &Endpoint) -> Option<&NodeName> {
         self.core.settings.given_names.get(endpoint)
     }
@@ -167,13 +167,13 @@ impl Nodes {
             && let Some(host) = self.core.fleet.host(&node)
             && host.info.configured_address.as_ref() != Some(&address)
         {
-            self.watch_anew(&host, Some(address)).await;
+            self.apply_address(&host, Some(address)).await;
         }
         Ok(())
     }
 
     /// Applies a change of a node's configured address.
-    pub(super) async fn watch_anew(&self, host: &Host, address: Option<String>) {
+    pub(super) async fn apply_address(&self, host: &Host, address: Option<String>) {
         let resolving = self.resolve_address(&host.info.endpoint, address.as_deref(), None);
         let resolved = resolving.await;
         self.watch_at(host, address, resolved).await;
@@ -187,7 +187,7 @@ impl Nodes {
         address: Option<String>,
         resolved: Option<IpAddr>,
     ) {
-        let tag = NodeInfo::new(
+        let info = NodeInfo::new(
             host.info.id,
             host.info.name.clone(),
             address,
@@ -200,30 +200,30 @@ impl Nodes {
         let absence = (health.liveness == Liveness::Down).then(|| {
             absence(
                 &self.core.cluster(),
-                tag.id,
+                info.id,
                 health.last_seen,
                 health.reason,
             )
         });
         let facts = host.facts();
-        self.core.fleet.remove(&tag.id).await;
-        let host = self.core.fleet.add(tag, Facts::clone(&facts), absence);
+        self.core.fleet.remove(&info.id).await;
+        let host = self.core.fleet.add(info, Facts::clone(&facts), absence);
         if host.is_up() {
-            let _ = tokio::time::timeout(FIRST_LISTS, host.until_synced()).await;
+            let _ = tokio::time::timeout(FIRST_SYNC_TIMEOUT, host.until_synced()).await;
         }
     }
 
-    /// Continues with a node of the state, even if its engine does not answer now.
+    /// Adds a known node to the fleet, even if its engine is unresponsive.
     pub(super) fn resume(
         &self,
         id: NodeId,
         member: &Member,
-        met: Result<Facts, String>,
+        contacted: Result<Facts, String>,
         resolved: Option<IpAddr>,
     ) {
         let cluster = self.core.cluster();
         let Some(node) = cluster.node(id) else { return };
-        let tag = NodeInfo::new(
+        let info = NodeInfo::new(
             id,
             node.name.clone(),
             node.address.clone(),
@@ -233,14 +233,14 @@ impl Nodes {
         )
         .resolved_to(resolved);
         let known = node.engine.as_ref();
-        let met = met.and_then(|facts| match known {
+        let contacted = contacted.and_then(|facts| match known {
             Some(known) if known.engine_id != facts.engine_id => {
-                Err(another_engine(&tag, &known.engine_id, &facts.engine_id))
+                Err(another_engine(&info, &known.engine_id, &facts.engine_id))
             }
             _ => Ok(facts),
         });
-        match met {
-            Ok(facts) => drop(self.core.fleet.add(tag, facts, None)),
+        match contacted {
+            Ok(facts) => drop(self.core.fleet.add(info, facts, None)),
             Err(reason) => {
                 tracing::warn!(node = %node.name, reason, "node cannot be reached");
                 // The time of the node's last answer is not known. It was up at most until this manager stopped.
@@ -251,7 +251,7 @@ impl Nodes {
                 };
                 let absence = absence(&cluster, id, since, reason);
                 drop(self.core.fleet.add(
-                    tag,
+                    info,
                     Facts::remembered(known, clock::now()),
                     Some(absence),
                 ));
@@ -259,9 +259,9 @@ impl Nodes {
         }
     }
 
-    /// Adds an engine of the configuration, now or as soon as it answers.
-    async fn join(self: &Arc<Self>, member: Member, met: Result<Facts, String>) {
-        if self.try_join(&member, met).await {
+    /// Adds an engine of the configuration, now or as soon as it responds.
+    async fn join(self: &Arc<Self>, member: Member, contacted: Result<Facts, String>) {
+        if self.try_join(&member, contacted).await {
             return;
         }
         let this = Arc::clone(self);
@@ -278,17 +278,17 @@ impl Nodes {
             tokio::select! {
                 biased;
                 () = stopping.wait() => return,
-                () = tokio::time::sleep(CONTACT_EVERY) => {}
+                () = tokio::time::sleep(CONNECT_INTERVAL) => {}
             }
-            let met = self.meet(&member).await;
-            if self.try_join(&member, met).await {
+            let contacted = self.contact_engine(&member).await;
+            if self.try_join(&member, contacted).await {
                 return;
             }
         }
     }
 
-    /// Adds an engine of the configuration if it has answered. Returns false if another attempt is needed.
-    async fn try_join(&self, member: &Member, met: Result<Facts, String>) -> bool {
+    /// Adds an engine of the configuration if it has responded. Returns false if another attempt is needed.
+    async fn try_join(&self, member: &Member, contacted: Result<Facts, String>) -> bool {
         let joining = self.membership_lock.lock().await;
         let endpoint = member.endpoint.to_string();
         let cluster = self.core.cluster();
@@ -297,7 +297,7 @@ impl Nodes {
             self.core.fleet.note_joining(&member.endpoint, None);
             return true;
         }
-        let joined = match met {
+        let joined = match contacted {
             Ok(facts) => {
                 self.add_engine(&joining, member, facts, BTreeMap::new())
                     .await
@@ -311,7 +311,7 @@ impl Nodes {
     }
 
     /// Contacts an engine for the first time. The error is a text for the operator.
-    pub(super) async fn meet(&self, member: &Member) -> Result<Facts, String> {
+    pub(super) async fn contact_engine(&self, member: &Member) -> Result<Facts, String> {
         let name = admission::provisional_name(member);
         let contact = self.core.fleet.contact(&member.endpoint, &name);
         // The reader knows the endpoint. The provisional name would only confuse.
@@ -343,7 +343,9 @@ impl Nodes {
     ) -> Result<NodeId, Error> {
         let hosts = self.core.fleet.hosts();
         let joined: Vec<_> = hosts.values().map(|host| host.observed()).collect();
-        if let Some(why) = admission::why_not(member, &facts, self.core.settings.cluster, &joined) {
+        if let Some(why) =
+            admission::rejection_reason(member, &facts, self.core.settings.cluster, &joined)
+        {
             return Err(Error::Conflict(why));
         }
         let name = admission::name(member, &facts, &self.core.settings, &joined);
@@ -363,7 +365,7 @@ impl Nodes {
                 labels,
             })
             .await?;
-        // The engine's id must be known after a restart, even if the manager stops before the node is ready.
+        // The engine's ID must be known after a restart, even if the manager stops before the node is ready.
         self.core
             .commit(Command::ReportNode {
                 node,
@@ -372,7 +374,7 @@ impl Nodes {
             .await?;
         tracing::info!(node = %name, engine = member.endpoint.shown(), version = facts.version, "engine joined");
         self.core.fleet.note_joining(&member.endpoint, None);
-        let tag = NodeInfo::new(
+        let info = NodeInfo::new(
             node,
             name,
             address,
@@ -381,12 +383,12 @@ impl Nodes {
             self.core.settings.prefix_names,
         )
         .resolved_to(resolved);
-        self.core.fleet.add(tag, facts, None);
+        self.core.fleet.add(info, facts, None);
         Ok(node)
     }
 }
 
-/// Describes a node that does not answer, with the containers that the state has for it.
+/// Describes a node that does not respond, with the containers that the state has for it.
 fn absence(cluster: &Cluster, node: NodeId, since: Timestamp, reason: String) -> Absence {
     let name_of = |id: &NetworkId| Some((*id, cluster.network(*id)?.name.clone()));
     let promised = cluster.placements_on(node).filter_map(|placement| {

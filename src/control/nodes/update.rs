@@ -20,12 +20,12 @@ pub struct NodeChange {
     pub add_labels: BTreeMap<String, String>,
     /// Labels to remove. Each must exist.
     pub remove_labels: BTreeSet<String>,
-    /// The time from now for which nothing leaves the node if it goes away.
+    /// The length of a maintenance window, starting now, during which the node's containers are not rescheduled.
     pub maintenance: Option<Duration>,
 }
 
 impl NodeChange {
-    /// The labels that the node has afterwards. Fails if it lacks one that is to be removed.
+    /// Returns the labels that the node has afterwards. Fails if it lacks one that is to be removed.
     pub(crate) fn labels(&self, node: &Node) -> Result<BTreeMap<String, String>, Error> {
         let mut labels = node.labels.clone();
         for key in &self.remove_labels {
@@ -65,11 +65,11 @@ mod tests {
                 ..NodeChange::default()
             };
             let labels = change.labels(world.cluster.node(node(1)).expect("there"));
-            let told = match &labels {
+            let actual = match &labels {
                 Ok(labels) => format!("{labels:?}"),
                 Err(error) => error.to_string(),
             };
-            assert_eq!(told, expected);
+            assert_eq!(actual, expected);
             if let Ok(labels) = labels {
                 world.apply(flotilla_state::Command::UpdateNode {
                     node: node(1),

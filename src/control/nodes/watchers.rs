@@ -1,6 +1,6 @@
-//! Watches the engines of all nodes in the state, whichever manager has added them.
+//! Watches the engines of all nodes in the state, whichever manager added them.
 //!
-//! **Invariant**: the fleet has the nodes and the node timeout of the state, a moment later.
+//! **Invariant**: the fleet's nodes and node timeout converge to those in the state.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use flotilla_state::{Cause, Cluster, Tombstone};
 
 use super::Nodes;
 use crate::nodes::admission::Member;
-use crate::nodes::registration::START_PATIENCE;
+use crate::nodes::registration::START_TIMEOUT;
 
 impl Nodes {
-    /// Keeps the fleet as the state has the nodes, until the manager stops.
+    /// Keeps the fleet in sync with the state, until the manager stops.
     pub(crate) async fn follow_nodes(self: Arc<Self>, mut stopping: Stopping) {
         let mut applied = self.core.store.watch();
         let mut seen = Arc::<Cluster>::default();
@@ -47,25 +47,27 @@ impl Nodes {
         }
     }
 
-    /// Hides containers that were removed or moved and whose node is down, whichever manager was asked.
+    /// Hides removed or rescheduled containers of down nodes, whichever manager handled the change.
     fn hide_removed(&self, before: &Cluster, now: &Cluster) {
         let changed = now.placements_changed_since(before);
         let ended = changed.filter_map(|placement| now.tombstone(placement.request));
-        // A node can also fall silent before it has removed what left it.
+        // A node can also fail before it has removed the containers that moved away.
         let nodes = now.nodes_updated_since(before).into_iter();
         let left = nodes.flat_map(|node| now.deferred_removals_on(node));
-        let hidden = ended.chain(left).filter(|stone| is_hidden(now, stone));
-        // The original of an unconfirmed move stays listed once its node answers again.
-        let hidden = hidden.filter(|stone| {
-            now.unconfirmed_replacement(stone.request).is_none()
-                || !self.core.view(|view| view.is_in_sight(stone.node))
+        let hidden = ended
+            .chain(left)
+            .filter(|tombstone| is_hidden(now, tombstone));
+        // The original of an unconfirmed move stays listed once its node responds again.
+        let hidden = hidden.filter(|tombstone| {
+            now.unconfirmed_replacement(tombstone.request).is_none()
+                || !self.core.view(|view| view.is_in_sight(tombstone.node))
         });
         // A container that its engine has just renamed stays listed too: no later event would bring it back.
         let is_kept = |id: &ContainerId| {
             let seen = self.core.fleet.inventory.get(id);
             seen.is_some_and(|seen| self.core.view(|view| view.kept(&seen).is_some()))
         };
-        let hidden = hidden.filter_map(|stone| stone.container);
+        let hidden = hidden.filter_map(|tombstone| tombstone.container);
         for container in hidden.filter(|id| !is_kept(id)) {
             self.hide_lost(container);
         }
@@ -120,8 +122,8 @@ impl Nodes {
         }
     }
 
-    /// Reads containers again that were listed before this manager had applied the commits about them. Otherwise a kept container
-    /// would stay listed under its engine's id, which refers to its replacement, or stay hidden.
+    /// Reads containers again that were listed before this manager had applied the commits about them. Otherwise a kept
+    /// container would stay listed under its engine's ID, which refers to its replacement, or stay hidden.
     fn reclassify(&self, before: &Cluster, now: &Cluster) {
         let placed = now.placements_changed_since(before);
         let placed = placed.filter_map(|placement| placement.container);
@@ -149,7 +151,7 @@ impl Nodes {
         }
     }
 
-    /// Begins to watch a node, ends it, gives up one whose machine is off, or watches it with its new endpoint or address.
+    /// Applies a node's addition, removal, confirmed loss, or new endpoint or address to the fleet.
     async fn follow_node(&self, id: NodeId, before: Option<&Arc<Node>>) {
         if let (Some(node), Some(host)) = (self.core.cluster().node(id), self.core.fleet.host(&id))
         {
@@ -166,7 +168,7 @@ impl Nodes {
         if is_as_known(&self.core.cluster()) {
             return;
         }
-        // Whoever adds, changes or removes a node here adapts the fleet before this lock is free.
+        // Local node changes update the fleet before they release this lock.
         let _joining = self.membership_lock.lock().await;
         let cluster = self.core.cluster();
         if is_as_known(&cluster) {
@@ -175,7 +177,7 @@ impl Nodes {
         match (cluster.node(id), self.core.fleet.host(&id)) {
             (Some(node), Some(host)) if !has_moved(node, before, &host.info.endpoint) => {
                 let address = node.address.clone();
-                self.watch_anew(&host, address).await;
+                self.apply_address(&host, address).await;
             }
             (Some(node), _) => self.watch_node(node).await,
             (None, _) => self.core.fleet.remove(&id).await,
@@ -191,14 +193,14 @@ impl Nodes {
             }
         };
         let member = Member::at(endpoint);
-        let (met, address) = tokio::join!(
+        let (contacted, address) = tokio::join!(
             biased;
-            tokio::time::timeout(START_PATIENCE, self.meet(&member)),
+            tokio::time::timeout(START_TIMEOUT, self.contact_engine(&member)),
             self.resolve_address(&member.endpoint, node.address.as_deref(), None),
         );
-        let met = met.unwrap_or_else(|_| Err("no answer".to_owned()));
+        let contacted = contacted.unwrap_or_else(|_| Err("no answer".to_owned()));
         self.core.fleet.remove(&node.id).await;
-        self.resume(node.id, &member, met, address);
+        self.resume(node.id, &member, contacted, address);
         self.core.fleet.note_joining(&member.endpoint, None);
     }
 }
@@ -212,13 +214,13 @@ fn has_moved(node: &Node, before: Option<&Arc<Node>>, watched: &Endpoint) -> boo
     }
 }
 
-/// Returns true if lists leave out the container that a request had: its node is down and removes it once it is back.
+/// Returns true if a tombstone's container is hidden from lists because its removal is deferred until its node returns.
 fn is_hidden(cluster: &Cluster, over: &Tombstone) -> bool {
     let is_down = cluster.node(over.node).is_none_or(|node| node.is_down());
-    // What waits for this node is shown until it runs elsewhere.
+    // A container whose replacement waits for this node stays listed until it runs elsewhere.
     let is_awaited = over.container.is_some_and(|id| {
         let new = cluster.replacement_of(id);
-        // In this order, because the second look goes through all removals that are due.
+        // The second check scans all deferred removals, so it comes last.
         new.is_some_and(|new| new.must_be_gone()) && cluster.node_to_remove_from(id).is_some()
     });
     over.cause == Cause::RemovalDeferred && is_down && !is_awaited

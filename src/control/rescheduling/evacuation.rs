@@ -2,10 +2,10 @@
 //!
 //! | step | after a crash |
 //! | --- | --- |
-//! | read how the node's containers were made | nothing has happened |
+//! | load the create specs of the node's containers | nothing has happened |
 //! | choose a node for each group that stays together | the same |
-//! | commit: the old placements end, the new ones reserve their nodes | the new containers are made from their recipes |
-//! | each new node makes its containers ([`made_anew`](crate::rescheduling::recreation)) | the same |
+//! | commit: the old placements end, the new ones reserve their nodes | the new containers are recreated from their create specs |
+//! | each new node creates its containers ([`recreation`](crate::rescheduling::recreation)) | the same |
 //!
 //! If the node returns before a replacement has started, the move is cancelled. Otherwise the old containers are stopped before the
 //! node takes new work, and [kept](crate::cleanup::replaced) for a while. Their volumes stay.
@@ -26,19 +26,19 @@ use raft_store::Blob;
 
 use super::Rescheduler;
 use crate::Error;
-use crate::containers::create_spec::Recipe;
+use crate::containers::create_spec::CreateSpec;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 
-/// The pause before containers are looked at again for which no node had room.
-const ROOM_AGAIN: Duration = Duration::from_secs(2);
-/// The pause after a move could not be committed.
-const COMMIT_AGAIN: Duration = Duration::from_secs(1);
+/// The retry delay for containers that fit on no node.
+const CAPACITY_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// The delay after a move could not be committed.
+const COMMIT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Rescheduler {
-    /// Moves containers off a node. If that is under way, it is looked at once more afterwards: the decision may have been made
-    /// before the change that led here.
-    pub(crate) fn move_away(self: &Arc<Self>, term: &Arc<Term>, node: NodeId, because: MoveReason) {
+    /// Moves containers off a node. If that is already in progress, requeues the node afterwards, because the decision
+    /// may predate the latest change.
+    pub(crate) fn evacuate(self: &Arc<Self>, term: &Arc<Term>, node: NodeId, because: MoveReason) {
         if let Some(changed) = term.moving.lock().get_mut(&node) {
             *changed = true;
             return;
@@ -51,11 +51,11 @@ impl Rescheduler {
             let again = match this.move_all(&term, node, because).await {
                 Ok(departures) => {
                     let waits = this.drain_volumes(node, &departures).await;
-                    (waits || departures.waits_for_room).then_some(ROOM_AGAIN)
+                    (waits || departures.waits_for_room).then_some(CAPACITY_RETRY_DELAY)
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "containers do not leave their node yet");
-                    Some(COMMIT_AGAIN)
+                    tracing::warn!(%error, "failed to move containers off a node");
+                    Some(COMMIT_RETRY_DELAY)
                 }
             };
             let changed = term.moving.lock().remove(&node);
@@ -76,7 +76,7 @@ impl Rescheduler {
         because: MoveReason,
     ) -> Result<Departures, Error> {
         let before = self.core.cluster();
-        let recipes = self.recipes_on(node).await;
+        let create_specs = self.specs_on(node).await;
         let drains_volumes = self
             .core
             .cluster()
@@ -86,15 +86,15 @@ impl Rescheduler {
             true => WithVolumes::Leave,
             false => WithVolumes::Stay,
         };
-        let plan = loss_plan(node, because, &recipes).with_volumes(volumes);
+        let plan = loss_plan(node, because, &create_specs).with_volumes(volumes);
         let mut stays = None;
         let decided = term.log.decide(|cluster| {
-            // An earlier decision may have rested on a command that failed.
+            // An earlier decision may have depended on a command that failed.
             stays = None;
             let mut departures = self.core.schedule_on(term, cluster, |scheduler, view| {
                 let mut departures = scheduler.departures(view, &plan)?;
-                // A client's change comes first: after a removal nothing may be left that moves, and what was changed has to be in
-                // the recipe. An engine that is lost cannot be asked for that.
+                // Client changes take priority: a removal may leave nothing to move, and an update must reach the
+                // create spec first. A lost engine cannot be inspected for that.
                 let is_busy = |one: &Departure| {
                     let [had, has] = [&before, cluster].map(|state| state.placement(one.request));
                     let is_outdated = has.is_some_and(|has| has.lacks_recipe());
@@ -112,7 +112,7 @@ impl Rescheduler {
                     MoveReason::Planned => view.next_to_leave(node, departures),
                 })
             })?;
-            let proposal = self.moves(cluster, because, &departures, &recipes, None);
+            let proposal = self.moves(cluster, because, &departures, &create_specs, None);
             let leaving = departures.leaving.iter().map(Vec::len).sum::<usize>();
             departures.waits_for_room |= proposal.as_ref().map_or(0, number_of_moves) < leaving;
             let is_back = because == MoveReason::Lost && self.nodes.reaches(node);
@@ -135,20 +135,20 @@ impl Rescheduler {
             MoveReason::Lost => tracing::warn!(
                 moved,
                 held,
-                "the node is lost: its containers are made anew on other nodes"
+                "the node is lost: rescheduling its containers on other nodes"
             ),
             MoveReason::Planned => tracing::info!(moved, held, "containers leave a drained node"),
         }
         Ok(departures)
     }
 
-    /// The command that moves these containers, with the volumes of a move. `None` if there is nothing to move.
+    /// Returns the command that moves these containers, with the volumes of a move. `None` if there is nothing to move.
     pub(super) fn moves(
         &self,
         cluster: &Arc<Cluster>,
         because: MoveReason,
         departures: &Departures,
-        recipes: &BTreeMap<RequestId, Recipe>,
+        create_specs: &BTreeMap<RequestId, CreateSpec>,
         volumes: Option<RequestId>,
     ) -> Option<Proposal> {
         let mut blobs = Vec::new();
@@ -156,9 +156,10 @@ impl Rescheduler {
         let mut next = Cluster::clone(cluster);
         let can_be_cancelled = because == MoveReason::Lost && cluster.feature_level() >= SAFE_MOVES;
         for group in &departures.leaving {
-            let mut theirs = Vec::new();
+            let mut group_blobs = Vec::new();
             let members = group.iter();
-            let members = members.map(|one| self.one_move(cluster, one, recipes, &mut theirs));
+            let members =
+                members.map(|one| self.one_move(cluster, one, create_specs, &mut group_blobs));
             let id = group.first().map(|first| first.request);
             let group = id.filter(|_| can_be_cancelled);
             let members = members.map(|one| one.map(|one| Move { group, ..one }));
@@ -167,7 +168,7 @@ impl Rescheduler {
                     if volumes.is_some() || self.is_accepted(&mut next, because, &members) =>
                 {
                     moves.extend(members);
-                    blobs.extend(theirs);
+                    blobs.extend(group_blobs);
                 }
                 None if volumes.is_some() => return None,
                 Some(_) | None => {}
@@ -200,17 +201,17 @@ impl Rescheduler {
             command,
         ));
         if let Err(why) = &moved {
-            tracing::warn!(%why, "containers do not leave their node yet");
+            tracing::warn!(%why, "failed to move containers off a node");
         }
         moved.is_ok()
     }
 
-    /// The move of one container. `None` if it could not be made anew, so that it has to stay.
+    /// Returns the move of one container. `None` if it could not be recreated, so that it has to stay.
     fn one_move(
         &self,
         cluster: &Arc<Cluster>,
         departure: &Departure,
-        recipes: &BTreeMap<RequestId, Recipe>,
+        create_specs: &BTreeMap<RequestId, CreateSpec>,
         blobs: &mut Vec<Blob>,
     ) -> Option<Move> {
         let replaced = departure.request;
@@ -224,17 +225,17 @@ impl Rescheduler {
             });
         };
         let request = RequestId::from_bytes(clock::random_bytes());
-        let recipe = self.recipe_by_now(cluster, placement, recipes.get(&replaced)?);
-        let mut recipe = recipe.into_owned();
-        // The stored id is what the name resolved to before the create. The engine may have used another image.
+        let spec = self.current_spec(cluster, placement, create_specs.get(&replaced)?);
+        let mut spec = spec.into_owned();
+        // The stored ID is what the name resolved to before the create. The engine may have used another image.
         let seen = placement
             .container
             .and_then(|id| self.images.image_id_of(id));
-        recipe.image = seen.or(recipe.image);
-        let blob = self.containers.seal_recipe(&recipe, request)?;
-        let recipe = BlobId::from_bytes(blob.id.0);
+        spec.image = seen.or(spec.image);
+        let blob = self.containers.encrypt_spec(&spec, request)?;
+        let spec = BlobId::from_bytes(blob.id.0);
         blobs.push(blob);
-        let mut reserved = Reservation::elsewhere(cluster, placement, request, to, recipe);
+        let mut reserved = Reservation::elsewhere(cluster, placement, request, to, spec);
         reserved.if_lost.was_started |= departure.is_needed;
         Some(Move {
             replaced,
@@ -243,56 +244,56 @@ impl Rescheduler {
         })
     }
 
-    /// The recipe without the networks that the container was disconnected from while its engine could not be asked.
-    fn recipe_by_now<'a>(
+    /// Returns the create spec without the networks that the container left while its engine was unreachable.
+    fn current_spec<'a>(
         &self,
         cluster: &Arc<Cluster>,
         placement: &Placement,
-        recipe: &'a Recipe,
-    ) -> Cow<'a, Recipe> {
-        let body = Body::parse(&recipe.body).ok();
+        spec: &'a CreateSpec,
+    ) -> Cow<'a, CreateSpec> {
+        let body = Body::parse(&spec.body).ok();
         let wanted = body.as_ref().and_then(|body| body.read().ok());
         let references = wanted.iter().flat_map(|wanted| &wanted.networks);
         let left = self.core.view_of(cluster, |view| {
             let left = references.filter(|reference| view.has_left(placement, reference));
             left.map(ToString::to_string).collect::<BTreeSet<_>>()
         });
-        let changed = (!left.is_empty()).then(|| recipe.without_networks(&left).ok());
-        changed.flatten().map_or(Cow::Borrowed(recipe), Cow::Owned)
+        let changed = (!left.is_empty()).then(|| spec.without_networks(&left).ok());
+        changed.flatten().map_or(Cow::Borrowed(spec), Cow::Owned)
     }
 
-    /// How the containers of a node were made.
-    pub(super) async fn recipes_on(&self, node: NodeId) -> BTreeMap<RequestId, Recipe> {
+    /// Loads the create specs of a node's containers.
+    pub(super) async fn specs_on(&self, node: NodeId) -> BTreeMap<RequestId, CreateSpec> {
         let cluster = self.core.cluster();
-        let mut recipes = BTreeMap::new();
+        let mut create_specs = BTreeMap::new();
         for placement in cluster.placements_on(node) {
             let request = placement.request;
-            match self.containers.recipe(request).await {
-                Ok(recipe) => recipes.extend(recipe.map(|recipe| (request, recipe))),
+            match self.containers.create_spec(request).await {
+                Ok(spec) => create_specs.extend(spec.map(|spec| (request, spec))),
                 Err(error) => {
-                    tracing::warn!(%error, "it is not known how a container was made");
+                    tracing::warn!(%error, "failed to load a create spec");
                 }
             }
         }
-        recipes
+        create_specs
     }
 
     /// Reads the stored create requests of a node's containers, for a plan of the node's loss or drain.
     pub async fn node_loss_plan(&self, node: NodeId, because: MoveReason) -> NodeLossPlan {
-        loss_plan(node, because, &self.recipes_on(node).await)
+        loss_plan(node, because, &self.specs_on(node).await)
     }
 }
 
-/// The plan for the loss or drain of a node whose containers have these recipes.
+/// Returns the plan for the loss or drain of a node whose containers have these create specs.
 pub(crate) fn loss_plan(
     node: NodeId,
     because: MoveReason,
-    recipes: &BTreeMap<RequestId, Recipe>,
+    create_specs: &BTreeMap<RequestId, CreateSpec>,
 ) -> NodeLossPlan {
-    let bodies = recipes.iter();
-    let bodies = bodies.map(|(request, recipe)| (*request, recipe.body.clone()));
-    let images = recipes.iter();
-    let images = images.filter_map(|(request, recipe)| Some((*request, recipe.image.clone()?)));
+    let bodies = create_specs.iter();
+    let bodies = bodies.map(|(request, spec)| (*request, spec.body.clone()));
+    let images = create_specs.iter();
+    let images = images.filter_map(|(request, spec)| Some((*request, spec.image.clone()?)));
     NodeLossPlan::new(node, because, bodies).with_images(images.collect())
 }
 

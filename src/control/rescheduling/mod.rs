@@ -1,7 +1,7 @@
 //! Moves containers and volumes between nodes after a node loss, for a drain, or to rebalance the cluster.
 
-pub(crate) mod evacuation;
-pub(crate) mod rebalance;
+mod evacuation;
+mod rebalance;
 pub(crate) mod recreation;
 pub(crate) mod volume_moves;
 pub(crate) mod wait_reasons;
@@ -23,7 +23,7 @@ pub struct Rescheduler {
     services: Arc<Services>,
     volume_moves: volume_moves::UnderWay,
     /// Cached reasons why containers wait for lost nodes.
-    wait_reasons: wait_reasons::Answers,
+    wait_reasons: wait_reasons::Cache,
     /// The cached rebalancing recommendation.
     advice: rebalance::Advice,
 }
@@ -50,7 +50,7 @@ impl Rescheduler {
             containers: Arc::clone(containers),
             services: Arc::clone(services),
             volume_moves: volume_moves::UnderWay::default(),
-            wait_reasons: wait_reasons::Answers::default(),
+            wait_reasons: wait_reasons::Cache::default(),
             advice: rebalance::Advice::default(),
         })
     }

@@ -1,9 +1,9 @@
-//! Moves containers so that nodes are as full as the strategy wants them: when an operator asks, or by itself.
+//! Rebalances containers according to the placement strategy, on request or automatically.
 //!
-//! Each step begins a few moves in one commit, and only if none is under way. What follows is the same as when a node is
-//! drained: the new container runs before the old one stops. The next step plans anew, here or on another manager.
+//! Each step starts a few moves in one commit, and only if none is in progress. As in a drain, the new container runs
+//! before the old one stops. Each step is planned from scratch, possibly by another manager.
 //!
-//! **Invariant**: nothing is remembered between two steps. Who stops asking stops what has not begun.
+//! **Invariant**: no state is kept between steps, so rebalancing stops when the requests stop.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,128 +20,132 @@ use flotilla_state::MoveReason;
 
 use super::Rescheduler;
 use crate::Error;
-use crate::containers::create_spec::Recipe;
+use crate::containers::create_spec::CreateSpec;
 use crate::leader::term::Term;
 
-/// The time for which each node must have been ready when an operator asks.
-const CALM: Duration = Duration::from_secs(60);
-/// The same when containers move by themselves. A host that comes and goes gets none.
-const CALM_FOR_LONG: Duration = Duration::from_secs(600);
-/// The pause between two looks at the nodes.
-const LOOK_AGAIN: Duration = Duration::from_secs(180);
+/// How long every node must have been ready before a manual rebalance.
+const QUIET_PERIOD: Duration = Duration::from_secs(60);
+/// The same for automatic rebalancing, so that a flapping node receives no containers.
+const AUTOMATIC_QUIET_PERIOD: Duration = Duration::from_secs(600);
+/// The polling interval for the nodes.
+const POLL_INTERVAL: Duration = Duration::from_secs(180);
 /// The pause while containers move.
 const NEXT_STEP: Duration = Duration::from_secs(10);
-/// The time for which the same advice is given again.
-const VALID: Duration = Duration::from_secs(30);
+/// How long a recommendation is cached.
+const CACHE_TTL: Duration = Duration::from_secs(30);
 
 /// The latest advice, and the time until which it is valid.
 pub(crate) type Advice = parking_lot::Mutex<Option<(Instant, Option<String>)>>;
 
 /// The stored create bodies of the nodes that containers should leave.
-struct Known {
+struct Candidates {
     plans: Vec<NodeLossPlan>,
-    recipes: BTreeMap<RequestId, Recipe>,
+    create_specs: BTreeMap<RequestId, CreateSpec>,
 }
 
 impl Rescheduler {
     /// Plans the moves that would bring the nodes closer to the goal. Moves nothing.
     pub async fn plan_rebalance(&self, limit: Option<u32>) -> admin_api::Rebalance {
-        let known = self.read_crowded().await;
+        let known = self.load_candidates().await;
         self.core.schedule(|scheduler, view| {
             let planned = scheduler.rebalance(view, &known.plans, at_most(limit));
-            shown_rebalance(view, &planned, CALM)
+            shown_rebalance(view, &planned, QUIET_PERIOD)
         })
     }
 
-    /// Begins the first of these moves, unless some are under way.
+    /// Begins the first of these moves, unless some are in progress.
     pub async fn rebalance(&self, limit: Option<u32>) -> Result<admin_api::Rebalance, Error> {
-        self.begin_moves(&self.core.term(), limit, CALM).await
+        self.begin_moves(&self.core.term(), limit, QUIET_PERIOD)
+            .await
     }
 
     async fn begin_moves(
         &self,
         term: &Term,
         limit: Option<u32>,
-        calm: Duration,
+        quiet_period: Duration,
     ) -> Result<admin_api::Rebalance, Error> {
-        let known = self.read_crowded().await;
-        let mut answer = None;
+        let known = self.load_candidates().await;
+        let mut response = None;
         let begun = term.log.decide(|cluster| {
             let (planned, departures) = self.core.schedule_on(term, cluster, |scheduler, view| {
-                let mut planned = match view.why_not_now(calm).is_none() && view.moving().is_empty()
-                {
-                    true => scheduler.rebalance(view, &known.plans, at_most(limit)),
-                    false => Rebalancing::default(),
-                };
+                let mut planned =
+                    match view.why_not_now(quiet_period).is_none() && view.moving().is_empty() {
+                        true => scheduler.rebalance(view, &known.plans, at_most(limit)),
+                        false => Rebalancing::default(),
+                    };
                 let is_outdated = |one| {
                     let placement = view.cluster.placement(one);
                     placement.is_some_and(|placement| placement.lacks_recipe())
                 };
                 let is_busy = |one: &RequestId| term.busy.contains(one) || is_outdated(*one);
                 let departures = first_moves(view, &mut planned, is_busy);
-                (shown_rebalance(view, &planned, calm), departures)
+                (shown_rebalance(view, &planned, quiet_period), departures)
             });
             let proposal = self.moves(
                 cluster,
                 MoveReason::Planned,
                 &departures,
-                &known.recipes,
+                &known.create_specs,
                 None,
             );
-            answer = Some(planned);
+            response = Some(planned);
             let nothing = || Error::Conflict("nothing moves".to_owned());
             Ok::<_, Error>((proposal.ok_or_else(nothing)?, ()))
         });
         let begun = begun.await;
-        if let Some(answer) = answer.take_if(|answer| answer.moves.is_empty()) {
-            return Ok(answer);
+        if let Some(response) = response.take_if(|response| response.moves.is_empty()) {
+            return Ok(response);
         }
         begun?;
-        let answer = answer.unwrap_or_default();
+        let response = response.unwrap_or_default();
         *self.advice.lock() = None;
         for GroupMove {
             containers,
             from,
             to,
-        } in &answer.moves
+        } in &response.moves
         {
             let containers = containers.join(", ");
-            tracing::info!(containers, from, to, "containers move for a better balance");
+            tracing::info!(containers, from, to, "rebalancing containers");
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    /// Reads how the containers were made that run on the fullest nodes.
-    async fn read_crowded(&self) -> Known {
-        let (mut plans, mut recipes) = (Vec::new(), BTreeMap::new());
+    /// Loads the create specs of the containers on the most loaded nodes.
+    async fn load_candidates(&self) -> Candidates {
+        let (mut plans, mut create_specs) = (Vec::new(), BTreeMap::new());
         for node in self.core.view(|view| view.nodes_to_relieve()) {
-            let there = self.recipes_on(node).await;
+            let there = self.specs_on(node).await;
             let bodies = there.iter();
-            let bodies = bodies.map(|(request, recipe)| (*request, recipe.body.clone()));
+            let bodies = bodies.map(|(request, spec)| (*request, spec.body.clone()));
             plans.push(NodeLossPlan::new(node, MoveReason::Planned, bodies));
-            recipes.extend(there);
+            create_specs.extend(there);
         }
-        Known { plans, recipes }
+        Candidates {
+            plans,
+            create_specs,
+        }
     }
 
-    /// Moves containers by itself, if the settings say so, until the term ends.
-    pub(crate) async fn keep_balance(self: Arc<Self>, term: Arc<Term>) {
-        let mut pause = LOOK_AGAIN;
+    /// Rebalances automatically, if enabled, until the term ends.
+    pub(crate) async fn auto_rebalance(self: Arc<Self>, term: Arc<Term>) {
+        let mut pause = POLL_INTERVAL;
         loop {
             tokio::time::sleep(pause).await;
-            pause = LOOK_AGAIN;
+            pause = POLL_INTERVAL;
             if self.core.cluster().policy().rebalance == flotilla_model::Rebalance::Off {
                 continue;
             }
-            match self.begin_moves(&term, None, CALM_FOR_LONG).await {
+            match self.begin_moves(&term, None, AUTOMATIC_QUIET_PERIOD).await {
                 Ok(step) if step.moves.is_empty() && step.moving.is_empty() => {}
                 Ok(_) => pause = NEXT_STEP,
-                Err(error) => tracing::warn!(%error, "containers do not move yet"),
+                Err(error) => tracing::warn!(%error, "automatic rebalancing failed"),
             }
         }
     }
 
-    /// A sentence that says why it would pay to move containers, if it would and they do not move by themselves.
+    /// Returns the reason to rebalance, if there is one and automatic rebalancing is off.
     pub async fn rebalance_advice(&self) -> Option<String> {
         let known = self.advice.lock().clone();
         if let Some((until, advice)) = known
@@ -149,20 +153,20 @@ impl Rescheduler {
         {
             return advice;
         }
-        let is_asked = |view: &View<'_>| {
+        let is_applicable = |view: &View<'_>| {
             view.policy().rebalance == flotilla_model::Rebalance::Off
-                && view.why_not_now(CALM).is_none()
+                && view.why_not_now(QUIET_PERIOD).is_none()
                 && view.moving().is_empty()
         };
-        let advice = match self.core.view(is_asked) {
+        let advice = match self.core.view(is_applicable) {
             true => {
-                let known = self.read_crowded().await;
+                let known = self.load_candidates().await;
                 self.core
                     .schedule(|scheduler, view| scheduler.rebalance(view, &known.plans, 1).why)
             }
             false => None,
         };
-        *self.advice.lock() = Some((clock::deadline(VALID), advice.clone()));
+        *self.advice.lock() = Some((clock::deadline(CACHE_TTL), advice.clone()));
         advice
     }
 }

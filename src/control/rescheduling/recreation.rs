@@ -1,7 +1,7 @@
-//! Makes containers anew whose nodes were lost, from their recipes, and starts them.
+//! Creates and starts replacement and task containers from their create specs.
 //!
-//! **Invariant**: both steps can be repeated by any later leader. The engine refuses a second container of the same name, and
-//! the inventory then shows whose it is. A request id is sent by one term only, so a late create is always recognised.
+//! **Invariant**: any later leader can repeat both steps. The engine refuses a duplicate name, and the inventory then
+//! shows its owner. A request ID is sent in only one term, so a late create is always recognised.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,22 +26,22 @@ use http::StatusCode;
 
 use super::Rescheduler;
 use crate::Error;
-use crate::containers::create_spec::{Recipe, SEVERAL_NETWORKS};
-use crate::containers::engine_create::{created, why_not};
+use crate::containers::create_spec::{CreateSpec, SEVERAL_NETWORKS};
+use crate::containers::engine_create::{created, failure_reason};
 use crate::engine_calls::stop;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 
-/// Time limit for one start.
-const START_PATIENCE: Duration = Duration::from_secs(60);
-/// The time for which requests, and containers that need it, wait for a container that is being made anew.
-const UNTIL_MADE: Duration = Duration::from_secs(20);
-/// The pause between two looks at the state.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// Timeout for one start.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long requests and dependent containers wait for a container that is being recreated.
+const RECREATE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The polling interval for the state.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Rescheduler {
-    /// Makes a container anew on the node that the state has for it. Returns true if there is nothing left to do.
-    pub(crate) async fn make_anew(
+    /// Recreates a container on its reserved node. Returns true if there is nothing left to do.
+    pub(crate) async fn recreate(
         &self,
         term: &Arc<Term>,
         host: &Arc<Host>,
@@ -52,49 +52,53 @@ impl Rescheduler {
         let Some(placement) = placement.filter(|placement| placement.container.is_none()) else {
             return true;
         };
-        // The recipe can be read once the reservation is committed, and that commit leads here again.
+        // The create spec is readable once the reservation is committed, and that commit triggers this job again.
         if self.core.cluster().placement(request).is_none() {
             return true;
         }
         let _busy = term.busy_with(request);
-        let unknown = || Error::Conflict("it is not known how it was made".to_owned());
-        let recipe = self.containers.recipe(request).await.map_err(Error::from);
+        let unknown = || Error::Conflict("its create spec is missing".to_owned());
+        let spec = self
+            .containers
+            .create_spec(request)
+            .await
+            .map_err(Error::from);
         let is_unanswered = term.unanswered.lock().contains(&request);
-        let (recipe, made) = match recipe.and_then(|recipe| recipe.ok_or_else(unknown)) {
-            Ok(recipe) if is_unanswered => {
+        let (spec, outcome) = match spec.and_then(|spec| spec.ok_or_else(unknown)) {
+            Ok(spec) if is_unanswered => {
                 let again = RequestId::from_bytes(clock::random_bytes());
-                let renewed = self.renew_request(term, request, again, &recipe).await;
+                let renewed = self.renew_request(term, request, again, &spec).await;
                 let is_renewed = renewed.is_ok();
                 self.core.log_failure(renewed);
                 return is_renewed;
             }
-            Ok(recipe) => {
-                let made = self.make_from(&recipe, placement, host).await;
-                (Some(recipe), made)
+            Ok(spec) => {
+                let outcome = self.create_from_spec(&spec, placement, host).await;
+                (Some(spec), outcome)
             }
             Err(error) => (None, Err(error)),
         };
-        let container = made.as_ref().ok().and_then(created);
+        let container = outcome.as_ref().ok().and_then(created);
         let (name, node) = (&placement.name, &host.info.name);
         match container {
             Some(container) if !term.log.is_over() => {
-                self.bind_or_discard(term, placement, recipe.as_ref(), container)
+                self.bind_or_discard(term, placement, spec.as_ref(), container)
                     .await
             }
             Some(_) => false,
             None if self
                 .services
-                .is_refused(term, placement, TaskState::Rejected, &made)
+                .is_refused(term, placement, TaskState::Rejected, &outcome)
                 .await =>
             {
                 true
             }
             None => {
-                let reason = why_not(&made);
-                tracing::warn!(name, %node, reason, "a container was not made anew yet");
-                if let (Err(Error::Engine(_)), Some(recipe)) = (&made, &recipe) {
-                    let asked = self.ask_again(term, placement, recipe).await;
-                    self.core.log_failure(asked);
+                let reason = failure_reason(&outcome);
+                tracing::warn!(name, %node, reason, "failed to recreate a container");
+                if let (Err(Error::Engine(_)), Some(spec)) = (&outcome, &spec) {
+                    let renewed = self.retry_with_new_id(term, placement, spec).await;
+                    self.core.log_failure(renewed);
                 }
                 false
             }
@@ -109,17 +113,17 @@ impl Rescheduler {
             return true;
         };
         let _busy = term.busy_with(placement.request);
-        let recipe = match self
+        let spec = match self
             .containers
-            .recipe(placement.request)
+            .create_spec(placement.request)
             .await
             .map_err(Error::from)
         {
             Err(Error::Late(_)) => return false,
-            // If the recipe is damaged, no other container can be created.
-            recipe => recipe.ok().flatten(),
+            // If the create spec is damaged, no other container can be created.
+            spec => spec.ok().flatten(),
         };
-        self.bind_or_discard(term, placement, recipe.as_ref(), id)
+        self.bind_or_discard(term, placement, spec.as_ref(), id)
             .await
     }
 
@@ -129,36 +133,36 @@ impl Rescheduler {
         &self,
         term: &Term,
         placement: &Placement,
-        recipe: Option<&Recipe>,
+        spec: Option<&CreateSpec>,
         container: ContainerId,
     ) -> bool {
         let name = &placement.name;
-        if let Some(recipe) = recipe.filter(|_| !placement.is_of_task()) {
+        if let Some(spec) = spec.filter(|_| !placement.is_of_task()) {
             // Its image is unknown until its node lists it.
             if self.core.fleet.inventory.get(&container).is_none() {
                 return false;
             }
-            if let Some(pinned) = self.pinned_recipe(recipe, container) {
+            if let Some(pinned) = self.pinned_spec(spec, container) {
                 tracing::warn!(name, %container, "a replacement has the wrong image; recreating it by image id");
                 self.core
-                    .log_failure(self.ask_again(term, placement, &pinned).await);
+                    .log_failure(self.retry_with_new_id(term, placement, &pinned).await);
                 return false;
             }
         }
         self.containers
             .bind(term, placement.request, container, &self.core.as_caller())
             .await;
-        tracing::info!(name, %container, "a container was made anew");
+        tracing::info!(name, %container, "container recreated");
         true
     }
 
-    /// Has the next attempt use another request id, since an engine that did not answer may still make the container. Then
-    /// that one is removed.
-    async fn ask_again(
+    /// Assigns a new request ID for the next attempt. An unresponsive engine may still create the container, which is
+    /// then removed.
+    async fn retry_with_new_id(
         &self,
         term: &Term,
         placement: &Placement,
-        recipe: &Recipe,
+        spec: &CreateSpec,
     ) -> Result<(), Error> {
         let (request, again) = (
             placement.request,
@@ -169,18 +173,18 @@ impl Rescheduler {
         term.attempts
             .lock()
             .replace(placement.node, &job, next, now);
-        self.renew_request(term, request, again, recipe).await
+        self.renew_request(term, request, again, spec).await
     }
 
-    /// Moves a reservation to the request id `again`.
+    /// Moves a reservation to the request ID `again`.
     async fn renew_request(
         &self,
         term: &Term,
         request: RequestId,
         again: RequestId,
-        recipe: &Recipe,
+        spec: &CreateSpec,
     ) -> Result<(), Error> {
-        let Some(blob) = self.containers.seal_recipe(recipe, again) else {
+        let Some(blob) = self.containers.encrypt_spec(spec, again) else {
             return Ok(());
         };
         let proposal = Proposal {
@@ -199,20 +203,20 @@ impl Rescheduler {
         Ok(())
     }
 
-    async fn make_from(
+    async fn create_from_spec(
         &self,
-        recipe: &Recipe,
+        spec: &CreateSpec,
         placement: &Placement,
         host: &Arc<Host>,
     ) -> Result<EngineReply, Error> {
         let unreadable = |error: api_compat::error::ApiError| Error::Conflict(error.message);
-        let mut body = Body::parse(&recipe.body).map_err(unreadable)?;
+        let mut body = Body::parse(&spec.body).map_err(unreadable)?;
         let named = body.read().map_err(unreadable)?.image.to_string();
-        if let Some(image) = self.image_before(recipe, placement, &named)? {
+        if let Some(image) = self.image_before(spec, placement, &named)? {
             body.set_image(&image);
         }
-        let made_of = Requested::record_more(&recipe.body, body.finish(), None);
-        let body = Body::parse(&made_of).map_err(unreadable)?;
+        let full_body = Requested::record_more(&spec.body, body.finish(), None);
+        let body = Body::parse(&full_body).map_err(unreadable)?;
         let mut wanted = body.read().map_err(unreadable)?;
         wanted.exclusive = placement.if_lost.exclusive;
         if wanted.publish_all || wanted.network_mode.is_the_hosts() {
@@ -225,8 +229,8 @@ impl Rescheduler {
         let takes_several = host.facts().window.max >= SEVERAL_NETWORKS;
         let unsplit = |error: Malformed| Error::Conflict(error.to_string());
         let (first, others) = match takes_several {
-            true => (made_of.clone(), Vec::new()),
-            false => with_one_network(&made_of).map_err(unsplit)?,
+            true => (full_body.clone(), Vec::new()),
+            false => with_one_network(&full_body).map_err(unsplit)?,
         };
         let first = self.services.with_files(first, placement)?;
         let first = self
@@ -242,8 +246,8 @@ impl Rescheduler {
             pins: Vec::new(),
             body: &first,
             paths_must_exist: false,
-            query: recipe.query.clone(),
-            version: recipe.version,
+            query: spec.query.clone(),
+            version: spec.version,
             caller: self.core.as_caller(),
             request: placement.request,
             is_repeated: false,
@@ -256,18 +260,18 @@ impl Rescheduler {
             foreign: None,
         };
         let (name, request) = (&placement.name, placement.request);
-        let made = self
+        let outcome = self
             .containers
-            .prepare_and_make(&order, name, request, &choice, host);
-        let made = made.await?;
-        if let Some(container) = created(&made).filter(|_| !others.is_empty()) {
+            .prepare_and_create(&order, name, request, &choice, host);
+        let outcome = outcome.await?;
+        if let Some(container) = created(&outcome).filter(|_| !others.is_empty()) {
             let joined = self.join_others(host, container, request, &choice.joins, others);
             if let Err(error) = joined.await {
-                self.cleanup.remove_for_good(host, container, true).await;
+                self.cleanup.remove_container(host, container, true).await;
                 return Err(error);
             }
         }
-        Ok(made)
+        Ok(outcome)
     }
 
     /// Joins the networks that an old engine does not take in a create.
@@ -319,15 +323,15 @@ impl Rescheduler {
         self.core.commit(join).await.map(drop)
     }
 
-    /// The id of the image that a container had, if `name` no longer resolves to it. Fails if no node that is up has the image,
-    /// except for a task, which follows its service.
+    /// Returns the ID of the image that a container had, if `name` no longer resolves to it. Fails if no node that is
+    /// up has the image, except for a task, which follows its service.
     fn image_before(
         &self,
-        recipe: &Recipe,
+        spec: &CreateSpec,
         placement: &Placement,
         name: &str,
     ) -> Result<Option<String>, Error> {
-        let Some(had) = &recipe.image else {
+        let Some(had) = &spec.image else {
             return Ok(None);
         };
         if self.core.image(name).is_some_and(|it| it.ids.contains(had)) {
@@ -342,15 +346,15 @@ impl Rescheduler {
         }
     }
 
-    /// The recipe with the image's id in place of its tag, if the engine has created `container` from another image. That happens
-    /// if the tag moves during the create.
-    fn pinned_recipe(&self, recipe: &Recipe, container: ContainerId) -> Option<Recipe> {
-        let had = recipe.image.as_ref()?;
+    /// Returns the create spec with the image's ID in place of its tag, if the engine has created `container` from
+    /// another image. That happens if the tag moves during the create.
+    fn pinned_spec(&self, spec: &CreateSpec, container: ContainerId) -> Option<CreateSpec> {
+        let had = spec.image.as_ref()?;
         let has = self
             .images
             .image_id_of(container)
             .filter(|has| has != had)?;
-        let mut body = Body::parse(&recipe.body).ok()?;
+        let mut body = Body::parse(&spec.body).ok()?;
         tag_name(&body.read().ok()?.image)?;
         let may_be_same = self.core.view(|view| {
             view.has_mixed_image_stores() || view.image_ids().all(had).any(|id| id == has)
@@ -359,15 +363,14 @@ impl Rescheduler {
             return None;
         }
         body.set_image(had);
-        Some(Recipe {
-            body: Requested::record_more(&recipe.body, body.finish(), None).into(),
-            ..recipe.clone()
+        Some(CreateSpec {
+            body: Requested::record_more(&spec.body, body.finish(), None).into(),
+            ..spec.clone()
         })
     }
 
-    /// The container that was made anew, or is being made, and that `reference` means: a name, or an id that it had
-    /// before. `None` if it was never moved.
-    pub fn made_anew(&self, reference: &str) -> Option<Arc<Placement>> {
+    /// Finds the placement of a rescheduled container by name or former ID. Returns `None` if it was never moved.
+    pub fn find_rescheduled(&self, reference: &str) -> Option<Arc<Placement>> {
         let cluster = self.core.cluster();
         let name = reference.strip_prefix('/').unwrap_or(reference);
         let named = cluster.placement_named(Realm::DEFAULT, name);
@@ -376,7 +379,7 @@ impl Rescheduler {
         named.cloned().or_else(had_id)
     }
 
-    /// Fails if the container has moved together with another one that does not exist yet, and cannot be made without it.
+    /// Fails if a container that is being rescheduled together with this one depends on it and does not exist yet.
     pub async fn check_no_move_needs(&self, container: &Container) -> Result<(), Error> {
         let cluster = self.core.cluster();
         let Some(own) = container
@@ -392,8 +395,8 @@ impl Rescheduler {
             .cloned()
             .collect();
         for other in others {
-            let recipe = self.containers.recipe(other.request).await?;
-            if recipe.is_some_and(|recipe| self.is_needed_by(&recipe, own.request)) {
+            let spec = self.containers.create_spec(other.request).await?;
+            if spec.is_some_and(|spec| self.is_needed_by(&spec, own.request)) {
                 return Err(Error::Conflict(format!(
                     "container {} needs {} and is being made anew beside it: try again in a moment",
                     other.name, own.name
@@ -403,29 +406,29 @@ impl Rescheduler {
         Ok(())
     }
 
-    fn is_needed_by(&self, recipe: &Recipe, moved: RequestId) -> bool {
+    fn is_needed_by(&self, spec: &CreateSpec, moved: RequestId) -> bool {
         let is_it = |needed: String| {
-            self.made_anew(&needed)
+            self.find_rescheduled(&needed)
                 .is_some_and(|one| one.request == moved)
         };
-        Body::parse(&recipe.body)
+        Body::parse(&spec.body)
             .is_ok_and(|body| body.read().is_ok_and(|wanted| wanted.needed().any(is_it)))
     }
 
-    /// Waits until a container exists that is being made anew.
+    /// Waits until a container that is being recreated exists.
     pub async fn until_made_anew(&self, reference: &str) {
-        let deadline = clock::deadline(UNTIL_MADE);
+        let deadline = clock::deadline(RECREATE_TIMEOUT);
         let is_seen = |id| self.core.fleet.inventory.get(&id).is_some();
         let is_missing = || {
-            let placement = self.made_anew(reference);
+            let placement = self.find_rescheduled(reference);
             placement.is_some_and(|placement| !placement.container.is_some_and(is_seen))
         };
         while is_missing() && clock::instant() < deadline {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Has a filter that names containers by ids of before find them by their new ids as well.
+    /// Adds the current IDs of rescheduled containers to an ID filter.
     pub fn add_new_ids(&self, filters: &mut Filters, key: &str) {
         let cluster = self.core.cluster();
         let moved = filters.get(key);
@@ -435,8 +438,8 @@ impl Rescheduler {
         }
     }
 
-    /// Starts a container that was made anew, or that the cluster restarts. Returns true if it was started.
-    pub(crate) async fn start_made_anew(
+    /// Starts a container that was recreated, or that the cluster restarts. Returns true if it was started.
+    pub(crate) async fn start_container(
         &self,
         term: &Term,
         host: &Arc<Host>,
@@ -466,8 +469,10 @@ impl Rescheduler {
             .release_ports(host.info.id, &placement.ports)
             .await;
         let change = host.change(id).await;
-        let starting = self.services.ask_to_start(&cluster, placement, host, id);
-        let started = host.within(START_PATIENCE, starting).await;
+        let starting = self
+            .services
+            .start_with_files(&cluster, placement, host, id);
+        let started = host.within(START_TIMEOUT, starting).await;
         let is_started = |reply: &EngineReply| reply.status.is_success();
         let has_event = started.as_ref().is_ok_and(is_started);
         change.finish(has_event.then_some("start")).await;
@@ -483,7 +488,7 @@ impl Rescheduler {
         {
             return true;
         } else {
-            let reason = why_not(&started);
+            let reason = failure_reason(&started);
             tracing::warn!(name, %node, reason, "a container was not started yet");
         }
         has_event
@@ -508,7 +513,7 @@ impl Rescheduler {
         };
         let _busy = term.busy_with(request);
         let _starting = term.starting.mark(request);
-        if !is_stopped() && !self.start_made_anew(term, host, id).await {
+        if !is_stopped() && !self.start_container(term, host, id).await {
             return false;
         }
         if is_stopped() {

@@ -1,6 +1,6 @@
-//! Says why containers of a lost node wait for it.
+//! Explains why containers of a lost node are not rescheduled.
 //!
-//! **Invariant**: the answer follows the same rule by which containers move, on each manager.
+//! **Invariant**: every manager derives the reasons from the rule that rescheduling uses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,17 +12,17 @@ use flotilla_state::{MoveReason, why_not_twice};
 
 use super::Rescheduler;
 
-/// The time for which an answer is given again. Lists of containers are often read many times a second.
-const VALID: Duration = Duration::from_secs(2);
+/// How long the reasons are cached. Containers are often listed many times a second.
+const CACHE_TTL: Duration = Duration::from_secs(2);
 
 /// The containers that wait for their nodes, by name, with the reasons.
 pub type Waiting = Arc<BTreeMap<String, String>>;
 
-/// The latest answers.
-pub(crate) type Answers = parking_lot::Mutex<BTreeMap<NodeId, (Instant, Waiting)>>;
+/// The cached reasons for each node, with their expiry times.
+pub(crate) type Cache = parking_lot::Mutex<BTreeMap<NodeId, (Instant, Waiting)>>;
 
 impl Rescheduler {
-    /// The containers that wait for a node that is down.
+    /// Returns the containers that wait for a node that is down.
     pub async fn waiting_for(&self, node: NodeId) -> Waiting {
         let known = self.wait_reasons.lock().get(&node).cloned();
         if let Some((until, waiting)) = known
@@ -43,9 +43,9 @@ impl Rescheduler {
             waiting.extend(leaving.map(|one| (one.name.clone(), why.clone())));
         });
         let waiting = Arc::new(waiting);
-        let mut answers = self.wait_reasons.lock();
-        answers.retain(|_, (until, _)| clock::instant() < *until);
-        answers.insert(node, (clock::deadline(VALID), Arc::clone(&waiting)));
+        let mut cache = self.wait_reasons.lock();
+        cache.retain(|_, (until, _)| clock::instant() < *until);
+        cache.insert(node, (clock::deadline(CACHE_TTL), Arc::clone(&waiting)));
         waiting
     }
 }

@@ -1,9 +1,9 @@
-//! Waits until no manager leads clients to a task that is to stop.
+//! Drains ingress connections before a task stops.
 //!
-//! A manager leads no new client there once it has applied the commit that says so. Connections that are open go on until they end,
-//! or their time is over.
+//! A manager stops routing new clients to the task once it applies the commit. Open connections continue until they
+//! close or the drain timeout expires.
 //!
-//! **Invariant**: a task does not stop before the commit that says so is applied here.
+//! **Invariant**: a task does not stop before this manager has applied that commit.
 
 use std::time::Duration;
 
@@ -18,45 +18,45 @@ use http_body_util::{BodyExt as _, Limited};
 use super::Services;
 use crate::leader::log::COMMIT_TIMEOUT;
 
-/// The path by which a manager asks whether clients of another one are, or may be, connected to the container that follows.
+/// The route, followed by a container ID, that reports whether a manager has or may open connections to the container.
 pub const CONNECTIONS_PATH: &str = "/flotilla/v1/managers/connections/";
-/// Time limit for an answer.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// The first pause before managers are asked again. It doubles each time.
-const ASK_AGAIN: Duration = Duration::from_millis(20);
-/// The longest pause.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// Largest answer in bytes: `true` or `false`.
-const ANSWER_BYTES: usize = 16;
+/// Timeout for a response.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// The initial polling interval. It doubles each time.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(20);
+/// The maximum polling interval.
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// Maximum response size in bytes. The body is `true` or `false`.
+const MAX_RESPONSE_BYTES: usize = 16;
 
-/// Returns true if this manager's entry point leads to a container, or has connections to it.
-pub(crate) struct Leads(Box<dyn Fn(ContainerId) -> bool + Send + Sync>);
+/// Returns true if this manager's ingress routes to a container or has connections to it.
+pub(crate) struct ConnectionCheck(Box<dyn Fn(ContainerId) -> bool + Send + Sync>);
 
-impl std::fmt::Debug for Leads {
+impl std::fmt::Debug for ConnectionCheck {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Leads")
+        f.write_str("ConnectionCheck")
     }
 }
 
 impl Services {
-    /// Sets how this manager knows to which containers its entry point leads. Call it only once.
-    pub fn leads_by(&self, leads: impl Fn(ContainerId) -> bool + Send + Sync + 'static) {
-        let said_before = self.connection_check.set(Leads(Box::new(leads)));
-        debug_assert!(said_before.is_ok(), "said twice");
+    /// Registers the ingress's connection check. Call it only once.
+    pub fn leads_by(&self, routes: impl Fn(ContainerId) -> bool + Send + Sync + 'static) {
+        let registered = self.connection_check.set(ConnectionCheck(Box::new(routes)));
+        debug_assert!(registered.is_ok(), "callback registered twice");
     }
 
     /// Returns true if clients of this manager are, or may yet be, connected to the container of a task.
     pub fn leads_clients_to(&self, container: ContainerId) -> bool {
-        let leads = || {
+        let routes = || {
             self.connection_check
                 .get()
-                .is_some_and(|leads| leads.0(container))
+                .is_some_and(|routes| routes.0(container))
         };
-        self.core.cluster().takes_connections(container) || leads()
+        self.core.cluster().takes_connections(container) || routes()
     }
 
-    /// Waits until the container of a task may stop. Returns false if it is still to run.
-    pub(super) async fn until_left(&self, container: ContainerId) -> bool {
+    /// Waits until a task's container is drained. Returns false if it should keep running.
+    pub(super) async fn until_drained(&self, container: ContainerId) -> bool {
         let mut commits = self.core.store.watch();
         let committed = async {
             while self.core.cluster().takes_connections(container)
@@ -67,35 +67,35 @@ impl Services {
         if self.core.cluster().takes_connections(container) {
             return false;
         }
-        // The service may change or go meanwhile, and the time with it.
-        let may_go_on = || {
+        // The deadline changes if the service is updated or removed.
+        let is_draining = || {
             let cluster = self.core.cluster();
             let until = cluster
                 .task_in(container)
                 .and_then(|task| cluster.drains_until(task));
             until.is_some_and(|until| until > clock::now())
         };
-        let mut pause = ASK_AGAIN;
-        while may_go_on()
-            && (self.leads_clients_to(container) || self.does_another_lead_to(container).await)
+        let mut pause = INITIAL_BACKOFF;
+        while is_draining()
+            && (self.leads_clients_to(container) || self.any_peer_routes_to(container).await)
         {
             tokio::time::sleep(pause).await;
-            pause = LONGEST_PAUSE.min(pause * 2);
+            pause = MAX_BACKOFF.min(pause * 2);
         }
         true
     }
 
-    async fn does_another_lead_to(&self, container: ContainerId) -> bool {
+    async fn any_peer_routes_to(&self, container: ContainerId) -> bool {
         let others = self.core.other_managers().into_iter();
-        let heard = others.filter(|manager| self.core.hears(*manager));
-        let asked = heard.map(|manager| self.does_it_lead_to(manager, container));
-        join_all(asked).await.contains(&true)
+        let heard = others.filter(|manager| self.core.is_peer_active(*manager));
+        let requests = heard.map(|manager| self.peer_routes_to(manager, container));
+        join_all(requests).await.contains(&true)
     }
 
-    /// Asks another manager. One that does not answer may have connections.
-    async fn does_it_lead_to(&self, manager: ManagerId, container: ContainerId) -> bool {
+    /// Queries another manager. An unresponsive one is assumed to have connections.
+    async fn peer_routes_to(&self, manager: ManagerId, container: ContainerId) -> bool {
         let target = format!("{CONNECTIONS_PATH}{container}");
-        let asking = async {
+        let sending = async {
             let request = Request::new(full(Bytes::new()));
             let reply = self
                 .core
@@ -105,10 +105,10 @@ impl Services {
             if reply.status() != StatusCode::OK {
                 return Some(false);
             }
-            let body = Limited::new(reply.into_body(), ANSWER_BYTES).collect();
+            let body = Limited::new(reply.into_body(), MAX_RESPONSE_BYTES).collect();
             serde_json::from_slice(&body.await.ok()?.to_bytes()).ok()
         };
-        let answer = tokio::time::timeout(PATIENCE, asking).await;
-        answer.ok().flatten().unwrap_or(true)
+        let response = tokio::time::timeout(TIMEOUT, sending).await;
+        response.ok().flatten().unwrap_or(true)
     }
 }

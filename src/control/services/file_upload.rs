@@ -5,12 +5,13 @@
 //!
 //! | step | what keeps the volume |
 //! | --- | --- |
-//! | Two helpers are made: containers that mount the volume and are never started | nothing |
+//! | Two helpers are created: containers that mount the volume and are never started | nothing |
 //! | The files are uploaded into one of them, but not the end of the archive | the upload |
 //! | Once the other one shows all files, the container starts | the upload, then the container too |
 //! | The archive ends, and the helpers are removed | the container |
 //!
-//! The container itself is not asked for its files: an engine that finds one missing may keep the others mounted for ever.
+//! The container itself is not queried for its files: an engine that finds one missing may keep the others mounted
+//! forever.
 //!
 //! **Invariant**: no file is ever on a disk. If a step fails or the manager dies, the container has not started, and any leader
 //! begins with the first step again.
@@ -42,21 +43,21 @@ use tokio::sync::oneshot;
 use crate::containers::engine_create::created;
 use crate::images::transfer::refusal;
 
-/// Where a helper has the volume.
+/// The volume's mount point in a helper.
 const IN_HELPER: &str = "/flotilla-files";
-/// Time limit for a container to have its files.
-const UNTIL_THERE: Duration = Duration::from_secs(10);
-/// The pause between two looks.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
-/// Time limit for the end of an upload, and for each removal.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// The age of the files in seconds. It tells a file that is complete from one that is being written.
+/// Timeout for a container to have its files.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// The polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Timeout for the end of an upload, and for each removal.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// How far the files are backdated, in seconds. This distinguishes a complete file from one that is being written.
 const AGE: u64 = 60;
 
 /// The files of one task.
 pub(crate) struct Upload {
     pub(crate) task: TaskId,
-    /// An archive without its end.
+    /// The archive without its end-of-archive marker.
     pub(crate) archive: Bytes,
     /// The path of the last file in the volume.
     pub(crate) last: String,
@@ -64,11 +65,11 @@ pub(crate) struct Upload {
     pub(crate) modified: u64,
 }
 
-/// An upload that goes on until its end is let go.
+/// An upload that stays open until it is released.
 type Sending = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
 
 impl Upload {
-    /// The time of the last change that files get now.
+    /// Returns the modification time for files uploaded now.
     pub(crate) fn modified(now: Timestamp) -> u64 {
         u64::try_from(now.as_second())
             .unwrap_or_default()
@@ -84,34 +85,35 @@ impl Upload {
         cluster: &str,
     ) -> Result<EngineReply, Error> {
         let body = self.helper(host, container, cluster).await?;
-        let (written, read) = tokio::try_join!(make(host, &body), make(host, &body))?;
+        let (written, read) =
+            tokio::try_join!(create_on_engine(host, &body), create_on_engine(host, &body))?;
         let (hold, mut sending) = send(host, written, self.archive.clone());
         let starting = async {
-            self.until_there(host, read).await?;
+            self.until_uploaded(host, read).await?;
             start.await
         };
         let (started, is_sent) = tokio::select! {
             biased;
-            sent = &mut sending => (Err(sent.err().unwrap_or_else(|| broken_off(host))), true),
+            sent = &mut sending => (Err(sent.err().unwrap_or_else(|| interrupted(host))), true),
             started = starting => (started, false),
         };
         let node = Arc::clone(host);
         flotilla_runtime::spawn::spawn_stream(tracing::debug_span!("files"), async move {
             drop(hold);
             if !is_sent {
-                let _ = tokio::time::timeout(PATIENCE, sending).await;
+                let _ = tokio::time::timeout(TIMEOUT, sending).await;
             }
             for helper in [written, read] {
                 remove_helper(&node, helper).await;
             }
         });
         match started {
-            Ok(reply) if lacks_files(&reply) => Err(broken_off(host)),
+            Ok(reply) if lacks_files(&reply) => Err(interrupted(host)),
             started => started,
         }
     }
 
-    /// Replaces files of a container that runs, and so keeps the volume.
+    /// Replaces the files of a running container, which keeps the volume mounted.
     pub(crate) async fn replace(
         self,
         host: &Arc<Host>,
@@ -119,7 +121,7 @@ impl Upload {
         cluster: &str,
     ) -> Result<(), Error> {
         let body = self.helper(host, container, cluster).await?;
-        let helper = make(host, &body).await?;
+        let helper = create_on_engine(host, &body).await?;
         let (hold, sending) = send(host, helper, self.archive);
         drop(hold);
         let sent = sending.await;
@@ -127,7 +129,7 @@ impl Upload {
         sent
     }
 
-    /// The body of a helper's create. It has the image of the task's container, which is there.
+    /// Builds a helper's create body. It uses the task's image, which the node already has.
     async fn helper(
         &self,
         host: &Host,
@@ -137,7 +139,7 @@ impl Upload {
         let inspect = host.ask(EngineCall::get(format!("/containers/{container}/json")));
         let inspect = inspect.await?.body;
         let inspect = View::parse(&inspect).map_err(|why| host.client.invalid_response(why))?;
-        // The engine would make volumes for these paths, and fill them.
+        // The engine would otherwise create and populate anonymous volumes for these paths.
         let volumes = inspect.at(&["Config", "Volumes"]);
         let volumes = volumes.into_iter().flat_map(|all| all.members());
         let covered = volumes.map(|volume| (volume.key.into_owned(), String::new().into()));
@@ -156,7 +158,7 @@ impl Upload {
     }
 
     /// Waits until a helper has all files.
-    async fn until_there(&self, host: &Host, helper: ContainerId) -> Result<(), Error> {
+    async fn until_uploaded(&self, host: &Host, helper: ContainerId) -> Result<(), Error> {
         let mut query = Query::default();
         query.set("path", &format!("{IN_HELPER}/{}", self.last));
         let call = EngineCall {
@@ -165,14 +167,14 @@ impl Upload {
         };
         let arriving = async {
             while !self.is_complete(&host.call(call.clone()).await?) {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             Ok(())
         };
-        host.within(UNTIL_THERE, arriving).await
+        host.within(UPLOAD_TIMEOUT, arriving).await
     }
 
-    /// Returns true if an engine's answer about the last file says that it is complete: its times are set last.
+    /// Returns true if the last file's stat shows that it is complete. The engine sets timestamps last.
     fn is_complete(&self, reply: &EngineReply) -> bool {
         let stat = reply.headers.get(task_archive::STAT);
         let changed = stat.and_then(|stat| task_archive::changed_at(stat.as_bytes()));
@@ -180,13 +182,13 @@ impl Upload {
     }
 }
 
-/// Makes a helper.
-async fn make(host: &Host, body: &Bytes) -> Result<ContainerId, Error> {
+/// Creates a helper.
+async fn create_on_engine(host: &Host, body: &Bytes) -> Result<ContainerId, Error> {
     let call = EngineCall::post("/containers/create", Some(body.clone()));
     let reply = host.ask(call).await?;
     let unreadable = || {
         host.client
-            .invalid_response("its answer to a create names no container")
+            .invalid_response("its create response has no container ID")
     };
     created(&reply).ok_or_else(unreadable)
 }
@@ -195,7 +197,7 @@ async fn make(host: &Host, body: &Bytes) -> Result<ContainerId, Error> {
 fn send(host: &Arc<Host>, helper: ContainerId, archive: Bytes) -> (oneshot::Sender<()>, Sending) {
     let (hold, held) = oneshot::channel::<()>();
     let end = stream::once(async move {
-        // An error: it is never sent, only dropped.
+        // The sender is only ever dropped, so an error is expected.
         let _ = held.await;
         Bytes::from_static(&task_archive::END)
     });
@@ -224,13 +226,13 @@ fn send(host: &Arc<Host>, helper: ContainerId, archive: Bytes) -> (oneshot::Send
     (hold, Box::pin(sending))
 }
 
-/// Returns true if the engine did not start a container because its files were gone: the upload had broken off.
+/// Returns true if the engine did not start a container because its files were gone: the upload was interrupted.
 fn lacks_files(reply: &EngineReply) -> bool {
     reply.status == StatusCode::NOT_FOUND && reply.message().contains("cannot access path")
 }
 
-/// The upload has ended too early. The start is tried again.
-fn broken_off(host: &Host) -> Error {
+/// Returns the upload has ended too early. The start is tried again.
+fn interrupted(host: &Host) -> Error {
     Error::Unreachable {
         node: host.info.name.clone(),
         source: std::io::Error::other("the upload of secrets and configs broke off"),
@@ -266,10 +268,10 @@ fn container_path(id: impl std::fmt::Display) -> String {
     format!("/containers/{id}?force=1&v=1")
 }
 
-/// Removes an object of an engine. What is gone need not be removed.
+/// Removes an object from an engine. A missing object counts as removed.
 async fn remove(host: &Host, target: String) -> Result<(), Error> {
     let removal = host.ask(EngineCall::delete(target));
-    match host.within(PATIENCE, removal).await {
+    match host.within(TIMEOUT, removal).await {
         Err(error) if !error.is_not_found() => Err(error),
         _ => Ok(()),
     }

@@ -1,4 +1,4 @@
-//! Secrets and configs: keeps their data encrypted beside the log, and reads it back.
+//! Secrets and configs: keeps their data encrypted in the blob store, and reads it back.
 //!
 //! **Invariant**: data is in memory only while it is written or read, and nowhere in plain text on a disk.
 
@@ -60,7 +60,7 @@ impl Services {
         Ok(id)
     }
 
-    /// The record of a secret or a config, and its encrypted data.
+    /// Returns the record of a secret or a config, and its encrypted data.
     pub(super) fn sealed_file(&self, id: FileId, kind: Kind, spec: FileSpec) -> (NewFile, Blob) {
         let sealed = self
             .core
@@ -81,7 +81,7 @@ impl Services {
         (new, blob)
     }
 
-    /// Replaces the labels of a secret or a config that is as the client has seen it.
+    /// Replaces the labels of a secret or config, if `version` is current.
     pub async fn label_file(
         &self,
         file: FileId,
@@ -94,7 +94,7 @@ impl Services {
             version,
             labels,
         };
-        self.ask(command, caller).await
+        self.commit_as(command, caller).await
     }
 
     /// Removes a secret or a config that no service uses.
@@ -108,7 +108,7 @@ impl Services {
         self.core.term().log.decide(decide).await.map(drop)
     }
 
-    /// The data of a secret or a config.
+    /// Returns the data of a secret or a config.
     pub async fn file_data(&self, file: &ServiceFile) -> Result<Vec<u8>, Error> {
         let unreadable = |why: &dyn std::fmt::Display| Error::Unreadable {
             kind: file.kind,

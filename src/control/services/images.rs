@@ -1,5 +1,5 @@
-//! Brings the image of a service into the cluster if no node has it. From there it goes to the nodes that need it, like any
-//! other ([`images`](crate::images::tags)).
+//! Pulls the image of a service into the cluster if no node has it. From there it goes to the nodes that need it, like
+//! any other ([`images`](crate::images::tags)).
 //!
 //! **Invariant**: an image that a node has is not pulled here ([`tag_pulls`](crate::services::tag_pulls) does that), and all tasks of a service wait for the same pull.
 
@@ -27,34 +27,34 @@ use crate::images::transfer::{Reason, finished};
 
 /// Header with the registry credentials.
 const REGISTRY_AUTH: HeaderName = HeaderName::from_static("x-registry-auth");
-/// Time limit for a registry's first answer to a pull.
-const PULL_BEGINS: Duration = Duration::from_secs(30);
-/// Time limit for a pull without any progress.
-pub(crate) const PULL_STALLS: Duration = Duration::from_secs(60);
-/// Limit for the nodes that try to pull an image.
-const TRIED: usize = 3;
-/// Time limit for the nodes to list their images before one is pulled.
-const UNTIL_LISTED: Duration = Duration::from_secs(5);
-/// The pause between two looks at those lists.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// Timeout for a registry's first response to a pull.
+const PULL_START_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for a pull without any progress.
+pub(crate) const PULL_STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum number of nodes that try to pull an image.
+const MAX_PULL_NODES: usize = 3;
+/// Timeout for the nodes to list their images before one is pulled.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
+/// The polling interval for those lists.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The images that are being pulled.
 #[derive(Debug, Default)]
 pub(crate) struct Pulls(DashMap<String, Arc<Mutex<()>>>);
 
 impl Pulls {
-    fn turn(&self, image: &str) -> Arc<Mutex<()>> {
+    fn lock(&self, image: &str) -> Arc<Mutex<()>> {
         Arc::clone(&self.0.entry(image.to_owned()).or_default())
     }
 
     fn forget(&self, image: &str) {
         self.0
-            .remove_if(image, |_, turn| Arc::strong_count(turn) == 1);
+            .remove_if(image, |_, lock| Arc::strong_count(lock) == 1);
     }
 }
 
 impl Services {
-    /// The image that a service's spec means, if a node that is up has it.
+    /// Resolves the image in a service's spec, if a node that is up has it.
     pub(crate) fn image_for_task(&self, reference: &str) -> Option<Arc<Image>> {
         let of_tasks = || {
             self.core
@@ -64,32 +64,32 @@ impl Services {
         self.core.image(reference).or_else(of_tasks)
     }
 
-    /// Makes sure that a node has the image. The error says why none has it, as an engine would.
+    /// Ensures that a node has the image. The error says why none has it, as an engine would.
     pub(crate) async fn fetch_image(&self, service: &Service, image: &str) -> Result<(), Reason> {
         if self.image_for_task(image).is_some() {
             return Ok(());
         }
-        let _ = tokio::time::timeout(UNTIL_LISTED, self.wait_for_image_lists()).await;
-        let turn = self.pulls.turn(image);
-        let had_turn = turn.lock().await;
+        let _ = tokio::time::timeout(SYNC_TIMEOUT, self.wait_for_image_lists()).await;
+        let lock = self.pulls.lock(image);
+        let guard = lock.lock().await;
         let outcome = match self.image_for_task(image) {
             Some(_) => Ok(()),
             None => self.pull_somewhere(service, image).await,
         };
-        drop(had_turn);
-        drop(turn);
+        drop(guard);
+        drop(lock);
         self.pulls.forget(image);
         outcome
     }
 
-    /// Waits until all nodes are read that are not down. A manager that has just started knows no image yet.
+    /// Waits until all nodes that are not down are synced. A newly started manager knows no images.
     async fn wait_for_image_lists(&self) {
         let are_read = |view: &View<'_>| {
             let mut nodes = view.cluster.nodes().filter(|node| !node.is_down());
             nodes.all(|node| view.is_listed(node.id))
         };
         while !self.core.view(are_read) {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -107,7 +107,7 @@ impl Services {
             }
         }
         if reasons.is_empty() {
-            // No node can be asked. The task says that it waits for one.
+            // No node is available. The task reports that it is waiting for one.
             return Ok(());
         }
         let texts: Vec<_> = reasons.iter().map(|reason| reason.text.as_str()).collect();
@@ -140,7 +140,7 @@ impl Services {
         }
     }
 
-    /// The nodes that may pull for a service: some that could run its tasks. Those in `preferred` come first.
+    /// Returns the nodes that may pull for a service: some that could run its tasks. Those in `preferred` come first.
     pub(super) fn pulling_hosts(&self, service: &Service, preferred: &[NodeId]) -> Vec<Arc<Host>> {
         let placement = service.spec.read().map(|spec| spec.task.placement);
         let unfit = placement.map(|placement| self.core.view(|view| view.unfit_for(&placement)));
@@ -157,14 +157,14 @@ impl Services {
             .chain(hosts.values())
             .filter(|host| host.is_up() && takes_work(host) && !unfit.contains(&host.info.id))
             .filter(|host| seen.insert(host.info.id));
-        chosen.take(TRIED).cloned().collect()
+        chosen.take(MAX_PULL_NODES).cloned().collect()
     }
 }
 
 async fn pull(host: &Arc<Host>, image: &str, auth: Option<&str>) -> Result<(), Reason> {
     let name = ImageRef::parse(image).map_err(|error| Reason::permanent(error.to_string()))?;
     let reply = begin_pull(host, name, auth).await?;
-    finished(reply, host, PULL_STALLS).await
+    finished(reply, host, PULL_STALL_TIMEOUT).await
 }
 
 /// Starts a pull. An engine responds once it has the registry's first response.
@@ -185,9 +185,11 @@ pub(crate) async fn begin_pull(
         request.headers_mut().insert(REGISTRY_AUTH, auth);
     }
     let begun = host.send(ApiVersion::MAX, &target, request);
-    match tokio::time::timeout(PULL_BEGINS, begun).await {
+    match tokio::time::timeout(PULL_START_TIMEOUT, begun).await {
         Ok(reply) => reply.map_err(|error| Reason::of(&error)),
-        // The engine still answers probes, so it is the registry that is silent.
-        Err(_) => Err(Reason::permanent(host.no_answer(PULL_BEGINS).to_string())),
+        // The engine still responds to probes, so it is the registry that is silent.
+        Err(_) => Err(Reason::permanent(
+            host.no_answer(PULL_START_TIMEOUT).to_string(),
+        )),
     }
 }

@@ -1,18 +1,18 @@
 //! Swarm services: their specs, tasks, secrets and configs.
 
 pub(crate) mod connections;
-pub(crate) mod file_upload;
-pub(crate) mod files;
-pub(crate) mod images;
-pub(crate) mod operations;
-pub(crate) mod rotation;
-pub(crate) mod rotation_plan;
+mod file_upload;
+mod files;
+mod images;
+mod operations;
+mod rotation;
+mod rotation_plan;
 pub(crate) mod sockets;
 pub(crate) mod spec_change;
 pub(crate) mod tag_pulls;
-pub(crate) mod task_containers;
-pub(crate) mod task_files;
-pub(crate) mod task_placement;
+mod task_containers;
+mod task_files;
+mod task_placement;
 
 use std::sync::{Arc, OnceLock};
 
@@ -29,7 +29,7 @@ pub struct Services {
     /// Cached reasons why tasks are pending.
     pending_reasons: task_placement::Reasons,
     /// Reports whether the ingress routes clients to a container.
-    connection_check: OnceLock<connections::Leads>,
+    connection_check: OnceLock<connections::ConnectionCheck>,
 }
 
 impl Services {

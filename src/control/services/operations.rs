@@ -1,7 +1,7 @@
-//! What clients ask of the swarm and its services: changes of what is wanted. What follows is decided by
-//! [`reconcile`](flotilla_planner::reconcile), which the commit wakes.
+//! Client operations that change the desired state of the swarm and its services. Each commit triggers
+//! [reconciliation](flotilla_planner::reconcile).
 //!
-//! **Invariant**: a client has its answer once its wish is committed, and never waits for a task.
+//! **Invariant**: a client gets its response once the change is committed, and never waits for a task.
 
 use std::sync::Arc;
 
@@ -17,10 +17,11 @@ use crate::services::spec_change::{ServiceOrder, Specs, read};
 
 /// The swarm.
 impl Services {
-    /// Has the cluster take services. A swarm that exists stays as it is.
+    /// Enables swarm mode. An existing swarm is left unchanged.
     pub async fn init_swarm(&self, spec: String, caller: &Caller) -> Result<(), Error> {
         let version = None;
-        self.ask(Command::SetSwarm { spec, version }, caller).await
+        self.commit_as(Command::SetSwarm { spec, version }, caller)
+            .await
     }
 
     /// Changes the swarm's spec.
@@ -31,15 +32,16 @@ impl Services {
         caller: &Caller,
     ) -> Result<(), Error> {
         let version = Some(version);
-        self.ask(Command::SetSwarm { spec, version }, caller).await
+        self.commit_as(Command::SetSwarm { spec, version }, caller)
+            .await
     }
 
     /// Ends the swarm. With `force`, its services are removed.
     pub async fn leave_swarm(&self, force: bool, caller: &Caller) -> Result<(), Error> {
-        self.ask(Command::LeaveSwarm { force }, caller).await
+        self.commit_as(Command::LeaveSwarm { force }, caller).await
     }
 
-    pub(super) async fn ask(&self, command: Command, caller: &Caller) -> Result<(), Error> {
+    pub(super) async fn commit_as(&self, command: Command, caller: &Caller) -> Result<(), Error> {
         let request = RequestId::from_bytes(clock::random_bytes());
         self.core
             .commit_for(request, caller.clone(), command)
@@ -81,7 +83,7 @@ impl Services {
         Ok(service)
     }
 
-    /// Changes a service that is as the client has seen it.
+    /// Updates a service, if `version` is current.
     pub async fn update_service(
         &self,
         id: ServiceId,
@@ -103,12 +105,13 @@ impl Services {
         self.core.term().log.decide(decide).await.map(drop)
     }
 
-    /// Removes a service. Its containers are stopped and removed after the answer.
+    /// Removes a service. Its containers are stopped and removed after the response.
     pub async fn remove_service(&self, service: ServiceId, caller: &Caller) -> Result<(), Error> {
         if self.core.cluster().service(service).is_none() {
             return Err(Error::Refused(Refusal::NoSuchService { service }));
         }
-        self.ask(Command::RemoveService { service }, caller).await
+        self.commit_as(Command::RemoveService { service }, caller)
+            .await
     }
 
     fn specs<'a>(&self, cluster: &'a Cluster) -> Specs<'a, impl Fn(Protocol, u16) -> bool> {
@@ -128,7 +131,7 @@ impl Services {
         )
     }
 
-    /// The registry credentials of a service as its client sent them.
+    /// Returns the registry credentials of a service as its client sent them.
     pub(super) fn registry_auth(&self, service: &Service) -> Option<String> {
         let context = service.id.to_string();
         let sealed = service.spec.registry_auth.as_ref()?;

@@ -1,6 +1,6 @@
-//! Rotates a secret or a config: commits its new data, and brings it to running tasks if a signal is asked for.
+//! Rotates a secret or config: commits the new data and, if a signal is requested, uploads it to running tasks.
 //!
-//! **Invariant**: the same request may be repeated. It then starts no second update, and reaches the tasks that it has missed.
+//! **Invariant**: a retried request starts no second update, and reaches the tasks that were missed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,16 +23,17 @@ use crate::services::rotation_plan::{may_change, plan};
 use crate::services::task_files::WithFiles;
 
 /// The number of tasks that get their files at once.
-const AT_ONCE: usize = 16;
-/// Time limit for one task.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// The pause between two looks at a task that starts.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const MAX_CONCURRENCY: usize = 16;
+/// Timeout for one task.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// The polling interval for a task that starts.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 type Plan = BTreeMap<ServiceId, RotatedService>;
 
 impl Services {
-    /// Gives a secret or a config new data. Services get it by an update, or with `signal` in the tasks that they have.
+    /// Replaces the data of a secret or config. Services receive it through a rolling update, or in place with
+    /// `signal`.
     pub async fn rotate_file(
         &self,
         known: &ServiceFile,
@@ -63,7 +64,7 @@ impl Services {
         Ok(Rotation { services, missed })
     }
 
-    /// The object with the new data. It keeps its id if the data is the same.
+    /// Returns the object with the new data. It keeps its ID if the data is the same.
     async fn next_generation(
         &self,
         known: &ServiceFile,
@@ -91,7 +92,7 @@ impl Services {
             reloads.extend(tasks.map(|task| self.reload_in_time(task, new, signal)));
         }
         let missed: Vec<_> = stream::iter(reloads)
-            .buffer_unordered(AT_ONCE)
+            .buffer_unordered(MAX_CONCURRENCY)
             .collect()
             .await;
         missed.into_iter().flatten().collect()
@@ -99,7 +100,7 @@ impl Services {
 
     async fn reload_in_time(&self, task: &Task, new: &NewFile, signal: &str) -> Option<String> {
         let reload = Box::pin(self.reload_task(task, new, signal));
-        let why = match tokio::time::timeout(PATIENCE, reload).await {
+        let why = match tokio::time::timeout(TIMEOUT, reload).await {
             Ok(done) => done.err()?.to_string(),
             Err(_) => "it has not started, or its node does not answer".to_owned(),
         };
@@ -131,7 +132,8 @@ impl Services {
         Ok(())
     }
 
-    /// Waits for a start that is under way, since it may have read the old data. `None` if the task has ended or starts later.
+    /// Waits for a start that is in progress, since it may have read the old data. `None` if the task has ended or
+    /// starts later.
     async fn wait_until_started(&self, task: &Task) -> Option<Placement> {
         loop {
             let (placement, is_up) = self.core.view(|view| {
@@ -144,7 +146,7 @@ impl Services {
             if is_up {
                 return Some(placement);
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -13,7 +13,7 @@ use flotilla_state::{Cluster, NewFile};
 use crate::Error;
 use crate::services::spec_change::read;
 
-/// The way for each service that has the file.
+/// Chooses the rotation method for each service that uses the file.
 pub(crate) fn plan(
     cluster: &Cluster,
     new: &NewFile,

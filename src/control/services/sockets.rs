@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::task_files::is_within;
-use api_compat::swarm::task_spec::{Placement as Wishes, RestartCondition};
+use api_compat::swarm::task_spec::{Placement as PlacementSpec, RestartCondition};
 use api_compat::{json_view, labels};
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::{ContainerId, Node, NodeId, Owner, Placement, Service};
@@ -29,11 +29,11 @@ use serde_json::{Value, json};
 
 use super::Services;
 use crate::Error;
-use crate::containers::bind_paths::{check_answer, question};
+use crate::containers::bind_paths::{check_path_probe, path_probe};
 use crate::engine_calls::stop;
 
 /// The directory's path in a container.
-const FOLDER: &str = "/.flotilla";
+const SOCKET_DIR: &str = "/.flotilla";
 /// The name of the socket in that directory on which all calls refer to the cluster.
 pub const SOCKET: &str = "docker.sock";
 /// The name of the socket on which only swarm calls do.
@@ -45,21 +45,25 @@ pub const ENGINE_SOCKET: &str = "/.flotilla-engine.sock";
 /// Timeout for an engine's response about a path or a container.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The body of a task's create on a node. If its service asks for managers' machines, its container finds the manager in place of the
-/// engine.
-pub(crate) fn with_managers_socket(body: Vec<u8>, node: Option<&Node>, wishes: &Wishes) -> Vec<u8> {
-    let node = node.filter(|_| asks_for_manager(wishes));
-    let folder = node.and_then(Node::socket_directory);
-    let changed = folder.and_then(|folder| bound_to_folder(&body, folder, SOCKET));
+/// Replaces the engine's socket with the manager's in a task's create body, if the service is constrained to managers.
+pub(crate) fn with_managers_socket(
+    body: Vec<u8>,
+    node: Option<&Node>,
+    preferences: &PlacementSpec,
+) -> Vec<u8> {
+    let node = node.filter(|_| requires_manager(preferences));
+    let directory = node.and_then(Node::socket_directory);
+    let changed = directory.and_then(|directory| bind_socket_directory(&body, directory, SOCKET));
     changed.unwrap_or(body)
 }
 
-fn asks_for_manager(wishes: &Wishes) -> bool {
-    requires_role(wishes, "manager")
+fn requires_manager(preferences: &PlacementSpec) -> bool {
+    requires_role(preferences, "manager")
 }
 
-/// The body of a create that binds a socket of the directory in place of the engine's. `None` if it does not bind that.
-fn bound_to_folder(body: &[u8], folder: &str, socket: &str) -> Option<Vec<u8>> {
+/// Returns the body of a create that binds a socket of the directory in place of the engine's. `None` if it does not
+/// bind that.
+fn bind_socket_directory(body: &[u8], directory: &str, socket: &str) -> Option<Vec<u8>> {
     let mut body: Value = serde_json::from_slice(body).ok()?;
     let is_read_only = body.pointer("/HostConfig/ReadonlyRootfs") == Some(&json!(true));
     let mounts = body.pointer_mut("/HostConfig/Mounts")?.as_array_mut()?;
@@ -79,13 +83,15 @@ fn bound_to_folder(body: &[u8], folder: &str, socket: &str) -> Option<Vec<u8>> {
         if can_link(&target) {
             links.push(target);
         } else {
-            mount["Source"] = json!(format!("{folder}/{socket}"));
+            mount["Source"] = json!(format!("{directory}/{socket}"));
             mounts.push(mount);
         }
     }
     mounts.extend(others);
     if !links.is_empty() {
-        mounts.push(json!({"Type": "bind", "Source": folder, "Target": FOLDER, "ReadOnly": true}));
+        mounts.push(
+            json!({"Type": "bind", "Source": directory, "Target": SOCKET_DIR, "ReadOnly": true}),
+        );
         if socket == NODE_SOCKET {
             engines["Target"] = json!(ENGINE_SOCKET);
             mounts.push(engines);
@@ -96,14 +102,14 @@ fn bound_to_folder(body: &[u8], folder: &str, socket: &str) -> Option<Vec<u8>> {
 }
 
 impl Services {
-    /// What the client of a changed service should know about the sockets that its tasks bind.
+    /// Returns a warning about the sockets that a service's tasks bind, if any.
     pub fn socket_warning(&self, service: &Service) -> Option<String> {
         let spec = service.spec.read().ok()?;
         self.core.view(|view| view.socket_warning(&spec))
     }
 
-    /// The body of a create with [`NODE_SOCKET`] in place of the engine's socket, if it is a task's and a manager serves that socket on
-    /// the node.
+    /// Returns the body of a create with [`NODE_SOCKET`] in place of the engine's socket, if it is a task's and a
+    /// manager serves that socket on the node.
     pub(crate) async fn with_node_socket(
         &self,
         body: Vec<u8>,
@@ -112,26 +118,26 @@ impl Services {
     ) -> Result<Vec<u8>, Error> {
         let cluster = self.core.cluster();
         let node = cluster.node(placement.node);
-        let folder = node.and_then(|node| node.socket_directory());
-        let Some(folder) = folder.filter(|_| placement.is_of_task()) else {
+        let directory = node.and_then(|node| node.socket_directory());
+        let Some(directory) = directory.filter(|_| placement.is_of_task()) else {
             return Ok(body);
         };
-        let Some(changed) = bound_to_folder(&body, folder, NODE_SOCKET) else {
+        let Some(changed) = bind_socket_directory(&body, directory, NODE_SOCKET) else {
             return Ok(body);
         };
-        let mark = question(&[format!("{folder}/{NODE_MARK}").into()]);
-        let answer = host.within(TIMEOUT, host.call(mark)).await?;
-        Ok(match check_answer(&answer, &host.info.name) {
+        let mark = path_probe(&[format!("{directory}/{NODE_MARK}").into()]);
+        let response = host.within(TIMEOUT, host.call(mark)).await?;
+        Ok(match check_path_probe(&response, &host.info.name) {
             Ok(()) => changed,
             Err(_) => body,
         })
     }
 
-    /// Ends the tasks on a node that bind a socket file of `folder` from before `opened`, so that their services replace them.
+    /// Ends the tasks on a node that bind a socket file of `directory` from before `opened`, so that their services replace them.
     pub async fn replace_disconnected_tasks(
         &self,
         node: NodeId,
-        folder: &Path,
+        directory: &Path,
         opened: Timestamp,
     ) -> Result<(), flotilla_engine::Error> {
         let Some(host) = self.core.fleet.host(&node) else {
@@ -147,7 +153,7 @@ impl Services {
             let inspect = host.call(EngineCall::get(format!("/containers/{id}/json")));
             let inspected = host.within(TIMEOUT, inspect).await?;
             if restart == RestartCondition::None
-                || !is_disconnected(&inspected.body, folder, opened)
+                || !is_disconnected(&inspected.body, directory, opened)
             {
                 continue;
             }
@@ -163,7 +169,7 @@ impl Services {
         Ok(())
     }
 
-    /// Makes the links in a task's container that lead to the manager's socket. The container has not been started yet.
+    /// Creates the symbolic links to the manager's socket in a task's container before it starts.
     pub(super) async fn link_sockets(
         &self,
         cluster: &Cluster,
@@ -174,7 +180,7 @@ impl Services {
         let Some(spec) = spec_with_socket(cluster, placement) else {
             return Ok(());
         };
-        let socket = match asks_for_manager(&spec.task.placement) {
+        let socket = match requires_manager(&spec.task.placement) {
             true => SOCKET,
             false => NODE_SOCKET,
         };
@@ -196,7 +202,7 @@ impl Services {
     }
 }
 
-/// The spec of a task that binds the engine's socket. `None` for any other container.
+/// Returns the spec of a task that binds the engine's socket. `None` for any other container.
 fn spec_with_socket(cluster: &Cluster, placement: &Placement) -> Option<ServiceSpec> {
     let Owner::Task { service, task, .. } = &placement.owner else {
         return None;
@@ -206,8 +212,8 @@ fn spec_with_socket(cluster: &Cluster, placement: &Placement) -> Option<ServiceS
     ServiceSpec::parse(text).ok().filter(binds_engine_socket)
 }
 
-/// Returns true if an inspected container has been running since before `opened`, and binds a file in `folder`.
-fn is_disconnected(inspected: &[u8], folder: &Path, opened: Timestamp) -> bool {
+/// Returns true if an inspected container has been running since before `opened`, and binds a file in `directory`.
+fn is_disconnected(inspected: &[u8], directory: &Path, opened: Timestamp) -> bool {
     let Ok(container) = serde_json::from_slice::<Value>(inspected) else {
         return false;
     };
@@ -217,10 +223,10 @@ fn is_disconnected(inspected: &[u8], folder: &Path, opened: Timestamp) -> bool {
     let mut sources = mounts.filter_map(|mount| mount["Source"].as_str());
     container["State"]["Running"] == true
         && started.is_some_and(|started| started < opened)
-        && sources.any(|source| Path::new(source).parent() == Some(folder))
+        && sources.any(|source| Path::new(source).parent() == Some(directory))
 }
 
-/// The paths in a container that are to lead to the manager, from what its engine says of it.
+/// Reads the paths to link to the manager's socket from an inspect response.
 fn links_of(inspected: &[u8]) -> Vec<String> {
     let container = json_view::View::parse(inspected).ok();
     let label = container.and_then(|it| it.at(&["Config", "Labels", labels::SOCKETS])?.str());
@@ -228,23 +234,23 @@ fn links_of(inspected: &[u8]) -> Vec<String> {
     paths.unwrap_or_default()
 }
 
-/// A tar archive with links to the manager's socket at these paths. Longer paths than it can have are left out.
+/// Builds a tar archive of links to the manager's socket. Paths that are too long are skipped.
 fn archive(paths: &[String], socket: &str) -> Vec<u8> {
     let names = paths.iter().map(|path| path.trim_start_matches('/'));
     let names = names.filter(|name| name.len() < NAME);
-    let heads = names.flat_map(|name| link(name, socket));
-    heads.chain([0; 2 * BLOCK]).collect()
+    let headers = names.flat_map(|name| link(name, socket));
+    headers.chain([0; 2 * BLOCK]).collect()
 }
 
 /// The size of a tar archive's blocks.
 const BLOCK: usize = 512;
-/// The room for a name in the head of a file.
+/// The size of the name field in a tar header.
 const NAME: usize = 100;
 
 fn link(name: &str, socket: &str) -> [u8; BLOCK] {
-    let mut head = [0; BLOCK];
+    let mut header = [0; BLOCK];
     let mut put =
-        |at: usize, text: &str| head[at..at + text.len()].copy_from_slice(text.as_bytes());
+        |at: usize, text: &str| header[at..at + text.len()].copy_from_slice(text.as_bytes());
     put(0, name);
     put(100, "0000777");
     put(108, "0000000");
@@ -254,12 +260,12 @@ fn link(name: &str, socket: &str) -> [u8; BLOCK] {
     // The sum counts its own field as spaces.
     put(148, "        ");
     put(156, "2");
-    put(157, &format!("{FOLDER}/{socket}"));
+    put(157, &format!("{SOCKET_DIR}/{socket}"));
     put(257, "ustar\0");
     put(263, "00");
-    let sum: u32 = head.iter().map(|byte| u32::from(*byte)).sum();
-    head[148..155].copy_from_slice(format!("{sum:06o}\0").as_bytes());
-    head
+    let sum: u32 = header.iter().map(|byte| u32::from(*byte)).sum();
+    header[148..155].copy_from_slice(format!("{sum:06o}\0").as_bytes());
+    header
 }
 
 #[cfg(test)]
@@ -267,21 +273,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_task_binds_the_folder_of_the_managers_socket() {
+    fn task_binds_the_managers_socket_directory() {
         let bind = |source: &str, target: &str| json!({"Type": "bind", "Source": source, "Target": target});
         let changed = |mount: Value, is_read_only: bool| {
             let host = json!({"Mounts": [mount], "ReadonlyRootfs": is_read_only});
             let body = json!({"Image": "it", "HostConfig": host}).to_string();
-            let changed = bound_to_folder(body.as_bytes(), "/run/f-containers", SOCKET)?;
+            let changed = bind_socket_directory(body.as_bytes(), "/run/f-containers", SOCKET)?;
             let changed: Value = serde_json::from_slice(&changed).expect("JSON");
             let label = changed["Labels"][labels::SOCKETS].clone();
             Some((changed["HostConfig"]["Mounts"][0].clone(), label))
         };
         let socket = bind("/var/run/docker.sock", "/tmp/docker.sock");
-        let mut folder = bind("/run/f-containers", FOLDER);
-        folder["ReadOnly"] = json!(true);
+        let mut directory = bind("/run/f-containers", SOCKET_DIR);
+        directory["ReadOnly"] = json!(true);
         let label = json!(r#"["/tmp/docker.sock"]"#);
-        assert_eq!(changed(socket.clone(), false), Some((folder, label)));
+        assert_eq!(changed(socket.clone(), false), Some((directory, label)));
         let file = bind("/run/f-containers/docker.sock", "/tmp/docker.sock");
         assert_eq!(changed(socket, true), Some((file, Value::Null)));
         assert_eq!(changed(bind("/data", "/data"), false), None);
@@ -294,7 +300,7 @@ mod tests {
             let socket = json!({"Type": "bind", "Source": socket, "Target": socket});
             let tmpfs = json!({"Type": "tmpfs", "Source": "tmpfs", "Target": tmpfs});
             let body = json!({"HostConfig": {"Mounts": [socket, tmpfs]}}).to_string();
-            let body = bound_to_folder(body.as_bytes(), "/f", NODE_SOCKET).expect("changed");
+            let body = bind_socket_directory(body.as_bytes(), "/f", NODE_SOCKET).expect("changed");
             let body: Value = serde_json::from_slice(&body).expect("JSON");
             let mounts = body["HostConfig"]["Mounts"].as_array().expect("a list");
             let sources = mounts.iter().filter_map(|mount| mount["Source"].as_str());
@@ -320,11 +326,11 @@ mod tests {
     #[test]
     fn only_a_service_for_managers_gets_the_managers_socket() {
         let check = |constraint: &str, expected: bool| {
-            let wishes = Wishes {
+            let preferences = PlacementSpec {
                 constraints: vec![constraint.to_owned()],
-                ..Wishes::default()
+                ..PlacementSpec::default()
             };
-            assert_eq!(asks_for_manager(&wishes), expected, "{constraint}");
+            assert_eq!(requires_manager(&preferences), expected, "{constraint}");
         };
         check("node.role == manager", true);
         check("node.role!=worker", true);

@@ -21,24 +21,24 @@ use crate::Error;
 /// The ports from which the cluster chooses for a service that publishes one without a number, as swarm mode does.
 const PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
 
-/// A change of a service that a client asks for.
+/// A requested service update.
 #[derive(Debug, Clone)]
 pub enum ServiceOrder {
-    /// It is to have this spec.
+    /// Applies a new spec.
     Spec {
         /// The spec as the client sent it.
         text: String,
-        /// The client's registry credentials. `None` keeps those of before.
+        /// The client's registry credentials. `None` keeps the existing ones.
         registry_auth: Option<String>,
         /// Takes the credentials of the previous spec instead of those of the current one.
         auth_from_previous: bool,
     },
-    /// It is to have its previous spec.
+    /// Restores the previous spec.
     Rollback,
 }
 
 impl ServiceOrder {
-    /// The credentials that came with it.
+    /// Returns the credentials that came with it.
     pub(crate) fn registry_auth(&self) -> Option<&str> {
         match self {
             Self::Spec { registry_auth, .. } => registry_auth.as_deref(),
@@ -55,7 +55,7 @@ pub(crate) struct Specs<'a, F> {
 }
 
 impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
-    /// The service that a spec asks for, without credentials.
+    /// Builds the desired service from a spec, without credentials.
     pub(crate) fn wanted(
         &self,
         text: &str,
@@ -90,7 +90,7 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
         })
     }
 
-    /// The change that an order means. `given` are its credentials, sealed.
+    /// Converts an update into a state change. `given` holds its encrypted credentials.
     pub(crate) fn change(
         &self,
         id: ServiceId,
@@ -152,7 +152,7 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
         )))
     }
 
-    /// The ports of a service, with numbers for those that leave it to the cluster. A number of before stays.
+    /// Returns a service's ports, allocating unspecified numbers and keeping those allocated earlier.
     fn service_ports(
         &self,
         spec: &ServiceSpec,
@@ -190,7 +190,7 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
         Ok(ports)
     }
 
-    /// Marks the ports on which a service has routes. Fails if they do not go together with those of another service there.
+    /// Marks the ports on which a service has routes. Fails if they conflict with another service's routes.
     fn with_routes(
         &self,
         mut ports: Vec<ServicePort>,
@@ -252,7 +252,7 @@ fn check_shared(port: u16, entry: &EntrySpec, other: &Service) -> Result<(), Err
     Err(Error::Conflict(why))
 }
 
-/// What a new spec means for the tasks of a service.
+/// Classifies a new spec by its effect on the service's tasks.
 fn changed(service: &Service, new: &ServiceSpec, wanted: WantedService) -> ServiceChange {
     if new.labels.contains_key(SCHEDULE) {
         rescheduled(service, new, wanted)
@@ -293,7 +293,7 @@ pub(crate) fn read(spec: &str) -> Result<ServiceSpec, Error> {
     Ok(read)
 }
 
-/// The secrets and configs that a container gets.
+/// Returns the secrets and configs that a container gets.
 fn files_of(container: &ContainerSpec) -> BTreeSet<FileId> {
     let all = container.secrets.iter().chain(&container.configs);
     all.filter_map(|file| file.id.parse().ok()).collect()
@@ -307,7 +307,7 @@ fn networks_of(task: &TaskSpec) -> Vec<JoinedNetwork> {
     joined.collect()
 }
 
-/// The spec as it is kept.
+/// Returns the spec in its stored form.
 fn completed(spec: &str, read: &ServiceSpec, name: &str) -> Result<String, Error> {
     kept::completed(spec, read, name).map_err(|error| Error::Conflict(error.message))
 }

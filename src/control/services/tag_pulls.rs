@@ -26,11 +26,11 @@ use raft_store::watch;
 use super::Services;
 use crate::images::transfer::{finished, refusal};
 use crate::leader::term::Term;
-use crate::services::images::{PULL_STALLS, begin_pull};
+use crate::services::images::{PULL_STALL_TIMEOUT, begin_pull};
 
-/// The time for which tasks wait for a registry's first response. The pull itself continues.
+/// How long tasks wait for a registry's first response. The pull itself continues.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time for which the result of a pull is remembered at least.
+/// How long the result of a pull is remembered at least.
 const REMEMBERED: Duration = Duration::from_secs(3600);
 
 /// The latest pull of each tag. A service with registry credentials has its own.
@@ -164,7 +164,7 @@ impl Services {
             match begin_pull(&host, name.clone(), auth.as_deref()).await {
                 Ok(reply) if reply.status().is_success() => {
                     progress.send_replace(Progress::Downloading);
-                    let pulled = finished(reply, &host, PULL_STALLS).await;
+                    let pulled = finished(reply, &host, PULL_STALL_TIMEOUT).await;
                     pulled.map_err(|why| why.text)?;
                     self.record_pull(&host, tag).await;
                     return Ok(());
@@ -180,7 +180,7 @@ impl Services {
 }
 
 impl TagPulls {
-    /// The pull that serves a task. Calls `start` if that takes a new one.
+    /// Returns the pull that serves a task. Calls `start` if that takes a new one.
     fn for_task(
         &self,
         key: (String, Option<ServiceId>),

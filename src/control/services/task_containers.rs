@@ -1,7 +1,7 @@
-//! What engines do with the containers of tasks: they refuse to make or start them, stop them and remove them.
+//! Stops and removes task containers, and handles failures to create or start them.
 //!
-//! **Invariant**: an engine's refusal ends the task and is never repeated: its service decides what follows. Only silence is
-//! asked again.
+//! **Invariant**: an engine's refusal ends the task, and its service decides what follows. Only transient failures are
+//! retried.
 
 use std::time::Duration;
 
@@ -13,20 +13,20 @@ use flotilla_state::Command;
 
 use super::Services;
 use crate::Error;
-use crate::containers::engine_create::{is_name_taken, why_not};
+use crate::containers::engine_create::{failure_reason, is_name_taken};
 use crate::engine_calls::{stop, until_gone};
 use crate::leader::term::Term;
 use crate::services::file_upload;
 use crate::services::task_files::WithFiles;
 
-/// Time limit for the removal of a container.
-const REMOVAL_PATIENCE: Duration = Duration::from_secs(30);
-/// Time limit for all switches to take a task out of its services' addresses.
-const LEAVES_WITHIN: Duration = Duration::from_secs(3);
+/// Timeout for the removal of a container.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for all switches to take a task out of its services' addresses.
+const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Services {
-    /// Ends the task whose container an engine has refused to make or start. Returns false if the container is no task's, or if
-    /// the engine may do it yet.
+    /// Ends a task whose container an engine refused to create or start. Returns false if the container is not a
+    /// task's, or the failure is transient.
     pub(crate) async fn is_refused(
         &self,
         term: &Term,
@@ -47,17 +47,20 @@ impl Services {
             Owner::Plain => None,
         };
         match task.filter(|_| !is_silent) {
-            Some(task) => self.end_task(term, task, state, why_not(reply)).await,
+            Some(task) => {
+                self.end_task(term, task, state, failure_reason(reply))
+                    .await
+            }
             None => false,
         }
     }
 
-    /// Stops the container of a task with the signal and the time that its service asked for, once its clients have left.
+    /// Drains a task's connections, then stops its container with the configured signal and timeout.
     pub(crate) async fn stop_task(&self, term: &Term, host: &Host, id: ContainerId) -> bool {
-        // A host that does not answer keeps no task from its end.
+        // An unresponsive host must not block the stop.
         let leaving = self.leave_addresses(term, id);
-        let _ = tokio::time::timeout(LEAVES_WITHIN, leaving).await;
-        if !self.until_left(id).await {
+        let _ = tokio::time::timeout(DEREGISTER_TIMEOUT, leaving).await;
+        if !self.until_drained(id).await {
             return false;
         }
         let change = host.change(id).await;
@@ -87,12 +90,12 @@ impl Services {
                 return;
             }
         }
-        term.switches.until_told(&crossing).await;
+        term.switches.until_updated(&crossing).await;
     }
 
-    /// Removes the container of a task, with its volumes that have no name.
+    /// Removes a task's container and its anonymous volumes.
     pub(crate) async fn remove_task(&self, host: &Host, id: ContainerId) -> bool {
-        let removed = host.within(REMOVAL_PATIENCE, remove(host, id)).await;
+        let removed = host.within(REMOVAL_TIMEOUT, remove(host, id)).await;
         if let Err(error) = removed {
             tracing::warn!(container = %id, node = %host.info.name, %error, "the container of a task was not removed");
             return false;

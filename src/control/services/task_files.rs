@@ -1,6 +1,6 @@
-//! The secrets and configs of a task: what its container needs for them, and what is in them.
+//! Mounts and renders the secrets and configs of a task.
 //!
-//! **Invariant**: a container whose service has secrets or configs is made and started with them, or not at all.
+//! **Invariant**: a container is never created or started without its secrets and configs.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ pub(crate) struct WithFiles {
 }
 
 impl WithFiles {
-    /// `None` for a container that is no task's, or that has no such files.
+    /// Returns `None` unless the placement is a task with secrets or configs.
     pub(crate) fn find(cluster: &Cluster, placement: &Placement) -> Option<Self> {
         let Owner::Task { service, task, .. } = &placement.owner else {
             return None;
@@ -53,7 +53,7 @@ impl WithFiles {
         task_files::files(&self.spec.task.container)
     }
 
-    /// What is in the files. `data` has the stored data of each, and whether that is a template.
+    /// Renders the files. `data` holds each file's stored data and whether it is a template.
     fn contents(
         &self,
         node: NodeFacts<'_>,
@@ -83,7 +83,7 @@ impl WithFiles {
 }
 
 impl Services {
-    /// The body of a create, with the mounts for a task's secrets and configs.
+    /// Returns the body of a create, with the mounts for a task's secrets and configs.
     pub(crate) fn with_files(
         &self,
         body: Vec<u8>,
@@ -100,9 +100,9 @@ impl Services {
         body.map_err(|error| Error::Conflict(error.message))
     }
 
-    /// Asks an engine to start a container. That of a task gets its secrets and configs first. Until then nothing can be written
-    /// into it either, so the way to the manager's socket follows after them.
-    pub(crate) async fn ask_to_start(
+    /// Starts a container. A task's secrets and configs are uploaded first. Its socket links come second, because the
+    /// container is not writable before that.
+    pub(crate) async fn start_with_files(
         &self,
         cluster: &Cluster,
         placement: &Placement,
@@ -122,7 +122,7 @@ impl Services {
         Ok(upload.start(host, id, starting, &cluster).await?)
     }
 
-    /// The upload of the chosen files of a task.
+    /// Returns the upload of the chosen files of a task.
     pub(super) async fn upload(
         &self,
         known: &WithFiles,
@@ -143,7 +143,7 @@ impl Services {
             .filter(|(file, _)| is_chosen(file));
         let entries = chosen.map(|(file, data)| Entry {
             path: &file.in_volume,
-            // Numbers, since the spec was accepted.
+            // Spec validation ensures that these are numeric.
             uid: file.reference.uid.parse().unwrap_or_default(),
             gid: file.reference.gid.parse().unwrap_or_default(),
             mode: file.reference.mode & 0o777,
@@ -161,7 +161,7 @@ impl Services {
         })
     }
 
-    /// The stored data of a task's secret or config. Returns true beside it if it is a template.
+    /// Returns the stored data of a task's secret or config, and whether it is a template.
     async fn data_of(&self, file: &TaskFile<'_>) -> Result<(Vec<u8>, bool), Error> {
         let reference = file.reference;
         let cluster = self.core.cluster();

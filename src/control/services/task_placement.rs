@@ -3,12 +3,12 @@
 //! | step | after a crash |
 //! | --- | --- |
 //! | pull the image if it is a tag, or if no node has it | the same |
-//! | commit: the task has a node, and room there | the next leader makes the container |
-//! | the node makes the container from its recipe ([`made_anew`](crate::rescheduling::recreation)) | the same |
+//! | commit: the task has a node, and a reservation there | the next leader creates the container |
+//! | the node creates the container from its create spec ([`recreation`](crate::rescheduling::recreation)) | the same |
 //! | the node starts it, once the task's time has come | the same |
 //!
-//! **Invariant**: a task gets its node in the same commit as its container gets the room there, by the rules for any other
-//! container.
+//! **Invariant**: a task gets its node in the same commit as its container is reserved there, by the rules for any
+//! other container.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,29 +26,29 @@ use futures_util::StreamExt as _;
 
 use super::Services;
 use crate::Error;
-use crate::containers::create_spec::Recipe;
+use crate::containers::create_spec::CreateSpec;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 use crate::services::sockets::with_managers_socket;
 
-/// The pause before tasks are looked at again for which no node had room.
-const ROOM_AGAIN: Duration = Duration::from_millis(500);
-/// The number of tasks of one service that get their nodes at once. Other clients wait for their decisions.
-const AT_ONCE: usize = 8;
+/// The retry delay for tasks that fit on no node.
+const CAPACITY_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Maximum number of tasks of one service placed concurrently. Other clients queue behind these decisions.
+const MAX_CONCURRENCY: usize = 8;
 
-/// The time for which the same reason is given again. Lists of tasks are often read many times a second.
-const VALID: Duration = Duration::from_secs(1);
+/// How long a reason is cached. Tasks are often listed many times a second.
+const CACHE_TTL: Duration = Duration::from_secs(1);
 
-/// The latest reasons why tasks wait, by service, spec and the only node that will do.
+/// Cached reasons why tasks are pending, by service, spec version and required node.
 pub(crate) type Reasons =
     parking_lot::Mutex<BTreeMap<(ServiceId, u64, Option<NodeId>), (Instant, Option<Obstacle>)>>;
 
-/// What came of the attempt to find a node for a task.
+/// The outcome of a placement attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Tried {
-    /// It has one, or needs none.
+enum PlacementOutcome {
+    /// The task has a node, or no longer needs one.
     Placed,
-    /// No node has room for it.
+    /// No node has capacity for it.
     NoRoom,
     /// The attempt failed.
     Later,
@@ -69,20 +69,20 @@ impl From<Error> for NotPlaced {
 }
 
 impl Term {
-    /// Records for which tasks of a service no node has room. Returns true if there are others than before.
-    fn note_without_room(&self, service: ServiceId, tasks: BTreeSet<TaskId>) -> bool {
-        let mut all = self.without_room.lock();
+    /// Records the tasks of a service that fit on no node. Returns true if any is new.
+    fn set_unschedulable(&self, service: ServiceId, tasks: BTreeSet<TaskId>) -> bool {
+        let mut all = self.unschedulable.lock();
         let before = all.remove(&service).unwrap_or_default();
-        let has_news = !tasks.is_subset(&before);
+        let has_new_tasks = !tasks.is_subset(&before);
         if !tasks.is_empty() {
             all.insert(service, tasks);
         }
-        has_news
+        has_new_tasks
     }
 }
 
 impl Services {
-    /// Finds nodes for tasks of a service, unless that is under way.
+    /// Finds nodes for tasks of a service, unless that is in progress.
     pub(crate) fn place_tasks(
         self: &Arc<Self>,
         term: &Arc<Term>,
@@ -101,19 +101,21 @@ impl Services {
                 async move { (task, this.place_task(term, service, task).await) }
             });
             let begun = clock::instant();
-            // Each one has its turn: a task that waits for its own node or volume must not keep others waiting.
-            let tried: Vec<_> = tried.buffer_unordered(AT_ONCE).collect().await;
-            let all_placed = tried.iter().all(|(_, tried)| *tried == Tried::Placed);
-            let without_room = tried
+            // Try every task, so that one that waits for a specific node or volume does not block the others.
+            let tried: Vec<_> = tried.buffer_unordered(MAX_CONCURRENCY).collect().await;
+            let all_placed = tried
+                .iter()
+                .all(|(_, tried)| *tried == PlacementOutcome::Placed);
+            let unschedulable = tried
                 .into_iter()
-                .filter(|(_, tried)| *tried == Tried::NoRoom);
-            let has_news =
-                term.note_without_room(service, without_room.map(|(task, _)| task).collect());
+                .filter(|(_, tried)| *tried == PlacementOutcome::NoRoom);
+            let has_new_tasks =
+                term.set_unschedulable(service, unschedulable.map(|(task, _)| task).collect());
             term.placing.lock().remove(&service);
-            let pause = match all_placed || has_news {
+            let pause = match all_placed || has_new_tasks {
                 true => Duration::ZERO,
                 // Thousands of waiting tasks must not keep the leader busy.
-                false => ROOM_AGAIN.max(clock::instant().duration_since(begun) * 4),
+                false => CAPACITY_RETRY_DELAY.max(clock::instant().duration_since(begun) * 4),
             };
             term.queue
                 .add_at(Key::Service(service), clock::deadline(pause));
@@ -126,20 +128,20 @@ impl Services {
         term: &Arc<Term>,
         service: ServiceId,
         task: TaskId,
-    ) -> Tried {
+    ) -> PlacementOutcome {
         let Some(waiting) = Waiting::find(&term.log.expected(), service, task) else {
-            return Tried::Placed;
+            return PlacementOutcome::Placed;
         };
         match self.assign(term, &waiting).await {
-            Ok(()) => Tried::Placed,
+            Ok(()) => PlacementOutcome::Placed,
             Err(NotPlaced::Rejected(why)) => {
                 let Some(waiting) = waiting.refreshed(&term.log.expected()) else {
-                    return Tried::Placed;
+                    return PlacementOutcome::Placed;
                 };
                 let state = TaskState::Rejected;
                 match self.end_task(term, &waiting.task, state, why).await {
-                    true => Tried::Placed,
-                    false => Tried::Later,
+                    true => PlacementOutcome::Placed,
+                    false => PlacementOutcome::Later,
                 }
             }
             Err(NotPlaced::Later(error)) => {
@@ -148,9 +150,9 @@ impl Services {
                     Error::Unplaceable(Unplaceable::NoNode(why))
                         if why.is_for_other_containers() =>
                     {
-                        Tried::NoRoom
+                        PlacementOutcome::NoRoom
                     }
-                    _ => Tried::Later,
+                    _ => PlacementOutcome::Later,
                 }
             }
         }
@@ -174,7 +176,7 @@ impl Services {
         let decided = term.log.decide(|cluster| {
             let Some(waiting) = waiting.refreshed(cluster) else {
                 return Err(Error::Conflict(
-                    "the task needs no node any more".to_owned(),
+                    "the task no longer needs a node".to_owned(),
                 ));
             };
             Ok((self.assignment(term, cluster, &waiting, request)?, ()))
@@ -182,7 +184,7 @@ impl Services {
         decided.await.map(drop).map_err(NotPlaced::Later)
     }
 
-    /// The commit that gives a task its node.
+    /// Returns the commit that gives a task its node.
     fn assignment(
         &self,
         term: &Term,
@@ -199,13 +201,13 @@ impl Services {
         })?;
         self.volumes.discount_listed(&mut reserved);
         let node = cluster.node(reserved.node).map(AsRef::as_ref);
-        let recipe = Recipe {
+        let spec = CreateSpec {
             version: ApiVersion::MAX,
             query: Query::default(),
             body: with_managers_socket(body, node, &waiting.spec.task.placement).into(),
             image: image.map(|image| image.id.clone()),
         };
-        let blob = self.containers.seal_recipe(&recipe, request);
+        let blob = self.containers.encrypt_spec(&spec, request);
         reserved.recipe = blob.as_ref().map(|blob| BlobId::from_bytes(blob.id.0));
         Ok(Proposal {
             blobs: blob.into_iter().collect(),
@@ -213,8 +215,8 @@ impl Services {
         })
     }
 
-    /// Why a task waits for a node, in the words of a refused create. `None` if it does not. Tasks of a service that can run anywhere
-    /// wait for the same reason.
+    /// Returns why a task is pending, worded like a create error, or `None` if it is not. Replicas of a service share
+    /// one reason.
     pub fn why_task_waits(&self, task: &Task) -> Option<String> {
         self.task_obstacle(task).map(|obstacle| obstacle.why)
     }
@@ -234,9 +236,9 @@ impl Services {
             return why;
         }
         let why = self.why_it_waits(task);
-        let mut answers = self.pending_reasons.lock();
-        answers.retain(|_, (until, _)| now < *until);
-        answers.insert(key, (clock::deadline(VALID), why.clone()));
+        let mut cache = self.pending_reasons.lock();
+        cache.retain(|_, (until, _)| now < *until);
+        cache.insert(key, (clock::deadline(CACHE_TTL), why.clone()));
         why
     }
 
@@ -261,7 +263,8 @@ impl Services {
         Some(Obstacle { why, nodes })
     }
 
-    /// Records that a task has ended because an engine refused to make or start its container. Returns true if that is committed.
+    /// Records that a task has ended because an engine refused to create or start its container. Returns true if that
+    /// is committed.
     pub(super) async fn end_task(
         &self,
         term: &Term,

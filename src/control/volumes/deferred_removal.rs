@@ -11,13 +11,13 @@ use flotilla_state::Command;
 use http::StatusCode;
 
 use super::Volumes;
-use crate::engine_calls::{DISK_PATIENCE, is_final};
+use crate::engine_calls::{DISK_TIMEOUT, is_final};
 
 impl Volumes {
     /// Removes a volume whose removal was deferred. Returns false if another attempt is needed.
     pub(crate) async fn remove_deferred_volume(&self, host: &Arc<Host>, name: &str) -> bool {
         let node = host.info.id;
-        let _turn = self.locks.to_remove(node).await;
+        let _guard = self.locks.for_removal(node).await;
         // A client may have taken the volume into use again while this job waited for the lock.
         if is_volume_recorded_on(&self.core.cluster(), node, name) {
             return false;
@@ -27,11 +27,12 @@ impl Volumes {
         }
         let docker = host.docker();
         let removal = docker.remove_volume(name, None::<RemoveVolumeOptions>);
-        let removed = host.answer(DISK_PATIENCE, removal).await;
+        let removed = host.answer(DISK_TIMEOUT, removal).await;
         // The container that mounts it may be a late create that the inventory does not show yet.
         let is_in_use = matches!(&removed, Err(flotilla_engine::Error::Refused { status, .. }) if *status == StatusCode::CONFLICT);
-        let may_pass = is_in_use && !self.core.view(|view| has_lasting_user(view, node, name));
-        let is_done = is_final(host, name, removed, may_pass);
+        let may_be_temporary =
+            is_in_use && !self.core.view(|view| has_lasting_user(view, node, name));
+        let is_done = is_final(host, name, removed, may_be_temporary);
         host.reread(ListKind::Volumes).await;
         is_done && (!is_in_use || self.supersede_removed_volume(host, name).await)
     }

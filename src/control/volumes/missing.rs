@@ -31,7 +31,7 @@ impl Volumes {
         }
     }
 
-    /// The host and the spec of a volume that is recorded as created, and that its host does not list.
+    /// Returns the host and the spec of a volume that is recorded as created, and that its host does not list.
     fn missing_volume(&self, name: &str) -> Option<(Arc<Host>, VolumeSpec)> {
         let cluster = self.core.cluster();
         let volume = cluster.volume(Realm::DEFAULT, name)?;

@@ -1,9 +1,9 @@
 //! Volumes: creation, removal and garbage collection.
 
-pub(crate) mod deferred_removal;
-pub(crate) mod missing;
+mod deferred_removal;
+mod missing;
 pub(crate) mod operations;
-pub(crate) mod stray;
+mod stray;
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::{Cleanup, Core};
 pub struct Volumes {
     core: Arc<Core>,
     cleanup: Arc<Cleanup>,
-    locks: operations::Turns,
+    locks: operations::Locks,
 }
 
 impl Volumes {
@@ -22,7 +22,7 @@ impl Volumes {
         Arc::new(Self {
             core: Arc::clone(core),
             cleanup: Arc::clone(cleanup),
-            locks: operations::Turns::default(),
+            locks: operations::Locks::default(),
         })
     }
 }

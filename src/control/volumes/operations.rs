@@ -3,8 +3,8 @@
 //! | step | after a crash |
 //! | --- | --- |
 //! | `volume create` commits the record | the volume is unbound, and no engine has it |
-//! | a container's reservation binds its volumes to the node | the reservation is given up: the volumes are unbound again, or forgotten if no user created them |
-//! | the engine creates a volume | the same, and the volume is removed as a stray (`stray_volumes`) |
+//! | a container's reservation binds its volumes to the node | the reservation is released: the volumes are unbound again, or forgotten if no user created them |
+//! | the engine creates a volume | the same, and the volume is removed as a stray (`stray`) |
 //! | the engine creates the container | the manager finds the container, and so knows that its volumes exist |
 //! | `volume rm`: the engine removes the volume | the node does not list it, so it is forgotten |
 //! | commit a removal for a node that is down | the removal runs once the node is back |
@@ -12,8 +12,8 @@
 //! A volume that was removed on an engine itself is forgotten. Before that, the engine must confirm that it lacks the
 //! volume, and no placement may mount it.
 //!
-//! **Invariant**: after an engine has created a volume for a container, it is not asked to remove the volume before
-//! it has answered the container's create.
+//! **Invariant**: after an engine has created a volume for a container, it is not asked to remove the volume before it
+//! has responded to the container's create.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,38 +37,38 @@ use crate::Error;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 
-/// Time limit for creating a volume. Third-party drivers may be slow.
-const MAKE_PATIENCE: Duration = Duration::from_secs(60);
-/// Time limit for removing a volume.
-const REMOVE_PATIENCE: Duration = Duration::from_secs(60);
-/// Time limit for listing volumes.
-const LIST_PATIENCE: Duration = Duration::from_secs(10);
+/// Timeout for creating a volume. Third-party drivers may be slow.
+const CREATE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for removing a volume.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for listing volumes.
+const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The time after the start of a term in which an engine may still carry out an earlier leader's removal of a stray volume.
 const STRAY_REMOVAL_GRACE: Duration = Duration::from_secs(5);
 
-/// Locks for the volumes of each node. Creates of containers share a lock; a removal has it alone.
+/// Per-node volume locks: shared for container creates, exclusive for removals.
 #[derive(Debug, Default)]
-pub(crate) struct Turns(DashMap<NodeId, Arc<RwLock<()>>>);
+pub(crate) struct Locks(DashMap<NodeId, Arc<RwLock<()>>>);
 
 /// Keeps new containers from mounting volumes of a node until it is dropped.
 #[derive(Debug)]
-pub struct RemovalTurn {
-    _turn: OwnedRwLockWriteGuard<()>,
+pub struct VolumeRemovalGuard {
+    _guard: OwnedRwLockWriteGuard<()>,
 }
 
-impl Turns {
+impl Locks {
     fn of(&self, node: NodeId) -> Arc<RwLock<()>> {
         Arc::clone(&self.0.entry(node).or_default())
     }
 
-    pub(crate) async fn to_make(&self, node: NodeId) -> OwnedRwLockReadGuard<()> {
+    pub(crate) async fn for_creation(&self, node: NodeId) -> OwnedRwLockReadGuard<()> {
         self.of(node).read_owned().await
     }
 
-    pub(crate) async fn to_remove(&self, node: NodeId) -> RemovalTurn {
-        RemovalTurn {
-            _turn: self.of(node).write_owned().await,
+    pub(crate) async fn for_removal(&self, node: NodeId) -> VolumeRemovalGuard {
+        VolumeRemovalGuard {
+            _guard: self.of(node).write_owned().await,
         }
     }
 }
@@ -121,7 +121,7 @@ impl Volumes {
         self.record_volume(spec, has_it, made, caller).await
     }
 
-    /// Creates a volume on this node, with its record. Returns the engine's answer if it refuses.
+    /// Creates a volume on this node, with its record. Returns the engine's response if it refuses.
     pub async fn add_volume_on(
         &self,
         spec: VolumeSpec,
@@ -129,7 +129,7 @@ impl Volumes {
         caller: &Caller,
     ) -> Result<Option<EngineReply>, Error> {
         let term = self.core.term();
-        let _turn = self.locks.to_make(host.info.id).await;
+        let _guard = self.locks.for_creation(host.info.id).await;
         host.ready()?;
         let node = host.info.id;
         let before = self
@@ -139,7 +139,7 @@ impl Volumes {
             .cloned();
         self.record_volume(spec.clone(), Some(node), false, caller)
             .await?;
-        let refused = match self.make_volume(&spec, host).await {
+        let refused = match self.create_volume(&spec, host).await {
             Ok(None) => {
                 self.record_volume(spec, Some(node), true, caller).await?;
                 host.reread(ListKind::Volumes).await;
@@ -147,7 +147,7 @@ impl Volumes {
             }
             refused => refused,
         };
-        // A volume that was known and on no node is so again.
+        // A previously unbound volume becomes unbound again.
         let was_here = |before: &Arc<Volume>| before.residence.nodes().any(|at| at == node);
         if !before.as_ref().is_some_and(was_here) {
             let on = before.map(|_| node);
@@ -172,9 +172,9 @@ impl Volumes {
             .map(drop)
     }
 
-    /// Creates the volumes that the container mounts and the node lacks. The first value keeps them from being
-    /// removed until it is dropped. The second is the answer of an engine that refused.
-    pub(crate) async fn make_volumes(
+    /// Creates the volumes that the container mounts and the node lacks. The first value keeps them from being removed
+    /// until it is dropped. The second is the response of an engine that refused.
+    pub(crate) async fn ensure_volumes(
         &self,
         wanted: &Create<'_>,
         host: &Arc<Host>,
@@ -183,18 +183,18 @@ impl Volumes {
             return Ok((None, None));
         }
         self.wait_for_stray_removals(wanted, host.info.id).await?;
-        let turn = self.locks.to_make(host.info.id).await;
+        let lock = self.locks.for_creation(host.info.id).await;
         let cluster = self.core.cluster();
         for mounted in &wanted.volumes {
             let record = cluster.volume(Realm::DEFAULT, &mounted.name);
             let lacking = record
                 .filter(|record| is_made_before(record) && !host.volumes().has(&mounted.name));
             let Some(record) = lacking else { continue };
-            if let Some(refused) = self.make_volume(&record.spec, host).await? {
-                return Ok((Some(turn), Some(refused)));
+            if let Some(refused) = self.create_volume(&record.spec, host).await? {
+                return Ok((Some(lock), Some(refused)));
             }
         }
-        Ok((Some(turn), None))
+        Ok((Some(lock), None))
     }
 
     /// Waits if an earlier leader may have asked the engine to remove a stray with the name of one of the container's new volumes.
@@ -219,11 +219,11 @@ impl Volumes {
             return Ok(());
         }
         tokio::time::sleep_until(until.into()).await;
-        term.expect_to_last()
+        term.ensure_current()
     }
 
-    /// Creates a volume on an engine. An existing volume stays as it is. Returns the engine's answer if it refuses.
-    pub(crate) async fn make_volume(
+    /// Creates a volume on an engine. An existing volume stays as it is. Returns the engine's response if it refuses.
+    pub(crate) async fn create_volume(
         &self,
         spec: &VolumeSpec,
         host: &Host,
@@ -236,18 +236,18 @@ impl Volumes {
         };
         let body = serde_json::to_vec(&body).map_err(|error| Error::Conflict(error.to_string()))?;
         let call = EngineCall::post("/volumes/create", Some(Bytes::from(body)));
-        let reply = host.within(MAKE_PATIENCE, host.call(call)).await?;
+        let reply = host.within(CREATE_TIMEOUT, host.call(call)).await?;
         Ok((!reply.status.is_success()).then_some(reply))
     }
 
     /// Keeps volumes of this node from being removed until the result is dropped.
     pub async fn volume_creation_turn(&self, node: NodeId) -> OwnedRwLockReadGuard<()> {
-        self.locks.to_make(node).await
+        self.locks.for_creation(node).await
     }
 
     /// Keeps new containers from mounting volumes of this node until the result is dropped.
-    pub async fn volume_removal_turn(&self, node: NodeId) -> RemovalTurn {
-        self.locks.to_remove(node).await
+    pub async fn volume_removal_turn(&self, node: NodeId) -> VolumeRemovalGuard {
+        self.locks.for_removal(node).await
     }
 
     /// Treats the new volumes of a reservation as missing while a removal is in progress on its node. The node's list may still
@@ -269,9 +269,9 @@ impl Volumes {
         let name = order.name;
         let mut hosts = order.hosts;
         hosts.sort_by_key(|host| host.info.id);
-        let mut turns = Vec::new();
+        let mut locks = Vec::new();
         for host in &hosts {
-            turns.push(self.locks.to_remove(host.info.id).await);
+            locks.push(self.locks.for_removal(host.info.id).await);
         }
         let on: BTreeSet<NodeId> = hosts.iter().map(|host| host.info.id).collect();
         self.expect_unmounted(name, on.clone(), order.in_part)
@@ -288,7 +288,7 @@ impl Volumes {
             // If one is left, its engine refuses the removal.
             self.cleanup.remove_kept_users(host, name).await;
             match host
-                .within(REMOVE_PATIENCE, host.call(order.call.clone()))
+                .within(REMOVE_TIMEOUT, host.call(order.call.clone()))
                 .await
             {
                 Ok(reply) if reply.status.is_success() => {
@@ -312,7 +312,7 @@ impl Volumes {
                 }
             }
         }
-        // A container that mounts it since would find the data that is still on these nodes.
+        // A container that has mounted the volume in the meantime would see the data left on these nodes.
         let mut is_kept = false;
         if matches!(outcome, Ok(VolumeRemoval::Done)) && !order.in_part {
             let has_data = !due.is_empty();
@@ -336,18 +336,18 @@ impl Volumes {
             let why = format!("remove {name}: volume is in use");
             return Err(Error::Conflict(why));
         }
-        // A container that waits for its turn makes the volume again, if the lists lack it by then.
+        // A create that waits for the lock relies on the list to know that it must recreate the volume.
         for host in &up {
             host.reread(ListKind::Volumes).await;
         }
-        drop(turns);
+        drop(locks);
         match outcome {
             Ok(VolumeRemoval::Done) if !had_it => Ok(VolumeRemoval::Missing),
             outcome => outcome,
         }
     }
 
-    /// Forgets the volumes that a node's engine has pruned. The caller must hold the node's `RemovalTurn`. Returns
+    /// Forgets the volumes that a node's engine has pruned. The caller must hold the node's `VolumeRemovalGuard`. Returns
     /// the names that the cluster no longer has.
     pub async fn volumes_pruned(
         &self,
@@ -384,15 +384,15 @@ impl Volumes {
                 Ok(true) => gone.push(name),
                 Ok(false) => {}
                 Err(error) => {
-                    tracing::warn!(%error, volume = name, "a volume could not be forgotten")
+                    tracing::warn!(%error, volume = name, "failed to remove a volume record")
                 }
             }
         }
         gone
     }
 
-    /// Fails like an engine if a container mounts the volume. Checks the given nodes and, unless `in_part` is set,
-    /// all nodes of the volume's record. A container may have been removed a moment ago, so its engine is asked.
+    /// Fails like an engine if a container mounts the volume. Checks the given nodes and, unless `in_part` is set, all
+    /// nodes of the volume's record. A container may have been removed a moment ago, so its engine is queried.
     async fn expect_unmounted(
         &self,
         name: &str,
@@ -440,14 +440,14 @@ impl Volumes {
     }
 
     /// Forgets volumes that were removed on the engine itself. The node's last list may be older than the latest
-    /// commands, so the engine is asked while no volume can be created there. A volume that a late removal of a stray
+    /// commands, so the engine is queried while no volume can be created there. A volume that a late removal of a stray
     /// may have hit is recreated instead. Returns false if another attempt is needed.
     pub(crate) async fn confirm_volumes(&self, host: &Host) -> bool {
         let (term, caller) = (self.core.term(), Caller::manager(self.core.me));
-        let _turn = self.locks.to_remove(host.info.id).await;
-        let answer = host.ask(EngineCall::get("/volumes"));
-        let answer = tokio::time::timeout(LIST_PATIENCE, answer).await;
-        let reply = answer.ok().and_then(Result::ok);
+        let _guard = self.locks.for_removal(host.info.id).await;
+        let response = host.ask(EngineCall::get("/volumes"));
+        let response = tokio::time::timeout(LIST_TIMEOUT, response).await;
+        let reply = response.ok().and_then(Result::ok);
         let Some(names) = reply.and_then(|reply| names_in(&reply.body)) else {
             return false;
         };
@@ -455,7 +455,7 @@ impl Volumes {
         let mut is_done = true;
         for name in missing_volumes(&cluster, host.info.id, |name| names.contains(name)) {
             if let Some(spec) = replaced_stray(&cluster, host.info.id, &name) {
-                match self.make_volume(spec, host).await {
+                match self.create_volume(spec, host).await {
                     Ok(None) => {
                         tracing::warn!(volume = name, "recreated a volume that replaced a stray");
                         continue;

@@ -14,15 +14,15 @@ use flotilla_state::Command;
 use super::Volumes;
 use crate::Error;
 
-/// Time limit for an engine to measure its volumes. It walks through all their files.
+/// Timeout for an engine to measure its volumes. It walks through all their files.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(300);
-/// Time limit for listing volumes.
+/// Timeout for listing volumes.
 const LIST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time limit for removing an empty volume.
+/// Timeout for removing an empty volume.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Volumes {
-    /// Removes a stray volume, or keeps it for good if it may hold data. Returns false if another attempt is needed.
+    /// Removes a stray volume, or keeps it permanently if it may hold data. Returns false if another attempt is needed.
     pub(crate) async fn remove_stray_volume(&self, host: &Host, name: &str) -> bool {
         let outcome = self.try_remove_stray_volume(host, name).await;
         outcome.unwrap_or_else(|error| {
@@ -49,7 +49,7 @@ impl Volumes {
         }
     }
 
-    /// Keeps a stray volume for good. Returns false if another attempt is needed.
+    /// Keeps a stray volume permanently. Returns false if another attempt is needed.
     pub(crate) async fn keep_stray_volume(&self, host: &Host, name: &str) -> bool {
         let outcome = self.try_keep_stray_volume(host, name).await;
         outcome.unwrap_or_else(|error| {
@@ -61,7 +61,7 @@ impl Volumes {
     /// Asks the engine while no volume can be removed there, because the inventory may still list one that a client has removed.
     async fn try_keep_stray_volume(&self, host: &Host, name: &str) -> Result<bool, Error> {
         let node = host.info.id;
-        let _turn = self.locks.to_make(node).await;
+        let _guard = self.locks.for_creation(node).await;
         let listed = host.ask(EngineCall::get("/volumes"));
         let listed = host.within(LIST_TIMEOUT, listed).await?;
         let Ok(listed) = inventory::Volumes::read(&listed.body) else {
@@ -92,7 +92,7 @@ impl Volumes {
         name: &str,
     ) -> Result<bool, flotilla_engine::Error> {
         let node = host.info.id;
-        let _turn = self.locks.to_remove(node).await;
+        let _guard = self.locks.for_removal(node).await;
         let states = [self.core.cluster(), self.core.term().log.expected()];
         if !states.iter().all(|state| state.is_stray_volume(node, name)) {
             return Ok(false);

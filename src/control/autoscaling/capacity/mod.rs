@@ -1,6 +1,6 @@
-//! Limits the growth of services to the pool's safe capacity.
+//! Limits scale-ups to the cluster's safe capacity.
 //!
-//! **Invariant**: advice takes no room from a service that really grows.
+//! **Invariant**: a service in advisory mode never takes capacity from one that actually scales.
 
 use std::sync::Arc;
 
@@ -11,21 +11,21 @@ use flotilla_planner::view::{Image, View};
 use flotilla_state::Cluster;
 
 use super::Autoscaler;
-use super::scaled_service::Wish;
+use super::scaled_service::Recommendation;
 use crate::leader::term::Term;
 
 const NO_RESERVE: &str =
     "the pool could not lose any one node as it was, so what fits is the limit";
 
-/// What is known of the nodes. Each replica takes a look of its own, so that no long plan holds up their news.
+/// Access to the observed nodes. Each replica takes its own view, so a long plan does not block inventory updates.
 trait Observed {
-    fn look<T>(&self, look: impl FnOnce(&View<'_>) -> T) -> T;
+    fn with_view<T>(&self, with_view: impl FnOnce(&View<'_>) -> T) -> T;
     fn image_of(&self, service: &Service) -> Option<Arc<Image>>;
 }
 
 impl Observed for Autoscaler {
-    fn look<T>(&self, look: impl FnOnce(&View<'_>) -> T) -> T {
-        self.core.view(look)
+    fn with_view<T>(&self, with_view: impl FnOnce(&View<'_>) -> T) -> T {
+        self.core.view(with_view)
     }
 
     fn image_of(&self, service: &Service) -> Option<Arc<Image>> {
@@ -35,24 +35,37 @@ impl Observed for Autoscaler {
 }
 
 impl Autoscaler {
-    /// Lowers the granted numbers to what has room, and says why.
-    pub(super) fn limit_to_room(&self, term: &Term, wishes: &mut [Wish]) {
-        limit(self, &term.log.expected(), self.core.as_caller(), wishes);
+    /// Lowers the granted replica counts to what fits, and records the reason.
+    pub(super) fn limit_to_capacity(&self, term: &Term, recommendations: &mut [Recommendation]) {
+        limit(
+            self,
+            &term.log.expected(),
+            self.core.as_caller(),
+            recommendations,
+        );
     }
 }
 
-fn limit(nodes: &impl Observed, cluster: &Arc<Cluster>, caller: Caller, wishes: &mut [Wish]) {
-    let growing = wishes.iter_mut().filter(|wish| wish.wanted > wish.replicas);
-    let (advised, real): (Vec<_>, Vec<_>) = growing.partition(|wish| wish.is_advice());
+fn limit(
+    nodes: &impl Observed,
+    cluster: &Arc<Cluster>,
+    caller: Caller,
+    recommendations: &mut [Recommendation],
+) {
+    let growing = recommendations
+        .iter_mut()
+        .filter(|recommendation| recommendation.wanted > recommendation.replicas);
+    let (advised, real): (Vec<_>, Vec<_>) =
+        growing.partition(|recommendation| recommendation.is_advice());
     if !advised.is_empty() || !real.is_empty() {
-        let mut pool = with_promised_replicas(nodes, cluster, caller);
-        share_room(nodes, &mut pool, real);
-        share_room(nodes, &mut pool, advised);
+        let mut pool = with_committed_replicas(nodes, cluster, caller);
+        share_capacity(nodes, &mut pool, real);
+        share_capacity(nodes, &mut pool, advised);
     }
 }
 
-/// The pool with the replicas of earlier decisions, which may have no node yet.
-fn with_promised_replicas(
+/// Returns a simulated cluster that includes committed replicas that have no node yet.
+fn with_committed_replicas(
     nodes: &impl Observed,
     cluster: &Arc<Cluster>,
     caller: Caller,
@@ -64,7 +77,7 @@ fn with_promised_replicas(
     {
         for _ in pool.placed(service.id).len() as u64..scaling.replicas {
             let image = nodes.image_of(service);
-            if !nodes.look(|view| pool.add_promised(view, service.id, image.as_deref())) {
+            if !nodes.with_view(|view| pool.add_promised(view, service.id, image.as_deref())) {
                 break;
             }
         }
@@ -72,26 +85,30 @@ fn with_promised_replicas(
     pool
 }
 
-fn share_room(nodes: &impl Observed, pool: &mut MoreReplicas, wishes: Vec<&mut Wish>) {
-    let has_reserve = nodes.look(|view| pool.has_reserve(view));
-    let shares = wishes.iter().map(|wish| Share {
-        granted: wish.replicas,
-        wanted: wish.wanted,
+fn share_capacity(
+    nodes: &impl Observed,
+    pool: &mut MoreReplicas,
+    recommendations: Vec<&mut Recommendation>,
+) {
+    let has_reserve = nodes.with_view(|view| pool.has_reserve(view));
+    let shares = recommendations.iter().map(|recommendation| Share {
+        granted: recommendation.replicas,
+        wanted: recommendation.wanted,
         obstacle: None,
     });
     let mut shares: Vec<Share<String>> = shares.collect();
     share(&mut shares, |index| {
-        let service = &wishes[index].service;
+        let service = &recommendations[index].service;
         let image = nodes.image_of(service);
-        nodes.look(|view| pool.add(view, service.id, image.as_deref()))
+        nodes.with_view(|view| pool.add(view, service.id, image.as_deref()))
     });
-    for (wish, share) in wishes.into_iter().zip(shares) {
-        wish.granted = share.granted;
-        wish.room = words(share, has_reserve);
+    for (recommendation, share) in recommendations.into_iter().zip(shares) {
+        recommendation.granted = share.granted;
+        recommendation.room = describe_limit(share, has_reserve);
     }
 }
 
-fn words(share: Share<String>, has_reserve: bool) -> Option<String> {
+fn describe_limit(share: Share<String>, has_reserve: bool) -> Option<String> {
     let Share {
         granted,
         wanted,

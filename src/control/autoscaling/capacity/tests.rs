@@ -1,5 +1,6 @@
-//! Services of any sizes grow at once in any pool, and the real scheduler places their tasks in any order. A search through all
-//! packings says whether each node could still be lost. `SEEDS` sets the number of pools.
+//! Scales random services concurrently in random clusters, and places their tasks in random order with the real
+//! scheduler. An exhaustive search checks that the cluster still tolerates the loss of any node. `SEEDS` sets the
+//! number of clusters.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ use raft_store::sim::Dice;
 use super::*;
 
 #[test]
-fn growth_never_costs_the_pool_its_reserve() {
+fn scaling_up_preserves_failover_headroom() {
     let seeds = std::env::var("SEEDS").map_or(100, |text| text.parse().expect("a number"));
     let (mut refused, mut waiting) = (0, 0);
     for seed in 0..seeds {
@@ -30,8 +31,8 @@ fn growth_never_costs_the_pool_its_reserve() {
 }
 
 impl Observed for World {
-    fn look<T>(&self, look: impl FnOnce(&View<'_>) -> T) -> T {
-        self.view(look)
+    fn with_view<T>(&self, with_view: impl FnOnce(&View<'_>) -> T) -> T {
+        self.view(with_view)
     }
 
     fn image_of(&self, _: &Service) -> Option<Arc<Image>> {
@@ -43,54 +44,60 @@ struct Pool {
     world: World,
     sizes: Vec<Resources>,
     scheduler: Scheduler,
-    dice: Dice,
+    rng: Dice,
     was_refused: bool,
 }
 
 impl Pool {
     fn new(seed: u64) -> Self {
-        let mut dice = Dice::new(seed);
-        let nodes = 0..2 + dice.below(3);
-        let sizes: Vec<_> = nodes.map(|_| size(&mut dice, 3, 8)).collect();
+        let mut rng = Dice::new(seed);
+        let nodes = 0..2 + rng.below(3);
+        let sizes: Vec<_> = nodes.map(|_| size(&mut rng, 3, 8)).collect();
         let mut world = World::swarm(&sizes);
-        for number in 0..=dice.below(3) {
-            let each = size(&mut dice, 1, 3);
+        for number in 0..=rng.below(3) {
+            let each = size(&mut rng, 1, 3);
             world.adds_autoscaled(ServiceId::from_number(number.into()), each);
         }
         Self {
             world,
             sizes,
             scheduler: Scheduler::default(),
-            dice,
+            rng,
             was_refused: false,
         }
     }
 
-    /// One look of the autoscaler. Only some of the tasks have a node by the next one.
+    /// Runs one autoscaler tick. Only some tasks are placed before the next one.
     fn grow(&mut self) {
         let cluster = Arc::new(self.world.cluster.clone());
-        let wishes = cluster.services().map(|one| wish(one, self.dice.below(4)));
-        let mut wishes: Vec<_> = wishes.collect();
-        limit(&self.world, &cluster, Caller::local(), &mut wishes);
-        for wish in &wishes {
-            assert!((wish.replicas..=wish.wanted).contains(&wish.granted));
-            assert!(wish.granted == wish.wanted || wish.room.is_some());
-            self.was_refused |= wish.granted < wish.wanted;
-            self.commit(wish);
+        let recommendations = cluster
+            .services()
+            .map(|one| recommendation(one, self.rng.below(4)));
+        let mut recommendations: Vec<_> = recommendations.collect();
+        limit(&self.world, &cluster, Caller::local(), &mut recommendations);
+        for recommendation in &recommendations {
+            assert!(
+                (recommendation.replicas..=recommendation.wanted).contains(&recommendation.granted)
+            );
+            assert!(
+                recommendation.granted == recommendation.wanted || recommendation.room.is_some()
+            );
+            self.was_refused |= recommendation.granted < recommendation.wanted;
+            self.commit(recommendation);
         }
-        let tasks = self.dice.below(8);
+        let tasks = self.rng.below(8);
         self.place(tasks as usize);
     }
 
-    fn commit(&mut self, wish: &Wish) {
-        let service = wish.service.id;
+    fn commit(&mut self, recommendation: &Recommendation) {
+        let service = recommendation.service.id;
         self.world.apply(Command::ScaleService {
             service,
-            version: wish.service.version,
-            replicas: wish.granted,
-            why: wish.reason(),
+            version: recommendation.service.version,
+            replicas: recommendation.granted,
+            why: recommendation.reason(),
         });
-        let steps = (wish.replicas..wish.granted).map(|before| TaskStep::Add {
+        let steps = (recommendation.replicas..recommendation.granted).map(|before| TaskStep::Add {
             slot: Slot::Replica(before + 1),
             desired: TaskState::Running,
             not_before: None,
@@ -99,7 +106,7 @@ impl Pool {
         });
         self.world.apply(Command::StepTasks {
             service,
-            made: wish.service.tasks_made,
+            made: recommendation.service.tasks_made,
             steps: steps.collect(),
         });
     }
@@ -112,14 +119,14 @@ impl Pool {
 
     fn place(&mut self, most: usize) {
         let mut all = self.waiting();
-        all.sort_by_cached_key(|_| self.dice.roll());
+        all.sort_by_cached_key(|_| self.rng.roll());
         all.iter().take(most).for_each(|one| self.place_one(one));
     }
 
     fn place_one(&mut self, waiting: &Waiting) {
-        let request = RequestId::from_bytes(u128::from(self.dice.roll()).to_le_bytes());
+        let request = RequestId::from_bytes(u128::from(self.rng.roll()).to_le_bytes());
         let random = Random {
-            number: self.dice.roll(),
+            number: self.rng.roll(),
             is_port_avoided: &|_, _| false,
         };
         let placed = self.world.view(|view| {
@@ -147,14 +154,14 @@ impl Pool {
     }
 }
 
-fn size(dice: &mut Dice, least: u64, most: u64) -> Resources {
-    let [cpus, gib] = [(); 2].map(|()| least + dice.below(most - least + 1));
+fn size(rng: &mut Dice, least: u64, most: u64) -> Resources {
+    let [cpus, gib] = [(); 2].map(|()| least + rng.below(most - least + 1));
     Resources::new(cpus * 1_000_000_000, gib << 30)
 }
 
-fn wish(service: &Arc<Service>, more: u64) -> Wish {
+fn recommendation(service: &Arc<Service>, more: u64) -> Recommendation {
     let replicas = service.spec.autoscaled().expect("it scales").replicas;
-    Wish {
+    Recommendation {
         service: Arc::clone(service),
         replicas,
         needed: 0.0,

@@ -19,17 +19,17 @@ use parking_lot::Mutex;
 use super::digest::{BadArchive, Digest, Reader};
 use crate::images::transfer::{archive, refusal};
 
-/// Time limit for an engine to begin an archive.
-const BEGINS: Duration = Duration::from_secs(120);
-/// Time limit for a copy in which nothing moves. A slow disk may write for long what it took at once.
-const STALLS: Duration = Duration::from_secs(300);
+/// Timeout for an engine to begin an archive.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// Timeout for a copy without progress. A slow disk may take long to flush buffered data.
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// How far a copy is.
+/// The progress of a copy.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     /// Bytes that were sent.
     pub(super) copied: AtomicU64,
-    /// Bytes that were read again at the new place.
+    /// Bytes read back from the target.
     pub(super) checked: AtomicU64,
 }
 
@@ -46,8 +46,8 @@ pub(super) async fn copy(
     number: usize,
     progress: &Arc<Progress>,
 ) -> Result<(), String> {
-    let sent = stalling(&progress.copied, send(from, to, number, progress)).await?;
-    let arrived = stalling(&progress.checked, read_again(to, number, progress)).await?;
+    let sent = abort_if_stalled(&progress.copied, send(from, to, number, progress)).await?;
+    let arrived = abort_if_stalled(&progress.checked, read_again(to, number, progress)).await?;
     if sent == arrived {
         return Ok(());
     }
@@ -71,7 +71,7 @@ async fn send(
     *request.method_mut() = Method::PUT;
     let tar = HeaderValue::from_static("application/x-tar");
     request.headers_mut().insert(CONTENT_TYPE, tar);
-    // The archive has the volume's own folder, so that this gets its owner and mode too.
+    // The archive includes the volume's root directory, to preserve its owner and mode.
     let target = format!("/containers/{}/archive?path=%2F", to.helper);
     let reply = to.host.send_long(ApiVersion::MAX, &target, request).await;
     if let Some(why) = broken.get() {
@@ -82,7 +82,7 @@ async fn send(
     finish(&tally, from.host)
 }
 
-/// The digest of what the new place has.
+/// Returns the digest of the target volume.
 async fn read_again(
     to: &Place<'_>,
     number: usize,
@@ -98,12 +98,12 @@ async fn read_again(
     finish(&tally, to.host)
 }
 
-/// Asks an engine for a volume.
+/// Requests a volume's archive from an engine.
 async fn open(place: &Place<'_>, number: usize) -> Result<Response<Incoming>, String> {
     let Place { host, helper } = place;
     let target = format!("/containers/{helper}/archive?path=%2F{number}");
-    let asked = host.send(ApiVersion::MAX, &target, Request::new(empty()));
-    let reply = host.within(BEGINS, asked).await;
+    let request = host.send(ApiVersion::MAX, &target, Request::new(empty()));
+    let reply = host.within(START_TIMEOUT, request).await;
     succeeded(host, reply.map_err(|error| error.to_string())?).await
 }
 
@@ -114,10 +114,10 @@ async fn succeeded(host: &Host, reply: Response<Incoming>) -> Result<Response<In
     }
 }
 
-/// What was read of a stream, or why it cannot be read.
+/// The digest state of a stream, or its parse error.
 type Tally = Arc<Mutex<Result<Reader, BadArchive>>>;
 
-/// The same body, whose archive is read on its way.
+/// Wraps a body so that its digest is computed while it streams.
 fn tallied(
     body: Body,
     progress: Arc<Progress>,
@@ -140,20 +140,20 @@ fn tallied(
 }
 
 fn finish(tally: &Tally, host: &Host) -> Result<Digest, String> {
-    let read = std::mem::replace(&mut *tally.lock(), Err(BadArchive::CutOff));
+    let read = std::mem::replace(&mut *tally.lock(), Err(BadArchive::Truncated));
     let digest = read.and_then(Reader::finish);
     digest.map_err(|bad| format!("{}: {bad}", host.info.name))
 }
 
-/// Gives work up in which nothing moves.
-async fn stalling<T>(
+/// Aborts `work` if it stops making progress.
+async fn abort_if_stalled<T>(
     moved: &AtomicU64,
     work: impl Future<Output = Result<T, String>>,
 ) -> Result<T, String> {
     let watch = async {
         loop {
             let before = moved.load(Ordering::Relaxed);
-            tokio::time::sleep(STALLS).await;
+            tokio::time::sleep(STALL_TIMEOUT).await;
             if moved.load(Ordering::Relaxed) == before {
                 return;
             }
@@ -162,6 +162,6 @@ async fn stalling<T>(
     tokio::select! {
         biased;
         done = work => done,
-        () = watch => Err(format!("nothing was copied for {}s", STALLS.as_secs())),
+        () = watch => Err(format!("nothing was copied for {}s", STALL_TIMEOUT.as_secs())),
     }
 }

@@ -1,7 +1,7 @@
-//! The digest of a tar stream by what it holds: two streams have the same one if they make the same files, whatever the order
-//! and whichever engine wrote them.
+//! A content digest of a tar stream. Streams that extract to the same files have the same digest, regardless of entry
+//! order and engine.
 //!
-//! **Invariant**: memory does not grow with the stream. Only headers are kept, and those have a limit.
+//! **Invariant**: memory use is bounded. Only headers are buffered, and their size is limited.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,10 @@ const BLOCK: usize = 512;
 /// Size limit for a long name, or for the extended attributes of one file.
 const NOTE_MAX_BYTES: u64 = 16 << 20;
 
-/// What a tar stream holds.
+/// The digest of a tar stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Digest {
-    /// The number of files, folders and links.
+    /// The number of files, directories and links.
     pub(super) entries: u64,
     /// The sum of the entries' hashes, in four parts.
     sum: [u64; 4],
@@ -24,9 +24,9 @@ pub(super) struct Digest {
 /// The reason why a stream has no digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BadArchive {
-    /// It broke off.
-    #[error("the archive ends in the midst of a file")]
-    CutOff,
+    /// The stream is truncated.
+    #[error("the archive is truncated")]
+    Truncated,
     /// A header is damaged.
     #[error("the archive has a damaged header")]
     Header,
@@ -44,8 +44,8 @@ pub(super) struct Reader {
     left: u64,
     padding: u64,
     into: Into,
-    /// The notes about the next entry.
-    notes: Notes,
+    /// The extended headers of the next entry.
+    notes: ExtendedHeaders,
     is_over: bool,
 }
 
@@ -53,9 +53,9 @@ pub(super) struct Reader {
 enum Into {
     /// A file.
     File(Context),
-    /// A note about the next entry, of this type.
+    /// An extended header of this type.
     Note(u8, Vec<u8>),
-    /// Nowhere.
+    /// The bytes are discarded.
     Nowhere,
 }
 
@@ -67,7 +67,7 @@ impl std::fmt::Debug for Into {
 
 /// What extended headers say about the next entry.
 #[derive(Debug, Default)]
-struct Notes {
+struct ExtendedHeaders {
     path: Option<Vec<u8>>,
     link: Option<Vec<u8>>,
     numbers: BTreeMap<&'static str, u64>,
@@ -82,7 +82,7 @@ impl Reader {
             left: 0,
             padding: 0,
             into: Into::Nowhere,
-            notes: Notes::default(),
+            notes: ExtendedHeaders::default(),
             is_over: false,
         }
     }
@@ -120,11 +120,11 @@ impl Reader {
         Ok(())
     }
 
-    /// The digest of the whole stream. Fails if its end did not come.
+    /// Returns the digest. Fails if the stream is truncated.
     pub(super) fn finish(self) -> Result<Digest, BadArchive> {
         match self.is_over {
             true => Ok(self.digest),
-            false => Err(BadArchive::CutOff),
+            false => Err(BadArchive::Truncated),
         }
     }
 
@@ -147,7 +147,7 @@ impl Reader {
             return self.end_entry();
         }
         let notes = std::mem::take(&mut self.notes);
-        // Only files have content, whatever the size of others says.
+        // Only regular files have content, regardless of the size field.
         let is_file = matches!(kind, 0 | b'0' | b'7');
         let size = match is_file {
             true => notes.numbers.get("size").copied().unwrap_or(size),
@@ -163,7 +163,7 @@ impl Reader {
         self.padding = size.next_multiple_of(BLOCK as u64) - size;
     }
 
-    /// Takes in the current entry if all its bytes are there.
+    /// Adds the current entry to the digest if it is complete.
     fn end_entry(&mut self) -> Result<(), BadArchive> {
         if self.left > 0 {
             return Ok(());
@@ -193,7 +193,7 @@ impl Reader {
     }
 }
 
-impl Notes {
+impl ExtendedHeaders {
     /// Reads records of the form `length key=value\n`.
     fn read(&mut self, mut records: &[u8]) -> Result<(), BadArchive> {
         while !records.is_empty() {
@@ -231,12 +231,12 @@ impl Notes {
     }
 }
 
-/// Begins an entry's hash with all that its header says of the file.
+/// Starts an entry's hash with its metadata.
 fn described(
     header: &[u8],
     is_file: bool,
     size: u64,
-    notes: &Notes,
+    notes: &ExtendedHeaders,
 ) -> Result<Context, BadArchive> {
     let mut hash = Context::new(&SHA256);
     let mut add = |part: &[u8]| {
@@ -287,7 +287,7 @@ fn split(piece: &[u8], most: u64) -> (&[u8], &[u8]) {
     piece.split_at(most.min(piece.len()))
 }
 
-/// The text before the first zero byte.
+/// Returns the text before the first zero byte.
 fn text(field: &[u8]) -> &[u8] {
     let end = memchr::memchr(0, field).unwrap_or(field.len());
     &field[..end]
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_of_any_size_will_do() {
+    fn digest_is_independent_of_chunk_size() {
         let archive = archive("d/ +user.x=1 a=1 d/b=22");
         let whole = digest(&archive, archive.len()).expect("an archive");
         for piece in [1, 7, 511, 512, 513, 1000] {
@@ -410,11 +410,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_whole_archive_has_no_digest() {
+    fn rejects_truncated_and_corrupt_archives() {
         let good = archive("d/ a=1 d/b=22");
         for length in [0, 100, 600, 1536] {
             let cut = digest(&good[..length], 512);
-            assert_eq!(cut, Err(BadArchive::CutOff), "{length}");
+            assert_eq!(cut, Err(BadArchive::Truncated), "{length}");
         }
         let mut bad = good.clone();
         bad[0] = b'x';

@@ -1,9 +1,9 @@
-//! A helper: a container that is never started, through which an engine reads and writes volumes as archives.
+//! Helper containers, through which an engine reads and writes volumes as archives.
 //!
-//! Its image is empty and its volumes are at `/0`, `/1` and so on. Its label keeps it out of all lists. It goes with the
-//! move's end by a deferred job, whatever becomes of the manager.
+//! A helper has an empty image and mounts its volumes at `/0`, `/1` and so on. A label hides it from lists. A deferred
+//! job removes it after the move, even if the manager fails.
 //!
-//! **Invariant**: nothing runs in a helper.
+//! **Invariant**: a helper is never started.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,10 +19,10 @@ use flotilla_engine::{EngineCall, Error, Host};
 use flotilla_model::{ContainerId, RequestId};
 
 use crate::containers::engine_create::created;
-use crate::images::moved_tags::import_nothing;
+use crate::images::moved_tags::import_empty_image;
 
-/// Time limit for making or removing a helper.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for creating or removing a helper.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a helper may do with its volumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,14 +31,14 @@ pub(super) enum Access {
     Write,
 }
 
-/// Makes a helper for the volumes of a move.
-pub(super) async fn make(
+/// Creates a helper for the volumes of a move.
+pub(super) async fn create_on_engine(
     host: &Host,
     id: RequestId,
     volumes: &BTreeSet<String>,
     access: Access,
 ) -> Result<ContainerId, Error> {
-    let image = import_nothing(host, None).await?;
+    let image = import_empty_image(host, None).await?;
     let mounts = volumes.iter().enumerate().map(|(number, volume)| {
         serde_json::json!({
             "Type": "volume",
@@ -58,7 +58,7 @@ pub(super) async fn make(
     let reply = in_time(host, host.ask(call)).await?;
     created(&reply).ok_or_else(|| Error::InvalidResponse {
         node: host.info.name.clone(),
-        why: "its answer to a create names no container".to_owned(),
+        why: "its create response has no container ID".to_owned(),
     })
 }
 
@@ -77,7 +77,7 @@ pub(super) async fn remove_all(host: &Host, needed: &BTreeSet<String>) -> Result
     };
     for item in View::parse(&listed.body).map_err(invalid)?.elements() {
         let head = Head::of(item);
-        // Helpers of tasks have other ids.
+        // Helpers of tasks have other IDs.
         let id = head.label(labels::HELPER);
         let is_left = id.is_some_and(|id| id.parse::<RequestId>().is_ok() && !needed.contains(id));
         if is_left && is_helper(item) {
@@ -94,7 +94,7 @@ fn removal(container: &str) -> EngineCall {
     EngineCall::delete(format!("/containers/{container}?force=1"))
 }
 
-/// What is gone need not be removed.
+/// Treats a missing object as successfully removed.
 pub(super) fn gone<T>(removed: Result<T, Error>) -> Result<(), Error> {
     match removed {
         Err(error) if !error.is_not_found() => Err(error),
@@ -104,7 +104,7 @@ pub(super) fn gone<T>(removed: Result<T, Error>) -> Result<(), Error> {
 
 pub(super) async fn in_time<T>(
     host: &Host,
-    asking: impl Future<Output = Result<T, Error>>,
+    sending: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    host.within(PATIENCE, asking).await
+    host.within(TIMEOUT, sending).await
 }

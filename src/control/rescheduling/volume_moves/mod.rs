@@ -2,16 +2,17 @@
 //!
 //! | step | after a crash |
 //! | --- | --- |
-//! | commit the move: its containers are to stop | the next leader goes on with the next step |
-//! | bring the images to the new node | the same |
+//! | commit the move: its containers are to stop | the next leader continues with the next step |
+//! | transfer the images to the new node | the same |
 //! | stop the containers | the same |
-//! | copy each volume, and compare | the same: what has arrived so far is removed, and the copy begins anew |
-//! | commit: volumes and containers are on the new node | the containers are made from their recipes |
+//! | copy each volume, and compare | the same: what has arrived so far is removed, and the copy restarts |
+//! | commit: volumes and containers are on the new node | the containers are recreated from their create specs |
 //! | the former node removes containers and volumes | the same |
 //!
-//! If a step fails, the move is given up: the containers run again where they were, with the data that never left.
+//! If a step fails, the move is aborted: the containers run again where they were, with the data that never left.
 //!
-//! **Invariant**: the new copy is used only once it was checked, and only if nobody has run with the old one since.
+//! **Invariant**: the new copy is used only once it was checked, and only if no container has run with the old one
+//! since.
 
 mod copy;
 mod digest;
@@ -34,20 +35,20 @@ use http::StatusCode;
 
 use super::Rescheduler;
 use crate::Error;
-use crate::containers::create_spec::Recipe;
+use crate::containers::create_spec::CreateSpec;
 use crate::engine_calls::stop;
 use crate::leader::term::Term;
 use copy::{Place, Progress};
 use helper::{Access, gone, in_time};
 
-/// Time limit for one start.
-const START_PATIENCE: Duration = Duration::from_secs(60);
-/// Time limit for a client's change of a container that goes along.
-const CHANGE_PATIENCE: Duration = Duration::from_secs(10);
-/// The pause between two looks at such changes.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
-/// The number of times that containers are started again, since one may need another.
-const STARTS: usize = 5;
+/// Timeout for one start.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a move waits for client changes to its containers.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The polling interval for such changes.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The number of rounds in which containers are restarted, since they may depend on each other.
+const START_ROUNDS: usize = 5;
 
 /// The volume moves that this manager works on.
 #[derive(Debug, Default)]
@@ -67,13 +68,13 @@ pub struct Copied {
 pub struct VolumeMoveOrder {
     /// The volume's name.
     pub volume: String,
-    /// The node that has it.
+    /// The source node.
     pub from: NodeId,
-    /// The node that gets it.
+    /// The target node.
     pub to: NodeId,
 }
 
-/// Returns an error if a service mounts one of the volumes. Its tasks are replaced by its own rule, and do not go along.
+/// Fails if a service mounts one of the volumes. Tasks are replaced by their service and cannot move with a volume.
 fn check_no_service(
     cluster: &Cluster,
     from: NodeId,
@@ -93,7 +94,7 @@ fn check_no_service(
 }
 
 impl Rescheduler {
-    /// Decides what would go along with a volume.
+    /// Determines which containers and other volumes would move with a volume.
     pub async fn plan_volume_move(
         &self,
         order: &VolumeMoveOrder,
@@ -115,7 +116,7 @@ impl Rescheduler {
         })
     }
 
-    /// Begins to move a volume. Returns the id of the move. The manager goes on with it whether anybody waits or not.
+    /// Starts a volume move in the background, and returns its ID.
     pub async fn begin_volume_move(
         &self,
         order: &VolumeMoveOrder,
@@ -172,12 +173,12 @@ impl Rescheduler {
             .begin_volume_move(&order, true, &self.core.as_caller())
             .await;
         if let Err(error) = &begun {
-            tracing::warn!(volume, %error, "a volume does not leave its drained node yet");
+            tracing::warn!(volume, %error, "failed to start a volume move for a drain");
         }
         begun.is_err()
     }
 
-    /// Gives each volume a record, and makes sure that the new node has no other one of its name.
+    /// Gives each volume a record, and ensures that the new node has no other one of its name.
     async fn prepare_volume_move(
         &self,
         order: &VolumeMoveOrder,
@@ -192,8 +193,8 @@ impl Rescheduler {
                     .add_volume(spec, Some(order.from), caller)
                     .await?;
             }
-            let asked = in_time(&to, to.call(EngineCall::get(format!("/volumes/{volume}"))));
-            if asked.await?.status != StatusCode::NOT_FOUND {
+            let response = in_time(&to, to.call(EngineCall::get(format!("/volumes/{volume}"))));
+            if response.await?.status != StatusCode::NOT_FOUND {
                 return Err(Error::Conflict(format!(
                     "node {} has another volume {volume}: `docker volume rm {}/{volume}` removes that",
                     to.info.name, to.info.name
@@ -203,8 +204,8 @@ impl Rescheduler {
         Ok(())
     }
 
-    /// Brings the images of all containers that go along to the new node, while they still run.
-    async fn bring_images(&self, moving: &VolumeMove, to: &Arc<Host>) -> Result<(), Error> {
+    /// Transfers the images of the affected containers to the target while they are still running.
+    async fn transfer_images(&self, moving: &VolumeMove, to: &Arc<Host>) -> Result<(), Error> {
         let cluster = self.core.cluster();
         let there = cluster.placements_on(moving.from);
         let leaving = there.filter(|placement| cluster.volumes_leave(placement).is_some());
@@ -231,7 +232,7 @@ impl Rescheduler {
         Ok(host)
     }
 
-    /// Gives up a volume move. Fails if it is too late for that.
+    /// Aborts a volume move. Fails if the volumes have already moved.
     pub async fn give_up_volume_move(&self, id: RequestId, caller: &Caller) -> Result<(), Error> {
         let why = format!("{caller} has stopped it");
         let command = Command::GiveUpVolumeMove { id, why };
@@ -245,7 +246,7 @@ impl Rescheduler {
         }
     }
 
-    /// The bytes that a volume move has copied, as far as this manager works on it.
+    /// Returns the progress of a volume move that this manager is running.
     pub fn volume_copied(&self, id: RequestId) -> Option<Copied> {
         let progress = self.volume_moves.0.get(&id)?;
         Some(Copied {
@@ -254,7 +255,7 @@ impl Rescheduler {
         })
     }
 
-    /// Does what a volume move needs now. Returns true if nothing is left to do.
+    /// Advances a volume move. Returns true if nothing is left to do.
     pub(crate) async fn move_volumes(
         &self,
         term: &Arc<Term>,
@@ -268,30 +269,30 @@ impl Rescheduler {
         if moving.is_copying() {
             let progress = Arc::new(Progress::default());
             self.volume_moves.0.insert(id, Arc::clone(&progress));
-            let carried = self.carry(term, &moving, host, &progress).await;
+            let carried = self.run_move(term, &moving, host, &progress).await;
             self.volume_moves.0.remove(&id);
             if let Err(why) = carried {
                 // The next leader copies again.
                 if term.log.is_over() {
                     return false;
                 }
-                tracing::warn!(volumes = ?moving.volumes, why, "volumes stay where they are");
-                let given_up = self
+                tracing::warn!(volumes = ?moving.volumes, why, "volume move aborted");
+                let aborted = self
                     .core
                     .commit(Command::GiveUpVolumeMove { id, why })
                     .await;
-                let is_committed = given_up.is_ok();
-                self.core.log_failure(given_up);
+                let is_committed = aborted.is_ok();
+                self.core.log_failure(aborted);
                 if !is_committed {
                     return false;
                 }
             }
         }
-        let Some(given_up) = known(&self.core.cluster()).filter(|one| one.failure().is_some())
+        let Some(aborted) = known(&self.core.cluster()).filter(|one| one.failure().is_some())
         else {
             return true;
         };
-        self.run_again(host, &given_up.running).await
+        self.restart_users(host, &aborted.running).await
             && self
                 .core
                 .commit(Command::EndVolumeMove { id })
@@ -299,8 +300,8 @@ impl Rescheduler {
                 .is_ok()
     }
 
-    /// Does a part of a move, unless the move is given up meanwhile.
-    async fn unless_given_up(
+    /// Does a part of a move, unless the move is aborted meanwhile.
+    async fn unless_aborted(
         &self,
         id: RequestId,
         part: impl Future<Output = Result<(), String>>,
@@ -312,7 +313,7 @@ impl Rescheduler {
         }
     }
 
-    /// Waits until a move is given up, or done by another leader.
+    /// Waits until a move is aborted, or done by another leader.
     async fn until_not_copying(&self, id: RequestId) {
         let mut applied = self.core.store.watch();
         let is_copying = || {
@@ -326,8 +327,8 @@ impl Rescheduler {
         }
     }
 
-    /// Stops the containers, copies the volumes and has both begin anew on the other node.
-    async fn carry(
+    /// Stops the containers, copies the volumes, and commits the move.
+    async fn run_move(
         &self,
         term: &Arc<Term>,
         moving: &VolumeMove,
@@ -336,14 +337,15 @@ impl Rescheduler {
     ) -> Result<(), String> {
         let to = self.host_of(moving.to).map_err(|error| error.to_string())?;
         let bringing = async {
-            let brought = self.bring_images(moving, &to).await;
+            let brought = self.transfer_images(moving, &to).await;
             brought.map_err(|error| error.to_string())
         };
-        self.unless_given_up(moving.id, bringing).await?;
-        // To the end, even if the move is given up: an engine goes on stopping a container, and would not start it before.
+        self.unless_aborted(moving.id, bringing).await?;
+        // Not cancelled by an abort: the engine would finish the stop anyway, and cannot restart the container before
+        // then.
         let users = self.stop_users(moving, from).await?;
         let copying = self.copy_all(term, moving, [from, &to], &users, progress);
-        self.unless_given_up(moving.id, copying).await
+        self.unless_aborted(moving.id, copying).await
     }
 
     /// Copies the volumes, none of which is in use, and commits that they are on the new node.
@@ -357,19 +359,19 @@ impl Rescheduler {
     ) -> Result<(), String> {
         let failed =
             |host: &Host, error: flotilla_engine::Error| format!("{}: {error}", host.info.name);
-        // A former leader may have left some.
+        // A former leader may have left helpers behind.
         for host in [from, to] {
             let needed = self.moves_with_helpers(Some(moving.id));
             let removed = helper::remove_all(host, &needed).await;
             removed.map_err(|error| failed(host, error))?;
         }
-        let source = helper::make(from, moving.id, &moving.volumes, Access::Read).await;
+        let source = helper::create_on_engine(from, moving.id, &moving.volumes, Access::Read).await;
         let source = Place {
             host: from,
             helper: source.map_err(|error| failed(from, error))?,
         };
-        self.make_empty(moving, to).await?;
-        let target = helper::make(to, moving.id, &moving.volumes, Access::Write).await;
+        self.create_empty_volumes(moving, to).await?;
+        let target = helper::create_on_engine(to, moving.id, &moving.volumes, Access::Write).await;
         let target = Place {
             host: to,
             helper: target.map_err(|error| failed(to, error))?,
@@ -409,17 +411,21 @@ impl Rescheduler {
         }
     }
 
-    /// Makes the volumes on the new node. What an earlier attempt has left of them goes first.
-    async fn make_empty(&self, moving: &VolumeMove, to: &Arc<Host>) -> Result<(), String> {
+    /// Creates empty volumes on the target, first removing any left by an earlier attempt.
+    async fn create_empty_volumes(
+        &self,
+        moving: &VolumeMove,
+        to: &Arc<Host>,
+    ) -> Result<(), String> {
         let cluster = self.core.cluster();
-        let _turn = self.volumes.volume_creation_turn(to.info.id).await;
+        let _guard = self.volumes.volume_creation_turn(to.info.id).await;
         for name in &moving.volumes {
             let record = cluster.volume(moving.realm, name);
             let spec = record.map_or_else(|| VolumeSpec::plain(name), |record| record.spec.clone());
             let removal = EngineCall::delete(format!("/volumes/{name}"));
             let removed = gone(in_time(to, to.ask(removal)).await);
             removed.map_err(|error| format!("{}: {error}", to.info.name))?;
-            match self.volumes.make_volume(&spec, to).await {
+            match self.volumes.create_volume(&spec, to).await {
                 Ok(None) => {}
                 Ok(Some(refused)) => {
                     return Err(format!("{}: {}", to.info.name, refused.message()));
@@ -433,10 +439,10 @@ impl Rescheduler {
     /// Commits that volumes and containers are on the new node.
     async fn switch_over(&self, term: &Term, moving: &VolumeMove) -> Result<(), Error> {
         let until_unchanged = self.until_unchanged(term, moving);
-        let _ = tokio::time::timeout(CHANGE_PATIENCE, until_unchanged).await;
-        let recipes = self.recipes_on(moving.from).await;
-        let bodies = recipes.iter();
-        let bodies = bodies.map(|(request, recipe)| (*request, recipe.body.clone()));
+        let _ = tokio::time::timeout(CHANGE_TIMEOUT, until_unchanged).await;
+        let create_specs = self.specs_on(moving.from).await;
+        let bodies = create_specs.iter();
+        let bodies = bodies.map(|(request, spec)| (*request, spec.body.clone()));
         let first = moving.volumes.first().cloned().unwrap_or_default();
         let plan = NodeLossPlan::new(moving.from, MoveReason::Planned, bodies);
         let plan = plan.with_volumes(WithVolumes::Asked {
@@ -451,19 +457,19 @@ impl Rescheduler {
                 let joined = "other containers with other volumes belong to them by now";
                 return Err(Error::Conflict(joined.to_owned()));
             }
-            // One that is being removed would come back.
+            // A container that is being removed would be recreated.
             let mut leaving = departure.containers.iter();
             if leaving.any(|one| term.busy.contains(&one.request)) {
                 let busy = "one of the containers is being changed";
                 return Err(Error::Conflict(busy.to_owned()));
             }
-            let proposal = self.switch(cluster, moving.id, departure, &recipes);
+            let proposal = self.switch(cluster, moving.id, departure, &create_specs);
             Ok((proposal?, ()))
         });
         decided.await.map(drop)
     }
 
-    /// Waits until no client changes a container that goes along.
+    /// Waits until no client is changing an affected container.
     async fn until_unchanged(&self, term: &Term, moving: &VolumeMove) {
         let is_changed = || {
             let cluster = self.core.cluster();
@@ -473,7 +479,7 @@ impl Rescheduler {
             })
         };
         while is_changed() {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -482,38 +488,44 @@ impl Rescheduler {
         cluster: &Arc<Cluster>,
         id: RequestId,
         departure: VolumeDeparture,
-        recipes: &BTreeMap<RequestId, Recipe>,
+        create_specs: &BTreeMap<RequestId, CreateSpec>,
     ) -> Result<crate::leader::log::Proposal, Error> {
         let departures = Departures {
             leaving: vec![departure.containers],
             ..Departures::default()
         };
-        let moved = self.moves(cluster, MoveReason::Planned, &departures, recipes, Some(id));
+        let moved = self.moves(
+            cluster,
+            MoveReason::Planned,
+            &departures,
+            create_specs,
+            Some(id),
+        );
         let unknown = || Error::Conflict("a container has just left its node".to_owned());
         let proposal = moved.ok_or_else(unknown)?;
-        // Without a reservation a container would end here.
+        // A container without a reservation would be lost.
         if let Command::Move { moves, .. } = &proposal.command
             && moves.iter().any(|one| one.reservation.is_none())
         {
-            let why = "it is not known how one of the containers was made";
+            let why = "the create spec of one of the containers is missing";
             return Err(Error::Conflict(why.to_owned()));
         }
         Ok(proposal)
     }
 
-    /// Starts the containers of a move that was given up. Returns false if their engine does not answer.
-    async fn run_again(&self, host: &Arc<Host>, running: &BTreeMap<RequestId, String>) -> bool {
+    /// Starts the containers of a move that was aborted. Returns false if their engine does not respond.
+    async fn restart_users(&self, host: &Arc<Host>, running: &BTreeMap<RequestId, String>) -> bool {
         let cluster = self.core.cluster();
         let placements = running.keys();
         let placements = placements.filter_map(|request| cluster.placement(*request));
         let here = placements.filter(|placement| placement.node == host.info.id);
         let mut left: Vec<_> = here.filter_map(|placement| placement.container).collect();
-        for _ in 0..STARTS {
+        for _ in 0..START_ROUNDS {
             let mut refused = Vec::new();
             for container in left {
                 let change = host.change(container).await;
                 let call = EngineCall::post(format!("/containers/{container}/start"), None);
-                let started = host.within(START_PATIENCE, host.call(call)).await;
+                let started = host.within(START_TIMEOUT, host.call(call)).await;
                 let Ok(reply) = started else {
                     return false;
                 };
@@ -521,7 +533,7 @@ impl Rescheduler {
                 change.finish(is_new.then_some("start")).await;
                 if reply.status.is_client_error() || reply.status.is_server_error() {
                     let (reason, node) = (reply.message(), &host.info.name);
-                    tracing::warn!(%container, %node, reason, "a container whose volumes stay was not started again");
+                    tracing::warn!(%container, %node, reason, "failed to restart a container after an aborted volume move");
                     refused.push(container);
                 }
             }
@@ -535,8 +547,8 @@ impl Rescheduler {
 
     /// Removes the helpers that no move needs any more.
     pub(crate) async fn remove_helpers(&self, host: &Host) -> bool {
-        // A volume that nothing mounts could be pruned. Whoever prunes looks first for containers that are being made.
-        let _turn = self.volumes.volume_removal_turn(host.info.id).await;
+        // An unmounted volume could be pruned. A prune first checks for containers that are being created.
+        let _guard = self.volumes.volume_removal_turn(host.info.id).await;
         let needed = self.moves_with_helpers(None);
         let removed = helper::remove_all(host, &needed).await;
         if let Err(error) = &removed {
@@ -545,7 +557,7 @@ impl Rescheduler {
         removed.is_ok()
     }
 
-    /// The ids of the moves that copy now, except one.
+    /// Returns the IDs of the moves that copy now, except one.
     fn moves_with_helpers(&self, except: Option<RequestId>) -> BTreeSet<String> {
         let cluster = self.core.cluster();
         let copying = cluster.volume_moves().filter(|one| one.is_copying());

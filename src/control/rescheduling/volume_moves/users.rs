@@ -1,6 +1,6 @@
-//! The containers that mount volumes, as their engine says: whether one runs, and whether one has run since.
+//! Lists the containers that mount volumes, to detect whether any ran during a copy.
 //!
-//! **Invariant**: the engine itself is asked, since it may have started containers that the manager has not seen yet.
+//! **Invariant**: the engine is queried directly, since the inventory may lag behind.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use flotilla_engine::{EngineCall, EngineReply, Host};
 
 use super::helper::in_time;
 
-/// The users of volumes, by id.
+/// The users of volumes, by ID.
 pub(super) type Users = BTreeMap<String, User>;
 
 /// A container that mounts one of the volumes.
@@ -22,7 +22,7 @@ pub(super) struct User {
     started: String,
 }
 
-/// A container that runs.
+/// Returns the name of a running container, if any.
 pub(super) fn running(users: &Users) -> Option<&str> {
     let mut users = users.values();
     users
@@ -58,6 +58,6 @@ pub(super) async fn of(host: &Host, volumes: &BTreeSet<String>) -> Result<Users,
 }
 
 async fn ask(host: &Host, target: &str) -> Result<EngineReply, String> {
-    let answer = in_time(host, host.ask(EngineCall::get(target))).await;
-    answer.map_err(|error| error.to_string())
+    let response = in_time(host, host.ask(EngineCall::get(target))).await;
+    response.map_err(|error| error.to_string())
 }
