@@ -1,4 +1,4 @@
-//! Networks of the cluster. Each is a record with an id of its own, and exists on one node's engine as long as
+//! Networks of the cluster. Each is a record with an ID of its own, and exists on one node's engine as long as
 //! containers join it.
 //!
 //! The node of a network follows from the containers that join it (`state::networks`). This module makes the engines
@@ -9,25 +9,31 @@
 //! | step | after a crash |
 //! | --- | --- |
 //! | commit the record | the record exists, and no engine has the network |
-//! | commit the reservation, which binds the network | the reservation is given up, which unbinds the network |
+//! | commit the reservation, which binds the network | the reservation is released, which unbinds the network |
 //! | the engine creates the network, with the cluster's label | the same; the network is orphaned, and removed when the node is listed |
-//! | commit the engine's id of the network | the same |
+//! | commit the engine's ID of the network | the same |
 //! | commit the end of the last container, which unbinds the network | the network is orphaned, and removed when the node is listed |
 //! | commit the end of the record | the same |
 //!
 //! The same happens when a node is lost: its orphaned networks are removed once it is back. A container can be
-//! disconnected in the meantime. That is recorded (`LeaveNetworkLater`), observations do not undo it, and the engine
-//! is told before the node accepts work.
+//! disconnected in the meantime. That is recorded (`LeaveNetworkLater`), observations do not undo it, and the engine is
+//! updated before the node accepts work.
 //!
 //! **Invariant**: a network stays on an engine as long as it is bound to that node or a container there runs in it.
 //! While the record exists, stopped containers keep it there too. Only one operation at a time creates or removes a
 //! network.
 
 mod creation;
+mod disconnection;
 mod engines;
-mod leaving;
+pub(crate) mod health;
 mod name_servers;
-mod parts;
+mod orphans;
+mod overlay;
+mod redirects;
+mod switch_round;
+mod switch_updates;
+pub(crate) mod switches;
 mod unmanaged;
 
 pub(super) use name_servers::DefaultOptions;
@@ -43,15 +49,16 @@ use flotilla_model::{Caller, Key, Network, NetworkId, NodeId, RequestId};
 use flotilla_planner::view::WantedOverlay;
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, Refusal};
+use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 use self::creation::creation;
 use self::unmanaged::Inspected;
-use crate::log::Proposal;
-use crate::{Error, Manager};
+use crate::leader::log::Proposal;
+use crate::{Cleanup, Core, Error};
 
-/// Time limit for an engine to create or remove a network, or to disconnect a container.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for an engine to create or remove a network, or to disconnect a container.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The arguments of a new network.
 #[derive(Debug)]
@@ -64,62 +71,62 @@ pub struct NewNetwork {
     pub group: Option<String>,
     /// The node to create the network on.
     pub node: Option<NodeId>,
-    /// The addresses that the client asks for, if the network crosses hosts.
+    /// The requested addressing, for an overlay network.
     pub overlay: Option<WantedOverlay>,
 }
 
-/// Locks for creating and removing networks, one per network. One that crosses hosts has a lock for each node.
+/// Locks for creating and removing networks: one per network, or one per node for an overlay.
 #[derive(Debug, Default)]
-pub(super) struct Turns(DashMap<(NetworkId, Option<NodeId>), Arc<tokio::sync::Mutex<()>>>);
+pub(super) struct Locks(DashMap<(NetworkId, Option<NodeId>), Arc<tokio::sync::Mutex<()>>>);
 
 /// The lock of one network.
-type Turn = OwnedMutexGuard<()>;
+type NetworkGuard = OwnedMutexGuard<()>;
 
-impl Turns {
-    pub(super) async fn turn(&self, id: NetworkId) -> Turn {
+impl Locks {
+    pub(super) async fn lock(&self, id: NetworkId) -> NetworkGuard {
         self.of((id, None)).await
     }
 
-    /// The lock of a node's part of a network that crosses hosts.
-    pub(super) async fn turn_on(&self, id: NetworkId, node: NodeId) -> Turn {
+    /// Locks a node's segment of an overlay network.
+    pub(super) async fn lock_on(&self, id: NetworkId, node: NodeId) -> NetworkGuard {
         self.of((id, Some(node))).await
     }
 
-    async fn of(&self, id: (NetworkId, Option<NodeId>)) -> Turn {
-        // A lock that only the map has is free, and nobody waits for it.
-        self.0.retain(|_, turn| Arc::strong_count(turn) > 1);
-        let turn = Arc::clone(&self.0.entry(id).or_default());
-        turn.lock_owned().await
+    async fn of(&self, id: (NetworkId, Option<NodeId>)) -> NetworkGuard {
+        // A lock that only the map references has no holder and no waiters.
+        self.0.retain(|_, lock| Arc::strong_count(lock) > 1);
+        let lock = Arc::clone(&self.0.entry(id).or_default());
+        lock.lock_owned().await
     }
 }
 
 /// A container is joining a network. The network is not removed in the meantime.
 #[derive(Debug)]
 pub struct Joining {
-    /// The engine's id of the network.
+    /// The engine's ID of the network.
     pub engine_id: NetworkId,
     /// The lock of the network, if no placement keeps it in place.
-    _turn: Option<Turn>,
+    _guard: Option<NetworkGuard>,
 }
 
 /// A network that a build uses. When this is dropped, the node is checked, since it may no longer need the network.
 #[derive(Debug)]
-pub struct Lent {
+pub struct NetworkLease {
     joining: Joining,
-    manager: Arc<Manager>,
+    networks: Arc<Networks>,
     node: NodeId,
 }
 
-impl Lent {
-    /// The engine's id of the network.
+impl NetworkLease {
+    /// Returns the engine's ID of the network.
     pub fn engine_id(&self) -> NetworkId {
         self.joining.engine_id
     }
 }
 
-impl Drop for Lent {
+impl Drop for NetworkLease {
     fn drop(&mut self) {
-        self.manager.term().queue.add([Key::Node(self.node)]);
+        self.networks.core.term().queue.add([Key::Node(self.node)]);
     }
 }
 
@@ -133,7 +140,26 @@ fn check_no_service_uses(cluster: &Cluster, id: NetworkId) -> Result<(), Error> 
     }
 }
 
-impl Manager {
+/// Manages networks and overlay switches.
+#[derive(Debug)]
+pub struct Networks {
+    core: Arc<Core>,
+    cleanup: Arc<Cleanup>,
+    locks: Locks,
+    /// Problems found by the latest overlay health checks.
+    warnings: Mutex<Vec<String>>,
+}
+
+impl Networks {
+    pub(crate) fn new(core: &Arc<Core>, cleanup: &Arc<Cleanup>) -> Arc<Self> {
+        Arc::new(Self {
+            core: Arc::clone(core),
+            cleanup: Arc::clone(cleanup),
+            locks: Locks::default(),
+            warnings: Mutex::default(),
+        })
+    }
+
     /// Creates a network: its record, and the network on its node if one is given. A repeated request finds the one that it has
     /// created.
     pub async fn create_network(
@@ -143,33 +169,34 @@ impl Manager {
         caller: &Caller,
     ) -> Result<NetworkId, Error> {
         let id = id_of_new(request);
-        let managers = self.manager_addresses();
+        let managers = self.core.manager_addresses();
         let random = new
             .overlay
             .as_ref()
             .map_or(0, |_| u32::from_le_bytes(clock::random_bytes()));
         // Addresses are chosen with the commit, so no two networks get the same.
         let decide = |cluster: &Arc<Cluster>| {
-            let command =
-                self.view_of(cluster, |view| creation(view, id, &new, &managers, random))?;
+            let command = self
+                .core
+                .view_of(cluster, |view| creation(view, id, &new, &managers, random))?;
             let node = match &command {
                 Command::AddNetwork { node, .. } => *node,
                 _ => None,
             };
             Ok::<_, Error>((Proposal::new(any_request(), caller.clone(), command), node))
         };
-        let (_, node) = self.term().log.decide(decide).await?;
+        let (_, node) = self.core.term().log.decide(decide).await?;
         let Some(node) = node else { return Ok(id) };
-        let made = match self.fleet.host(&node) {
+        let outcome = match self.core.fleet.host(&node) {
             Some(host) => self.network_on(&host, id).await.map(drop),
             None => Err(Error::Refused(Refusal::NoSuchNode { node })),
         };
-        if let Err(error) = made {
+        if let Err(error) = outcome {
             let remove = Command::RemoveNetwork {
                 network: id,
                 at_rest: BTreeSet::new(),
             };
-            self.log_failure(self.commit(remove).await);
+            self.core.log_failure(self.core.commit(remove).await);
             return Err(error);
         }
         Ok(id)
@@ -177,13 +204,13 @@ impl Manager {
 
     /// Fails if a service needs the network.
     pub fn check_no_service_uses(&self, network: NetworkId) -> Result<(), Error> {
-        check_no_service_uses(&self.cluster(), network)
+        check_no_service_uses(&self.core.cluster(), network)
     }
 
     /// Removes a network that no service needs and in which no container runs. A node that is down removes its copy once it is back.
     pub async fn remove_network(&self, id: NetworkId, caller: &Caller) -> Result<(), Error> {
-        // A leader that has been replaced would take a copy that the next one has created for an orphan.
-        self.confirm_leadership().await?;
+        // A deposed leader would mistake a copy created by its successor for an orphan.
+        self.core.confirm_leadership().await?;
         // An engine may still carry out a connect that has failed for its client. It cannot once its copy is gone.
         self.remove_unneeded_copies(id).await;
         let inspected = self.inspect_unmanaged_use(id).await;
@@ -196,7 +223,7 @@ impl Manager {
                 Err(Error::Refused(Refusal::NetworkInUse { .. }))
                     if self.forget_one_gone(id).await => {}
                 Err(Error::Refused(refusal @ Refusal::NetworkInUse { .. })) => {
-                    return Err(self.in_use_by_promise(id, &silent, refusal));
+                    return Err(self.in_use_error(id, &silent, refusal));
                 }
                 Err(error) => return Err(error),
             }
@@ -208,7 +235,7 @@ impl Manager {
 
     /// Removes a network from the engines that have it and no longer need it. Reconciliation retries what fails.
     async fn remove_unneeded_copies(&self, id: NetworkId) {
-        for host in self.fleet.hosts().values() {
+        for host in self.core.fleet.hosts().values() {
             if let Some(own) = host.info.networks.of(id) {
                 self.remove_orphaned_network(host, own.id, false).await;
             }
@@ -223,11 +250,13 @@ impl Manager {
         inspected: &Inspected,
         caller: &Caller,
     ) -> Result<(), Error> {
-        let term = self.term();
+        let term = self.core.term();
         let decide = |cluster: &Arc<Cluster>| {
             check_no_service_uses(cluster, id)?;
             inspected.check_complete(cluster, id)?;
-            let mut at_rest = self.view_of(cluster, |view| view.at_rest_in(id, silent));
+            let mut at_rest = self
+                .core
+                .view_of(cluster, |view| view.at_rest_in(id, silent));
             at_rest.retain(|request| !term.starting.contains(request));
             let remove = Command::RemoveNetwork {
                 network: id,
@@ -235,27 +264,27 @@ impl Manager {
             };
             Ok::<_, Error>((Proposal::new(any_request(), caller.clone(), remove), ()))
         };
-        term.perhaps_removed.lock().insert(id);
+        term.pending_network_removals.lock().insert(id);
         let outcome = term.log.decide(decide).await;
         if !matches!(outcome, Err(Error::Commit(_))) {
-            term.perhaps_removed.lock().remove(&id);
+            term.pending_network_removals.lock().remove(&id);
         }
         outcome.map(drop)
     }
 
     /// Fails if containers run in the network. One of them may have been removed a moment ago, so its engine is
-    /// asked.
+    /// queried.
     async fn expect_none_running(&self, id: NetworkId) -> Result<(), Error> {
         loop {
-            let mut seen = self.view(|view| view.seen_in(id));
+            let mut seen = self.core.view(|view| view.seen_in(id));
             seen.retain(|container| container.state.is_up());
             let Some(first) = seen.first() else {
                 return Ok(());
             };
-            if !self.confirm_exists(first.host.id, first.id).await {
+            if !self.cleanup.confirm_exists(first.host.id, first.id).await {
                 continue;
             }
-            let name = self.cluster().network(id).map(|n| n.name.clone());
+            let name = self.core.cluster().network(id).map(|n| n.name.clone());
             return Err(Error::NetworkInUse {
                 network: name.unwrap_or_else(|| id.to_string()),
                 holders: seen
@@ -269,27 +298,22 @@ impl Manager {
     /// Asks engines about the placements in the network. Ends the first one whose container is gone, and returns true
     /// if there was one.
     async fn forget_one_gone(&self, id: NetworkId) -> bool {
-        for placement in self.view(|view| view.promised_in(id)) {
+        for placement in self.core.view(|view| view.promised_in(id)) {
             if let Some(container) = placement.container
-                && !self.confirm_exists(placement.node, container).await
+                && !self.cleanup.confirm_exists(placement.node, container).await
             {
                 let request = placement.request;
-                return self.commit(Command::Remove { request }).await.is_ok();
+                return self.core.commit(Command::Remove { request }).await.is_ok();
             }
         }
         false
     }
 
     /// Adds the names of the containers in the network to a refusal, if any of them exist.
-    fn in_use_by_promise(
-        &self,
-        id: NetworkId,
-        silent: &BTreeSet<NodeId>,
-        refusal: Refusal,
-    ) -> Error {
-        let at_rest = self.view(|view| view.at_rest_in(id, silent));
-        let promised = self.view(|view| view.promised_in(id)).into_iter();
-        let holders: Vec<_> = promised
+    fn in_use_error(&self, id: NetworkId, silent: &BTreeSet<NodeId>, refusal: Refusal) -> Error {
+        let at_rest = self.core.view(|view| view.at_rest_in(id, silent));
+        let placements = self.core.view(|view| view.promised_in(id)).into_iter();
+        let holders: Vec<_> = placements
             .filter(|placement| !at_rest.contains(&placement.request))
             .filter_map(|placement| Some((placement.name.to_string(), placement.container?)))
             .collect();
@@ -319,24 +343,24 @@ impl Manager {
             true => aliases,
             false => Vec::new(),
         };
-        if let Some(placement) = self.view(|view| view.placement_of(container).cloned()) {
+        if let Some(placement) = self.core.view(|view| view.placement_of(container).cloned()) {
             let request = placement.request;
             // A deferred disconnect must run first, or it would disconnect the container later.
-            self.cut_off(host, request, id).await?;
+            self.complete_disconnect(host, request, id).await?;
             let join = Command::JoinNetwork {
                 request,
                 network: id,
                 aliases,
                 observed: is_refused,
             };
-            self.commit_for(request, caller.clone(), join).await?;
+            self.core.commit_for(request, caller.clone(), join).await?;
             let engine_id = self.network_on(host, id).await?.engine_id;
             return Ok(Joining {
                 engine_id,
-                _turn: None,
+                _guard: None,
             });
         }
-        let joining = self.join_unpromised(id, host).await?;
+        let joining = self.join_unmanaged(id, host).await?;
         self.set_unmanaged_use(id, host.info.id, joining.engine_id, true)
             .await?;
         Ok(joining)
@@ -347,34 +371,36 @@ impl Manager {
         self: &Arc<Self>,
         id: NetworkId,
         host: &Arc<Host>,
-    ) -> Result<Lent, Error> {
+    ) -> Result<NetworkLease, Error> {
         let joining = if self.expect_network(id)?.node() == Some(host.info.id) {
             let engine_id = self.network_on(host, id).await?.engine_id;
             Joining {
                 engine_id,
-                _turn: None,
+                _guard: None,
             }
         } else {
-            self.join_unpromised(id, host).await?
+            self.join_unmanaged(id, host).await?
         };
-        Ok(Lent {
+        Ok(NetworkLease {
             joining,
-            manager: Arc::clone(self),
+            networks: Arc::clone(self),
             node: host.info.id,
         })
     }
 
-    async fn join_unpromised(&self, id: NetworkId, host: &Arc<Host>) -> Result<Joining, Error> {
-        let turn = self.networks.turn(id).await;
+    async fn join_unmanaged(&self, id: NetworkId, host: &Arc<Host>) -> Result<Joining, Error> {
+        let lock = self.locks.lock(id).await;
         let network = self.expect_network(id)?;
         if network.crosses_hosts() {
-            return self.join_part_unpromised(host, &network).await;
+            return self.join_segment_unmanaged(host, &network).await;
         }
         if let Some(bound) = self
+            .core
             .view(|view| view.node_of_network(&network))
             .filter(|b| *b != host.info.id)
         {
             let bound = self
+                .core
                 .fleet
                 .host(&bound)
                 .map(|host| host.info.name.to_string());
@@ -384,39 +410,43 @@ impl Manager {
                 node: host.info.name.clone(),
             }));
         }
-        let engine_id = self.ensure_network(host, &network, &turn).await?.engine_id;
+        let engine_id = self.ensure_network(host, &network, &lock).await?.engine_id;
         Ok(Joining {
             engine_id,
-            _turn: Some(turn),
+            _guard: Some(lock),
         })
     }
 
-    /// A container without a placement can use a part that is there for others, and brings none.
-    async fn join_part_unpromised(
+    /// Joins a container without a placement to an existing overlay segment. Such a container cannot cause a new
+    /// segment.
+    async fn join_segment_unmanaged(
         &self,
         host: &Arc<Host>,
         network: &Network,
     ) -> Result<Joining, Error> {
-        if !self.view(|view| view.is_network_needed_on(network, host.info.id)) {
+        if !self
+            .core
+            .view(|view| view.is_network_needed_on(network, host.info.id))
+        {
             return Err(Error::Conflict(format!(
                 "network {} is not on node {} yet: it comes with the first container that the cluster makes there",
                 network.name, host.info.name
             )));
         }
-        let engine_id = self.part_on(host, network).await?.engine_id;
+        let engine_id = self.ensure_segment(host, network).await?.engine_id;
         Ok(Joining {
             engine_id,
-            _turn: None,
+            _guard: None,
         })
     }
 
     fn expect_network(&self, id: NetworkId) -> Result<Arc<Network>, Error> {
         let gone = Error::Refused(Refusal::NoSuchNetwork { network: id });
-        self.cluster().network(id).cloned().ok_or(gone)
+        self.core.cluster().network(id).cloned().ok_or(gone)
     }
 }
 
-/// The id of the network that a request creates: the same at the next leader.
+/// Derives a network's ID from its create request, so that a retry at the next leader gets the same ID.
 fn id_of_new(request: RequestId) -> NetworkId {
     let digest = ring::digest::digest(&ring::digest::SHA256, request.as_bytes());
     let bytes = digest.as_ref().try_into();

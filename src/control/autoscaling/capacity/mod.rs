@@ -1,0 +1,126 @@
+//! Limits scale-ups to the cluster's safe capacity.
+//!
+//! **Invariant**: a service in advisory mode never takes capacity from one that actually scales.
+
+use std::sync::Arc;
+
+use flotilla_model::{Caller, Service};
+use flotilla_planner::reconcile::scale::{Share, share};
+use flotilla_planner::scheduler::MoreReplicas;
+use flotilla_planner::view::{Image, View};
+use flotilla_state::Cluster;
+
+use super::Autoscaler;
+use super::scaled_service::Recommendation;
+use crate::leader::term::Term;
+
+const NO_RESERVE: &str =
+    "the pool could not lose any one node as it was, so what fits is the limit";
+
+/// Access to the observed nodes. Each replica takes its own view, so a long plan does not block inventory updates.
+trait Observed {
+    fn with_view<T>(&self, with_view: impl FnOnce(&View<'_>) -> T) -> T;
+    fn image_of(&self, service: &Service) -> Option<Arc<Image>>;
+}
+
+impl Observed for Autoscaler {
+    fn with_view<T>(&self, with_view: impl FnOnce(&View<'_>) -> T) -> T {
+        self.core.view(with_view)
+    }
+
+    fn image_of(&self, service: &Service) -> Option<Arc<Image>> {
+        self.services
+            .image_for_task(&service.spec.read().ok()?.task.container.image)
+    }
+}
+
+impl Autoscaler {
+    /// Lowers the granted replica counts to what fits, and records the reason.
+    pub(super) fn limit_to_capacity(&self, term: &Term, recommendations: &mut [Recommendation]) {
+        limit(
+            self,
+            &term.log.expected(),
+            self.core.as_caller(),
+            recommendations,
+        );
+    }
+}
+
+fn limit(
+    nodes: &impl Observed,
+    cluster: &Arc<Cluster>,
+    caller: Caller,
+    recommendations: &mut [Recommendation],
+) {
+    let growing = recommendations
+        .iter_mut()
+        .filter(|recommendation| recommendation.wanted > recommendation.replicas);
+    let (advised, real): (Vec<_>, Vec<_>) =
+        growing.partition(|recommendation| recommendation.is_advice());
+    if !advised.is_empty() || !real.is_empty() {
+        let mut pool = with_committed_replicas(nodes, cluster, caller);
+        share_capacity(nodes, &mut pool, real);
+        share_capacity(nodes, &mut pool, advised);
+    }
+}
+
+/// Returns a simulated cluster that includes committed replicas that have no node yet.
+fn with_committed_replicas(
+    nodes: &impl Observed,
+    cluster: &Arc<Cluster>,
+    caller: Caller,
+) -> MoreReplicas {
+    let mut pool = MoreReplicas::new(Arc::clone(cluster), caller);
+    for (service, scaling) in cluster
+        .services()
+        .filter_map(|one| Some((one, one.spec.autoscaled()?)))
+    {
+        for _ in pool.placed(service.id).len() as u64..scaling.replicas {
+            let image = nodes.image_of(service);
+            if !nodes.with_view(|view| pool.add_promised(view, service.id, image.as_deref())) {
+                break;
+            }
+        }
+    }
+    pool
+}
+
+fn share_capacity(
+    nodes: &impl Observed,
+    pool: &mut MoreReplicas,
+    recommendations: Vec<&mut Recommendation>,
+) {
+    let has_reserve = nodes.with_view(|view| pool.has_reserve(view));
+    let shares = recommendations.iter().map(|recommendation| Share {
+        granted: recommendation.replicas,
+        wanted: recommendation.wanted,
+        obstacle: None,
+    });
+    let mut shares: Vec<Share<String>> = shares.collect();
+    share(&mut shares, |index| {
+        let service = &recommendations[index].service;
+        let image = nodes.image_of(service);
+        nodes.with_view(|view| pool.add(view, service.id, image.as_deref()))
+    });
+    for (recommendation, share) in recommendations.into_iter().zip(shares) {
+        recommendation.granted = share.granted;
+        recommendation.room = describe_limit(share, has_reserve);
+    }
+}
+
+fn describe_limit(share: Share<String>, has_reserve: bool) -> Option<String> {
+    let Share {
+        granted,
+        wanted,
+        obstacle,
+    } = share;
+    let short = obstacle.map(|why| format!("{granted} of {wanted} wanted: {why}"));
+    let limit = (!has_reserve).then(|| NO_RESERVE.to_owned());
+    limit
+        .into_iter()
+        .chain(short)
+        .reduce(|limit, short| format!("{limit}; {short}"))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,149 @@
+//! Measures a service's load: the CPU usage of its serving replicas, and its ingress traffic on all managers.
+//!
+//! **Invariant**: a missing measurement is treated as a gap, never as zero.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use flotilla_model::{ManagerId, Measure, ScaleSpec, ServiceId, Task, Traffic};
+use flotilla_planner::view::{Sight, View};
+use flotilla_runtime::clock;
+use flotilla_transport::full;
+use futures_util::future::join_all;
+use http::Request;
+use http_body_util::{BodyExt as _, Limited};
+
+use super::Autoscaler;
+use super::scaled_service::Load;
+
+/// The route that returns a manager's ingress traffic counters to the leader.
+pub const TRAFFIC_PATH: &str = "/flotilla/v1/managers/traffic";
+/// Timeout for a response.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum response size in bytes.
+const MAX_RESPONSE_BYTES: usize = 8 << 20;
+/// The age at which a replica's measurement is treated as missing.
+const STALE: Duration = Duration::from_secs(30);
+
+type Counts = BTreeMap<ServiceId, Traffic>;
+
+/// Reads the counters of this manager's ingress.
+pub(super) struct TrafficSource(Box<dyn Fn() -> Counts + Send + Sync>);
+
+impl std::fmt::Debug for TrafficSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("TrafficSource")
+    }
+}
+
+/// The traffic on all managers between the last two samples.
+#[derive(Debug, Default)]
+pub(super) struct Meter {
+    last: BTreeMap<ManagerId, (Instant, Counts)>,
+    loads: BTreeMap<ServiceId, Load>,
+    has_gaps: bool,
+}
+
+impl Meter {
+    fn add(&mut self, manager: ManagerId, at: Instant, counts: Counts) {
+        let before = self.last.remove(&manager).filter(|(then, _)| *then < at);
+        self.has_gaps |= before.is_none();
+        for (service, now) in &counts {
+            let load = self.loads.entry(*service).or_default();
+            load.connections += now.open as f64;
+            if let Some((then, before)) = &before {
+                let before = before.get(service).map_or(0, |before| before.requests);
+                // A manager that has restarted counts from 0.
+                let new = now.requests.checked_sub(before).unwrap_or(now.requests);
+                load.requests_per_second += new as f64 / (at - *then).as_secs_f64();
+            }
+        }
+        self.last.insert(manager, (at, counts));
+    }
+}
+
+impl Autoscaler {
+    /// Sets how this manager reads the traffic at its ingress. Call it only once.
+    pub fn counts_by(&self, count: impl Fn() -> Counts + Send + Sync + 'static) {
+        let registered = self.traffic_source.set(TrafficSource(Box::new(count)));
+        debug_assert!(registered.is_ok(), "callback registered twice");
+    }
+
+    /// Samples the traffic on all managers. An unreachable manager is assumed to have none.
+    pub(super) async fn count_clients(&self, before: Meter) -> Meter {
+        let mut managers = self.core.other_managers();
+        managers.retain(|manager| self.core.is_peer_active(*manager));
+        managers.push(self.core.me);
+        let mut meter = Meter {
+            last: before.last,
+            ..Meter::default()
+        };
+        meter.last.retain(|manager, _| managers.contains(manager));
+        let at = clock::instant();
+        let requests: Vec<_> = managers
+            .iter()
+            .map(|one| tokio::time::timeout(TIMEOUT, self.counts_at(*one)))
+            .collect();
+        let responses = join_all(requests).await;
+        for (manager, response) in managers.into_iter().zip(responses) {
+            match response {
+                Ok(Some(counts)) => meter.add(manager, at, counts),
+                _ => meter.has_gaps = true,
+            }
+        }
+        meter
+    }
+
+    async fn counts_at(&self, manager: ManagerId) -> Option<Counts> {
+        if manager == self.core.me {
+            return self
+                .traffic_source
+                .get()
+                .map(|traffic_source| traffic_source.0());
+        }
+        let request = Request::new(full(Bytes::new()));
+        let reply = self
+            .core
+            .ask_manager(manager, TRAFFIC_PATH, request)
+            .await
+            .ok()?;
+        let body = Limited::new(reply.into_body(), MAX_RESPONSE_BYTES).collect();
+        serde_json::from_slice(&body.await.ok()?.to_bytes()).ok()
+    }
+
+    /// Returns a service's load. Engines are queried only if it has a CPU target.
+    pub(super) fn load_of(&self, service: ServiceId, spec: &ScaleSpec, meter: &Meter) -> Load {
+        let mut load = meter.loads.get(&service).copied().unwrap_or_default();
+        load.has_gaps = meter.has_gaps && spec.counts_clients();
+        if spec
+            .targets
+            .iter()
+            .any(|(measure, _)| *measure == Measure::Cpu)
+        {
+            self.core.view(|view| {
+                for task in view.cluster.tasks_of(service).filter(|task| task.is_live()) {
+                    let cores = self.cores_of(view, task);
+                    load.cores += cores.unwrap_or_default();
+                    load.has_gaps |= cores.is_none();
+                }
+            });
+        }
+        load
+    }
+
+    /// Returns a task's CPU usage in cores. Usage during startup is ignored.
+    fn cores_of(&self, view: &View<'_>, task: &Task) -> Option<f64> {
+        match view.sight(task) {
+            Sight::Running => {
+                let used = self.core.fleet.used_by(view.container_of_task(task)?)?;
+                let nanos = used
+                    .cpu_nanos
+                    .filter(|_| clock::instant() < used.at + STALE)?;
+                Some(nanos as f64 / 1e9)
+            }
+            Sight::Unseen => None,
+            _ => Some(0.0),
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Autoscaling: the leader measures labelled services, applies [the scaling rule](flotilla_planner::reconcile::scale),
+//! and commits changes.
+//!
+//! | module | content |
+//! | --- | --- |
+//! | `load` | measures replicas and ingress traffic |
+//! | `scaled_service` | turns one service's samples into a recommendation; pure |
+//! | `capacity` | limits recommendations to the cluster's capacity |
+//! | `activation` | scales up from zero |
+//!
+//! **Invariant**: only changes are committed, and a service without the label is neither measured nor parsed.
+
+mod activation;
+mod capacity;
+mod load;
+mod scaled_service;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use flotilla_model::admin_api::ScaleDecision;
+use flotilla_model::{RequestId, Service, ServiceId};
+use flotilla_planner::history::{Entry, Kind, Subject};
+use flotilla_planner::reconcile::scale::TICK;
+use flotilla_runtime::clock;
+use flotilla_state::Command;
+use parking_lot::Mutex;
+
+use self::load::{Meter, TrafficSource};
+use crate::autoscaling::scaled_service::{Recommendation, ScaledService};
+use crate::leader::log::Proposal;
+use crate::leader::term::Term;
+use crate::{Core, Services, UnderWay};
+
+pub use self::load::TRAFFIC_PATH;
+pub use crate::autoscaling::activation::WAKE_PATH;
+
+/// The autoscaler's state for one term.
+#[derive(Debug, Default)]
+pub(super) struct ScalingState {
+    latest: Mutex<BTreeMap<ServiceId, Recommendation>>,
+    /// Held from the capacity check until the commits, so that capacity is not granted twice.
+    lock: tokio::sync::Mutex<()>,
+}
+
+/// Scales services with their load.
+#[derive(Debug)]
+pub struct Autoscaler {
+    core: Arc<Core>,
+    services: Arc<Services>,
+    /// Reads the traffic counters of the ingress.
+    traffic_source: OnceLock<TrafficSource>,
+    /// Services that are being scaled up from zero.
+    waking: UnderWay<ServiceId>,
+}
+
+impl Autoscaler {
+    pub(crate) fn new(core: &Arc<Core>, services: &Arc<Services>) -> Arc<Self> {
+        Arc::new(Self {
+            core: Arc::clone(core),
+            services: Arc::clone(services),
+            traffic_source: OnceLock::default(),
+            waking: UnderWay::default(),
+        })
+    }
+
+    /// Explains a service's replica count. Returns `None` without the label. Only the leader knows the load.
+    pub fn explain_scaling(&self, service: &Service) -> Option<ScaleDecision> {
+        let scaling = service.spec.scaling.as_deref()?;
+        let term = self.core.term();
+        let latest = term.autoscaler.latest.lock();
+        let recommendation = latest.get(&service.id).filter(|_| !term.log.is_over());
+        Some(scaled_service::explained(
+            &service.name,
+            scaling,
+            recommendation,
+        ))
+    }
+
+    /// Scales services until the term ends.
+    pub(crate) async fn autoscale(self: Arc<Self>, term: Arc<Term>) {
+        let (mut all, mut meter) = (BTreeMap::new(), Meter::default());
+        loop {
+            tokio::time::sleep(TICK).await;
+            all = self.watched(all);
+            let needs_traffic = all.values().any(|one| one.spec.counts_clients());
+            meter = match needs_traffic {
+                true => self.count_clients(meter).await,
+                false => Meter::default(),
+            };
+            let mut recommendations = self.recommend_all(&mut all, &meter);
+            self.grant(&term, &mut recommendations).await;
+            for (one, recommendation) in all.values_mut().zip(&recommendations) {
+                if let Some(news) = one.conclude(recommendation) {
+                    let entry = Entry::new(clock::now(), Kind::Service, &news)
+                        .because(&recommendation.reason());
+                    self.core.record(
+                        entry.about([Subject::Service(recommendation.service.name.clone())]),
+                    );
+                }
+            }
+            *term.autoscaler.latest.lock() = all.keys().copied().zip(recommendations).collect();
+        }
+    }
+
+    /// Returns the currently autoscaled services, keeping their samples from `known`.
+    fn watched(
+        &self,
+        mut known: BTreeMap<ServiceId, ScaledService>,
+    ) -> BTreeMap<ServiceId, ScaledService> {
+        let (cluster, now) = (
+            self.core.cluster(),
+            clock::instant().duration_since(self.core.began),
+        );
+        let watch = |service: &Arc<Service>| {
+            Some((
+                service.id,
+                ScaledService::of(service, known.remove(&service.id), now)?,
+            ))
+        };
+        cluster.services().filter_map(watch).collect()
+    }
+
+    fn recommend_all(
+        &self,
+        all: &mut BTreeMap<ServiceId, ScaledService>,
+        meter: &Meter,
+    ) -> Vec<Recommendation> {
+        let now = clock::instant().duration_since(self.core.began);
+        let recommendation = |one: &mut ScaledService| {
+            let load = self.load_of(one.service.id, &one.spec, meter);
+            one.recommendation(now, load)
+        };
+        all.values_mut().map(recommendation).collect()
+    }
+
+    /// Commits each recommendation as far as capacity allows.
+    async fn grant(&self, term: &Term, recommendations: &mut [Recommendation]) {
+        let _guard = term.autoscaler.lock.lock().await;
+        self.limit_to_capacity(term, recommendations);
+        for recommendation in recommendations {
+            if !recommendation.is_advice() && recommendation.granted != recommendation.replicas {
+                self.commit_recommendation(term, recommendation).await;
+            }
+        }
+    }
+
+    async fn commit_recommendation(&self, term: &Term, recommendation: &mut Recommendation) {
+        let (service, why) = (&recommendation.service.name, recommendation.reason());
+        let command = Command::ScaleService {
+            service: recommendation.service.id,
+            version: recommendation.service.version,
+            replicas: recommendation.granted,
+            why: why.clone(),
+        };
+        let request = RequestId::from_bytes(clock::random_bytes());
+        match term
+            .log
+            .commit(Proposal::new(request, self.core.as_caller(), command))
+            .await
+        {
+            Ok(_) => {
+                tracing::info!(%service, from = recommendation.replicas, to = recommendation.granted, why, "a service is scaled")
+            }
+            Err(error) => {
+                tracing::debug!(%service, %error, "failed to scale a service");
+                recommendation.granted = recommendation.replicas;
+            }
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! Turns the load of one autoscaled service into a recommended replica count and its explanation.
+//!
+//! **Invariant**: nothing here awaits or reads a clock.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_model::admin_api::ScaleDecision;
+use flotilla_model::{Measure, ScaleSpec, Scaling, Service};
+use flotilla_planner::reconcile::scale::{Demand, Limits, Sample, Why};
+use humantime::format_duration;
+
+/// The minimum demand of a service that has clients. Short connections may all fall between two samples.
+const IN_USE: f64 = 0.001;
+
+/// The total load of a service.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Load {
+    pub(super) cores: f64,
+    pub(super) connections: f64,
+    pub(super) requests_per_second: f64,
+    pub(super) has_gaps: bool,
+}
+
+/// A service with its recent load.
+#[derive(Debug)]
+pub(super) struct ScaledService {
+    pub(super) service: Arc<Service>,
+    pub(super) spec: ScaleSpec,
+    demand: Demand,
+    replicas: u64,
+    /// The previous recommendation.
+    last: Option<Recommendation>,
+}
+
+/// A service's desired and granted replica counts.
+#[derive(Debug, Clone)]
+pub(super) struct Recommendation {
+    pub(super) service: Arc<Service>,
+    pub(super) replicas: u64,
+    pub(super) needed: f64,
+    pub(super) wanted: u64,
+    pub(super) granted: u64,
+    pub(super) why: String,
+    pub(super) room: Option<String>,
+}
+
+impl ScaledService {
+    /// Keeps the samples in `known` unless the targets have changed. Returns `None` if the service is not autoscaled.
+    pub(super) fn of(service: &Arc<Service>, known: Option<Self>, now: Duration) -> Option<Self> {
+        let replicas = service
+            .spec
+            .scaling
+            .as_ref()
+            .filter(|it| !it.is_off)?
+            .replicas;
+        let spec = ScaleSpec::read(&service.spec.read().ok()?).ok()??;
+        let ScaleSpec { min, max, calm, .. } = spec;
+        let (demand, last) = match known.filter(|known| known.spec == spec) {
+            Some(mut known) => {
+                known.demand.overrule(now, known.replicas, replicas);
+                (known.demand, known.last)
+            }
+            None => (Demand::new(Limits { min, max, calm }, now), None),
+        };
+        Some(Self {
+            service: Arc::clone(service),
+            spec,
+            demand,
+            replicas,
+            last,
+        })
+    }
+
+    /// Records the load and recommends a replica count. Advisory mode assumes that earlier advice was followed.
+    pub(super) fn recommendation(&mut self, now: Duration, load: Load) -> Recommendation {
+        let sample = Sample {
+            needed: self.needed_by(load),
+            is_complete: !load.has_gaps,
+        };
+        self.demand.record(now, sample);
+        let advised = self.last.as_ref().filter(|last| last.is_advice());
+        let from = advised.map_or(self.replicas, |last| last.granted);
+        let is_updating = self
+            .service
+            .update
+            .as_ref()
+            .is_some_and(|it| it.state.is_under_way());
+        let (wanted, why) = self.demand.decide(from, is_updating);
+        Recommendation {
+            service: Arc::clone(&self.service),
+            replicas: self.replicas,
+            needed: self.demand.needed(),
+            wanted,
+            granted: wanted,
+            why: self.describe(why),
+            room: None,
+        }
+    }
+
+    /// Records the outcome. Returns a history message if the advice changed or capacity ran out; the state shows
+    /// neither.
+    pub(super) fn conclude(&mut self, recommendation: &Recommendation) -> Option<String> {
+        let last = self.last.replace(recommendation.clone());
+        let (name, to) = (&recommendation.service.name, recommendation.granted);
+        if recommendation.is_advice() {
+            let from = last.map_or(recommendation.replicas, |last| last.granted);
+            return (from != to).then(|| format!("service {name} would be scaled to {to}"));
+        }
+        self.replicas = to;
+        let is_news = recommendation.is_short() && !last.is_some_and(|last| last.is_short());
+        is_news.then(|| format!("service {name} cannot grow beyond {to}"))
+    }
+
+    fn needed_by(&self, load: Load) -> f64 {
+        let is_idle = load.connections + load.requests_per_second == 0.0;
+        if self.spec.min == 0 && is_idle {
+            return 0.0;
+        }
+        let each = self
+            .spec
+            .targets
+            .iter()
+            .map(|(measure, target)| match measure {
+                Measure::Cpu => load.cores / target,
+                Measure::Connections => load.connections / target,
+                Measure::Requests => load.requests_per_second / target,
+            });
+        each.fold(IN_USE, f64::max)
+    }
+
+    fn describe(&self, why: Why) -> String {
+        let targets = self
+            .spec
+            .targets
+            .iter()
+            .map(|(measure, target)| format!("{target} {measure}"));
+        let (each, calm) = (
+            targets.collect::<Vec<_>>().join(" or "),
+            format_duration(self.spec.calm),
+        );
+        match why {
+            Why::Recent(needed) => {
+                format!("the last 15s needed {needed:.1} replicas, at {each} each")
+            }
+            Why::Burst(needed) => self.describe(Why::Recent(needed)) + "; it grows if that lasts",
+            Why::Peak(0.0) => format!("no client came for {calm}"),
+            Why::Peak(peak) => {
+                format!("the peak of the last {calm} needed {peak:.1} replicas, at {each} each")
+            }
+            Why::Near(peak) => {
+                self.describe(Why::Peak(peak)) + "; fewer are not worth a change yet"
+            }
+            Why::Unwatched => {
+                format!("nothing shrinks for {calm} after a client's change or a new leader")
+            }
+            Why::Unmeasured => {
+                "nothing shrinks while a replica or a manager gives no figures".to_owned()
+            }
+            Why::Updating => "nothing shrinks during an update".to_owned(),
+        }
+    }
+}
+
+impl Recommendation {
+    pub(super) fn is_advice(&self) -> bool {
+        self.service.spec.autoscaled().is_none()
+    }
+
+    /// Returns the reason for the granted number.
+    pub(super) fn reason(&self) -> String {
+        match &self.room {
+            Some(room) => format!("{}; {room}", self.why),
+            None => self.why.clone(),
+        }
+    }
+
+    fn is_short(&self) -> bool {
+        self.granted < self.wanted && self.room.is_some()
+    }
+}
+
+/// Describes a service's latest recommendation, unless a client has changed the replica count since.
+pub(super) fn explained(
+    name: &str,
+    scaling: &Scaling,
+    recommendation: Option<&Recommendation>,
+) -> ScaleDecision {
+    let recommendation = recommendation.filter(|recommendation| {
+        !scaling.is_off && (scaling.is_advice || recommendation.granted == scaling.replicas)
+    });
+    let otherwise = match scaling.is_off {
+        true => "a client has scaled it to 0, so it is off until one asks for more",
+        false => "the leader looks at its load every 5s",
+    };
+    ScaleDecision {
+        service: name.to_owned(),
+        min: scaling.min,
+        max: scaling.max,
+        replicas: scaling.replicas,
+        needed: recommendation.map_or(0.0, |recommendation| recommendation.needed),
+        wanted: recommendation.map_or(scaling.replicas, |recommendation| recommendation.wanted),
+        advice: scaling.is_advice,
+        why: recommendation
+            .map_or(otherwise, |recommendation| &recommendation.why)
+            .to_owned(),
+        room: recommendation.and_then(|recommendation| recommendation.room.clone()),
+        last_change: Some(scaling.why.clone()).filter(|why| !why.is_empty()),
+    }
+}

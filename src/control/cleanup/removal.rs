@@ -1,0 +1,89 @@
+//! Removes containers that no longer belong to the cluster.
+
+use flotilla_engine::Host;
+use flotilla_model::{ContainerId, RequestId};
+use flotilla_planner::reconcile::is_removed_unbound;
+use flotilla_state::{Cause, DeferredJob, Tombstone};
+
+use super::Cleanup;
+use crate::engine_calls::{REMOVAL_TIMEOUT, remove, stop};
+
+impl Cleanup {
+    /// Runs a deferred container removal and commits its completion. Returns true if it is done.
+    pub(crate) async fn complete_deferred_removal(&self, host: &Host, request: RequestId) -> bool {
+        let job = DeferredJob::RemoveContainer { request };
+        self.remove_deferred(host, request).await
+            && self.core.finish_deferred(host.info.id, job).await
+    }
+
+    /// Removes a container whose removal was deferred because its node was down, or keeps it if it was replaced.
+    async fn remove_deferred(&self, host: &Host, request: RequestId) -> bool {
+        let mut cluster = self.core.cluster();
+        // An original must not be stopped as long as its move can be cancelled.
+        if let Some(new) = cluster
+            .unconfirmed_replacement(request)
+            .map(|new| new.request)
+        {
+            let is_confirmed = matches!(self.confirm_move(new).await, Ok(true));
+            cluster = self.core.cluster();
+            if !is_confirmed || cluster.unconfirmed_replacement(request).is_some() {
+                return false;
+            }
+        }
+        let tombstone = cluster.tombstone(request);
+        let is_due = |tombstone: &Tombstone| tombstone.cause == Cause::RemovalDeferred;
+        let Some(tombstone) = tombstone.filter(|tombstone| is_due(tombstone)) else {
+            // The removal may be proposed but not yet committed. Nothing is removed until it is.
+            let expected = self.core.term().log.expected();
+            // A container whose move was cancelled may be moved again before this job is reported as done.
+            let is_restored = cluster.placement(request).is_some();
+            return !is_restored && !expected.tombstone(request).is_some_and(is_due);
+        };
+        match tombstone.container.or_else(|| self.find_unbound(tombstone)) {
+            Some(container) => {
+                // A container whose replacement has been running for a while needs no graceful stop.
+                let is_moving = cluster.replacement_of(container).is_some();
+                let is_graceful = is_moving && cluster.is_ready(tombstone.node);
+                if cluster.replaced(tombstone.node, request).is_some() {
+                    return self
+                        .retire_replaced(host, container, &tombstone.name, is_graceful)
+                        .await;
+                }
+                if is_graceful {
+                    stop(host, container).await;
+                }
+                self.remove_container(host, container, true).await
+            }
+            None => true,
+        }
+    }
+
+    /// Finds the container of a create that was abandoned, with an unknown outcome, while its node was down.
+    fn find_unbound(&self, tombstone: &Tombstone) -> Option<ContainerId> {
+        let named = self.core.fleet.inventory.named(&tombstone.name);
+        let made = named.iter().find(|it| is_removed_unbound(it, tombstone));
+        made.map(|container| container.id)
+    }
+
+    /// Removes a container on its engine. Without `force`, a container that a user has started in the meantime stays.
+    pub(crate) async fn remove_container(
+        &self,
+        host: &Host,
+        container: ContainerId,
+        force: bool,
+    ) -> bool {
+        let node = &host.info.name;
+        let removal = remove(host, container, force);
+        match host.within(REMOVAL_TIMEOUT, removal).await {
+            Err(error) => {
+                tracing::warn!(%container, %node, %error, "a removal failed");
+                false
+            }
+            Ok(()) => {
+                tracing::info!(%container, %node, "an obsolete container was removed");
+                self.core.fleet.inventory.remove(&container);
+                true
+            }
+        }
+    }
+}

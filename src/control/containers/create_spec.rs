@@ -1,0 +1,179 @@
+//! Create specs: stored create requests, used to recreate a container on another node.
+//!
+//! A create spec contains the client's original request body. It is stored as an encrypted blob.
+//!
+//! **Invariant**: the body round-trips unchanged, including unknown fields.
+
+use std::collections::BTreeSet;
+
+use api_compat::ApiVersion;
+use api_compat::json_view::{Malformed, View};
+use api_compat::query::Query;
+use api_compat::recreate::{create_body, update_body, without_networks};
+use bytes::Bytes;
+use flotilla_model::RequestId;
+use flotilla_model::encryption::Unsealable;
+use flotilla_planner::scheduler::CreateOrder;
+use flotilla_planner::view::Image;
+use raft_store::BlobError;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+/// Maximum size of a create spec. A larger one would delay other log writes.
+const MAX_BYTES: usize = 4 << 20;
+/// The first API version in which a create may name several networks.
+pub(crate) const SEVERAL_NETWORKS: ApiVersion = ApiVersion::new(1, 44);
+
+/// A stored create request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CreateSpec {
+    /// The API version of the body.
+    pub version: ApiVersion,
+    /// The query parameters except the name, which may have changed since.
+    pub query: Query,
+    /// The body as the client sent it.
+    pub body: Bytes,
+    /// The ID of the container's image. Its tag may since have moved.
+    pub image: Option<String>,
+}
+
+/// The reason why an existing create spec cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The blob could not be read from disk.
+    #[error(transparent)]
+    Disk(#[from] BlobError),
+    /// The blob is corrupt or was encrypted with another key.
+    #[error("failed to decrypt the create spec of request {request}: {why}")]
+    Sealed {
+        /// The placement's request.
+        request: RequestId,
+        /// The reason.
+        why: Unsealable,
+    },
+    /// The decrypted bytes are not a create spec.
+    #[error("the create spec of request {request} cannot be read: {why}")]
+    InvalidResponse {
+        /// The placement's request.
+        request: RequestId,
+        /// The reason.
+        why: String,
+    },
+}
+
+impl From<Error> for crate::Error {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Disk(error @ (BlobError::Late | BlobError::Stopped(_))) => Self::Late(error),
+            error => Self::Conflict(error.to_string()),
+        }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Written<'a> {
+    version: String,
+    query: String,
+    #[serde(borrow)]
+    body: &'a RawValue,
+    #[serde(default)]
+    image: Option<String>,
+}
+
+impl CreateSpec {
+    /// Returns the create spec of a new container.
+    pub(crate) fn of(order: &CreateOrder<'_>, image: Option<&Image>) -> Self {
+        Self {
+            version: order.version,
+            query: order.query.clone(),
+            body: Bytes::copy_from_slice(order.body),
+            image: image.map(|image| image.id.clone()),
+        }
+    }
+
+    /// Builds a create spec from an inspect response, updating `before` if present. `hostname` is the engine's host
+    /// name.
+    pub(crate) fn inspected(
+        before: Option<Self>,
+        inspect: &[u8],
+        hostname: &str,
+    ) -> Result<Self, Malformed> {
+        let image = View::parse(inspect)?.text_of("Image").into_owned();
+        let image = Some(image).filter(|image| !image.is_empty());
+        let Some(before) = before else {
+            return Ok(Self {
+                version: ApiVersion::MAX,
+                query: Query::default(),
+                body: create_body(inspect, hostname)?.into(),
+                image,
+            });
+        };
+        let body = update_body(&before.body, inspect)?;
+        let endpoints = View::parse(&body)?;
+        let endpoints = endpoints.get_folded("NetworkingConfig");
+        let endpoints = endpoints.and_then(|all| all.get("EndpointsConfig"));
+        let is_in_several = endpoints.is_some_and(|all| all.members().nth(1).is_some());
+        Ok(Self {
+            version: match is_in_several {
+                true => before.version.max(SEVERAL_NETWORKS),
+                false => before.version,
+            },
+            query: before.query,
+            body: body.into(),
+            image,
+        })
+    }
+
+    /// Returns the create spec without networks that the container has left.
+    pub(crate) fn without_networks(&self, left: &BTreeSet<String>) -> Result<Self, Malformed> {
+        let body = without_networks(&self.body, |name| left.contains(name))?;
+        Ok(Self {
+            body: body.into(),
+            ..self.clone()
+        })
+    }
+
+    /// Serialises the create spec. Returns `None` if it is too large.
+    pub(crate) fn encode(&self) -> Option<Vec<u8>> {
+        let body = std::str::from_utf8(&self.body).ok()?;
+        let written = Written {
+            version: self.version.to_string(),
+            query: self.query.encode(),
+            body: serde_json::from_str(body).ok()?,
+            image: self.image.clone(),
+        };
+        let written = serde_json::to_vec(&written).ok()?;
+        (written.len() <= MAX_BYTES).then_some(written)
+    }
+
+    /// Reads decrypted bytes.
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
+        let written: Written<'_> =
+            serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+        Ok(Self {
+            version: ApiVersion::parse(&written.version).ok_or("it names no API version")?,
+            query: Query::parse(&written.query).map_err(|error| error.message)?,
+            body: Bytes::copy_from_slice(written.body.get().as_bytes()),
+            image: written.image,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn create_spec_round_trips() {
+        let spec = CreateSpec {
+            version: ApiVersion::new(1, 44),
+            query: Query::parse("platform=linux%2Famd64").expect("a query"),
+            body: Bytes::from_static(br#"{"Image":"x", "Unheard":[1,2]}"#),
+            image: Some("sha256:1".to_owned()),
+        };
+        let plain = spec.encode().expect("is written");
+        assert_eq!(CreateSpec::decode(&plain), Ok(spec.clone()));
+        let body = format!("\"{}\"", "x".repeat(MAX_BYTES)).into();
+        assert!(CreateSpec { body, ..spec }.encode().is_none());
+    }
+}

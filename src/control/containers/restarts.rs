@@ -1,0 +1,115 @@
+//! Restart policies of exclusive containers, which the cluster restarts instead of their engines.
+//!
+//! | step | after a crash |
+//! | --- | --- |
+//! | commit the exit and the restart delay | the next leader waits for the remaining delay |
+//! | the engine starts the container | the same; a running container is not started twice |
+//! | commit the restart | the next leader observes and commits it |
+//!
+//! **Invariant**: if a client's stop races with a restart, the container ends up stopped.
+
+use api_compat::restart_policy::RestartPolicy;
+use flotilla_model::inventory::Container;
+use flotilla_model::{Caller, Placement, RequestId};
+use flotilla_state::{Command, MOVES, Refusal, RestartStep};
+
+use super::Containers;
+use crate::Error;
+
+impl Containers {
+    /// Returns the requested restart policy of an exclusive container, or `None` for any other.
+    pub fn restart_policy(&self, container: &Container) -> Option<RestartPolicy> {
+        self.core
+            .cluster()
+            .placement(container.request?)?
+            .if_lost
+            .exclusive
+    }
+
+    /// Changes the restart policy of a container that the cluster restarts.
+    pub async fn set_restart_policy(
+        &self,
+        container: &Container,
+        policy: RestartPolicy,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let step = RestartStep::Policy(policy);
+        self.record_step(container, step, caller).await
+    }
+
+    /// Records that a client stops a container, or has failed to start it. Call it before the stop: the cluster does not start
+    /// the container again.
+    pub async fn stays_stopped(&self, container: &Container, caller: &Caller) -> Result<(), Error> {
+        self.record_step(container, RestartStep::Stopped, caller)
+            .await
+    }
+
+    /// Like [`Self::stays_stopped`], for a request that ends the container. With several managers it is recorded for other
+    /// containers too, so that the request is not repeated at the next leader while it may still be on its way to the engine.
+    pub async fn begin_stop(&self, container: &Container, caller: &Caller) -> Result<(), Error> {
+        let cluster = self.core.cluster();
+        let may_be_repeated = !self.core.is_alone() && cluster.feature_level() >= MOVES;
+        let placement = cluster.placement_of(container.id);
+        match placement.filter(|it| may_be_repeated && it.holds_resources && !it.is_of_task()) {
+            Some(placement) => {
+                self.commit_step(placement, RestartStep::Stopped, caller)
+                    .await
+            }
+            None => self.stays_stopped(container, caller).await,
+        }
+    }
+
+    async fn record_step(
+        &self,
+        container: &Container,
+        step: RestartStep,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let cluster = self.core.cluster();
+        let placement = container.request.and_then(|id| cluster.placement(id));
+        match placement.filter(|one| one.if_lost.exclusive.is_some()) {
+            Some(placement) => self.commit_step(placement, step, caller).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn commit_step(
+        &self,
+        placement: &Placement,
+        step: RestartStep,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let (request, run) = (placement.request, placement.run);
+        let command = Command::Restart { request, run, step };
+        match self.core.commit_for(request, caller.clone(), command).await {
+            Ok(_) | Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Fails if the container is exclusive and may still be running on its unreachable node.
+    pub(super) fn check_gone(&self, placement: &Placement) -> Result<(), Error> {
+        let cluster = self.core.cluster();
+        let node = cluster.node(placement.node);
+        match node.filter(|node| placement.must_be_gone() && !node.confirmed_lost) {
+            Some(node) => Err(Error::Refused(Refusal::MayRunTwice {
+                name: placement.name.clone(),
+                node: node.name.to_string(),
+            })),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if the container is exclusive and its predecessor may still be running on another node.
+    pub fn check_former_gone(&self, request: RequestId) -> Result<(), Error> {
+        let former = self.core.view(|view| {
+            let placement = view.cluster.placement(request)?;
+            let node = view.node_of_former(placement)?;
+            Some((placement.name.clone(), view.node_name(node)))
+        });
+        match former {
+            Some((name, node)) => Err(Error::Refused(Refusal::MayRunTwice { name, node })),
+            None => Ok(()),
+        }
+    }
+}

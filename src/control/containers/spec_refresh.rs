@@ -1,0 +1,193 @@
+//! Refreshes the create specs of modified and adopted containers by inspecting them.
+//!
+//! **Invariant**: a create spec is either current or marked as outdated in the state, so reconciliation retries a
+//! failed or missed refresh.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::create::Body;
+use api_compat::json_view::Malformed;
+use api_compat::network_members::with_aliases;
+use api_compat::policies::Policies;
+use api_compat::{asked_names, restart_policy};
+use flotilla_engine::EngineCall;
+use flotilla_model::inventory::Container;
+use flotilla_model::{BlobId, Caller, Key, RequestId};
+use flotilla_planner::scheduler::wishes_if_lost;
+use flotilla_runtime::clock;
+use flotilla_state::{Command, NewRecipe, Refusal, SAFE_MOVES};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::Containers;
+use crate::Error;
+use crate::containers::create_spec::CreateSpec;
+use crate::leader::log::Proposal;
+use crate::leader::term::Term;
+
+/// Maximum number of concurrent refreshes. After an upgrade, all containers may need one.
+const MAX_CONCURRENCY: usize = 4;
+/// Timeout for one read.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay after a read has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// How long a client waits for its change to reach the create spec.
+const STORE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The containers whose create specs need a refresh.
+#[derive(Debug, Default)]
+pub(crate) struct SpecRefreshQueue {
+    due: Mutex<BTreeSet<RequestId>>,
+    wake: Notify,
+}
+
+impl SpecRefreshQueue {
+    pub(crate) fn add(&self, request: RequestId) {
+        self.due.lock().insert(request);
+        self.wake.notify_one();
+    }
+
+    async fn next(&self) -> RequestId {
+        loop {
+            let next = self.due.lock().pop_first();
+            match next {
+                Some(next) => return next,
+                None => self.wake.notified().await,
+            }
+        }
+    }
+}
+
+impl Containers {
+    /// Starts the refresh workers, which end with the term.
+    pub(crate) fn start_spec_refresh(self: &Arc<Self>, term: &Arc<Term>) {
+        for _ in 0..MAX_CONCURRENCY {
+            let (this, of) = (Arc::clone(self), Arc::clone(term));
+            let (mut over, mut stopping) = (term.tasks.stopping(), self.core.tasks.stopping());
+            let reading = async move {
+                loop {
+                    let request = of.create_specs.next().await;
+                    if let Err(error) = this.refresh_spec(&of, request).await {
+                        tracing::warn!(%request, %error, "failed to refresh a create spec");
+                        let again = clock::deadline(RETRY_DELAY);
+                        of.queue.add_at(Key::Request(request), again);
+                    }
+                }
+            };
+            self.core
+                .tasks
+                .spawn(tracing::info_span!("recipes"), async move {
+                    tokio::select! {
+                        biased;
+                        () = over.wait() => {}
+                        () = stopping.wait() => {}
+                        () = reading => {}
+                    }
+                });
+        }
+    }
+
+    /// Marks a container's create spec as outdated. Call it before a change that is not committed otherwise. `leaves`
+    /// is the name of the network if that change is a disconnect.
+    pub async fn outdate_recipe(
+        &self,
+        container: &Container,
+        leaves: Option<String>,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let cluster = self.core.cluster();
+        let placement = cluster.placement_of(container.id);
+        let Some(placement) = placement.filter(|_| cluster.feature_level() >= SAFE_MOVES) else {
+            return Ok(());
+        };
+        let request = placement.request;
+        let outdate = Command::OutdateRecipe { request, leaves };
+        match self.core.commit_for(request, caller.clone(), outdate).await {
+            Ok(_) | Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Waits briefly until a container's create spec includes a client's change.
+    pub async fn until_recipe_follows(&self, container: &Container) {
+        let Some(request) = container.request else {
+            return;
+        };
+        let mut applied = self.core.store.watch();
+        let is_outdated = || {
+            let cluster = self.core.cluster();
+            let placement = cluster.placement(request);
+            placement.is_some_and(|placement| placement.recipe_outdated > 0)
+        };
+        let stored = async { while is_outdated() && applied.changed().await.is_ok() {} };
+        let _ = tokio::time::timeout(STORE_TIMEOUT, stored).await;
+    }
+
+    /// Inspects a container and commits its create spec.
+    async fn refresh_spec(&self, term: &Term, request: RequestId) -> Result<(), Error> {
+        let cluster = term.log.expected();
+        let placement = cluster.placement(request);
+        let Some(placement) = placement.filter(|placement| placement.lacks_recipe()) else {
+            return Ok(());
+        };
+        let (Some(host), Some(container)) =
+            (self.core.fleet.host(&placement.node), placement.container)
+        else {
+            return Ok(());
+        };
+        // Checked after reading the state: a later change marks the result as outdated, and requeues the container when
+        // it ends.
+        if term.busy.contains(&request) {
+            return Ok(());
+        }
+        let call = EngineCall::get(format!("/containers/{container}/json"));
+        let response = host.within(TIMEOUT, host.ask(call)).await?;
+        if term.busy.contains(&request) {
+            return Ok(());
+        }
+        let before = self.create_spec(request).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "rebuilding an unreadable create spec");
+            None
+        });
+        let unreadable = |why: String| Error::Conflict(format!("an inspect cannot be read: {why}"));
+        let malformed = |error: Malformed| unreadable(error.to_string());
+        // The engine's own policy is `no` if the cluster restarts the container.
+        let exclusive = placement.if_lost.exclusive;
+        let exclusive = exclusive.or_else(|| restart_policy::kept_in(&response.body));
+        let inspect = match exclusive {
+            Some(policy) => restart_policy::shown_in(&response.body, policy).map_err(malformed)?,
+            None => response.body.to_vec(),
+        };
+        let inspect = asked_names::restored(&inspect).map_err(malformed)?;
+        let aliases = cluster.connected_aliases(container);
+        let inspect = with_aliases(&inspect, &aliases).map_err(malformed)?;
+        let spec = CreateSpec::inspected(before, &inspect, &host.facts().hostname);
+        let spec = spec.map_err(malformed)?;
+        let body = Body::parse(&spec.body).map_err(|error| unreadable(error.message))?;
+        let wanted = body.read().map_err(|error| unreadable(error.message))?;
+        let labels = wanted.labels.iter().map(|(key, value)| (&**key, &**value));
+        let policies = Policies::of_valid_labels(&labels.collect::<Vec<_>>());
+        let preferences = wishes_if_lost(&wanted, &policies);
+        let Some(blob) = self.encrypt_spec(&spec, request) else {
+            return Ok(());
+        };
+        let command = Command::SetRecipe(NewRecipe {
+            request,
+            recipe: BlobId::from_bytes(blob.id.0),
+            outdated: placement.recipe_outdated,
+            restarts: preferences.restarts,
+            asked: preferences.asked,
+            exclusive,
+        });
+        let proposal = Proposal {
+            request: RequestId::from_bytes(clock::random_bytes()),
+            caller: self.core.as_caller(),
+            command,
+            blobs: vec![blob],
+        };
+        term.log.commit(proposal).await.map(drop)
+    }
+}

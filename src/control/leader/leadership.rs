@@ -1,0 +1,71 @@
+//! Confirms leadership with a quorum, and raises the cluster's feature level.
+
+use std::sync::Arc;
+
+use flotilla_runtime::clock;
+use flotilla_state::Command;
+use raft_store::ProposeError;
+
+use super::Core;
+use crate::leader::log::COMMIT_TIMEOUT;
+use crate::leader::term::Term;
+use crate::{Error, Leader};
+
+/// The term in which the handling of a request began.
+#[derive(Debug)]
+pub struct Leadership(Arc<Term>);
+
+impl Core {
+    /// Returns the current term, for [`Self::confirm_unchanged`].
+    pub fn leadership(&self) -> Leadership {
+        Leadership(self.term())
+    }
+
+    /// Fails unless a quorum confirms that the term has lasted until now. Then no other manager has changed the state in it.
+    pub async fn confirm_unchanged(&self, since: &Leadership) -> Result<(), Error> {
+        since.0.ensure_current()?;
+        self.confirm_leadership().await?;
+        since.0.ensure_current()
+    }
+
+    /// Allows newer commands if all managers understand them.
+    pub async fn raise_feature_level(&self) {
+        let level = self.others.feature_level();
+        if level <= self.cluster().feature_level() {
+            return;
+        }
+        match self.commit(Command::RaiseFeatureLevel { level }).await {
+            Ok(_) => tracing::info!(level, "feature level raised"),
+            Err(error) => tracing::warn!(%error, level, "failed to raise the feature level"),
+        }
+    }
+
+    /// Waits until the state shows all that was committed before. Returns false if that takes too long.
+    pub async fn has_caught_up(&self) -> bool {
+        let deadline = clock::deadline(COMMIT_TIMEOUT);
+        match self.store.read_index(deadline).await {
+            Ok(index) => self.store.at_least(index, deadline).await.is_ok(),
+            Err(_) => false,
+        }
+    }
+
+    /// Fails unless a quorum confirms that this manager's state is current. A leader that is partitioned from the others
+    /// may learn only later that they have elected another one.
+    pub(crate) async fn confirm_leadership(&self) -> Result<(), Error> {
+        if self.is_alone() {
+            return Ok(());
+        }
+        tokio::select! {
+            biased;
+            true = self.has_caught_up() => Ok(()),
+            _ = tokio::time::timeout(COMMIT_TIMEOUT, self.until_not_led_by(Leader::Me)) => {
+                Err(Error::Commit(ProposeError::NotLeader { hint: None }))
+            }
+        }
+    }
+
+    /// Returns true if the cluster has no other manager.
+    pub fn is_alone(&self) -> bool {
+        self.store.status().borrow().members.len() < 2
+    }
+}

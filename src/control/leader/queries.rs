@@ -1,0 +1,49 @@
+//! Scheduler queries: placement explanations and dry runs.
+//!
+//! **Invariant**: nothing here commits a command or calls an engine.
+
+use std::sync::Arc;
+
+use flotilla_engine::Host;
+use flotilla_model::Placement;
+use flotilla_model::admin_api::{Decision, Plan};
+use flotilla_planner::scheduler::{CreateOrder, NodeLossPlan, Shared};
+
+use super::Core;
+use crate::{Error, Leader};
+
+impl Core {
+    /// Returns the decision about a container, found by name, ID or prefix. Also finds containers that were refused.
+    pub fn explain(&self, reference: &str) -> Option<Decision> {
+        self.schedule(|scheduler, view| scheduler.recent.about(view, reference))
+    }
+
+    /// Plans the nodes of `count` containers like this one, and then the loss of the node `lose`.
+    pub fn plan(
+        &self,
+        order: Option<(&CreateOrder<'_>, u32)>,
+        lose: Option<&NodeLossPlan>,
+    ) -> Result<Plan, Error> {
+        let image = order.and_then(|(order, _)| self.image(&order.wanted.image));
+        let plan = self.with_random(|random| {
+            self.schedule(|scheduler, view| {
+                scheduler.plan(view, order, image.as_deref(), lose, random)
+            })
+        });
+        Ok(plan?)
+    }
+
+    /// Records that the client of a Compose project looked up a network or volume that it may share with others.
+    pub fn looked_for(&self, group: &str, shared: Shared) {
+        if let Leader::Other(leader) = self.leader() {
+            return self.forward_hint(leader, group, &shared);
+        }
+        self.schedule(|scheduler, view| scheduler.hints.looked_for(view, group, shared));
+    }
+
+    /// Finds a placement whose container the manager has not seen since its node went down; see `View::last_known`.
+    pub fn last_known(&self, reference: &str) -> Option<(Arc<Host>, Arc<Placement>)> {
+        let (node, placement) = self.view(|view| view.last_known(reference))?;
+        Some((self.fleet.host(&node.info.id)?, placement))
+    }
+}

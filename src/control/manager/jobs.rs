@@ -1,0 +1,93 @@
+//! Dispatches background jobs to the components that run them.
+//!
+//! **Invariant**: every job is idempotent, and checks the current state before it calls an engine.
+
+use std::sync::Arc;
+
+use flotilla_engine::Host;
+use flotilla_planner::reconcile::Job;
+use flotilla_state::DeferredJob;
+
+use super::Manager;
+use crate::cleanup::presence::Presence;
+use crate::leader::term::Term;
+
+impl Manager {
+    /// Runs a job. Returns true if it is done.
+    pub(super) async fn perform(&self, term: &Arc<Term>, host: &Arc<Host>, job: &Job) -> bool {
+        match job {
+            Job::Deferred(job) => self.perform_deferred(host, job).await,
+            Job::ConfirmContainer(id) => {
+                self.core.fleet.inventory.get(id).is_some()
+                    || self.core.cluster().placement_of(*id).is_none()
+                    || self.cleanup.confirm(host.info.id, *id).await == Presence::Gone
+            }
+            Job::MakeAnew(request) => self.rescheduler.recreate(term, host, *request).await,
+            Job::CheckReplacement(id) => self.rescheduler.check_replacement(term, *id).await,
+            Job::Start(id) => {
+                // While this job waited for a commit, its task may have ended and released its resources.
+                let cluster = term.log.expected();
+                let placement = cluster.placement_of(*id);
+                let Some(placement) = placement.filter(|one| one.is_meant_to_run()) else {
+                    return true;
+                };
+                let request = placement.request;
+                let _starting = term.starting.mark(request);
+                // A starting task may already be running, so its service is reconciled only once the result is known.
+                let _busy = placement.is_of_task().then(|| term.busy_with(request));
+                self.rescheduler.start_container(term, host, *id).await
+            }
+            Job::Restart { container, run } => {
+                Box::pin(self.rescheduler.restart(term, host, *container, *run)).await
+            }
+            Job::RemoveOrphan(id) => self.cleanup.remove_container(host, *id, false).await,
+            Job::RevertRename(id) => self.containers.revert_rename(host, *id).await,
+            Job::RevertStart(id) => self.containers.revert_start(host, *id).await,
+            Job::NameSuperseded(id) => self.cleanup.name_superseded(host, *id).await,
+            Job::StopSuperseded(id) => self.cleanup.stop_superseded(host, *id).await,
+            Job::CheckReplaced(request) => self.cleanup.check_replaced(host, *request).await,
+            Job::StopTask(id) => self.services.stop_task(term, host, *id).await,
+            Job::RemoveTask(id) => self.services.remove_task(host, *id).await,
+            Job::RemoveFiles(task) => self.services.remove_files(host, *task).await,
+            Job::RemoveNetwork(id) => {
+                self.networks
+                    .remove_orphaned_network(host, *id, false)
+                    .await
+            }
+            Job::CompletePart(id) => self.networks.complete_segment(host, *id).await,
+            Job::ReplaceSwitch(id, switch) => {
+                self.networks.replace_switch(host, *id, *switch).await
+            }
+            Job::RemoveSwitchImage => self.networks.remove_switch_image(host).await,
+            Job::ConfirmVolumes => self.volumes.confirm_volumes(host).await,
+            Job::RemoveStrayVolume(name) => self.volumes.remove_stray_volume(host, name).await,
+            Job::KeepStrayVolume(name) => self.volumes.keep_stray_volume(host, name).await,
+            Job::Untag(stale) => self.images.untag(term, host, stale).await,
+            Job::MoveVolumes(id) => self.rescheduler.move_volumes(term, host, *id).await,
+        }
+    }
+
+    async fn perform_deferred(&self, host: &Arc<Host>, job: &DeferredJob) -> bool {
+        let is_done = match job {
+            DeferredJob::RemoveContainer { request } => {
+                return self.cleanup.complete_deferred_removal(host, *request).await;
+            }
+            DeferredJob::Disconnect { request, network } => {
+                return self
+                    .networks
+                    .disconnect_deferred(host, *request, *network)
+                    .await;
+            }
+            DeferredJob::RemoveHelpers => self.rescheduler.remove_helpers(host).await,
+            DeferredJob::RemoveVolume { name } => {
+                self.volumes.remove_deferred_volume(host, name).await
+            }
+            DeferredJob::RemoveImage { image, removal } => {
+                self.images
+                    .remove_deferred_image(host, image, removal)
+                    .await
+            }
+        };
+        is_done && self.core.finish_deferred(host.info.id, job.clone()).await
+    }
+}

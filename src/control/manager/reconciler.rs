@@ -1,0 +1,313 @@
+//! The reconciliation loop: checks changed objects, commits the resulting commands, and starts jobs.
+//!
+//! **Invariant**: a missed change is harmless, because all objects are resynced at the start of a term and
+//! periodically.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_model::inventory::Container;
+use flotilla_model::{Caller, ContainerId, Key, NodeId, RequestId};
+use flotilla_planner::reconcile::{Action, Job, all_keys, changed_keys, services_of};
+use flotilla_planner::view::{Sight, View};
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::Stopping;
+use flotilla_state::{Command, Refusal};
+
+use super::Manager;
+use crate::Error;
+use crate::leader::attempts::Admission;
+use crate::leader::log::{Proposal, Proposed};
+use crate::leader::term::Term;
+
+/// The interval between checks of all objects.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(180);
+/// The delay after a commit has failed.
+const COMMIT_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The minimum delay for a service after a failed commit, whatever requeues it.
+const THROTTLE_AFTER_FAILURE: Duration = Duration::from_millis(100);
+/// The delay after the state has refused a command, unless the object changes earlier.
+const REFUSAL_RETRY_DELAY: Duration = Duration::from_secs(30);
+/// Maximum number of consecutive passes over one object.
+const MAX_PASSES: usize = 32;
+/// Maximum number of commits in progress.
+const MAX_CONCURRENCY: usize = 256;
+/// Maximum number of jobs started per reconciliation of an object. Thousands at once would delay clients and probes.
+const MAX_JOBS_PER_BATCH: usize = 256;
+/// The delay before the next batch of jobs.
+const JOB_BATCH_DELAY: Duration = Duration::from_millis(50);
+/// Reconciling a service takes time per task. A service with more tasks than this is throttled after two passes.
+const MANY_TASKS: u32 = 500;
+/// The throttling delay per task.
+const THROTTLE_PER_TASK: Duration = Duration::from_micros(3);
+
+impl Manager {
+    /// Reconciles until the term ends.
+    pub(super) async fn reconcile(self: Arc<Self>, term: Arc<Term>, mut stopping: Stopping) {
+        let mut applied = self.core.store.watch();
+        let mut seen = Arc::default();
+        let mut next_resync = clock::instant();
+        if !self.core.is_alone() {
+            self.refresh_mismatches(&term);
+        }
+        loop {
+            tokio::select! {
+                biased;
+                () = stopping.wait() => return,
+                () = term.queue.wait() => {}
+                () = self.core.fleet.inventory.changes().wait() => {}
+                changed = applied.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep_until(next_resync.into()) => {}
+            }
+            // Not in the branch above, which a busy cluster might never reach.
+            if clock::instant() >= next_resync {
+                next_resync = clock::deadline(RESYNC_INTERVAL);
+                term.queue.add(self.core.view(all_keys));
+            }
+            let now = self.core.cluster();
+            term.queue.add(changed_keys(&seen, &now));
+            seen = now;
+            let observed: BTreeSet<_> = self
+                .core
+                .fleet
+                .inventory
+                .changes()
+                .take_keys()
+                .into_iter()
+                .collect();
+            term.queue.add(services_of(&seen, &observed));
+            term.queue.add(observed);
+            let due = term.queue.take(clock::instant());
+            self.reconcile_keys(&term, due.keys).await;
+            drop(due.waiting);
+        }
+    }
+
+    /// Reads the containers again that differ from their placements, and suspends their reconciliation until then. This manager
+    /// may have missed the event of a change that the previous leader has acknowledged, and must not revert it in the state.
+    fn refresh_mismatches(&self, term: &Arc<Term>) {
+        for key in self.core.view(all_keys) {
+            let Key::Container(id) = key else {
+                continue;
+            };
+            let actions = self.core.actions(term, key);
+            if !actions.iter().any(Action::trusts_observation)
+                && !self.core.view(|view| is_unstarted_and_unwanted(view, id))
+            {
+                continue;
+            }
+            let Some((request, node)) = self.core.view(|view| request_and_node(view, id)) else {
+                continue;
+            };
+            let Some(host) = self.core.fleet.host(&node).filter(|host| host.is_up()) else {
+                continue;
+            };
+            let busy = term.busy_with(request);
+            let mut stopping = term.tasks.stopping();
+            let refreshing = async move {
+                tokio::select! {
+                    biased;
+                    () = stopping.wait() => {}
+                    () = host.refresh(id) => {}
+                }
+                drop(busy);
+            };
+            let span = tracing::debug_span!(parent: None, "refresh", container = %id);
+            term.tasks.spawn(span, refreshing);
+        }
+    }
+
+    /// Carries out the actions for these objects and waits until their commands are committed.
+    async fn reconcile_keys(self: &Arc<Self>, term: &Arc<Term>, keys: BTreeSet<Key>) {
+        let mut proposed = Vec::new();
+        let mut shown = Vec::new();
+        for key in keys {
+            self.step(term, key, &mut proposed, &mut shown).await;
+            if let Some(throttle) = throttle_delay(term, key) {
+                term.queue.throttle(key, clock::deadline(throttle));
+            }
+            if proposed.len() >= MAX_CONCURRENCY {
+                committed(term, std::mem::take(&mut proposed)).await;
+            }
+        }
+        committed(term, proposed).await;
+        for id in shown {
+            if let Some(container) = self.core.fleet.inventory.get(&id) {
+                self.core.fleet.inventory.put(Container::clone(&container));
+            }
+        }
+    }
+
+    /// Proposes the commands that follow for one object, one after the other, and starts its jobs.
+    async fn step(
+        self: &Arc<Self>,
+        term: &Arc<Term>,
+        key: Key,
+        proposed: &mut Vec<(Key, Proposed)>,
+        shown: &mut Vec<ContainerId>,
+    ) {
+        match key {
+            Key::Network(network) => term.switches.add(network),
+            Key::Node(node) => {
+                let networks = self.core.view(|view| view.networks_without(node));
+                networks.into_iter().for_each(|id| term.switches.add(id));
+            }
+            Key::ContainersOf(_) | Key::Container(_) | Key::Request(_) | Key::Service(_) => {}
+        }
+        let mut jobs = 0;
+        for pass in 0..MAX_PASSES {
+            let mut has_more = false;
+            for action in self.core.actions(term, key) {
+                match action {
+                    Action::Commit(Command::MarkNodeDown { node, reason })
+                        if !self.core.is_alone() =>
+                    {
+                        self.nodes.mark_down(term, node, reason);
+                    }
+                    Action::Commit(command) => match self.submit(term, command.clone()).await {
+                        Ok(one) => {
+                            has_more = true;
+                            proposed.push((key, one));
+                        }
+                        Err(error) => return not_committed(term, key, &error, Some(&command)),
+                    },
+                    Action::Run(..) if jobs == MAX_JOBS_PER_BATCH => {
+                        term.queue.add_at(key, clock::deadline(JOB_BATCH_DELAY));
+                    }
+                    Action::Run(node, job) => jobs += usize::from(self.run(term, node, job, key)),
+                    Action::MarkUnmanaged(id) => self.core.fleet.inventory.mark_unmanaged(&id),
+                    Action::ShowAgain(id) => shown.push(id),
+                    Action::ReadRecipe(request) => term.create_specs.add(request),
+                    Action::MoveAway(node, because) => {
+                        self.rescheduler.evacuate(term, node, because)
+                    }
+                    Action::PlaceTasks(service, tasks) => {
+                        self.services.place_tasks(term, service, tasks)
+                    }
+                    Action::LookAgain(pause) => term.queue.add_at(key, clock::deadline(pause)),
+                }
+            }
+            // A large service nearly always has more work. Its commit requeues it.
+            if !has_more || (pass > 0 && throttle_delay(term, key).is_some()) {
+                return;
+            }
+        }
+        tracing::warn!(?key, "reconciliation did not converge; requeued");
+        term.queue.add_at(key, clock::deadline(REFUSAL_RETRY_DELAY));
+    }
+
+    async fn submit(&self, term: &Term, command: Command) -> Result<Proposed, Error> {
+        let place = term.log.place().await?;
+        let request = RequestId::from_bytes(clock::random_bytes());
+        let proposal = Proposal::new(request, Caller::manager(self.core.me), command);
+        term.log.submit(place, proposal)
+    }
+
+    /// Starts a job on a node, unless the job is already running or has to wait for its next attempt. Returns true if it
+    /// has started.
+    fn run(self: &Arc<Self>, term: &Arc<Term>, node: NodeId, job: Job, key: Key) -> bool {
+        let admission = term.attempts.lock().begin(node, &job, clock::instant());
+        if let Admission::Later(at) = admission {
+            term.queue.add_at(key, at);
+        }
+        if admission != Admission::Now {
+            return false;
+        }
+        let (manager, term) = (Arc::clone(self), Arc::clone(term));
+        let mut stopping = term.tasks.stopping();
+        // A job may lead to another one. Nested spans without end would overflow the stack, so this span has no
+        // parent.
+        let span = tracing::info_span!(parent: None, "job", ?job);
+        let tasks = term.tasks.clone();
+        // These jobs wait for their commit. If it failed, the state would have no record that the container runs or has
+        // run.
+        let must_wait = matches!(job, Job::Start(_) | Job::RemoveTask(_));
+        let basis = term.log.basis();
+        tasks.spawn(span, async move {
+            let is_decided = (!must_wait || term.log.are_committed(basis).await)
+                && (!job.may_undo_next_leader() || manager.core.confirm_leadership().await.is_ok());
+            let is_done = match manager.core.fleet.host(&node).filter(|_| is_decided) {
+                Some(host) => tokio::select! {
+                    biased;
+                    () = stopping.wait() => return,
+                    is_done = manager.perform(&term, &host, &job) => is_done,
+                },
+                None => false,
+            };
+            term.attempts
+                .lock()
+                .end(node, &job, is_done, clock::instant());
+            let services = services_of(&term.log.expected(), &BTreeSet::from([key]));
+            term.queue.add(services);
+            term.queue.add([key, Key::Node(node)]);
+        });
+        true
+    }
+}
+
+/// Returns true if a task is to stop and its container is shown as never started. Its service would free its slot at once.
+fn is_unstarted_and_unwanted(view: &View<'_>, id: ContainerId) -> bool {
+    view.cluster.task_in(id).is_some_and(|task| {
+        let placement = view.placement_of_task(task);
+        !task.is_live()
+            && placement.is_some_and(|placement| placement.holds_resources)
+            && view.sight(task) == Sight::Made
+    })
+}
+
+/// Returns the request and the node of a container, unless the container is known to be gone.
+fn request_and_node(view: &View<'_>, id: ContainerId) -> Option<(RequestId, NodeId)> {
+    if let Some(container) = view.inventory.get(&id) {
+        return Some((container.request?, container.host.id));
+    }
+    let placement = view.cluster.placement_of(id)?;
+    (!view.inventory.was_destroyed(&id)).then_some((placement.request, placement.node))
+}
+
+/// Returns the throttling delay for a large service. Its tasks change constantly, and each pass blocks inventory
+/// updates.
+fn throttle_delay(term: &Term, key: Key) -> Option<Duration> {
+    let Key::Service(id) = key else {
+        return None;
+    };
+    let tasks = term.log.expected().tasks_of(id).count();
+    let tasks = u32::try_from(tasks).unwrap_or(u32::MAX);
+    (tasks > MANY_TASKS).then(|| THROTTLE_PER_TASK * tasks)
+}
+
+/// Waits for commits. Objects with a failed one are checked again.
+async fn committed(term: &Term, proposed: Vec<(Key, Proposed)>) {
+    for (key, proposed) in proposed {
+        if let Err(error) = proposed.outcome().await {
+            not_committed(term, key, &error, None);
+        }
+    }
+}
+
+fn not_committed(term: &Term, key: Key, error: &Error, command: Option<&Command>) {
+    let again = match error {
+        // Another command has already recorded the change, or the node has just left.
+        Error::Refused(
+            Refusal::NoSuchPlacement { .. }
+            | Refusal::NoSuchNode { .. }
+            | Refusal::Tombstoned { .. }
+            | Refusal::MoveIsFinal { .. }
+            | Refusal::Stale { .. },
+        ) => COMMIT_RETRY_DELAY,
+        Error::Refused(_) => {
+            tracing::warn!(%error, ?key, ?command, "reconcile command rejected");
+            REFUSAL_RETRY_DELAY
+        }
+        _ => {
+            tracing::warn!(%error, ?key, "failed to commit a reconcile command; requeued");
+            // Placing the tasks of the failed command may requeue the service at once, and a full disk fails at once too.
+            if matches!(key, Key::Service(_)) {
+                term.queue
+                    .throttle(key, clock::deadline(THROTTLE_AFTER_FAILURE));
+            }
+            COMMIT_RETRY_DELAY
+        }
+    };
+    term.queue.add_at(key, clock::deadline(again));
+}

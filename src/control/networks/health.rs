@@ -1,0 +1,129 @@
+//! Health checks of overlay switches: periodic ones for `docker info`, and others on demand.
+//!
+//! Switches probe each other continuously, so a report is cheap. Every manager polls, because every manager serves
+//! clients. The leader also assigns a new VNI if a host cannot use the current one.
+//!
+//! **Invariant**: `docker info` never waits for a switch. It reports the results of the last round.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_engine::Host;
+use flotilla_model::admin_api::NetworkCheck;
+use flotilla_model::{ContainerId, Network};
+use flotilla_planner::overlay::protocol::Order;
+use flotilla_planner::overlay::{Said, problems, warnings};
+use flotilla_planner::view::Switches;
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::Stopping;
+use flotilla_state::Command;
+use futures_util::{StreamExt as _, stream};
+
+use super::Networks;
+
+/// The interval between rounds.
+const CHECK_INTERVAL: Duration = Duration::from_secs(15);
+/// Timeout for a response. A switch that works needs a few milliseconds.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of switches queried concurrently.
+const MAX_CONCURRENCY: usize = 16;
+
+impl Networks {
+    /// Queries all switches of a network. Returns `None` if it is not an overlay.
+    pub async fn check_network(&self, network: &Network) -> Option<NetworkCheck> {
+        Some(self.query_switches(network).await?.0)
+    }
+
+    /// Returns the check's result, and the network's VNI if a host blocks it.
+    async fn query_switches(&self, network: &Network) -> Option<(NetworkCheck, Option<u32>)> {
+        let vni = network.overlay.as_ref()?.vni;
+        let mut is_blocked = false;
+        let Switches { mut check, running } = self.core.view(|view| view.switches_of(network))?;
+        let running = running.into_iter();
+        let requests: Vec<_> = running
+            .filter_map(|(node, switch)| Some(request_report(self.core.fleet.host(&node)?, switch)))
+            .collect();
+        let mut responses = stream::iter(requests).buffer_unordered(MAX_CONCURRENCY);
+        while let Some((host, report)) = responses.next().await {
+            if let Some(report) = report {
+                is_blocked |= report.blocked_vni == Some(vni);
+                report.add_to(&mut check, host.info.name.as_str());
+            }
+        }
+        check
+            .paths
+            .sort_by(|a, b| (&a.from, &a.to).cmp(&(&b.from, &b.to)));
+        let failed = self.failed_redirects(network.id);
+        check.without_names = self.core.view(|view| view.without_names(&failed));
+        check.problems = problems(&check);
+        Some((check, is_blocked.then_some(vni)))
+    }
+
+    /// Returns one warning for each problem with an overlay network.
+    pub fn network_warnings(&self) -> Vec<String> {
+        self.warnings.lock().clone()
+    }
+
+    /// Keeps the warnings up to date until the manager stops.
+    pub(crate) async fn watch_networks(self: Arc<Self>, mut stopping: Stopping) {
+        tokio::select! {
+            biased;
+            () = stopping.wait() => {}
+            () = self.keep_network_warnings() => {}
+        }
+    }
+
+    async fn keep_network_warnings(&self) {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let mut found = Vec::new();
+            let networks: Vec<_> = self.core.cluster().networks().cloned().collect();
+            for network in networks {
+                let Some((check, blocked)) = self.query_switches(&network).await else {
+                    continue;
+                };
+                if check.nodes.len() > 1 {
+                    found.extend(warnings(&check));
+                }
+                if let Some(vni) = blocked {
+                    self.renumber(&network, vni).await;
+                }
+            }
+            *self.warnings.lock() = found;
+        }
+    }
+
+    /// Replaces a blocked VNI if this manager is the leader. The next round retries a failure.
+    async fn renumber(&self, network: &Network, from: u32) {
+        if !self.core.store.status().borrow().is_leader() {
+            return;
+        }
+        let random = u32::from_le_bytes(clock::random_bytes());
+        let Some(to) = self.core.view(|view| view.free_vni(random)) else {
+            return;
+        };
+        tracing::info!(
+            network = network.name,
+            from,
+            to,
+            "a network gets another number on the wire"
+        );
+        let network = network.id;
+        let renumber = Command::RenumberNetwork { network, from, to };
+        self.core.log_failure(self.core.commit(renumber).await);
+        self.core.term().switches.add(network);
+    }
+}
+
+/// Requests a switch's report, which is `None` if the switch does not respond.
+pub(crate) async fn request_report(
+    host: Arc<Host>,
+    switch: ContainerId,
+) -> (Arc<Host>, Option<Said>) {
+    let order = serde_json::to_string(&Order::Report).expect("an order is plain data");
+    // An earlier connection may have ended in the middle of a line.
+    let lines = format!("\n{order}\n");
+    let sending = tokio::time::timeout(TIMEOUT, host.say(switch, &lines, Said::read));
+    let report = sending.await.ok().and_then(Result::ok);
+    (host, report)
+}

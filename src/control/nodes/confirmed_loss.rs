@@ -1,0 +1,69 @@
+//! Records an operator's confirmation that a node is powered off, which allows rescheduling its exclusive containers.
+//!
+//! **Invariant**: the confirmation is refused if any manager can reach the node.
+
+use std::time::Duration;
+
+use flotilla_engine::{EngineCall, Host};
+use flotilla_model::NodeId;
+use flotilla_model::inventory::Liveness;
+use flotilla_runtime::clock;
+use flotilla_state::{Command, Refusal};
+
+use super::Nodes;
+use crate::Error;
+
+/// Timeout for the node's response. Its health probes have also failed by then.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// The polling interval for its health.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+impl Nodes {
+    /// Records that a node is powered off. Fails if the node responds.
+    pub async fn confirm_lost(&self, node: NodeId) -> Result<(), Error> {
+        let Some(host) = self.core.fleet.host(&node) else {
+            return Err(Error::Refused(Refusal::NoSuchNode { node }));
+        };
+        let name = &host.info.name;
+        if responds(&host).await {
+            return Err(Error::Conflict(format!(
+                "node {name} answers, so it is not lost: `flotilla node drain {name}` has its containers leave it"
+            )));
+        }
+        if self.is_reached_elsewhere(node).await {
+            return Err(Error::Conflict(format!(
+                "another manager reaches node {name}, or did so a moment ago: if {name} is off, try again in a moment"
+            )));
+        }
+        let is_off = true;
+        self.core
+            .commit(Command::ConfirmLost { node, is_off })
+            .await?;
+        tracing::warn!(%name, "node confirmed as powered off; its containers may be rescheduled");
+        Ok(())
+    }
+
+    /// Clears the confirmation before a container is started on the node.
+    pub(crate) async fn clear_confirmed_loss(&self, node: NodeId) -> Result<(), Error> {
+        let is_off = false;
+        match self.core.cluster().node(node) {
+            Some(known) if known.confirmed_lost => {
+                let back = Command::ConfirmLost { node, is_off };
+                self.core.commit(back).await.map(drop)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+async fn responds(host: &Host) -> bool {
+    let ping = host.call(EngineCall::get("/_ping".to_owned()));
+    if let Ok(Ok(_)) = tokio::time::timeout(TIMEOUT, ping).await {
+        return true;
+    }
+    let deadline = clock::deadline(TIMEOUT);
+    while host.health().liveness == Liveness::Ready && clock::instant() < deadline {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    host.health().liveness == Liveness::Ready
+}

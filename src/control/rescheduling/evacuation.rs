@@ -1,0 +1,305 @@
+//! Moves containers off lost nodes.
+//!
+//! | step | after a crash |
+//! | --- | --- |
+//! | load the create specs of the node's containers | nothing has happened |
+//! | choose a node for each group that stays together | the same |
+//! | commit: the old placements end, the new ones reserve their nodes | the new containers are recreated from their create specs |
+//! | each new node creates its containers ([`recreation`](crate::rescheduling::recreation)) | the same |
+//!
+//! If the node returns before a replacement has started, the move is cancelled. Otherwise the old containers are stopped before the
+//! node takes new work, and [kept](crate::cleanup::replaced) for a while. Their volumes stay.
+//!
+//! **Invariant**: a container leaves its node in the same commit in which it gets another one.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::create::Body;
+use flotilla_model::{BlobId, Key, NodeId, Placement, RequestId};
+use flotilla_planner::scheduler::{Departure, Departures, NodeLossPlan, Unplaceable, WithVolumes};
+use flotilla_runtime::clock;
+use flotilla_state::{Cluster, Command, Envelope, Move, MoveReason, Reservation, SAFE_MOVES};
+use raft_store::Blob;
+
+use super::Rescheduler;
+use crate::Error;
+use crate::containers::create_spec::CreateSpec;
+use crate::leader::log::Proposal;
+use crate::leader::term::Term;
+
+/// The retry delay for containers that fit on no node.
+const CAPACITY_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// The delay after a move could not be committed.
+const COMMIT_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+impl Rescheduler {
+    /// Moves containers off a node. If that is already in progress, requeues the node afterwards, because the decision
+    /// may predate the latest change.
+    pub(crate) fn evacuate(self: &Arc<Self>, term: &Arc<Term>, node: NodeId, because: MoveReason) {
+        if let Some(changed) = term.moving.lock().get_mut(&node) {
+            *changed = true;
+            return;
+        }
+        term.moving.lock().insert(node, false);
+        let (this, term) = (Arc::clone(self), Arc::clone(term));
+        let span = tracing::info_span!(parent: None, "move", %node);
+        let tasks = term.tasks.clone();
+        tasks.spawn(span, async move {
+            let again = match this.move_all(&term, node, because).await {
+                Ok(departures) => {
+                    let waits = this.drain_volumes(node, &departures).await;
+                    (waits || departures.waits_for_room).then_some(CAPACITY_RETRY_DELAY)
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "failed to move containers off a node");
+                    Some(COMMIT_RETRY_DELAY)
+                }
+            };
+            let changed = term.moving.lock().remove(&node);
+            if changed == Some(true) {
+                term.queue.add([Key::Node(node)]);
+            }
+            if let Some(again) = again {
+                term.queue.add_at(Key::Node(node), clock::deadline(again));
+            }
+        });
+    }
+
+    /// Reserves new nodes for the containers of a node.
+    async fn move_all(
+        &self,
+        term: &Term,
+        node: NodeId,
+        because: MoveReason,
+    ) -> Result<Departures, Error> {
+        let before = self.core.cluster();
+        let create_specs = self.specs_on(node).await;
+        let drains_volumes = self
+            .core
+            .cluster()
+            .node(node)
+            .is_some_and(|one| one.drains_volumes);
+        let volumes = match drains_volumes && because == MoveReason::Planned {
+            true => WithVolumes::Leave,
+            false => WithVolumes::Stay,
+        };
+        let plan = loss_plan(node, because, &create_specs).with_volumes(volumes);
+        let mut stays = None;
+        let decided = term.log.decide(|cluster| {
+            // An earlier decision may have depended on a command that failed.
+            stays = None;
+            let mut departures = self.core.schedule_on(term, cluster, |scheduler, view| {
+                let mut departures = scheduler.departures(view, &plan)?;
+                // Client changes take priority: a removal may leave nothing to move, and an update must reach the
+                // create spec first. A lost engine cannot be inspected for that.
+                let is_busy = |one: &Departure| {
+                    let [had, has] = [&before, cluster].map(|state| state.placement(one.request));
+                    let is_outdated = has.is_some_and(|has| has.lacks_recipe());
+                    term.busy.contains(&one.request)
+                        || (is_outdated && because == MoveReason::Planned)
+                        || had.map(|had| had.recipe) != has.map(|has| has.recipe)
+                };
+                let groups = departures.leaving.len();
+                departures
+                    .leaving
+                    .retain(|group| !group.iter().any(is_busy));
+                departures.waits_for_room |= departures.leaving.len() < groups;
+                Ok::<_, Unplaceable>(match because {
+                    MoveReason::Lost => departures,
+                    MoveReason::Planned => view.next_to_leave(node, departures),
+                })
+            })?;
+            let proposal = self.moves(cluster, because, &departures, &create_specs, None);
+            let leaving = departures.leaving.iter().map(Vec::len).sum::<usize>();
+            departures.waits_for_room |= proposal.as_ref().map_or(0, number_of_moves) < leaving;
+            let is_back = because == MoveReason::Lost && self.nodes.reaches(node);
+            match proposal.filter(|_| !is_back) {
+                Some(proposal) => Ok((proposal, departures)),
+                None => {
+                    stays = Some(departures);
+                    Err(Error::Conflict("nothing moves".to_owned()))
+                }
+            }
+        });
+        let decided = decided.await;
+        if let Some(departures) = stays {
+            return Ok(departures);
+        }
+        let (_, departures) = decided?;
+        let moved = departures.leaving.iter().map(Vec::len).sum::<usize>();
+        let held = departures.held.len();
+        match because {
+            MoveReason::Lost => tracing::warn!(
+                moved,
+                held,
+                "the node is lost: rescheduling its containers on other nodes"
+            ),
+            MoveReason::Planned => tracing::info!(moved, held, "containers leave a drained node"),
+        }
+        Ok(departures)
+    }
+
+    /// Returns the command that moves these containers, with the volumes of a move. `None` if there is nothing to move.
+    pub(super) fn moves(
+        &self,
+        cluster: &Arc<Cluster>,
+        because: MoveReason,
+        departures: &Departures,
+        create_specs: &BTreeMap<RequestId, CreateSpec>,
+        volumes: Option<RequestId>,
+    ) -> Option<Proposal> {
+        let mut blobs = Vec::new();
+        let mut moves = Vec::new();
+        let mut next = Cluster::clone(cluster);
+        let can_be_cancelled = because == MoveReason::Lost && cluster.feature_level() >= SAFE_MOVES;
+        for group in &departures.leaving {
+            let mut group_blobs = Vec::new();
+            let members = group.iter();
+            let members =
+                members.map(|one| self.one_move(cluster, one, create_specs, &mut group_blobs));
+            let id = group.first().map(|first| first.request);
+            let group = id.filter(|_| can_be_cancelled);
+            let members = members.map(|one| one.map(|one| Move { group, ..one }));
+            match members.collect::<Option<Vec<_>>>() {
+                Some(members)
+                    if volumes.is_some() || self.is_accepted(&mut next, because, &members) =>
+                {
+                    moves.extend(members);
+                    blobs.extend(group_blobs);
+                }
+                None if volumes.is_some() => return None,
+                Some(_) | None => {}
+            }
+        }
+        (!moves.is_empty() || volumes.is_some()).then(|| Proposal {
+            request: RequestId::from_bytes(clock::random_bytes()),
+            caller: self.core.as_caller(),
+            command: Command::Move {
+                because,
+                moves,
+                volumes,
+            },
+            blobs,
+        })
+    }
+
+    /// Returns true if the state accepts the move of a group. One that it refuses must not keep the others on their node.
+    fn is_accepted(&self, next: &mut Cluster, because: MoveReason, group: &[Move]) -> bool {
+        let command = Command::Move {
+            because,
+            moves: group.to_vec(),
+            volumes: None,
+        };
+        let request = RequestId::from_bytes(clock::random_bytes());
+        let moved = next.apply(Envelope::new(
+            request,
+            self.core.as_caller(),
+            clock::now(),
+            command,
+        ));
+        if let Err(why) = &moved {
+            tracing::warn!(%why, "failed to move containers off a node");
+        }
+        moved.is_ok()
+    }
+
+    /// Returns the move of one container. `None` if it could not be recreated, so that it has to stay.
+    fn one_move(
+        &self,
+        cluster: &Arc<Cluster>,
+        departure: &Departure,
+        create_specs: &BTreeMap<RequestId, CreateSpec>,
+        blobs: &mut Vec<Blob>,
+    ) -> Option<Move> {
+        let replaced = departure.request;
+        let placement = cluster.placement(replaced)?;
+        let Some(to) = departure.to else {
+            let reservation = None;
+            return Some(Move {
+                replaced,
+                reservation,
+                group: None,
+            });
+        };
+        let request = RequestId::from_bytes(clock::random_bytes());
+        let spec = self.current_spec(cluster, placement, create_specs.get(&replaced)?);
+        let mut spec = spec.into_owned();
+        // The stored ID is what the name resolved to before the create. The engine may have used another image.
+        let seen = placement
+            .container
+            .and_then(|id| self.images.image_id_of(id));
+        spec.image = seen.or(spec.image);
+        let blob = self.containers.encrypt_spec(&spec, request)?;
+        let spec = BlobId::from_bytes(blob.id.0);
+        blobs.push(blob);
+        let mut reserved = Reservation::elsewhere(cluster, placement, request, to, spec);
+        reserved.if_lost.was_started |= departure.is_needed;
+        Some(Move {
+            replaced,
+            reservation: Some(reserved),
+            group: None,
+        })
+    }
+
+    /// Returns the create spec without the networks that the container left while its engine was unreachable.
+    fn current_spec<'a>(
+        &self,
+        cluster: &Arc<Cluster>,
+        placement: &Placement,
+        spec: &'a CreateSpec,
+    ) -> Cow<'a, CreateSpec> {
+        let body = Body::parse(&spec.body).ok();
+        let wanted = body.as_ref().and_then(|body| body.read().ok());
+        let references = wanted.iter().flat_map(|wanted| &wanted.networks);
+        let left = self.core.view_of(cluster, |view| {
+            let left = references.filter(|reference| view.has_left(placement, reference));
+            left.map(ToString::to_string).collect::<BTreeSet<_>>()
+        });
+        let changed = (!left.is_empty()).then(|| spec.without_networks(&left).ok());
+        changed.flatten().map_or(Cow::Borrowed(spec), Cow::Owned)
+    }
+
+    /// Loads the create specs of a node's containers.
+    pub(super) async fn specs_on(&self, node: NodeId) -> BTreeMap<RequestId, CreateSpec> {
+        let cluster = self.core.cluster();
+        let mut create_specs = BTreeMap::new();
+        for placement in cluster.placements_on(node) {
+            let request = placement.request;
+            match self.containers.create_spec(request).await {
+                Ok(spec) => create_specs.extend(spec.map(|spec| (request, spec))),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to load a create spec");
+                }
+            }
+        }
+        create_specs
+    }
+
+    /// Reads the stored create requests of a node's containers, for a plan of the node's loss or drain.
+    pub async fn node_loss_plan(&self, node: NodeId, because: MoveReason) -> NodeLossPlan {
+        loss_plan(node, because, &self.specs_on(node).await)
+    }
+}
+
+/// Returns the plan for the loss or drain of a node whose containers have these create specs.
+pub(crate) fn loss_plan(
+    node: NodeId,
+    because: MoveReason,
+    create_specs: &BTreeMap<RequestId, CreateSpec>,
+) -> NodeLossPlan {
+    let bodies = create_specs.iter();
+    let bodies = bodies.map(|(request, spec)| (*request, spec.body.clone()));
+    let images = create_specs.iter();
+    let images = images.filter_map(|(request, spec)| Some((*request, spec.image.clone()?)));
+    NodeLossPlan::new(node, because, bodies).with_images(images.collect())
+}
+
+fn number_of_moves(proposal: &Proposal) -> usize {
+    match &proposal.command {
+        Command::Move { moves, .. } => moves.len(),
+        _ => 0,
+    }
+}

@@ -1,0 +1,529 @@
+//! Creates and starts replacement and task containers from their create specs.
+//!
+//! **Invariant**: any later leader can repeat both steps. The engine refuses a duplicate name, and the inventory then
+//! shows its owner. A request ID is sent in only one term, so a late create is always recognised.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::create::Body;
+use api_compat::filters::Filters;
+use api_compat::json_view::Malformed;
+use api_compat::network_members;
+use api_compat::policies::Policies;
+use api_compat::recreate::{Endpoint, with_one_network};
+use api_compat::requested::Requested;
+use api_compat::swarm::task_state::TaskState;
+use flotilla_engine::{EngineCall, EngineReply, Host};
+use flotilla_model::inventory::{Container, tag_name};
+use flotilla_model::{BlobId, ContainerId, NetworkId, Placement, Realm, RequestId};
+use flotilla_planner::reconcile::{Job, unchecked_replacement};
+use flotilla_planner::scheduler::{Choice, CreateOrder, numbers_kept};
+use flotilla_planner::view::{Joins, OriginalImage};
+use flotilla_runtime::clock;
+use flotilla_state::{Command, RestartStep};
+use http::StatusCode;
+
+use super::Rescheduler;
+use crate::Error;
+use crate::containers::create_spec::{CreateSpec, SEVERAL_NETWORKS};
+use crate::containers::engine_create::{created, failure_reason};
+use crate::engine_calls::stop;
+use crate::leader::log::Proposal;
+use crate::leader::term::Term;
+
+/// Timeout for one start.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long requests and dependent containers wait for a container that is being recreated.
+const RECREATE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The polling interval for the state.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+impl Rescheduler {
+    /// Recreates a container on its reserved node. Returns true if there is nothing left to do.
+    pub(crate) async fn recreate(
+        &self,
+        term: &Arc<Term>,
+        host: &Arc<Host>,
+        request: RequestId,
+    ) -> bool {
+        let cluster = term.log.expected();
+        let placement = cluster.placement(request);
+        let Some(placement) = placement.filter(|placement| placement.container.is_none()) else {
+            return true;
+        };
+        // The create spec is readable once the reservation is committed, and that commit triggers this job again.
+        if self.core.cluster().placement(request).is_none() {
+            return true;
+        }
+        let _busy = term.busy_with(request);
+        let unknown = || Error::Conflict("its create spec is missing".to_owned());
+        let spec = self
+            .containers
+            .create_spec(request)
+            .await
+            .map_err(Error::from);
+        let is_unanswered = term.unanswered.lock().contains(&request);
+        let (spec, outcome) = match spec.and_then(|spec| spec.ok_or_else(unknown)) {
+            Ok(spec) if is_unanswered => {
+                let again = RequestId::from_bytes(clock::random_bytes());
+                let renewed = self.renew_request(term, request, again, &spec).await;
+                let is_renewed = renewed.is_ok();
+                self.core.log_failure(renewed);
+                return is_renewed;
+            }
+            Ok(spec) => {
+                let outcome = self.create_from_spec(&spec, placement, host).await;
+                (Some(spec), outcome)
+            }
+            Err(error) => (None, Err(error)),
+        };
+        let container = outcome.as_ref().ok().and_then(created);
+        let (name, node) = (&placement.name, &host.info.name);
+        match container {
+            Some(container) if !term.log.is_over() => {
+                self.bind_or_discard(term, placement, spec.as_ref(), container)
+                    .await
+            }
+            Some(_) => false,
+            None if self
+                .services
+                .is_refused(term, placement, TaskState::Rejected, &outcome)
+                .await =>
+            {
+                true
+            }
+            None => {
+                let reason = failure_reason(&outcome);
+                tracing::warn!(name, %node, reason, "failed to recreate a container");
+                if let (Err(Error::Engine(_)), Some(spec)) = (&outcome, &spec) {
+                    let renewed = self.retry_with_new_id(term, placement, spec).await;
+                    self.core.log_failure(renewed);
+                }
+                false
+            }
+        }
+    }
+
+    /// Completes the create of a replacement that was interrupted before its binding. Returns true if there is nothing left to do.
+    pub(crate) async fn check_replacement(&self, term: &Arc<Term>, id: ContainerId) -> bool {
+        let cluster = term.log.expected();
+        let container = self.core.fleet.inventory.get(&id);
+        let Some(placement) = container.and_then(|it| unchecked_replacement(&cluster, &it)) else {
+            return true;
+        };
+        let _busy = term.busy_with(placement.request);
+        let spec = match self
+            .containers
+            .create_spec(placement.request)
+            .await
+            .map_err(Error::from)
+        {
+            Err(Error::Late(_)) => return false,
+            // If the create spec is damaged, no other container can be created.
+            spec => spec.ok().flatten(),
+        };
+        self.bind_or_discard(term, placement, spec.as_ref(), id)
+            .await
+    }
+
+    /// Binds a container that the cluster has created, unless it is a replacement with another image than its original had.
+    /// Returns true if it was bound.
+    async fn bind_or_discard(
+        &self,
+        term: &Term,
+        placement: &Placement,
+        spec: Option<&CreateSpec>,
+        container: ContainerId,
+    ) -> bool {
+        let name = &placement.name;
+        if let Some(spec) = spec.filter(|_| !placement.is_of_task()) {
+            // Its image is unknown until its node lists it.
+            if self.core.fleet.inventory.get(&container).is_none() {
+                return false;
+            }
+            if let Some(pinned) = self.pinned_spec(spec, container) {
+                tracing::warn!(name, %container, "a replacement has the wrong image; recreating it by image id");
+                self.core
+                    .log_failure(self.retry_with_new_id(term, placement, &pinned).await);
+                return false;
+            }
+        }
+        self.containers
+            .bind(term, placement.request, container, &self.core.as_caller())
+            .await;
+        tracing::info!(name, %container, "container recreated");
+        true
+    }
+
+    /// Assigns a new request ID for the next attempt. An unresponsive engine may still create the container, which is
+    /// then removed.
+    async fn retry_with_new_id(
+        &self,
+        term: &Term,
+        placement: &Placement,
+        spec: &CreateSpec,
+    ) -> Result<(), Error> {
+        let (request, again) = (
+            placement.request,
+            RequestId::from_bytes(clock::random_bytes()),
+        );
+        let (job, next) = (Job::MakeAnew(request), Job::MakeAnew(again));
+        let now = clock::instant();
+        term.attempts
+            .lock()
+            .replace(placement.node, &job, next, now);
+        self.renew_request(term, request, again, spec).await
+    }
+
+    /// Moves a reservation to the request ID `again`.
+    async fn renew_request(
+        &self,
+        term: &Term,
+        request: RequestId,
+        again: RequestId,
+        spec: &CreateSpec,
+    ) -> Result<(), Error> {
+        let Some(blob) = self.containers.encrypt_spec(spec, again) else {
+            return Ok(());
+        };
+        let proposal = Proposal {
+            request: again,
+            caller: self.core.as_caller(),
+            command: Command::AskAgain {
+                request,
+                again,
+                recipe: BlobId::from_bytes(blob.id.0),
+            },
+            blobs: vec![blob],
+        };
+        term.unanswered.lock().insert(request);
+        term.log.commit(proposal).await?;
+        term.unanswered.lock().remove(&request);
+        Ok(())
+    }
+
+    async fn create_from_spec(
+        &self,
+        spec: &CreateSpec,
+        placement: &Placement,
+        host: &Arc<Host>,
+    ) -> Result<EngineReply, Error> {
+        let unreadable = |error: api_compat::error::ApiError| Error::Conflict(error.message);
+        let mut body = Body::parse(&spec.body).map_err(unreadable)?;
+        let named = body.read().map_err(unreadable)?.image.to_string();
+        if let Some(image) = self.image_before(spec, placement, &named)? {
+            body.set_image(&image);
+        }
+        let full_body = Requested::record_more(&spec.body, body.finish(), None);
+        let body = Body::parse(&full_body).map_err(unreadable)?;
+        let mut wanted = body.read().map_err(unreadable)?;
+        wanted.exclusive = placement.if_lost.exclusive;
+        if wanted.publish_all || wanted.network_mode.is_the_hosts() {
+            let exposed = self.images.exposed_by(&wanted.image).await;
+            wanted.exposed.extend(exposed.into_iter().map(Into::into));
+        }
+        for needed in wanted.needed() {
+            self.until_made_anew(&needed).await;
+        }
+        let takes_several = host.facts().window.max >= SEVERAL_NETWORKS;
+        let unsplit = |error: Malformed| Error::Conflict(error.to_string());
+        let (first, others) = match takes_several {
+            true => (full_body.clone(), Vec::new()),
+            false => with_one_network(&full_body).map_err(unsplit)?,
+        };
+        let first = self.services.with_files(first, placement)?;
+        let first = self
+            .services
+            .with_node_socket(first, placement, host)
+            .await?;
+        let order = CreateOrder {
+            name: Some(placement.name.clone()),
+            wanted: &wanted,
+            policies: &Policies::default(),
+            strategy: None,
+            features: Vec::new(),
+            pins: Vec::new(),
+            body: &first,
+            paths_must_exist: false,
+            query: spec.query.clone(),
+            version: spec.version,
+            caller: self.core.as_caller(),
+            request: placement.request,
+            is_repeated: false,
+        };
+        let choice = Choice {
+            node: placement.node,
+            numbers: numbers_kept(&wanted, &placement.ports),
+            ports: placement.ports.clone(),
+            joins: self.core.view(|view| view.joins_again(&wanted, placement)),
+            foreign: None,
+        };
+        let (name, request) = (&placement.name, placement.request);
+        let outcome = self
+            .containers
+            .prepare_and_create(&order, name, request, &choice, host);
+        let outcome = outcome.await?;
+        if let Some(container) = created(&outcome).filter(|_| !others.is_empty()) {
+            let joined = self.join_others(host, container, request, &choice.joins, others);
+            if let Err(error) = joined.await {
+                self.cleanup.remove_container(host, container, true).await;
+                return Err(error);
+            }
+        }
+        Ok(outcome)
+    }
+
+    /// Joins the networks that an old engine does not take in a create.
+    async fn join_others(
+        &self,
+        host: &Arc<Host>,
+        container: ContainerId,
+        request: RequestId,
+        joins: &Joins,
+        others: Vec<Endpoint>,
+    ) -> Result<(), Error> {
+        let known = self.networks.joined_on(host, joins).await?;
+        let change = host.change(container).await;
+        for Endpoint { network, settings } in others {
+            let id = known.get(&network).map_or(&network, |joined| &joined.id);
+            let body = format!(r#"{{"Container":"{container}","EndpointConfig":{settings}}}"#);
+            if let Some(network) = joins.0.get(&network) {
+                self.record_names(request, *network, &body).await?;
+            }
+            let call = EngineCall::post(format!("/networks/{id}/connect"), Some(body.into()));
+            host.ask(call).await?;
+        }
+        change.finish(None).await;
+        Ok(())
+    }
+
+    /// Records the names that a container gets in a network that it joins after its create.
+    async fn record_names(
+        &self,
+        request: RequestId,
+        network: NetworkId,
+        connect: &str,
+    ) -> Result<(), Error> {
+        let cluster = self.core.cluster();
+        let crosses_hosts = cluster
+            .network(network)
+            .is_some_and(|it| it.crosses_hosts());
+        let member = network_members::Change::Connect.read(connect.as_bytes());
+        let aliases = member.map_or_else(|_| Vec::new(), |member| member.aliases);
+        if !crosses_hosts || aliases.is_empty() {
+            return Ok(());
+        }
+        let join = Command::JoinNetwork {
+            request,
+            network,
+            aliases,
+            observed: false,
+        };
+        self.core.commit(join).await.map(drop)
+    }
+
+    /// Returns the ID of the image that a container had, if `name` no longer resolves to it. Fails if no node that is
+    /// up has the image, except for a task, which follows its service.
+    fn image_before(
+        &self,
+        spec: &CreateSpec,
+        placement: &Placement,
+        name: &str,
+    ) -> Result<Option<String>, Error> {
+        let Some(had) = &spec.image else {
+            return Ok(None);
+        };
+        if self.core.image(name).is_some_and(|it| it.ids.contains(had)) {
+            return Ok(None);
+        }
+        match self.core.view(|view| view.original_image(name, had)) {
+            OriginalImage::ById(id) => Ok(Some(id)),
+            OriginalImage::Missing if !placement.is_of_task() => Err(Error::Conflict(format!(
+                "no node that is up has its image {had} ({name})"
+            ))),
+            OriginalImage::ByName | OriginalImage::Missing => Ok(None),
+        }
+    }
+
+    /// Returns the create spec with the image's ID in place of its tag, if the engine has created `container` from
+    /// another image. That happens if the tag moves during the create.
+    fn pinned_spec(&self, spec: &CreateSpec, container: ContainerId) -> Option<CreateSpec> {
+        let had = spec.image.as_ref()?;
+        let has = self
+            .images
+            .image_id_of(container)
+            .filter(|has| has != had)?;
+        let mut body = Body::parse(&spec.body).ok()?;
+        tag_name(&body.read().ok()?.image)?;
+        let may_be_same = self.core.view(|view| {
+            view.has_mixed_image_stores() || view.image_ids().all(had).any(|id| id == has)
+        });
+        if may_be_same {
+            return None;
+        }
+        body.set_image(had);
+        Some(CreateSpec {
+            body: Requested::record_more(&spec.body, body.finish(), None).into(),
+            ..spec.clone()
+        })
+    }
+
+    /// Finds the placement of a rescheduled container by name or former ID. Returns `None` if it was never moved.
+    pub fn find_rescheduled(&self, reference: &str) -> Option<Arc<Placement>> {
+        let cluster = self.core.cluster();
+        let name = reference.strip_prefix('/').unwrap_or(reference);
+        let named = cluster.placement_named(Realm::DEFAULT, name);
+        let named = named.filter(|placement| placement.is_made_anew());
+        let had_id = || self.core.view(|view| view.moved(name).cloned());
+        named.cloned().or_else(had_id)
+    }
+
+    /// Fails if a container that is being rescheduled together with this one depends on it and does not exist yet.
+    pub async fn check_no_move_needs(&self, container: &Container) -> Result<(), Error> {
+        let cluster = self.core.cluster();
+        let Some(own) = container
+            .request
+            .and_then(|id| cluster.placement(id))
+            .filter(|own| own.is_made_anew())
+        else {
+            return Ok(());
+        };
+        let others: Vec<_> = cluster
+            .being_made()
+            .filter(|other| other.node == own.node)
+            .cloned()
+            .collect();
+        for other in others {
+            let spec = self.containers.create_spec(other.request).await?;
+            if spec.is_some_and(|spec| self.is_needed_by(&spec, own.request)) {
+                return Err(Error::Conflict(format!(
+                    "container {} needs {} and is being made anew beside it: try again in a moment",
+                    other.name, own.name
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn is_needed_by(&self, spec: &CreateSpec, moved: RequestId) -> bool {
+        let is_it = |needed: String| {
+            self.find_rescheduled(&needed)
+                .is_some_and(|one| one.request == moved)
+        };
+        Body::parse(&spec.body)
+            .is_ok_and(|body| body.read().is_ok_and(|wanted| wanted.needed().any(is_it)))
+    }
+
+    /// Waits until a container that is being recreated exists.
+    pub async fn until_made_anew(&self, reference: &str) {
+        let deadline = clock::deadline(RECREATE_TIMEOUT);
+        let is_seen = |id| self.core.fleet.inventory.get(&id).is_some();
+        let is_missing = || {
+            let placement = self.find_rescheduled(reference);
+            placement.is_some_and(|placement| !placement.container.is_some_and(is_seen))
+        };
+        while is_missing() && clock::instant() < deadline {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Adds the current IDs of rescheduled containers to an ID filter.
+    pub fn add_new_ids(&self, filters: &mut Filters, key: &str) {
+        let cluster = self.core.cluster();
+        let moved = filters.get(key);
+        let moved = moved.filter_map(|id| cluster.placement_that_had(id)?.container);
+        for id in moved.collect::<Vec<_>>() {
+            filters.add(key, &id.to_string());
+        }
+    }
+
+    /// Starts a container that was recreated, or that the cluster restarts. Returns true if it was started.
+    pub(crate) async fn start_container(
+        &self,
+        term: &Term,
+        host: &Arc<Host>,
+        id: ContainerId,
+    ) -> bool {
+        let cluster = term.log.expected();
+        let Some(placement) = cluster.placement_of(id) else {
+            return true;
+        };
+        if self
+            .core
+            .view_of(&cluster, |view| view.must_not_start(placement))
+        {
+            return false;
+        }
+        let seen = self.core.fleet.inventory.get(&id);
+        let taken = seen.and_then(|seen| self.core.view(|view| view.why_not_started(&seen)));
+        if let Some(reason) = taken {
+            tracing::warn!(
+                name = placement.name,
+                reason,
+                "a container was not started yet"
+            );
+            return false;
+        }
+        self.containers
+            .release_ports(host.info.id, &placement.ports)
+            .await;
+        let change = host.change(id).await;
+        let starting = self
+            .services
+            .start_with_files(&cluster, placement, host, id);
+        let started = host.within(START_TIMEOUT, starting).await;
+        let is_started = |reply: &EngineReply| reply.status.is_success();
+        let has_event = started.as_ref().is_ok_and(is_started);
+        change.finish(has_event.then_some("start")).await;
+        let (name, node) = (&placement.name, &host.info.name);
+        let runs_already = |reply: &EngineReply| reply.status == StatusCode::NOT_MODIFIED;
+        if has_event {
+            tracing::info!(name, %node, "a container was started");
+        } else if started.as_ref().is_ok_and(runs_already)
+            || self
+                .services
+                .is_refused(term, placement, TaskState::Failed, &started)
+                .await
+        {
+            return true;
+        } else {
+            let reason = failure_reason(&started);
+            tracing::warn!(name, %node, reason, "a container was not started yet");
+        }
+        has_event
+    }
+
+    /// Starts a container again. Returns true if there is nothing left to do.
+    pub(crate) async fn restart(
+        &self,
+        term: &Arc<Term>,
+        host: &Arc<Host>,
+        id: ContainerId,
+        run: u32,
+    ) -> bool {
+        let request = match term.log.expected().placement_of(id) {
+            Some(placement) if placement.run == run => placement.request,
+            _ => return true,
+        };
+        let is_stopped = || {
+            let cluster = term.log.expected();
+            let placement = cluster.placement(request);
+            placement.is_none_or(|placement| placement.restarts.is_stopped)
+        };
+        let _busy = term.busy_with(request);
+        let _starting = term.starting.mark(request);
+        if !is_stopped() && !self.start_container(term, host, id).await {
+            return false;
+        }
+        if is_stopped() {
+            let change = host.change(id).await;
+            stop(host, id).await;
+            change.finish(None).await;
+            return true;
+        }
+        let step = RestartStep::RunsAgain;
+        let command = Command::Restart { request, run, step };
+        self.core.commit(command).await.is_ok()
+    }
+}

@@ -1,0 +1,114 @@
+//! Drains ingress connections before a task stops.
+//!
+//! A manager stops routing new clients to the task once it applies the commit. Open connections continue until they
+//! close or the drain timeout expires.
+//!
+//! **Invariant**: a task does not stop before this manager has applied that commit.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use flotilla_model::{ContainerId, ManagerId};
+use flotilla_runtime::clock;
+use flotilla_transport::full;
+use futures_util::future::join_all;
+use http::{Request, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+
+use super::Services;
+use crate::leader::log::COMMIT_TIMEOUT;
+
+/// The route, followed by a container ID, that reports whether a manager has or may open connections to the container.
+pub const CONNECTIONS_PATH: &str = "/flotilla/v1/managers/connections/";
+/// Timeout for a response.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// The initial polling interval. It doubles each time.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(20);
+/// The maximum polling interval.
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// Maximum response size in bytes. The body is `true` or `false`.
+const MAX_RESPONSE_BYTES: usize = 16;
+
+/// Returns true if this manager's ingress routes to a container or has connections to it.
+pub(crate) struct ConnectionCheck(Box<dyn Fn(ContainerId) -> bool + Send + Sync>);
+
+impl std::fmt::Debug for ConnectionCheck {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ConnectionCheck")
+    }
+}
+
+impl Services {
+    /// Registers the ingress's connection check. Call it only once.
+    pub fn leads_by(&self, routes: impl Fn(ContainerId) -> bool + Send + Sync + 'static) {
+        let registered = self.connection_check.set(ConnectionCheck(Box::new(routes)));
+        debug_assert!(registered.is_ok(), "callback registered twice");
+    }
+
+    /// Returns true if clients of this manager are, or may yet be, connected to the container of a task.
+    pub fn leads_clients_to(&self, container: ContainerId) -> bool {
+        let routes = || {
+            self.connection_check
+                .get()
+                .is_some_and(|routes| routes.0(container))
+        };
+        self.core.cluster().takes_connections(container) || routes()
+    }
+
+    /// Waits until a task's container is drained. Returns false if it should keep running.
+    pub(super) async fn until_drained(&self, container: ContainerId) -> bool {
+        let mut commits = self.core.store.watch();
+        let committed = async {
+            while self.core.cluster().takes_connections(container)
+                && commits.changed().await.is_ok()
+            {}
+        };
+        let _ = tokio::time::timeout(COMMIT_TIMEOUT, committed).await;
+        if self.core.cluster().takes_connections(container) {
+            return false;
+        }
+        // The deadline changes if the service is updated or removed.
+        let is_draining = || {
+            let cluster = self.core.cluster();
+            let until = cluster
+                .task_in(container)
+                .and_then(|task| cluster.drains_until(task));
+            until.is_some_and(|until| until > clock::now())
+        };
+        let mut pause = INITIAL_BACKOFF;
+        while is_draining()
+            && (self.leads_clients_to(container) || self.any_peer_routes_to(container).await)
+        {
+            tokio::time::sleep(pause).await;
+            pause = MAX_BACKOFF.min(pause * 2);
+        }
+        true
+    }
+
+    async fn any_peer_routes_to(&self, container: ContainerId) -> bool {
+        let others = self.core.other_managers().into_iter();
+        let heard = others.filter(|manager| self.core.is_peer_active(*manager));
+        let requests = heard.map(|manager| self.peer_routes_to(manager, container));
+        join_all(requests).await.contains(&true)
+    }
+
+    /// Queries another manager. An unresponsive one is assumed to have connections.
+    async fn peer_routes_to(&self, manager: ManagerId, container: ContainerId) -> bool {
+        let target = format!("{CONNECTIONS_PATH}{container}");
+        let sending = async {
+            let request = Request::new(full(Bytes::new()));
+            let reply = self
+                .core
+                .ask_manager(manager, &target, request)
+                .await
+                .ok()?;
+            if reply.status() != StatusCode::OK {
+                return Some(false);
+            }
+            let body = Limited::new(reply.into_body(), MAX_RESPONSE_BYTES).collect();
+            serde_json::from_slice(&body.await.ok()?.to_bytes()).ok()
+        };
+        let response = tokio::time::timeout(TIMEOUT, sending).await;
+        response.ok().flatten().unwrap_or(true)
+    }
+}

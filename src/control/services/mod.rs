@@ -1,0 +1,52 @@
+//! Swarm services: their specs, tasks, secrets and configs.
+
+pub(crate) mod connections;
+mod file_upload;
+mod files;
+mod images;
+mod operations;
+mod rotation;
+mod rotation_plan;
+pub(crate) mod sockets;
+pub(crate) mod spec_change;
+pub(crate) mod tag_pulls;
+mod task_containers;
+mod task_files;
+mod task_placement;
+
+use std::sync::{Arc, OnceLock};
+
+use crate::{Containers, Core, Images, Volumes};
+
+/// Manages services, tasks, secrets and configs.
+#[derive(Debug)]
+pub struct Services {
+    core: Arc<Core>,
+    images: Arc<Images>,
+    volumes: Arc<Volumes>,
+    containers: Arc<Containers>,
+    pulls: images::Pulls,
+    /// Cached reasons why tasks are pending.
+    pending_reasons: task_placement::Reasons,
+    /// Reports whether the ingress routes clients to a container.
+    connection_check: OnceLock<connections::ConnectionCheck>,
+}
+
+impl Services {
+    pub(crate) fn new(
+        core: &Arc<Core>,
+        images: &Arc<Images>,
+        volumes: &Arc<Volumes>,
+        containers: &Arc<Containers>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            core: Arc::clone(core),
+            images: Arc::clone(images),
+            volumes: Arc::clone(volumes),
+            containers: Arc::clone(containers),
+            pulls: images::Pulls::default(),
+            pending_reasons: task_placement::Reasons::default(),
+            connection_check: OnceLock::default(),
+        })
+    }
+}

@@ -1,0 +1,284 @@
+//! Finds nodes for the tasks of services.
+//!
+//! | step | after a crash |
+//! | --- | --- |
+//! | pull the image if it is a tag, or if no node has it | the same |
+//! | commit: the task has a node, and a reservation there | the next leader creates the container |
+//! | the node creates the container from its create spec ([`recreation`](crate::rescheduling::recreation)) | the same |
+//! | the node starts it, once the task's time has come | the same |
+//!
+//! **Invariant**: a task gets its node in the same commit as its container is reserved there, by the rules for any
+//! other container.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api_compat::ApiVersion;
+use api_compat::query::Query;
+use api_compat::swarm::task_state::TaskState;
+use flotilla_model::{BlobId, Key, NodeId, RequestId, ServiceId, Slot, Task, TaskId};
+use flotilla_planner::reconcile::failed_task;
+use flotilla_planner::scheduler::{Obstacle, Refusal, Unplaceable, Waiting};
+use flotilla_runtime::clock;
+use flotilla_state::{Cluster, Command};
+use futures_util::StreamExt as _;
+
+use super::Services;
+use crate::Error;
+use crate::containers::create_spec::CreateSpec;
+use crate::leader::log::Proposal;
+use crate::leader::term::Term;
+use crate::services::sockets::with_managers_socket;
+
+/// The retry delay for tasks that fit on no node.
+const CAPACITY_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Maximum number of tasks of one service placed concurrently. Other clients queue behind these decisions.
+const MAX_CONCURRENCY: usize = 8;
+
+/// How long a reason is cached. Tasks are often listed many times a second.
+const CACHE_TTL: Duration = Duration::from_secs(1);
+
+/// Cached reasons why tasks are pending, by service, spec version and required node.
+pub(crate) type Reasons =
+    parking_lot::Mutex<BTreeMap<(ServiceId, u64, Option<NodeId>), (Instant, Option<Obstacle>)>>;
+
+/// The outcome of a placement attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum PlacementOutcome {
+    /// The task has a node, or no longer needs one.
+    Placed,
+    /// No node has capacity for it.
+    NoRoom,
+    /// The attempt failed.
+    Later,
+}
+
+/// Why a task has no node yet.
+enum NotPlaced {
+    /// It can never run.
+    Rejected(String),
+    /// No node fits now, or the attempt failed.
+    Later(Error),
+}
+
+impl From<Error> for NotPlaced {
+    fn from(error: Error) -> Self {
+        Self::Later(error)
+    }
+}
+
+impl Term {
+    /// Records the tasks of a service that fit on no node. Returns true if any is new.
+    fn set_unschedulable(&self, service: ServiceId, tasks: BTreeSet<TaskId>) -> bool {
+        let mut all = self.unschedulable.lock();
+        let before = all.remove(&service).unwrap_or_default();
+        let has_new_tasks = !tasks.is_subset(&before);
+        if !tasks.is_empty() {
+            all.insert(service, tasks);
+        }
+        has_new_tasks
+    }
+}
+
+impl Services {
+    /// Finds nodes for tasks of a service, unless that is in progress.
+    pub(crate) fn place_tasks(
+        self: &Arc<Self>,
+        term: &Arc<Term>,
+        service: ServiceId,
+        tasks: Vec<TaskId>,
+    ) {
+        if !term.placing.lock().insert(service) {
+            return;
+        }
+        let (this, term) = (Arc::clone(self), Arc::clone(term));
+        let span = tracing::info_span!(parent: None, "place", %service);
+        let running = term.tasks.clone();
+        running.spawn(span, async move {
+            let tried = futures_util::stream::iter(tasks).map(|task| {
+                let (this, term) = (&this, &term);
+                async move { (task, this.place_task(term, service, task).await) }
+            });
+            let begun = clock::instant();
+            // Try every task, so that one that waits for a specific node or volume does not block the others.
+            let tried: Vec<_> = tried.buffer_unordered(MAX_CONCURRENCY).collect().await;
+            let all_placed = tried
+                .iter()
+                .all(|(_, tried)| *tried == PlacementOutcome::Placed);
+            let unschedulable = tried
+                .into_iter()
+                .filter(|(_, tried)| *tried == PlacementOutcome::NoRoom);
+            let has_new_tasks =
+                term.set_unschedulable(service, unschedulable.map(|(task, _)| task).collect());
+            term.placing.lock().remove(&service);
+            let pause = match all_placed || has_new_tasks {
+                true => Duration::ZERO,
+                // Thousands of waiting tasks must not keep the leader busy.
+                false => CAPACITY_RETRY_DELAY.max(clock::instant().duration_since(begun) * 4),
+            };
+            term.queue
+                .add_at(Key::Service(service), clock::deadline(pause));
+        });
+    }
+
+    /// Finds a node for a task.
+    async fn place_task(
+        self: &Arc<Self>,
+        term: &Arc<Term>,
+        service: ServiceId,
+        task: TaskId,
+    ) -> PlacementOutcome {
+        let Some(waiting) = Waiting::find(&term.log.expected(), service, task) else {
+            return PlacementOutcome::Placed;
+        };
+        match self.assign(term, &waiting).await {
+            Ok(()) => PlacementOutcome::Placed,
+            Err(NotPlaced::Rejected(why)) => {
+                let Some(waiting) = waiting.refreshed(&term.log.expected()) else {
+                    return PlacementOutcome::Placed;
+                };
+                let state = TaskState::Rejected;
+                match self.end_task(term, &waiting.task, state, why).await {
+                    true => PlacementOutcome::Placed,
+                    false => PlacementOutcome::Later,
+                }
+            }
+            Err(NotPlaced::Later(error)) => {
+                tracing::debug!(%task, %error, "a task waits for a node");
+                match error {
+                    Error::Unplaceable(Unplaceable::NoNode(why))
+                        if why.is_for_other_containers() =>
+                    {
+                        PlacementOutcome::NoRoom
+                    }
+                    _ => PlacementOutcome::Later,
+                }
+            }
+        }
+    }
+
+    async fn assign(
+        self: &Arc<Self>,
+        term: &Arc<Term>,
+        waiting: &Waiting,
+    ) -> Result<(), NotPlaced> {
+        self.refresh_tag(term, waiting).await;
+        self.fetch_image(&waiting.service, &waiting.spec.task.container.image)
+            .await
+            .map_err(|why| match why.is_transient {
+                true => NotPlaced::Later(Error::Conflict(why.text)),
+                false => NotPlaced::Rejected(why.text),
+            })?;
+        let draft = waiting.draft();
+        draft.map_err(|why| NotPlaced::Rejected(why.to_string()))?;
+        let request = RequestId::from_bytes(clock::random_bytes());
+        let decided = term.log.decide(|cluster| {
+            let Some(waiting) = waiting.refreshed(cluster) else {
+                return Err(Error::Conflict(
+                    "the task no longer needs a node".to_owned(),
+                ));
+            };
+            Ok((self.assignment(term, cluster, &waiting, request)?, ()))
+        });
+        decided.await.map(drop).map_err(NotPlaced::Later)
+    }
+
+    /// Returns the commit that gives a task its node.
+    fn assignment(
+        &self,
+        term: &Term,
+        cluster: &Arc<Cluster>,
+        waiting: &Waiting,
+        request: RequestId,
+    ) -> Result<Proposal, Error> {
+        let image = self.image_for_task(&waiting.spec.task.container.image);
+        let (image, caller) = (image.as_deref(), self.core.as_caller());
+        let (mut reserved, body) = self.core.schedule_on(term, cluster, |scheduler, view| {
+            self.core.with_random(|random| {
+                scheduler.place_task(view, waiting, image, (request, &caller), random)
+            })
+        })?;
+        self.volumes.discount_listed(&mut reserved);
+        let node = cluster.node(reserved.node).map(AsRef::as_ref);
+        let spec = CreateSpec {
+            version: ApiVersion::MAX,
+            query: Query::default(),
+            body: with_managers_socket(body, node, &waiting.spec.task.placement).into(),
+            image: image.map(|image| image.id.clone()),
+        };
+        let blob = self.containers.encrypt_spec(&spec, request);
+        reserved.recipe = blob.as_ref().map(|blob| BlobId::from_bytes(blob.id.0));
+        Ok(Proposal {
+            blobs: blob.into_iter().collect(),
+            ..Proposal::new(request, caller, Command::Reserve(reserved))
+        })
+    }
+
+    /// Returns why a task is pending, worded like a create error, or `None` if it is not. Replicas of a service share
+    /// one reason.
+    pub fn why_task_waits(&self, task: &Task) -> Option<String> {
+        self.task_obstacle(task).map(|obstacle| obstacle.why)
+    }
+
+    /// The same, with the reason of each node.
+    pub fn task_obstacle(&self, task: &Task) -> Option<Obstacle> {
+        let only = match task.slot {
+            Slot::OnNode(node) => Some(node),
+            Slot::Replica(_) => None,
+        };
+        let key = (task.service, task.spec_version, only);
+        let now = clock::instant();
+        let known = self.pending_reasons.lock().get(&key).cloned();
+        if let Some((until, why)) = known.filter(|_| task.is_waiting())
+            && now < until
+        {
+            return why;
+        }
+        let why = self.why_it_waits(task);
+        let mut cache = self.pending_reasons.lock();
+        cache.retain(|_, (until, _)| now < *until);
+        cache.insert(key, (clock::deadline(CACHE_TTL), why.clone()));
+        why
+    }
+
+    fn why_it_waits(&self, task: &Task) -> Option<Obstacle> {
+        let term = self.core.term();
+        let cluster = self.core.cluster();
+        let waiting = Waiting::find(&cluster, task.service, task.id)?;
+        let unmet = self
+            .core
+            .view(|view| view.unmet_dependency(&waiting.service, &waiting.spec));
+        if let Some(why) = unmet {
+            let nodes = Arc::default();
+            return Some(Obstacle { why, nodes });
+        }
+        let request = RequestId::from_bytes([0; 16]);
+        let error = self.assignment(&term, &cluster, &waiting, request).err()?;
+        let why = error.to_string();
+        let nodes = match error {
+            Error::Unplaceable(Unplaceable::NoNode(Refusal::NoNodeFits(nodes))) => nodes.into(),
+            _ => Arc::default(),
+        };
+        Some(Obstacle { why, nodes })
+    }
+
+    /// Records that a task has ended because an engine refused to create or start its container. Returns true if that
+    /// is committed.
+    pub(super) async fn end_task(
+        &self,
+        term: &Term,
+        task: &Task,
+        state: TaskState,
+        why: String,
+    ) -> bool {
+        tracing::warn!(task = %task.id, why, "a task does not run");
+        let command = self.core.view_of(&term.log.expected(), |view| {
+            failed_task(view, task, state, why)
+        });
+        let ended = self.core.commit(command).await;
+        let is_committed = ended.is_ok();
+        self.core.log_failure(ended);
+        is_committed
+    }
+}

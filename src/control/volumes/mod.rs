@@ -1,0 +1,28 @@
+//! Volumes: creation, removal and garbage collection.
+
+mod deferred_removal;
+mod missing;
+pub(crate) mod operations;
+mod stray;
+
+use std::sync::Arc;
+
+use crate::{Cleanup, Core};
+
+/// Creates and removes volumes.
+#[derive(Debug)]
+pub struct Volumes {
+    core: Arc<Core>,
+    cleanup: Arc<Cleanup>,
+    locks: operations::Locks,
+}
+
+impl Volumes {
+    pub(crate) fn new(core: &Arc<Core>, cleanup: &Arc<Cleanup>) -> Arc<Self> {
+        Arc::new(Self {
+            core: Arc::clone(core),
+            cleanup: Arc::clone(cleanup),
+            locks: operations::Locks::default(),
+        })
+    }
+}
