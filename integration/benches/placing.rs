@@ -12,8 +12,8 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use api_compat::ApiVersion;
-use api_compat::constraint::Constraint;
-use flotilla_model::generic::Stock;
+use api_compat::extensions::constraint::Constraint;
+use flotilla_model::generic::GenericCapacity;
 use flotilla_model::{Availability, NodeId, NodeStatus, Platform, Resources, Strategy};
 use flotilla_planner::scheduler::{Candidate, Ledger, Near, Request, Traits};
 use integration::bench::{self, Table, quantile};
@@ -327,7 +327,7 @@ fn node(number: u64, cpus: u64, gib: u64) -> Candidate {
         capacity: Resources::new(cpus * CPU, gib * GIB),
         claimed: Resources::ZERO,
         unmanaged: Resources::ZERO,
-        stock: Stock::default(),
+        stock: GenericCapacity::default(),
         containers: 0,
         slots: None,
         newest_api: Some(ApiVersion::MAX),

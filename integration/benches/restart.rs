@@ -189,8 +189,8 @@ fn node(number: u64) -> [Command; 3] {
     ]
 }
 
-fn api_version(minor: u32) -> api_compat::version::ApiVersion {
-    api_compat::version::ApiVersion::new(1, minor)
+fn api_version(minor: u32) -> api_compat::protocol::version::ApiVersion {
+    api_compat::protocol::version::ApiVersion::new(1, minor)
 }
 
 fn reservation(number: u64) -> Reservation {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use fake_engine::checker::{Contents, Existing};
+use fake_engine::checker::{Contents, EngineContainer};
 use serde_json::Value;
 
 use crate::http;
@@ -16,14 +16,14 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 pub fn of(host: &Host) -> Result<Contents> {
     let all = http::get(&host.tcp(), "/containers/json?all=1", RESPONSE_TIMEOUT)?.json()?;
     let all = all.as_array().context("no list of containers")?;
-    let containers = all.iter().map(|item| Existing {
+    let containers = all.iter().map(|item| EngineContainer {
         id: text(&item["Id"]),
         name: name(item),
         request: item["Labels"]["com.flotilla.id"]
             .as_str()
             .map(str::to_owned),
         is_up: item["State"] == "running",
-        ..Existing::default()
+        ..EngineContainer::default()
     });
     Ok(Contents {
         node: host.name().to_owned(),

@@ -121,7 +121,7 @@ fn take_slot() -> Result<Option<File>> {
     let _first_in_line = install::lock("slots.lock")?;
     loop {
         for slot in 0..slots {
-            let file = File::create(install::folder().join(format!("slot{slot}.lock")))?;
+            let file = File::create(install::lab_dir().join(format!("slot{slot}.lock")))?;
             match file.try_lock() {
                 Ok(()) => return Ok(Some(file)),
                 Err(TryLockError::WouldBlock) => {}

@@ -11,8 +11,10 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use fake_engine::checker::{Contents, Placed};
-use flotilla_model::admin_api::{self, AskToken, JoinToken, Manager, ManagerRole, Node, State};
+use fake_engine::checker::{Contents, PlacementRecord};
+use flotilla_model::admin_api::{
+    self, JoinToken, JoinTokenRequest, Manager, ManagerRole, Node, State,
+};
 use flotilla_model::inventory::superseded;
 use serde_json::Value;
 
@@ -277,7 +279,8 @@ impl<'lab> Managers<'lab> {
             let node = text(&item["Labels"]["com.flotilla.node"]);
             let (id, name) = (text(&item["Id"]), name(item));
             // A kept container is listed under an alias of its engine's ID.
-            let own = superseded::name_before(&name).and_then(|_| superseded::alias_of_prefix(&id));
+            let own = superseded::name_without_suffix(&name)
+                .and_then(|_| superseded::alias_of_prefix(&id));
             (own.unwrap_or(id), name, node)
         });
         Ok(listed.collect())
@@ -285,7 +288,7 @@ impl<'lab> Managers<'lab> {
 
     /// Waits until all running managers report the same containers and reservations, and the engines match them.
     /// Returns both sides as input for [`fake_engine::checker`].
-    pub fn until_agreed(&self) -> Result<(Vec<Placed>, Vec<Contents>)> {
+    pub fn until_agreed(&self) -> Result<(Vec<PlacementRecord>, Vec<Contents>)> {
         wait::until("managers and engines that agree", SETTLE_TIMEOUT, || {
             let engines = self.lab.hosts().iter().map(contents::of);
             let engines = engines.collect::<Result<Vec<_>>>()?;
@@ -309,12 +312,12 @@ impl<'lab> Managers<'lab> {
                 let mut all = engines.iter().flat_map(|engine| &engine.containers);
                 all.find(|it| it.id == id)?.request.clone()
             };
-            let placed = there.iter().map(|(id, name, node)| Placed {
+            let placed = there.iter().map(|(id, name, node)| PlacementRecord {
                 request: request(id).unwrap_or_default(),
                 name: name.clone(),
                 node: node.clone(),
                 container: Some(id.clone()),
-                ..Placed::default()
+                ..PlacementRecord::default()
             });
             let placed = placed.collect();
             Ok(Some((placed, engines)))
@@ -438,7 +441,7 @@ pub fn address(host: &Host) -> String {
 /// Returns the arguments with which a new manager joins the one at this endpoint.
 pub fn invitation(endpoint: &str) -> Result<[String; 4]> {
     let path = format!("{}/token", admin_api::MANAGERS);
-    let queried = serde_json::to_vec(&AskToken { rotate: false })?;
+    let queried = serde_json::to_vec(&JoinTokenRequest { rotate: false })?;
     let reply = http::request(endpoint, "POST", &path, &queried, RESPONSE_TIMEOUT)?;
     let JoinToken { address, token } = serde_json::from_slice(&reply.body)
         .with_context(|| format!("no token: {}", reply.text()))?;

@@ -19,13 +19,13 @@ pub fn program(commit: &str) -> Result<PathBuf> {
     if let Some(path) = std::env::var_os(&variable) {
         return Ok(path.into());
     }
-    let program = install::folder().join(format!("flotilla-{commit}"));
+    let program = install::lab_dir().join(format!("flotilla-{commit}"));
     let _lock = install::lock("releases.lock")?;
     if program.exists() {
         return Ok(program);
     }
     eprintln!("lab: building flotilla {commit}, since {variable} is not set");
-    let source = tempfile::tempdir_in(install::folder())?;
+    let source = tempfile::tempdir_in(install::lab_dir())?;
     let archive = source.path().join("source.tar");
     let mut git = Command::new("git");
     git.args([

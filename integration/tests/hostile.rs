@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use flotilla_model::admin_api::{JoinToken, MANAGERS};
-use flotilla_peers::storage::data_dir::Folder;
-use flotilla_peers::{Invitation, JoinError};
+use flotilla_peers::storage::data_dir::DataDir;
+use flotilla_peers::{JoinError, JoinOptions};
 use futures_util::future::try_join_all;
 use integration::bench::{Client, Managed};
 use integration::fake_engine::{Fleet, Pace, Spec};
@@ -99,7 +99,7 @@ fn a_slow_handshake_times_out() -> Result<()> {
             .and_then(|_| unauthenticated_client.read(&mut [0]));
         Ok(!read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock))
     })?;
-    victim.has_logged("its handshake did not end")?;
+    victim.has_logged("TLS handshake timed out")?;
     victim.works()
 }
 
@@ -268,13 +268,13 @@ impl Victim {
     /// Requests the cluster key as a joining manager does.
     async fn join(&self, token: &str) -> Result<()> {
         let data = tempfile::tempdir()?;
-        let invitation = Invitation {
+        let invitation = JoinOptions {
             address: self.tls.clone(),
             token: token.parse()?,
             force: true,
         };
         // Any open port can serve as the joining manager's address.
-        flotilla_peers::prepare(&Folder::lock(data.path())?, &invitation, &self.tls).await?;
+        flotilla_peers::prepare(&DataDir::lock(data.path())?, &invitation, &self.tls).await?;
         ensure!(data.path().join("seal-key").exists(), "no key");
         Ok(())
     }

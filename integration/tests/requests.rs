@@ -454,7 +454,11 @@ fn open_pages(lab: &Lab) -> Result<()> {
     }
     cost(&shown, &[])?;
     let started = std::time::Instant::now();
-    open.push(watch(&pool, &format!("container&name={one}"), "It uses")?);
+    open.push(watch(
+        &pool,
+        &format!("container&name={one}"),
+        "Current usage:",
+    )?);
     let mut sent = shown.take();
     ensure!(sent.iter().all(|sent| sent.contains(&one)), "{sent:?}");
     for _ in 0..20 {

@@ -257,7 +257,7 @@ fn gpus(lab: &Lab) -> Result<()> {
     pool.ok("create --name=g2 --gpus all busybox true")?;
     ensure!(pool.node_of("g2")? == "host1");
     let output = pool.flotilla("explain g2")?.ok()?;
-    contains(&output, "It claims all gpu")?;
+    contains(&output, "It requests all gpu")?;
     contains(&output, "host2 lacks gpu (need all, 1 free of 3)")?;
     contains(&output, "host3 has no gpu")?;
     let planned = pool.flotilla("plan --count 3 --gpus 1")?.ok()?;
@@ -271,7 +271,7 @@ fn gpus(lab: &Lab) -> Result<()> {
     )?;
     pool.assert_error(
         "create -l com.flotilla.resource.gpu=some busybox true",
-        "label com.flotilla.resource.gpu: \"some\" is no amount: give a number, or all",
+        "label com.flotilla.resource.gpu: \"some\" is not a valid amount: expected a number or all",
     )?;
     // A label lets containers share a GPU.
     pool.ok("create --name=g4 --gpus 1 -l com.flotilla.resource.gpu=0 -e constraint:node==host2 busybox true")?;
@@ -366,7 +366,7 @@ fn stated(lab: &Lab) -> Result<()> {
     };
     contains(
         &label("host3", "gpu=all")?.error_text()?,
-        "label com.flotilla.resource.gpu says how many of them a node has, and \"all\" is no number",
+        "label com.flotilla.resource.gpu: invalid resource count \"all\": expected a number",
     )?;
     label("host3", "gpu=8")?.ok()?;
     label("host1", "gpu=0")?.ok()?;

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use flotilla_control::{FilesInState, Manager, Member};
+use flotilla_control::{Manager, Member, ReplicatedTlsFiles};
 use flotilla_engine::Fleet;
-use flotilla_ingress::EntryPoint;
+use flotilla_ingress::IngressServer;
 use flotilla_model::encryption::Seal;
 use flotilla_model::policy_settings::set_policy;
 use flotilla_model::{Endpoint, Serial};
-use flotilla_peers::storage::data_dir::{self, Data, Folder};
+use flotilla_peers::storage::data_dir::{self, Data, DataDir};
 use flotilla_peers::{JoinError, Managers, ReadyError};
 use flotilla_planner::view;
 use flotilla_proxy::{Listener, Proxy, Team};
@@ -66,7 +66,7 @@ pub(crate) enum Error {
 /// Runs a manager until a signal stops it or its store fails.
 pub(crate) async fn run(config: Config) -> Result<(), Error> {
     flotilla_runtime::fd_budget::raise_limit();
-    let dir = Folder::lock(&config.data)?;
+    let dir = DataDir::lock(&config.data)?;
     let mut listeners = Vec::new();
     for listen in &config.listen {
         listeners.push(bind(listen).await?);
@@ -92,7 +92,7 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
     let cluster_name = config.cluster_name.clone().or(stored_name);
     let cluster_name = cluster_name.unwrap_or_else(|| "flotilla".to_owned());
     let tasks = Tasks::new();
-    let transports = Transports::with_shared(Arc::new(FilesInState {
+    let transports = Transports::with_shared(Arc::new(ReplicatedTlsFiles {
         store: data.store.clone(),
         seal: Arc::clone(&data.seal),
     }));
@@ -117,11 +117,11 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
     let manager = Manager::open(settings, log, Arc::clone(&fleet), tasks.clone()).await?;
     tasks.spawn(
         tracing::info_span!("history"),
-        Arc::clone(&manager).keep_history(),
+        Arc::clone(&manager.core).keep_history(),
     );
     apply_config(&config, &manager).await?;
     enable_services(&config, &manager).await;
-    let ingress = EntryPoint::new(
+    let ingress = IngressServer::new(
         config.entry_point,
         config.entry_point_address,
         Arc::clone(&manager),
@@ -134,7 +134,7 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
     );
     tasks.spawn(
         tracing::info_span!("taken ports"),
-        Arc::clone(&ingress).follow_taken_ports(tasks.stopping()),
+        Arc::clone(&ingress).poll_peer_ports(tasks.stopping()),
     );
     let socket = config.listen.iter().find_map(|listen| match listen {
         Listen::Unix(path) => Some(path.clone()),
@@ -161,16 +161,16 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
             team: team.clone(),
             managers: Some(Arc::clone(&managers)),
             socket: socket.clone(),
-            keeps_services: config.services,
+            services_always_on: config.services,
         },
     ));
     tasks.spawn(
         tracing::info_span!("certificates"),
-        flotilla_proxy::end_revoked(Arc::clone(&proxy), tasks.stopping()),
+        flotilla_proxy::close_revoked_connections(Arc::clone(&proxy), tasks.stopping()),
     );
     tasks.spawn(
         tracing::info_span!("service events"),
-        flotilla_proxy::follow_services(Arc::clone(&proxy), tasks.stopping()),
+        flotilla_proxy::publish_swarm_events(Arc::clone(&proxy), tasks.stopping()),
     );
     if let Some((team, (dashboard, listener))) = team.zip(dashboard_listener) {
         tracing::info!(address = %dashboard.address, "serving the dashboard");
@@ -188,7 +188,7 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
     }
     tasks.spawn(
         tracing::info_span!("own node"),
-        flotilla_proxy::serve_own_node(socket.clone(), Arc::clone(&proxy), tasks.stopping()),
+        flotilla_proxy::serve_local_node(socket.clone(), Arc::clone(&proxy), tasks.stopping()),
     );
     if let Some(socket) = socket {
         tasks.spawn(
@@ -201,7 +201,7 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
         open = proxy.open().count(),
         "stopping: waiting for requests in progress"
     );
-    if !manager.is_alone()
+    if !manager.core.is_alone()
         && managers.leads()
         && let Err(error) = managers.step_down().await
     {
@@ -215,7 +215,7 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
             "stopped with work in progress"
         );
     }
-    manager.shut_down().await;
+    manager.core.shut_down().await;
     outcome
 }
 
@@ -227,10 +227,10 @@ async fn apply_config(config: &Config, manager: &Arc<Manager>) -> Result<(), Err
     for (key, text) in &config.policy {
         set_policy(&mut policy, key, text).map_err(Error::Setting)?;
     }
-    if manager.is_alone() {
-        manager.raise_feature_level().await;
-        let me = manager.as_caller();
-        manager.set_policy(before, policy, me).await?;
+    if manager.core.is_alone() {
+        manager.core.raise_feature_level().await;
+        let me = manager.core.as_caller();
+        manager.core.set_policy(before, policy, me).await?;
         let is_new = manager.cluster().nodes().next().is_none();
         manager.pool(members(config, is_new)).await;
         return Ok(());
@@ -265,14 +265,14 @@ async fn enable_services(config: &Config, manager: &Manager) {
     if !config.services || manager.cluster().swarm().is_some() {
         return;
     }
-    let me = manager.as_caller();
-    if let Err(error) = manager.init_swarm(String::new(), &me).await {
+    let me = manager.core.as_caller();
+    if let Err(error) = manager.services.init_swarm(String::new(), &me).await {
         tracing::warn!(%error, "failed to enable services: run `docker swarm init` to retry");
     }
 }
 
 /// Opens the data directory on a blocking thread, since reading a long log takes time.
-async fn open(dir: Folder) -> Result<Data, Error> {
+async fn open(dir: DataDir) -> Result<Data, Error> {
     let opening = tokio::task::spawn_blocking(move || Data::open_in(dir));
     let opened = opening
         .await
@@ -359,7 +359,7 @@ async fn team(
     let tls = match &dashboard.tls {
         Some(dir) => BrowserServer::of_files(dir)?,
         None => {
-            let authority = manager.authority().await?;
+            let authority = manager.core.authority().await?;
             let serial = Serial::from_random(clock::random_bytes());
             BrowserServer::of_cluster(&authority, names, address.ip(), serial, clock::now())?
         }
@@ -377,7 +377,7 @@ async fn team(
 
 /// Sets up the TLS server. Always opens the cluster CA, so that it is created on the first start.
 async fn tls(config: &Config, manager: &Arc<Manager>) -> Result<Option<Arc<Server>>, Error> {
-    let authority = manager.authority().await?;
+    let authority = manager.core.authority().await?;
     if !config.listen.iter().any(|it| matches!(it, Listen::Tls(_))) {
         return Ok(None);
     }

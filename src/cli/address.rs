@@ -174,7 +174,7 @@ impl Address {
 
     /// Parses an address.
     pub(super) fn read(origin: Origin, text: &str) -> Result<Self, Error> {
-        let given = api_compat::lenient::trim(text);
+        let given = api_compat::extensions::values::trim(text);
         let absolute = Base::working_directory(None).address(given);
         match absolute.as_deref().unwrap_or(given).parse() {
             Ok(endpoint) => Ok(Self { endpoint, origin }),

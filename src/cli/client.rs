@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_model::Endpoint;
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::spawn_stream;
-use flotilla_transport::{Connection, Dial, Dials as _, Transports, io_cause};
+use flotilla_runtime::spawn::spawn_detached;
+use flotilla_transport::{Connection, Dial, DialFactory as _, Transports, io_cause};
 use futures_util::future::{Either, select};
 use http::header::{CONTENT_TYPE, HOST};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
@@ -175,7 +175,7 @@ impl Client {
             let handshake = hyper::client::conn::http1::handshake(stream).await;
             let (mut sender, connection) = handshake.map_err(|error| io_cause(&error))?;
             // Connection errors surface in the response.
-            spawn_stream(tracing::Span::none(), async { drop(connection.await) });
+            spawn_detached(tracing::Span::none(), async { drop(connection.await) });
             sender
                 .send_request(request)
                 .await

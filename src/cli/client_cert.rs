@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use flotilla_model::admin_api::{AskCertificate, CERTIFICATES, Certificate, SignedCertificate};
+use flotilla_model::admin_api::{CERTIFICATES, Certificate, CertificateRequest, SignedCertificate};
 use flotilla_runtime::clock;
 use flotilla_transport::certificates::{Request, TlsFiles};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -101,7 +101,7 @@ impl Create {
             return Err(Error::FileExists(existing.clone()));
         }
         let new = Request::new(&name).map_err(io::Error::other)?;
-        let request = AskCertificate {
+        let request = CertificateRequest {
             name: name.clone(),
             request: new.request,
             days: self.days,

@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use clap::Args;
 use flotilla_dashboard::Role;
-use flotilla_model::admin_api::{AskLink, DASHBOARD, LINKS, Link};
+use flotilla_model::admin_api::{DASHBOARD, LINKS, Link, LinkRequest};
 use tempfile::NamedTempFile;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -69,7 +69,7 @@ impl Dashboard {
             .then_some(Role::Look)
             .or(self.role)
             .unwrap_or(Role::All);
-        let link: Link = client.post(LINKS, &AskLink { role }).await?;
+        let link: Link = client.post(LINKS, &LinkRequest { role }).await?;
         Ok(writeln!(out, "{}", link.url)?)
     }
 
@@ -123,7 +123,7 @@ fn open(link: &str) -> io::Result<NamedTempFile> {
 
 fn role(text: &str) -> Result<Role, &'static str> {
     let all = [Role::Look, Role::Operate, Role::All].map(|role| (role.name(), role));
-    api_compat::lenient::keyword(text, &all).ok_or("expected look, operate or all")
+    api_compat::extensions::values::keyword(text, &all).ok_or("expected look, operate or all")
 }
 
 #[cfg(test)]

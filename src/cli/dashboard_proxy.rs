@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_dashboard::Role;
-use flotilla_dashboard::access::{Dice, Gate, Notice, Session, SignIn, Visitor};
+use flotilla_dashboard::access::{Gate, LinkSecrets, Notice, Session, SignIn, Visitor};
 use flotilla_model::encryption::Seal;
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::spawn_stream;
+use flotilla_runtime::spawn::spawn_detached;
 use flotilla_transport::{Body, full};
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
@@ -62,7 +62,7 @@ impl LocalProxy {
             visitor,
             expires: Timestamp::MAX,
         };
-        let random = Dice {
+        let random = LinkSecrets {
             token: clock::random_bytes(),
             path: clock::random_bytes(),
             nonce: clock::random_bytes(),
@@ -75,7 +75,7 @@ impl LocalProxy {
     pub(super) async fn serve(self: Arc<Self>) {
         loop {
             match self.listener.accept().await {
-                Ok((stream, _)) => spawn_stream(
+                Ok((stream, _)) => spawn_detached(
                     tracing::Span::none(),
                     Arc::clone(&self).serve_connection(stream),
                 ),

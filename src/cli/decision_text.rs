@@ -162,7 +162,7 @@ mod tests {
              It has the affinity container!=~db\n\
              3 fit, best first:\n\
              \x20 host1: 87.5% left after placing (4 CPUs and 8GiB, 3 gpu free before), 2 containers\n\
-             \x20 host2: 87.5% left after placing (4 CPUs and 8GiB, 3 gpu free before), 2 containers, lacks the image, breaks 1 soft wish\n\
+             \x20 host2: 87.5% left after placing (4 CPUs and 8GiB, 3 gpu free before), 2 containers, lacks the image, violates 1 soft constraint\n\
              \x20 and 1 more\n\
              Others do not fit:\n\
              \x20 host3 is paused\n"

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use flotilla_model::Availability;
-use flotilla_model::admin_api::{self, AskPlan, Loss, PLAN, Plan};
+use flotilla_model::admin_api::{self, Loss, PLAN, Plan, PlanRequest};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::client::Client;
@@ -121,11 +121,11 @@ pub(super) async fn before_removal(
 }
 
 async fn plan_drain(client: &Client, node: &str, with_volumes: bool) -> Result<Plan, Error> {
-    let request = AskPlan {
+    let request = PlanRequest {
         lose: Some(node.to_owned()),
         drain: true,
         with_volumes,
-        ..AskPlan::default()
+        ..PlanRequest::default()
     };
     Ok(client.post(PLAN, &request).await?)
 }

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use clap::{Args, Subcommand};
 use flotilla_model::admin_api::{
-    AskToken, JoinToken, MANAGERS, Manager as ManagerInfo, ManagerRole,
+    JoinToken, JoinTokenRequest, MANAGERS, Manager as ManagerInfo, ManagerRole,
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -73,7 +73,7 @@ impl Manager {
                 Ok(())
             }
             Command::Token { rotate } => {
-                let request = AskToken { rotate };
+                let request = JoinTokenRequest { rotate };
                 let JoinToken { address, token } =
                     client.post(&format!("{MANAGERS}/token"), &request).await?;
                 writeln!(out, "flotilla serve --join {address} --token {token}")?;

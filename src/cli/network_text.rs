@@ -151,7 +151,7 @@ mod tests {
     fn a_small_network_is_a_table_of_nodes_by_nodes() {
         let mut check = check(2);
         check.problems.push(NetworkProblem {
-            problem: "no way from host2 to host1: UDP port 4793 is closed".to_owned(),
+            problem: "no connectivity from host2 to host1: UDP port 4793 is closed".to_owned(),
             to_do: "open it".to_owned(),
         });
         assert_eq!(
@@ -160,7 +160,7 @@ mod tests {
              FROM \\ TO   host1   host2      SWITCH\n\
              host1       -       0% 0.2ms   flotilla-switch-1 connected\n\
              host2       100%    -          flotilla-switch-1 connected\n\
-             - no way from host2 to host1: UDP port 4793 is closed; open it\n"
+             - no connectivity from host2 to host1: UDP port 4793 is closed; open it\n"
         );
         assert_eq!(text(&[]), "No overlay networks\n");
     }

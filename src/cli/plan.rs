@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use clap::{ArgGroup, Args};
-use flotilla_model::admin_api::{AskPlan, PLAN, Plan as PlanResponse};
+use flotilla_model::admin_api::{PLAN, Plan as PlanResponse, PlanRequest};
 use flotilla_model::parse::{read_cpus, read_size};
 
 use crate::address::Target;
@@ -93,7 +93,7 @@ impl Plan {
         })
     }
 
-    fn request(&self) -> AskPlan {
+    fn request(&self) -> PlanRequest {
         let is_loss_only = self.count.is_none()
             && self.cpus.is_none()
             && self.memory.is_none()
@@ -103,7 +103,7 @@ impl Plan {
             && self.constraints.is_empty()
             && self.affinities.is_empty()
             && self.labels.is_empty();
-        AskPlan {
+        PlanRequest {
             create: (!is_loss_only).then(|| self.create()),
             count: self.count,
             lose: self.lose.clone(),
@@ -142,7 +142,7 @@ impl Plan {
 
 /// Parses a number of GPUs as `docker run --gpus` does. A negative number means all.
 fn read_gpus(text: &str) -> Result<i64, String> {
-    if api_compat::lenient::is_keyword(text, "all") {
+    if api_compat::extensions::values::is_keyword(text, "all") {
         return Ok(-1);
     }
     let count = text.parse::<u32>().ok().filter(|count| *count > 0);

@@ -7,7 +7,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
-use flotilla_model::admin_api::{AskRebalance, REBALANCE, Rebalance as RebalanceResponse};
+use flotilla_model::admin_api::{REBALANCE, Rebalance as RebalanceResponse, RebalanceRequest};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::address::Target;
@@ -82,7 +82,7 @@ async fn move_all(
     let mut last_printed = String::new();
     loop {
         let rest = max_moves.map(|limit| limit.saturating_sub(started));
-        let request = AskRebalance { max_moves: rest };
+        let request = RebalanceRequest { max_moves: rest };
         let step: RebalanceResponse = client.post(REBALANCE, &request).await?;
         let now = step.moving.iter();
         let now: BTreeMap<_, _> = now

@@ -39,7 +39,7 @@ impl Recover {
         if !self.yes && !is_confirmed(out)? {
             anyhow::bail!("nothing was changed");
         }
-        let copy = survivor.go_on_alone()?;
+        let copy = survivor.force_new_cluster()?;
         let data = data.display();
         // The recovery has succeeded even if printing fails.
         let _ = write!(

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
-use flotilla_model::admin_api::{AskRotation, RotatedBy, RotatedService, Rotation};
+use flotilla_model::admin_api::{RotatedBy, RotatedService, Rotation, RotationRequest};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::address::Target;
@@ -56,7 +56,7 @@ impl Files {
         let Command::Rotate { name, file, signal } = self.command;
         let data = read(&file)
             .map_err(|why| io::Error::other(format!("cannot read {}: {why}", file.display())))?;
-        let request = AskRotation {
+        let request = RotationRequest {
             data: STANDARD.encode(data),
             signal,
         };

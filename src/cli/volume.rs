@@ -6,7 +6,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use flotilla_model::admin_api::{AskVolumeMove, VOLUMES, VolumeMove, VolumeMoveState};
+use flotilla_model::admin_api::{VOLUMES, VolumeMove, VolumeMoveRequest, VolumeMoveState};
 use flotilla_runtime::clock;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::signal::unix::{SignalKind, signal};
@@ -90,7 +90,7 @@ impl Move {
             client.delete(&path).await?;
             return watch(client, &path, out).await;
         };
-        let request = AskVolumeMove {
+        let request = VolumeMoveRequest {
             node,
             dry_run: self.dry_run,
         };

@@ -25,7 +25,7 @@ pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(600);
 pub(crate) const DISK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns true if the engine is already removing the container.
-pub fn is_at_it(status: StatusCode, message: &str) -> bool {
+pub fn is_removal_in_progress(status: StatusCode, message: &str) -> bool {
     status == StatusCode::CONFLICT && message.contains("is already in progress")
 }
 
@@ -40,7 +40,9 @@ where
         match remove().await.map(drop) {
             Err(flotilla_engine::Error::Refused {
                 status, message, ..
-            }) if is_at_it(status, &message) => tokio::time::sleep(POLL_INTERVAL).await,
+            }) if is_removal_in_progress(status, &message) => {
+                tokio::time::sleep(POLL_INTERVAL).await
+            }
             Err(error) if !error.is_not_found() => return Err(error),
             _ => return Ok(()),
         }
@@ -111,7 +113,11 @@ mod tests {
     fn detects_removal_in_progress() {
         let check = |status: u16, message: &str, expected: bool| {
             let status = StatusCode::from_u16(status).expect("a status");
-            assert_eq!(is_at_it(status, message), expected, "{message}");
+            assert_eq!(
+                is_removal_in_progress(status, message),
+                expected,
+                "{message}"
+            );
         };
         // The message of Engine 28.5.2.
         check(409, "removal of container 1f is already in progress", true);

@@ -76,7 +76,7 @@ pub enum Error {
     },
     /// The node lacks the image, and no source could send it.
     #[error("image {image} could not be brought to node {node}: {why}")]
-    NotBrought {
+    ImageTransferFailed {
         /// The image as the client wrote it.
         image: String,
         /// The node.
@@ -100,7 +100,7 @@ pub enum Error {
     },
     /// Engines refused to create a network that a container joins.
     #[error("network {network} cannot be made on {why}")]
-    NetworkNotMade {
+    NetworkCreateFailed {
         /// The network's name.
         network: String,
         /// The status of the last engine's response.
@@ -136,7 +136,7 @@ pub enum Error {
         "{source}; it was to make network {network}, and no other node is asked to, because subnet {subnets} may hold an address \
          that nodes need: if so choose another subnet, else try again"
     )]
-    LostMakingNetwork {
+    NodeLostCreatingNetwork {
         /// The network's name.
         network: String,
         /// The subnets.
@@ -165,7 +165,7 @@ pub enum Error {
         "node {node} lacks {} for container {container} to claim {} ({})",
         .short.kind, .short.kind.need(*.claim), growth(*.claim, .short)
     )]
-    NoRoomToGrow {
+    NoCapacityForUpdate {
         /// The container's name.
         container: String,
         /// The node.
@@ -214,8 +214,8 @@ fn growth(claim: u64, short: &Shortfall) -> String {
 impl Error {
     /// Adds an earlier node's failure to this error, so that the message has the reason for each node.
     pub(super) fn after(mut self, earlier: Option<Self>) -> Self {
-        if let Self::NetworkNotMade { network, why, .. } = &mut self
-            && let Some(Self::NetworkNotMade {
+        if let Self::NetworkCreateFailed { network, why, .. } = &mut self
+            && let Some(Self::NetworkCreateFailed {
                 network: before,
                 why: reasons,
                 ..
@@ -244,7 +244,7 @@ mod tests {
             };
             let (container, node) = ("a1".to_owned(), "host2".parse().expect("a name"));
             let claim = 170 << 20;
-            let error = Error::NoRoomToGrow {
+            let error = Error::NoCapacityForUpdate {
                 container,
                 node,
                 claim,
@@ -265,7 +265,7 @@ mod tests {
 
     #[test]
     fn network_error_lists_the_reason_of_each_node() {
-        let network_error = |network: &str, why: &str| Error::NetworkNotMade {
+        let network_error = |network: &str, why: &str| Error::NetworkCreateFailed {
             network: network.to_owned(),
             status: StatusCode::BAD_REQUEST,
             why: why.to_owned(),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api_compat::labels;
+use api_compat::extensions::labels;
 use askama::Template;
 use flotilla_model::Resources;
 use flotilla_model::admin_api::{Decision, Standing};
@@ -142,7 +142,7 @@ fn headline(view: &View<'_>, container: &Container) -> Headline {
     );
     lines.extend(
         container
-            .label(labels::GROUP)
+            .label(labels::COMPOSE_PROJECT)
             .map(|name| of("project", "Project", &name)),
     );
     lines.extend(

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api_compat::query::Query;
+use api_compat::protocol::query::Query;
 use askama::Template;
 use flotilla_model::admin_api::Plan;
 

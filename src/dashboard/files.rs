@@ -1,6 +1,6 @@
 //! The container file browser.
 
-use api_compat::query::Query;
+use api_compat::protocol::query::Query;
 use askama::Template;
 
 pub use crate::archive::Content;

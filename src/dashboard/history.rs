@@ -84,7 +84,7 @@ fn tone(kind: Kind) -> Tone {
 
 #[cfg(test)]
 mod tests {
-    use api_compat::query::Query;
+    use api_compat::protocol::query::Query;
     use jiff::Timestamp;
 
     use super::*;

@@ -1,6 +1,6 @@
 //! List and inspect pages.
 
-use api_compat::labels;
+use api_compat::extensions::labels;
 use askama::Template;
 use flotilla_model::resources::Kind;
 use flotilla_planner::view::View;

@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: the command and the request are equivalent.
 
-use api_compat::query::Query;
+use api_compat::protocol::query::Query;
 use flotilla_model::parse::{read_cpus, read_size};
 use serde_json::{Value, json};
 

@@ -30,7 +30,7 @@ pub fn what_if(node: &Node, lost: &Loss, drained: &Loss, role: Role) -> Page {
 }
 
 fn buttons(node: &Node, role: Role) -> Buttons<'_> {
-    let activate = (!node.takes_new_work()).then_some(Action::Activate);
+    let activate = (!node.is_schedulable()).then_some(Action::Activate);
     let mut buttons = Buttons::new(node.name.as_str(), activate.as_slice(), role);
     buttons
         .links

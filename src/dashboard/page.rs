@@ -1,6 +1,6 @@
 //! Pages, which consist of independently updated parts.
 
-use api_compat::query::Query;
+use api_compat::protocol::query::Query;
 use askama::Template;
 
 use crate::Role;

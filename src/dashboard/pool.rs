@@ -10,7 +10,7 @@ use flotilla_planner::view::View;
 
 use crate::container::{name_cell, tone};
 use crate::page::pluralize;
-use crate::waiting::Trouble;
+use crate::waiting::Problem;
 use crate::{Cell, Page, Search, Tone, link};
 
 /// Maximum nodes per page.
@@ -55,7 +55,7 @@ struct Bar {
 pub fn page(
     view: &View<'_>,
     search: &Search,
-    troubles: &[Trouble],
+    troubles: &[Problem],
     losses: Option<&[Loss]>,
     used: Used<'_>,
 ) -> Page {
@@ -83,7 +83,7 @@ fn found<'a>(view: &'a View<'_>, search: &Search) -> Vec<&'a Arc<Node>> {
 }
 
 impl Headline {
-    fn of_pool(view: &View<'_>, troubles: &[Trouble], losses: Option<&[Loss]>) -> Self {
+    fn of_pool(view: &View<'_>, troubles: &[Problem], losses: Option<&[Loss]>) -> Self {
         if view.cluster.nodes().next().is_none() {
             return Self {
                 sentence: Cell::state(NO_NODES, Tone::Bad),
@@ -98,7 +98,7 @@ impl Headline {
         headline
     }
 
-    fn of_troubles(troubles: &[Trouble]) -> Self {
+    fn of_troubles(troubles: &[Problem]) -> Self {
         let need = if troubles.len() == 1 { "needs" } else { "need" };
         let sentence = format!("{} {need} attention", pluralize(troubles.len(), "problem"));
         Self {
@@ -186,7 +186,7 @@ fn state(node: &Node) -> Cell {
     match node {
         _ if node.is_down() => Cell::state("down", Tone::Bad),
         _ if !node.is_ready() => Cell::state("joining", Tone::Busy),
-        _ if !node.takes_new_work() => Cell::state(node.availability, Tone::Busy),
+        _ if !node.is_schedulable() => Cell::state(node.availability, Tone::Busy),
         _ => Cell::state("ready", Tone::Good),
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api_compat::labels;
+use api_compat::extensions::labels;
 use flotilla_model::Service;
 use flotilla_model::inventory::Container;
 use flotilla_planner::view::View;
@@ -13,7 +13,7 @@ use crate::container::{self, Failure, Failures, has_failed};
 use crate::logs::Source;
 use crate::pool::Headline;
 use crate::service::{self, Progress};
-use crate::waiting::{Trouble, Troubles};
+use crate::waiting::{Problem, Troubles};
 use crate::{Action, Cell, Page, Role, Table, Tone};
 
 /// The label with the name of a service's stack.
@@ -38,7 +38,7 @@ impl Project {
         let services = services.filter(|one| stack_of(one).as_deref() == Some(name));
         let mut services: Vec<_> = services.cloned().collect();
         services.sort_by(|one, other| one.name.cmp(&other.name));
-        let containers = view.inventory.labelled(labels::GROUP, Some(name));
+        let containers = view.inventory.labelled(labels::COMPOSE_PROJECT, Some(name));
         (containers.len() + services.len() > 0).then_some(Self {
             containers,
             services,
@@ -48,8 +48,8 @@ impl Project {
     /// Returns all projects by name.
     pub(super) fn all(view: &View<'_>) -> BTreeMap<String, Self> {
         let mut all = BTreeMap::<_, Self>::new();
-        for container in view.inventory.labelled(labels::GROUP, None) {
-            let name = container.label(labels::GROUP).unwrap_or_default();
+        for container in view.inventory.labelled(labels::COMPOSE_PROJECT, None) {
+            let name = container.label(labels::COMPOSE_PROJECT).unwrap_or_default();
             all.entry(name).or_default().containers.push(container);
         }
         for (name, service) in view
@@ -76,7 +76,7 @@ impl Project {
         &self,
         view: &View<'_>,
         name: &str,
-        troubles: &[Trouble],
+        troubles: &[Problem],
         last_lines: String,
         role: Role,
     ) -> Page {

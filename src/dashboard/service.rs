@@ -15,7 +15,7 @@ use crate::container::{Failure, Failures, address};
 use crate::logs::Source;
 use crate::pool::Headline;
 use crate::versions::Versions;
-use crate::waiting::{Trouble, Troubles};
+use crate::waiting::{Problem, Troubles};
 use crate::{Action, Cell, Page, Role, Table, Tone, link};
 
 /// The columns of [`row`].
@@ -45,7 +45,7 @@ pub fn page(
     last_lines: String,
     role: Role,
 ) -> Page {
-    let trouble = Trouble::of_service(view, service, obstacle);
+    let trouble = Problem::of_service(view, service, obstacle);
     let failure = last_failure(view, service).map(|task| failure(view, service, task, last_lines));
     Page::new(format!("Service {}", service.name))
         .live("headline", &headline(view, service))
@@ -218,7 +218,7 @@ impl Tasks {
 }
 
 fn task_row(view: &View<'_>, service: &Service, task: &Task) -> Vec<Cell> {
-    let shown = view.shown_task(task);
+    let shown = view.displayed_task(task);
     let tone = match shown.state {
         _ if shown.error.is_some() => Tone::Bad,
         TaskState::Running | TaskState::Complete => Tone::Good,

@@ -1,6 +1,6 @@
 //! Tables, search and pagination.
 
-use api_compat::query::Query;
+use api_compat::protocol::query::Query;
 use askama::Template;
 
 use crate::{Tone, link};

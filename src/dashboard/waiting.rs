@@ -16,7 +16,7 @@ const PAGE_SIZE: usize = 10;
 
 /// A problem that needs an operator's attention.
 #[derive(Debug, Clone)]
-pub struct Trouble {
+pub struct Problem {
     pub(super) title: Cell,
     advice: String,
     details: Option<Table>,
@@ -24,17 +24,17 @@ pub struct Trouble {
 
 #[derive(Template)]
 #[template(path = "troubles.html")]
-pub(super) struct Troubles<'a>(pub(super) &'a [Trouble]);
+pub(super) struct Troubles<'a>(pub(super) &'a [Problem]);
 
 /// Renders the list of problems.
-pub fn page(troubles: &[Trouble], search: &Search) -> Page {
+pub fn page(troubles: &[Problem], search: &Search) -> Page {
     let (shown, pager) = search.page(troubles, PAGE_SIZE);
     Page::new("Waiting")
         .live("troubles", &Troubles(shown))
         .live("pager", &pager)
 }
 
-impl Trouble {
+impl Problem {
     /// Creates a problem without details.
     pub fn new(title: &str, advice: &str) -> Self {
         Self {
@@ -136,7 +136,7 @@ impl Trouble {
         }
         let placement = view
             .placement_of_task(task)
-            .filter(|one| view.needs_its_node(one))?;
+            .filter(|one| view.is_pinned_to_node(one))?;
         let title = format!("a task waits for {}", view.node_name(placement.node));
         Some(Self::new(
             &title,

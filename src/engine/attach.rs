@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: the connection is closed afterwards, but the container's standard input stays open.
 
-use api_compat::version::ApiVersion;
+use api_compat::protocol::version::ApiVersion;
 use flotilla_model::ContainerId;
 use flotilla_transport::empty;
 use http::header::{CONNECTION, UPGRADE};

@@ -1,7 +1,7 @@
 //! Buffered engine requests and responses as plain values, independent of any connection.
 
-use api_compat::error::{ApiError, JSON_CONTENT_TYPE};
-use api_compat::version::ApiVersion;
+use api_compat::protocol::error::{ApiError, JSON_CONTENT_TYPE};
+use api_compat::protocol::version::ApiVersion;
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
@@ -52,7 +52,7 @@ impl EngineCall {
 
     /// Returns the same call with the client's own `Content-Type`.
     #[must_use]
-    pub fn of_type(self, content_type: Option<HeaderValue>) -> Self {
+    pub fn with_content_type(self, content_type: Option<HeaderValue>) -> Self {
         Self {
             content_type,
             ..self

@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use api_compat::older_client::OlderClient;
-use api_compat::version::ApiVersion;
+use api_compat::protocol::older_client::OlderClient;
+use api_compat::protocol::version::ApiVersion;
 use flotilla_model::{ApiRange, NodeName, OLDEST_ENGINE_API};
 use flotilla_transport::{
-    Body, BoxError, Connection, Dial, Dialling, Knock, empty, full, io_cause,
+    Body, BoxError, Connection, Dial, Dialling, HostProbe, empty, full, io_cause,
 };
 use futures_util::future::BoxFuture;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST};
@@ -155,7 +155,7 @@ impl Client {
     }
 
     /// Like [`Self::send`], but without a version, for other managers.
-    pub fn send_bare<'a>(
+    pub fn send_unversioned<'a>(
         &'a self,
         target: &'a str,
         mut request: Request<Body>,
@@ -168,7 +168,7 @@ impl Client {
 
     /// Like [`Self::send`], for a large body. Uses a dedicated connection that the calling task drives until the
     /// response starts, because handing each chunk to another task costs more than sending it.
-    pub async fn send_long(
+    pub async fn send_large(
         &self,
         version: ApiVersion,
         target: &str,
@@ -193,7 +193,7 @@ impl Client {
         let reply = tokio::select! {
             biased;
             reply = &mut reply => {
-                flotilla_runtime::spawn::spawn_stream(tracing::debug_span!("reply"), async move {
+                flotilla_runtime::spawn::spawn_detached(tracing::debug_span!("reply"), async move {
                     // The reader of the response body gets the error.
                     let _ = connection.await;
                 });
@@ -305,7 +305,7 @@ impl Client {
             .handshake(TokioIo::new(connection))
             .await
             .map_err(|error| self.unreachable(&error))?;
-        flotilla_runtime::spawn::spawn_stream(tracing::debug_span!("upgradable"), async move {
+        flotilla_runtime::spawn::spawn_detached(tracing::debug_span!("upgradable"), async move {
             // The response future gets the error.
             let _ = connection.with_upgrades().await;
         });
@@ -316,8 +316,8 @@ impl Client {
     }
 
     /// Checks whether the engine's host is reachable, even if the engine itself is not.
-    pub async fn knock(&self) -> Knock {
-        self.dial.knock().await
+    pub async fn probe_host(&self) -> HostProbe {
+        self.dial.probe_host().await
     }
 
     /// Opens a raw connection to the engine.

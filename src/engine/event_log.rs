@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use api_compat::event::Origin;
+use api_compat::system::event::Origin;
 use bytes::Bytes;
 use flotilla_model::inventory::NodeInfo;
 use raft_store::watch;
@@ -16,7 +16,7 @@ const CAPACITY: usize = 20_000;
 
 /// One event, ready for clients.
 #[derive(Debug)]
-pub struct Happened {
+pub struct LoggedEvent {
     /// The event's number, in the order of arrival.
     pub number: u64,
     /// The engine's timestamp, corrected for clock skew to the manager's clock.
@@ -27,7 +27,7 @@ pub struct Happened {
     pub line: Bytes,
 }
 
-impl Happened {
+impl LoggedEvent {
     /// Returns the node attributes of the event.
     pub fn origin(&self) -> Origin<'_> {
         let host = self.host.as_ref();
@@ -37,7 +37,7 @@ impl Happened {
 
 /// The cluster's events.
 #[derive(Debug)]
-pub struct Ring {
+pub struct EventLog {
     buffer: Mutex<Buffer>,
     newest: watch::Sender<u64>,
 }
@@ -46,17 +46,17 @@ pub struct Ring {
 struct Buffer {
     /// The number of the oldest buffered event.
     first: u64,
-    events: VecDeque<Arc<Happened>>,
+    events: VecDeque<Arc<LoggedEvent>>,
     overlays: BTreeSet<String>,
 }
 
-impl Default for Ring {
+impl Default for EventLog {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Ring {
+impl EventLog {
     /// Creates an empty log.
     pub fn new() -> Self {
         Self {
@@ -71,7 +71,7 @@ impl Ring {
     }
 
     /// Appends a cluster event and wakes the subscribers.
-    pub fn push_of_cluster(&self, at_nanos: i64, line: Bytes) {
+    pub fn push_cluster_event(&self, at_nanos: i64, line: Bytes) {
         self.add(at_nanos, None, line);
     }
 
@@ -89,7 +89,7 @@ impl Ring {
         let next = {
             let mut buffer = self.lock();
             let number = buffer.first + buffer.events.len() as u64;
-            buffer.events.push_back(Arc::new(Happened {
+            buffer.events.push_back(Arc::new(LoggedEvent {
                 number,
                 at_nanos,
                 host,
@@ -112,7 +112,7 @@ impl Ring {
     }
 
     /// Returns up to `limit` events from number `from` on.
-    pub fn since(&self, from: u64, limit: usize) -> Vec<Arc<Happened>> {
+    pub fn since(&self, from: u64, limit: usize) -> Vec<Arc<LoggedEvent>> {
         let buffer = self.lock();
         let skip = usize::try_from(from.saturating_sub(buffer.first)).unwrap_or(usize::MAX);
         buffer
@@ -125,7 +125,7 @@ impl Ring {
     }
 
     /// Returns all kept events before number `until`, sorted by time rather than arrival.
-    pub fn history(&self, until: u64) -> Vec<Arc<Happened>> {
+    pub fn history(&self, until: u64) -> Vec<Arc<LoggedEvent>> {
         let mut events: Vec<_> = {
             let buffer = self.lock();
             buffer

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use api_compat::generic;
-use api_compat::json_view::View;
-use api_compat::version::ApiVersion;
+use api_compat::extensions::generic_resources as generic;
+use api_compat::json::view::View;
+use api_compat::protocol::version::ApiVersion;
 use bollard::models::{SystemInfo, SystemVersion};
 use bytes::Bytes;
 use flotilla_model::inventory::Facts;
@@ -22,7 +22,9 @@ pub(super) fn read(
     now: Timestamp,
 ) -> serde_json::Result<Facts> {
     let parsed: SystemInfo = serde_json::from_slice(info)?;
-    let offered = View::parse(info).map(generic::offered).unwrap_or_default();
+    let offered = View::parse(info)
+        .map(generic::advertised)
+        .unwrap_or_default();
     let cpus = u64::try_from(parsed.ncpu.unwrap_or(0)).unwrap_or(0);
     Ok(Facts {
         engine_id: parsed.id.unwrap_or_default(),

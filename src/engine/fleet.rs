@@ -6,14 +6,14 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use api_compat::event;
-use api_compat::version::ApiVersion;
+use api_compat::protocol::version::ApiVersion;
+use api_compat::system::event;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use flotilla_model::inventory::{Container, Facts, Health, Liveness, Node, NodeInfo, Unlisted};
 use flotilla_model::{ContainerId, Endpoint, NodeId, NodeName, Policy};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Tasks;
-use flotilla_transport::{Dials, Knock, Resolving, empty};
+use flotilla_transport::{DialFactory, HostProbe, Resolving, empty};
 use futures_util::future::{BoxFuture, join_all};
 use http::Request;
 use jiff::Timestamp;
@@ -23,7 +23,7 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 use crate::RequestMetrics;
 use crate::client::Client;
 use crate::error::Error;
-use crate::event_log::Ring;
+use crate::event_log::EventLog;
 use crate::health::{MIN_REFUSAL_GAP, Monitor, PROBE_INTERVAL, ProbeResult, probe_interval};
 use crate::host::Host;
 use crate::reads::read_facts;
@@ -70,7 +70,7 @@ pub struct Fleet {
     /// The containers of all nodes.
     pub inventory: Arc<SharedInventory>,
     /// The events of all nodes.
-    pub ring: Arc<Ring>,
+    pub ring: Arc<EventLog>,
     /// The durations of engine requests.
     pub metrics: RequestMetrics,
     pub(super) usage: Arc<Usage>,
@@ -80,13 +80,13 @@ pub struct Fleet {
     inspects: Arc<Semaphore>,
     /// The time without a response after which a node is down.
     node_timeout: watch::Sender<Duration>,
-    dials: Arc<dyn Dials>,
+    dials: Arc<dyn DialFactory>,
     tasks: Tasks,
 }
 
 impl Fleet {
     /// Creates a fleet without engines. `dials` chooses their transports.
-    pub fn new(dials: Arc<dyn Dials>, tasks: Tasks) -> Arc<Self> {
+    pub fn new(dials: Arc<dyn DialFactory>, tasks: Tasks) -> Arc<Self> {
         Arc::new(Self {
             hosts: ArcSwap::default(),
             lost: Arc::default(),
@@ -94,7 +94,7 @@ impl Fleet {
             size: watch::Sender::new(0),
             joining: Mutex::default(),
             inventory: Arc::default(),
-            ring: Arc::new(Ring::new()),
+            ring: Arc::new(EventLog::new()),
             metrics: RequestMetrics::default(),
             usage: Usage::new(tasks.clone()),
             turns: Arc::default(),
@@ -154,7 +154,7 @@ impl Fleet {
             if unlisted.is_empty() {
                 return;
             }
-            join_all(unlisted.iter().map(|host| host.first_lists())).await;
+            join_all(unlisted.iter().map(|host| host.wait_for_first_sync())).await;
             awaited.extend(unlisted);
         }
     }
@@ -196,7 +196,7 @@ impl Fleet {
     }
 
     /// Records why `endpoint` has not joined yet. `None` means that it has joined.
-    pub fn note_joining(&self, endpoint: &Endpoint, reason: Option<String>) {
+    pub fn set_join_error(&self, endpoint: &Endpoint, reason: Option<String>) {
         let mut joining = self.lock_joining();
         match reason {
             Some(reason) => joining.insert(endpoint.clone(), reason),
@@ -235,11 +235,15 @@ impl Fleet {
     }
 
     /// Connects to a TCP port that a container of the node publishes, and closes the connection.
-    pub async fn knock_at_port(&self, host: &Host, (bound, port): (Option<IpAddr>, u16)) -> Knock {
+    pub async fn probe_host_port(
+        &self,
+        host: &Host,
+        (bound, port): (Option<IpAddr>, u16),
+    ) -> HostProbe {
         let info = &host.info;
         let address = bound.or_else(|| info.ip());
         self.dials
-            .knock_at_port(&info.endpoint, address, port)
+            .probe_host_port(&info.endpoint, address, port)
             .await
     }
 
@@ -441,7 +445,8 @@ async fn probe_until_stopped(
         monitor.discount_stall(due, started_at);
         monitor.probe_started(started_at);
         // After an outage, a different engine may be listening at the endpoint.
-        let (signal, reason) = if monitor.liveness() == Liveness::Down || host.is_another_engine() {
+        let (signal, reason) = if monitor.liveness() == Liveness::Down || host.has_engine_mismatch()
+        {
             verify_identity(&host, &probe).await
         } else {
             let pinged = ping(&probe, PROBE_INTERVAL).await;

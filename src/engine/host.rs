@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use api_compat::version::ApiVersion;
+use api_compat::protocol::version::ApiVersion;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bollard::Docker;
 use flotilla_model::inventory::{
@@ -162,7 +162,7 @@ impl Host {
     }
 
     /// Caches an image that the engine has but does not list, long enough for a request to use it.
-    pub fn note_unlisted(&self, id: String, created: i64) {
+    pub fn cache_unlisted_image(&self, id: String, created: i64) {
         let mut unlisted = self.unlisted();
         unlisted.insert(id, (created, clock::deadline(UNLISTED_IMAGE_TTL)));
         // The lists were parsed before, so this cannot fail. The empty name removes nothing.
@@ -263,7 +263,7 @@ impl Host {
     }
 
     /// Records the result of checking the host of an unresponsive engine.
-    pub fn show_evidence(&self, change: impl FnOnce(&mut Evidence)) {
+    pub fn update_evidence(&self, change: impl FnOnce(&mut Evidence)) {
         let before = Arc::clone(&self.observed.load().evidence);
         let mut evidence = Evidence::clone(&before);
         change(&mut evidence);
@@ -316,7 +316,7 @@ impl Host {
 
     /// Waits for the initial sync. Returns early if the node goes down or was added long ago, so that an engine that
     /// cannot list does not block requests forever.
-    pub fn first_lists(&self) -> BoxFuture<'_, ()> {
+    pub fn wait_for_first_sync(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let late = tokio::time::sleep_until((self.added_at + INITIAL_SYNC_TIMEOUT).into());
             tokio::select! {
@@ -339,7 +339,7 @@ impl Host {
     }
 
     /// Returns true if a different engine responds at the node's endpoint.
-    pub fn is_another_engine(&self) -> bool {
+    pub fn has_engine_mismatch(&self) -> bool {
         self.engine_id_mismatch.load().is_some()
     }
 
@@ -353,7 +353,7 @@ impl Host {
     pub(super) fn verify_identity(&self, facts: Facts) -> Result<(), Error> {
         let known = self.facts();
         if !known.engine_id.is_empty() && known.engine_id != facts.engine_id {
-            let why = another_engine(&self.info, &known.engine_id, &facts.engine_id);
+            let why = engine_mismatch_message(&self.info, &known.engine_id, &facts.engine_id);
             if self
                 .engine_id_mismatch
                 .swap(Some(Arc::new(why.clone())))
@@ -401,11 +401,11 @@ impl Host {
         request: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = Result<T, E>> {
         let answer = tokio::time::timeout(timeout, request);
-        answer.map(move |answer| answer.unwrap_or_else(|_| Err(self.no_answer(timeout).into())))
+        answer.map(move |answer| answer.unwrap_or_else(|_| Err(self.timeout_error(timeout).into())))
     }
 
     /// Creates the error for a request that timed out.
-    pub fn no_answer(&self, timeout: Duration) -> Error {
+    pub fn timeout_error(&self, timeout: Duration) -> Error {
         let why = format!("no answer within {}s", timeout.as_secs());
         Error::Unreachable {
             node: self.info.name.clone(),
@@ -480,7 +480,7 @@ impl Host {
             biased;
             answer = request => self.probe_on_failure(answer.map_err(|error| from_bollard(&self.client, error))),
             lost = self.lost() => Err(lost),
-            () = tokio::time::sleep(timeout) => Err(self.no_answer(timeout)),
+            () = tokio::time::sleep(timeout) => Err(self.timeout_error(timeout)),
         }
     }
 
@@ -501,8 +501,8 @@ impl Host {
         })
     }
 
-    /// Like [`Self::send`], for a large body. See [`Client::send_long`].
-    pub fn send_long<'a>(
+    /// Like [`Self::send`], for a large body. See [`Client::send_large`].
+    pub fn send_large<'a>(
         &'a self,
         version: ApiVersion,
         target: &'a str,
@@ -512,7 +512,7 @@ impl Host {
             self.ready()?;
             tokio::select! {
                 biased;
-                reply = self.client.send_long(version, target, request) => self.probe_on_failure(reply),
+                reply = self.client.send_large(version, target, request) => self.probe_on_failure(reply),
                 lost = self.lost() => Err(lost),
             }
         })
@@ -603,7 +603,7 @@ impl Host {
 }
 
 /// Returns the error message for an endpoint whose engine ID has changed.
-pub fn another_engine(tag: &NodeInfo, known: &str, found: &str) -> String {
+pub fn engine_mismatch_message(tag: &NodeInfo, known: &str, found: &str) -> String {
     format!(
         "the engine at {} is not the one registered for node {}: its id is {found}, not {known}. If the node \
          has a new address, use `flotilla node update --endpoint`. If the machine was replaced, or its engine \

@@ -16,11 +16,11 @@
 
 use std::collections::BTreeSet;
 
-use api_compat::event::Event;
-use api_compat::filters::Filters;
-use api_compat::json_view::View;
-use api_compat::query::Query;
-use api_compat::route::Operation;
+use api_compat::json::view::View;
+use api_compat::protocol::filters::Filters;
+use api_compat::protocol::query::Query;
+use api_compat::protocol::route::Operation;
+use api_compat::system::event::Event;
 use flotilla_model::inventory::{FoundImages, Look};
 use http::StatusCode;
 use jiff::Timestamp;
@@ -36,7 +36,7 @@ const MAX_INSPECTED_IMAGES: usize = 32;
 
 /// Refreshes the host's images. Returns the events that this read covered before the stream delivered them.
 pub(super) async fn read_images(host: &Host, task: ImageRead) -> Result<Vec<EventKey>, Error> {
-    if !task.all && host.facts().tells_of_each_image() {
+    if !task.all && host.facts().has_image_events() {
         match read_incrementally(host, task).await {
             Err(error) if !error.is_transient() => {
                 tracing::debug!(%error, "falling back to a full image refresh");

@@ -30,14 +30,14 @@ mod typed_client;
 mod usage;
 mod watcher;
 
-pub use crate::event_log::{Happened, Ring};
+pub use crate::event_log::{EventLog, LoggedEvent};
 pub use crate::throttle::Throttle;
 pub use call::{EngineCall, EngineReply};
 pub use changes::Changes;
 pub use client::Client;
 pub use error::Error;
 pub use fleet::{Absence, Fleet};
-pub use host::{Change, Creation, Host, ImageChange, ListKind, another_engine};
+pub use host::{Change, Creation, Host, ImageChange, ListKind, engine_mismatch_message};
 pub use metrics::{RequestMetrics, duration_histogram};
 pub use shared_inventory::SharedInventory;
 pub use usage::Used;

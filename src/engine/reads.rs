@@ -4,14 +4,14 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::container_dns::ContainerDns;
-use api_compat::container_item::Head;
-use api_compat::create::exposed_ports;
-use api_compat::inspect::{Link, Summary};
-use api_compat::json_view::{Malformed, View};
-use api_compat::network_list::is_builtin;
-use api_compat::version::ApiVersion;
-use flotilla_model::generic::Wishes;
+use api_compat::containers::create::exposed_ports;
+use api_compat::containers::dns::ContainerDns;
+use api_compat::containers::inspect::{Link, Summary};
+use api_compat::containers::list_item::ItemFields;
+use api_compat::json::view::{Malformed, View};
+use api_compat::networks::list::is_builtin;
+use api_compat::protocol::version::ApiVersion;
+use flotilla_model::generic::GenericRequests;
 use flotilla_model::inventory::{Container, Facts, Images, Networks, RunState, Volumes};
 use flotilla_model::{ContainerId, NetworkId, PublishedPort, Resources};
 use flotilla_runtime::clock;
@@ -43,7 +43,7 @@ pub(super) struct Inspected {
     /// Its CPU and memory request.
     pub(super) claim: Resources,
     /// The generic resources that it uses.
-    pub(super) generic: Wishes,
+    pub(super) generic: GenericRequests,
     /// The host ports on which it may listen.
     pub(super) exposed: Box<[PublishedPort]>,
     /// The containers that it depends on, by name or ID.
@@ -110,13 +110,13 @@ pub(super) async fn read_container(
 
 /// Returns true if a list item has the ID of a user-defined network that the engine has not listed.
 fn has_unknown_network(host: &Host, item: &[u8]) -> bool {
-    let Ok(head) = Head::parse(item) else {
+    let Ok(head) = ItemFields::parse(item) else {
         return false;
     };
     head.networks.iter().any(|network| {
         !is_builtin(&network.name)
             && network.id.parse::<NetworkId>().is_ok()
-            && host.info.networks.our_id(&network.id).is_none()
+            && host.info.networks.cluster_id_of(&network.id).is_none()
             && !host.networks().has_unmanaged(&network.id)
     })
 }
@@ -128,7 +128,7 @@ async fn check_not_shutting_down(host: &Host) -> Result<(), Error> {
         return Ok(());
     }
     let ping = Request::new(empty());
-    let on_new_connection = host.client.send_long(ApiVersion::MAX, "/_ping", ping);
+    let on_new_connection = host.client.send_large(ApiVersion::MAX, "/_ping", ping);
     with_timeout(host, on_new_connection).await.map(drop)
 }
 

@@ -286,7 +286,7 @@ impl SharedInventory {
         unmanaged.ingress = None;
         unmanaged
             .entry
-            .take_if(|group| api_compat::labels::is_service_group(group));
+            .take_if(|group| api_compat::extensions::labels::is_service_group(group));
         self.change(unmanaged);
     }
 
@@ -327,7 +327,7 @@ impl SharedInventory {
     }
 
     /// Returns a counter of the changes since [`follow_published`](Self::follow_published).
-    pub fn published_news(&self) -> u64 {
+    pub fn published_revision(&self) -> u64 {
         *self.publishers.revision.borrow()
     }
 
@@ -350,7 +350,7 @@ impl SharedInventory {
         let mut after: Option<Order> = None;
         loop {
             let missing = limit.saturating_sub(found.len()).max(16);
-            let chunk = self.read().some_after(after, CHUNK.min(missing), running);
+            let chunk = self.read().page_after(after, CHUNK.min(missing), running);
             let Some((last, _)) = chunk.last() else {
                 return found;
             };
@@ -424,9 +424,9 @@ impl SharedInventory {
         self.read().unmanaged_generic(node)
     }
 
-    /// See [`Inventory::made_from`].
-    pub fn made_from(&self, node: &NodeId, image: &str) -> usize {
-        self.read().made_from(node, image)
+    /// See [`Inventory::image_use_count`].
+    pub fn image_use_count(&self, node: &NodeId, image: &str) -> usize {
+        self.read().image_use_count(node, image)
     }
 
     /// See [`Inventory::users_of`].

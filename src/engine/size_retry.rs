@@ -57,7 +57,7 @@ fn is_missing_layer(reply: &EngineReply) -> bool {
 mod tests {
     use std::cell::Cell;
 
-    use api_compat::error::ApiError;
+    use api_compat::protocol::error::ApiError;
 
     use super::*;
 

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_compat::event::Event;
+use api_compat::system::event::Event;
 use flotilla_model::inventory::{FoundImages, Images};
 
 /// Events of one engine may be out of order by less than this.

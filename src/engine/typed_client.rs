@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use api_compat::version::ApiVersion;
+use api_compat::protocol::version::ApiVersion;
 use bollard::{BollardRequest, Docker};
 use flotilla_transport::io_cause;
 use http_body_util::BodyExt as _;

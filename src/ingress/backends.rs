@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use api_compat::swarm::entry_spec::ProxyProtocol;
+use api_compat::swarm::ingress_spec::ProxyProtocol;
 use arc_swap::ArcSwap;
 use flotilla_control::{Manager, Mark};
 use flotilla_engine::Host;
@@ -54,7 +54,7 @@ pub(super) struct Backends {
     /// The running containers with their ports, including those that are draining and get no new clients.
     running: ArcSwap<BTreeSet<(ContainerId, u16)>>,
     /// The deadline for a starting task to become ready. `None` if none is expected.
-    first_answer_by: Mutex<Option<Timestamp>>,
+    startup_deadline: Mutex<Option<Timestamp>>,
     waiting: Semaphore,
     counters: ArcSwap<Counters>,
     /// The service that waiting clients wake, if it may scale to zero.
@@ -66,7 +66,7 @@ impl Default for Backends {
         Self {
             round_robin: Mutex::default(),
             running: ArcSwap::default(),
-            first_answer_by: Mutex::default(),
+            startup_deadline: Mutex::default(),
             waiting: Semaphore::new(MAX_WAITING_CLIENTS),
             counters: ArcSwap::default(),
             wake_target: Mutex::default(),
@@ -83,13 +83,13 @@ pub(super) struct Waiting<'a> {
 }
 
 impl Backends {
-    /// Replaces the backends. `targets` is the subset of `running` that accepts new clients, and `first_answer_by` is
+    /// Replaces the backends. `targets` is the subset of `running` that accepts new clients, and `startup_deadline` is
     /// the deadline for others to become ready.
     pub(super) fn set(
         &self,
         running: &[Backend],
         targets: Vec<Target>,
-        first_answer_by: Option<Timestamp>,
+        startup_deadline: Option<Timestamp>,
     ) {
         let running = running.iter().map(|one| (one.container, one.port));
         self.running.store(Arc::new(running.collect()));
@@ -102,7 +102,7 @@ impl Backends {
             one.idle = kept.remove(&one.backend).unwrap_or(one.idle);
             (one.backend, one)
         }));
-        *lock(&self.first_answer_by) = first_answer_by;
+        *lock(&self.startup_deadline) = startup_deadline;
     }
 
     /// Returns true if the container still runs behind the port, whether or not it takes new clients.
@@ -149,7 +149,7 @@ impl Backends {
     ///
     /// Each client has its own timer, because a task that has just started may not cope with hundreds at once.
     pub(super) async fn wait_for_retry<'a>(&'a self, waiting: &mut Option<Waiting<'a>>) -> bool {
-        let until = *lock(&self.first_answer_by);
+        let until = *lock(&self.startup_deadline);
         if until.is_none_or(|until| until <= clock::now()) {
             return false;
         }
@@ -165,7 +165,7 @@ impl Backends {
         };
         let wake_target = lock(&self.wake_target).clone();
         if let Some((manager, service)) = wake_target {
-            manager.wake(service);
+            manager.autoscaler.wake(service);
             // Waiting is normal when scaling from zero, so back off only if many clients wait.
             let waiters = (MAX_WAITING_CLIENTS - self.waiting.available_permits()) as u32;
             waiting.backoff = waiting.backoff.min(MIN_BACKOFF * waiters);

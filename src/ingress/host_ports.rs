@@ -19,7 +19,7 @@ use futures_util::future::BoxFuture;
 use http::Request;
 use http_body_util::{BodyExt as _, Limited};
 
-use crate::{EntryPoint, Scope, is_in_use, lock};
+use crate::{IngressServer, Scope, is_in_use, lock};
 
 /// The route on which a manager reports its occupied ports.
 pub const TAKEN_PORTS_PATH: &str = "/flotilla/v1/managers/taken-ports";
@@ -36,9 +36,9 @@ type Ports = BTreeSet<(Protocol, u16)>;
 /// The ports that each peer last reported.
 pub(super) type PeerPorts = Arc<Mutex<BTreeMap<ManagerId, Ports>>>;
 
-impl EntryPoint {
+impl IngressServer {
     /// Returns the ports that other programs occupy on this machine.
-    pub fn taken_ports(&self) -> Ports {
+    pub fn occupied_ports(&self) -> Ports {
         if self.scope != Scope::All {
             return Ports::new();
         }
@@ -54,10 +54,10 @@ impl EntryPoint {
     }
 
     /// Polls the peers for their occupied ports until shutdown.
-    pub fn follow_taken_ports(self: Arc<Self>, mut stopping: Stopping) -> BoxFuture<'static, ()> {
+    pub fn poll_peer_ports(self: Arc<Self>, mut stopping: Stopping) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             loop {
-                let others = self.manager.other_managers();
+                let others = self.manager.core.other_managers();
                 let requests = others.iter().map(|other| self.fetch_peer_ports(*other));
                 let responses = futures_util::future::join_all(requests).await;
                 {
@@ -78,7 +78,10 @@ impl EntryPoint {
     async fn fetch_peer_ports(&self, manager: ManagerId) -> Option<(ManagerId, Ports)> {
         let request = Request::new(full(Bytes::new()));
         let fetch = async {
-            let reply = self.manager.ask_manager(manager, TAKEN_PORTS_PATH, request);
+            let reply = self
+                .manager
+                .core
+                .send_to_manager(manager, TAKEN_PORTS_PATH, request);
             let body = Limited::new(reply.await.ok()?.into_body(), MAX_RESPONSE_BYTES);
             Some(body.collect().await.ok()?.to_bytes())
         };

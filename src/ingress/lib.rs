@@ -45,7 +45,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use flotilla_control::{Created, Manager, UnderWay};
+use flotilla_control::{Created, InProgress, Manager};
 use flotilla_engine::Fleet;
 use flotilla_model::inventory::{Container, NodeInfo};
 use flotilla_model::{
@@ -103,7 +103,7 @@ pub enum Scope {
 
 /// The ingress of this manager.
 #[derive(Debug)]
-pub struct EntryPoint {
+pub struct IngressServer {
     scope: Scope,
     /// The only address to listen on, if one is set.
     address: Option<IpAddr>,
@@ -123,8 +123,8 @@ pub struct EntryPoint {
     web: Arc<Web>,
     counters: Mutex<BTreeMap<ServiceId, Arc<Counters>>>,
     /// The containers that are routed to or have open connections.
-    open: UnderWay<ContainerId>,
-    /// The part of [`SharedInventory::published_news`](flotilla_engine::SharedInventory::published_news) that has been
+    open: InProgress<ContainerId>,
+    /// The part of [`SharedInventory::published_revision`](flotilla_engine::SharedInventory::published_revision) that has been
     /// applied.
     reconciled: watch::Sender<u64>,
 }
@@ -157,7 +157,7 @@ impl PortListener {
     }
 }
 
-impl EntryPoint {
+impl IngressServer {
     /// Creates the ingress. Once [`run`](Self::run) starts, it listens on `address`, or on all addresses.
     pub fn new(
         scope: Scope,
@@ -168,7 +168,7 @@ impl EntryPoint {
     ) -> Arc<Self> {
         let peer_ports = PeerPorts::default();
         let others = Arc::clone(&peer_ports);
-        manager.avoid_ports(move |protocol, number| {
+        manager.core.avoid_ports(move |protocol, number| {
             let is_used_on_peer = || {
                 let others = lock(&others);
                 others
@@ -196,11 +196,11 @@ impl EntryPoint {
             peer_ports,
             capacity: Arc::new(Semaphore::new(connections())),
             flows: Arc::new(Semaphore::new(connections().min(udp::MAX_FLOWS))),
-            open: UnderWay::default(),
+            open: InProgress::default(),
             reconciled: watch::Sender::new(0),
         });
         let of = Arc::downgrade(&entry);
-        entry.manager.counts_by(move || {
+        entry.manager.autoscaler.set_traffic_source(move || {
             of.upgrade()
                 .map(|entry| entry.traffic())
                 .unwrap_or_default()
@@ -208,9 +208,10 @@ impl EntryPoint {
         let open = entry.open.clone();
         entry
             .manager
-            .leads_by(move |container| open.contains(&container));
+            .services
+            .set_connection_check(move |container| open.contains(&container));
         let of = Arc::downgrade(&entry);
-        entry.manager.listens_on(move |needed| {
+        entry.manager.containers.set_port_releaser(move |needed| {
             let of = of.clone();
             Box::pin(async move {
                 let entry = of.upgrade();
@@ -293,7 +294,7 @@ impl EntryPoint {
             let now = self.fleet.inventory.get(&container.id);
             let now_publishes = now.is_some_and(|now| !now.published.is_empty());
             if now_publishes || !container.published.is_empty() {
-                let revision = self.fleet.inventory.published_news();
+                let revision = self.fleet.inventory.published_revision();
                 let mut reconciled = self.reconciled.subscribe();
                 let follows = reconciled.wait_for(|reconciled| *reconciled >= revision);
                 let _ = tokio::time::timeout(RECONCILE_TIMEOUT, follows).await;
@@ -533,7 +534,7 @@ impl EntryPoint {
             let open = Arc::new(self.open.mark(backend.container));
             let cluster = self.manager.cluster();
             let takes_clients =
-                || backend.is_healthy && cluster.takes_connections(backend.container);
+                || backend.is_healthy && cluster.accepts_connections(backend.container);
             (!backend.is_task || takes_clients()).then(|| Target {
                 backend: *backend,
                 host,
@@ -596,7 +597,7 @@ impl EntryPoint {
     }
 
     /// Returns the node whose engine runs on this machine, if any. Fails while the name of a node cannot be resolved.
-    pub fn node_here(&self) -> BoxFuture<'_, Result<Option<NodeId>, Unresolved>> {
+    pub fn find_local_node(&self) -> BoxFuture<'_, Result<Option<NodeId>, Unresolved>> {
         Box::pin(async move {
             let mut is_known = true;
             for host in self.fleet.by_name() {

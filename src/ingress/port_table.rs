@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api_compat::labels::is_service_group;
+use api_compat::extensions::labels::is_service_group;
 use flotilla_model::inventory::{Container, Ingress, RunState};
 use flotilla_model::{ContainerId, NodeId, Protocol, PublishedPort};
 

@@ -4,7 +4,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use api_compat::swarm::entry_spec::ProxyProtocol;
+use api_compat::swarm::ingress_spec::ProxyProtocol;
 
 /// The signature of version 2, and its command `PROXY`.
 const BINARY: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x21";

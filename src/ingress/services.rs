@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::labels;
-use api_compat::swarm::entry_spec::{EntrySpec, ProxyProtocol};
+use api_compat::extensions::labels;
+use api_compat::swarm::ingress_spec::{IngressSpec, ProxyProtocol};
 use api_compat::swarm::service_spec::ServiceSpec;
 use flotilla_model::{ContainerId, Protocol, Scaling, Service, ServiceId};
 use flotilla_state::Cluster;
@@ -16,7 +16,7 @@ use jiff::Timestamp;
 use crate::backends::Backends;
 use crate::port_table::IngressPort;
 use crate::web::{Site, Sites};
-use crate::{EntryPoint, Upstream, lock};
+use crate::{IngressServer, Upstream, lock};
 
 /// The interval between cleanups of idle connections and counters.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
@@ -25,7 +25,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct Publisher {
     pub(super) service: Arc<Service>,
-    pub(super) spec: EntrySpec,
+    pub(super) spec: IngressSpec,
 }
 
 impl Publisher {
@@ -38,7 +38,7 @@ impl Publisher {
     }
 }
 
-impl EntryPoint {
+impl IngressServer {
     /// Returns the services that publish a port, oldest first. Empty if a standalone container owns it.
     pub(super) fn publishers(&self, port: IngressPort) -> Vec<Publisher> {
         if lock(&self.port_table).is_owned_by_containers(port) {
@@ -102,11 +102,11 @@ impl EntryPoint {
         let scaling = cluster
             .service(service)
             .and_then(|one| one.spec.autoscaled());
-        let may_sleep = scaling.is_some_and(Scaling::may_sleep);
+        let can_scale_to_zero = scaling.is_some_and(Scaling::can_scale_to_zero);
         let ready_by = cluster
-            .first_answer_by(service)
-            .or(may_sleep.then_some(Timestamp::MAX));
-        backends.set_wake_target(may_sleep.then(|| (Arc::clone(&self.manager), service)));
+            .startup_deadline(service)
+            .or(can_scale_to_zero.then_some(Timestamp::MAX));
+        backends.set_wake_target(can_scale_to_zero.then(|| (Arc::clone(&self.manager), service)));
         backends.set_counters(self.counters_of(service));
         backends.set(&tasks, self.targets(&tasks), ready_by);
     }

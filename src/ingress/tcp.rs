@@ -10,7 +10,7 @@ use std::time::Duration;
 use flotilla_control::metrics::Metrics;
 use flotilla_engine::Host;
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::spawn_stream;
+use flotilla_runtime::spawn::spawn_detached;
 use futures_util::FutureExt as _;
 use raft_store::watch;
 use tokio::io::{AsyncWriteExt as _, Interest};
@@ -63,7 +63,7 @@ pub(super) async fn serve(
             Some((Ok((client, peer)), permit)) => {
                 let (upstream, metrics) = (Arc::clone(&upstream), Arc::clone(&metrics));
                 let span = tracing::debug_span!("connection", port = port.number, %peer);
-                spawn_stream(span, handle_connection(client, upstream, metrics, permit));
+                spawn_detached(span, handle_connection(client, upstream, metrics, permit));
             }
             Some((Err(error), _)) => {
                 tracing::warn!(port = port.number, %error, "a connection was not accepted");

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use flotilla_model::{ServiceId, Traffic};
 
-use crate::{EntryPoint, lock};
+use crate::{IngressServer, lock};
 
 #[derive(Debug, Default)]
 pub(super) struct Counters {
@@ -42,7 +42,7 @@ impl Drop for ActiveRequest {
     }
 }
 
-impl EntryPoint {
+impl IngressServer {
     /// Returns this manager's traffic for each service with published ports. May include recently removed services.
     pub fn traffic(&self) -> BTreeMap<ServiceId, Traffic> {
         let all = lock(&self.counters);

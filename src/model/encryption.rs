@@ -22,7 +22,7 @@ pub const NONCE_BYTES: usize = NONCE_LEN;
 /// The ciphertext is corrupt, or belongs to another key or context.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("it was sealed with another key, or is damaged")]
-pub struct Unsealable;
+pub struct DecryptionError;
 
 /// Encrypts and decrypts with one key.
 pub struct Seal(LessSafeKey);
@@ -59,16 +59,16 @@ impl Seal {
     }
 
     /// Decrypts a value that was sealed for `context`.
-    pub fn open(&self, context: &[u8], sealed: &[u8]) -> Result<Vec<u8>, Unsealable> {
-        let (format, rest) = sealed.split_first().ok_or(Unsealable)?;
-        let (nonce, text) = rest.split_first_chunk().ok_or(Unsealable)?;
+    pub fn open(&self, context: &[u8], sealed: &[u8]) -> Result<Vec<u8>, DecryptionError> {
+        let (format, rest) = sealed.split_first().ok_or(DecryptionError)?;
+        let (nonce, text) = rest.split_first_chunk().ok_or(DecryptionError)?;
         if *format != FORMAT {
-            return Err(Unsealable);
+            return Err(DecryptionError);
         }
         let mut text = text.to_vec();
         let nonce = Nonce::assume_unique_for_key(*nonce);
         let plain = self.0.open_in_place(nonce, Aad::from(context), &mut text);
-        let length = plain.map_err(|_| Unsealable)?.len();
+        let length = plain.map_err(|_| DecryptionError)?.len();
         text.truncate(length);
         Ok(text)
     }
@@ -87,9 +87,9 @@ mod tests {
             seal.open(b"web", &sealed).as_deref(),
             Ok(&b"PASSWORD=x"[..])
         );
-        assert_eq!(seal.open(b"db", &sealed), Err(Unsealable));
+        assert_eq!(seal.open(b"db", &sealed), Err(DecryptionError));
         let other = Seal::new(&[8; KEY_BYTES]);
-        assert_eq!(other.open(b"web", &sealed), Err(Unsealable));
+        assert_eq!(other.open(b"web", &sealed), Err(DecryptionError));
     }
 
     #[test]
@@ -99,8 +99,12 @@ mod tests {
         for at in 0..sealed.len() {
             let mut damaged = sealed.clone();
             damaged[at] ^= 1;
-            assert_eq!(seal.open(b"web", &damaged), Err(Unsealable), "byte {at}");
-            assert_eq!(seal.open(b"web", &sealed[..at]), Err(Unsealable));
+            assert_eq!(
+                seal.open(b"web", &damaged),
+                Err(DecryptionError),
+                "byte {at}"
+            );
+            assert_eq!(seal.open(b"web", &sealed[..at]), Err(DecryptionError));
         }
     }
 }

@@ -83,7 +83,7 @@ impl Endpoint {
     }
 
     /// Like [`Self::shown`], for an unparsed endpoint. Invalid text is returned unchanged.
-    pub fn text_as_shown(text: &str) -> String {
+    pub fn display_text(text: &str) -> String {
         text.parse::<Self>()
             .map_or_else(|_| text.to_owned(), |endpoint| endpoint.shown())
     }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-pub use api_compat::generic::{Amount, Wishes, resource};
+pub use api_compat::extensions::generic_resources::{Amount, GenericRequests, resource};
 use serde::{Deserialize, Serialize};
 
 /// Amounts by resource name.
@@ -66,7 +66,7 @@ impl<N: Into<String>> FromIterator<(N, u64)> for Counts {
     }
 }
 
-impl From<&Counts> for Wishes {
+impl From<&Counts> for GenericRequests {
     fn from(counts: &Counts) -> Self {
         let mut requests = Self::default();
         for (name, count) in counts.iter() {
@@ -95,7 +95,7 @@ impl Taken {
     }
 
     /// Adds one container.
-    pub fn add(&mut self, requests: &Wishes) {
+    pub fn add(&mut self, requests: &GenericRequests) {
         for (name, amount) in requests.iter() {
             match amount {
                 Amount::Count(count) => self.counted.add(name, count.into()),
@@ -105,7 +105,7 @@ impl Taken {
     }
 
     /// Removes one container.
-    pub fn remove(&mut self, requests: &Wishes) {
+    pub fn remove(&mut self, requests: &GenericRequests) {
         for (name, amount) in requests.iter() {
             match amount {
                 Amount::Count(count) => self.counted.sub(name, count.into()),
@@ -125,7 +125,7 @@ impl Taken {
 
 /// The resources of a node, and the part in use.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Stock {
+pub struct GenericCapacity {
     has: Counts,
     taken: Taken,
 }
@@ -139,7 +139,7 @@ pub struct Left {
     pub of: u64,
 }
 
-impl Stock {
+impl GenericCapacity {
     /// Creates the stock of a node that has `has`, with `taken` in use.
     pub fn new(has: Counts, taken: Taken) -> Self {
         Self { has, taken }
@@ -170,7 +170,7 @@ impl Stock {
     }
 
     /// Returns true if more of a resource is in use than the node has.
-    pub fn is_overdrawn(&self) -> bool {
+    pub fn is_overcommitted(&self) -> bool {
         let mut names = self.has.iter();
         names.any(|(name, of)| self.taken.of(name, of) > of)
     }
@@ -182,24 +182,24 @@ impl Stock {
     }
 
     /// Adds one container.
-    pub fn take(&mut self, requests: &Wishes) {
+    pub fn take(&mut self, requests: &GenericRequests) {
         self.taken.add(requests);
     }
 
     /// Removes one container.
-    pub fn give_back(&mut self, requests: &Wishes) {
+    pub fn give_back(&mut self, requests: &GenericRequests) {
         self.taken.remove(requests);
     }
 
     /// Returns the first insufficient resource, or `None` if the request fits.
-    pub fn scarcity(&self, requests: &Wishes) -> Option<Scarcity> {
+    pub fn scarcity(&self, requests: &GenericRequests) -> Option<GenericShortfall> {
         requests.iter().find_map(|(name, need)| {
             let left = self.left(name).filter(|left| left.of > 0);
             let enough = left.is_some_and(|Left { free, of }| match need {
                 Amount::Count(count) => u64::from(count) <= free,
                 Amount::All => free == of,
             });
-            (!enough).then(|| Scarcity {
+            (!enough).then(|| GenericShortfall {
                 name: name.to_owned(),
                 need,
                 left,
@@ -209,7 +209,7 @@ impl Stock {
 }
 
 /// Resolves a request to amounts on a node with the capacity `has`. `all` of a missing resource is zero.
-pub fn on_node(requests: &Wishes, has: &Counts) -> Counts {
+pub fn on_node(requests: &GenericRequests, has: &Counts) -> Counts {
     let count = |name: &str, amount| match amount {
         Amount::Count(count) => count.into(),
         Amount::All => has.get(name).unwrap_or(0),
@@ -222,7 +222,7 @@ pub fn on_node(requests: &Wishes, has: &Counts) -> Counts {
 
 /// A shortage on a node: prints as `lacks gpu (need 2, 1 free of 4)` or `has no gpu`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Scarcity {
+pub struct GenericShortfall {
     /// The resource.
     pub name: String,
     /// The requested amount.
@@ -231,7 +231,7 @@ pub struct Scarcity {
     pub left: Option<Left>,
 }
 
-impl fmt::Display for Scarcity {
+impl fmt::Display for GenericShortfall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, need, left } = self;
         match left {
@@ -246,8 +246,8 @@ mod tests {
     use super::*;
 
     /// `gpu 2, fpga all`
-    fn requests(text: &str) -> Wishes {
-        let mut requests = Wishes::default();
+    fn requests(text: &str) -> GenericRequests {
+        let mut requests = GenericRequests::default();
         for part in text.split(", ").filter(|part| !part.is_empty()) {
             let (name, amount) = part.split_once(' ').expect("a name and an amount");
             let count = || Amount::Count(amount.parse().expect("a number"));
@@ -276,7 +276,7 @@ mod tests {
     #[test]
     fn shortages_report_amounts() {
         let check = |used: &[&str], requested: &str, expected: &str| {
-            let stock = Stock::new(node(), taken(used));
+            let stock = GenericCapacity::new(node(), taken(used));
             let message = stock.scarcity(&requests(requested));
             let message = message.map_or_else(String::new, |short| short.to_string());
             assert_eq!(message, expected, "{used:?} {requested}");
@@ -302,7 +302,7 @@ mod tests {
 
     #[test]
     fn release_undoes_reserve() {
-        let mut stock = Stock::new(node(), taken(&["gpu 1"]));
+        let mut stock = GenericCapacity::new(node(), taken(&["gpu 1"]));
         let before = stock.clone();
         for requested in ["gpu 2, fpga 1", "gpu all", "tpu 3"] {
             stock.take(&requests(requested));
@@ -310,9 +310,9 @@ mod tests {
             stock.give_back(&requests(requested));
             assert_eq!(stock, before, "{requested}");
         }
-        assert!(!stock.is_overdrawn());
+        assert!(!stock.is_overcommitted());
         stock.take(&requests("gpu 4"));
-        assert!(stock.is_overdrawn());
+        assert!(stock.is_overcommitted());
         stock.give_back(&requests("gpu 4"));
         let left: Vec<_> = stock
             .all_left()
@@ -333,7 +333,10 @@ mod tests {
         assert_eq!(counts("gpu all, tpu 2"), "gpu 4, tpu 2");
         assert_eq!(counts("tpu all, ssd all"), "");
         let used = Taken::counted(on_node(&requests("gpu 2"), &node()));
-        let stock = Stock::new(node(), used).less(&taken(&["gpu 1", "fpga all"]));
-        assert_eq!(stock, Stock::new(node(), taken(&["gpu 3", "fpga all"])));
+        let stock = GenericCapacity::new(node(), used).less(&taken(&["gpu 1", "fpga all"]));
+        assert_eq!(
+            stock,
+            GenericCapacity::new(node(), taken(&["gpu 3", "fpga all"]))
+        );
     }
 }

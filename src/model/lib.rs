@@ -36,7 +36,7 @@ mod tag;
 mod volume;
 mod volume_move;
 
-pub use crate::subnet_layout::{Division, Indivisible, SMALLEST_SUBNET};
+pub use crate::subnet_layout::{SMALLEST_SUBNET, SubnetLayout, SubnetLayoutError};
 pub use crate::write_receipt::{Seen, Touched};
 pub use caller::{Caller, Realm};
 pub use certificate::{BadClientName, ClientCertificate, ClientName};
@@ -48,14 +48,14 @@ pub use ids::{
 };
 pub use key::Key;
 pub use name::{Name, NameHolder, NameKind};
-pub use network::{Network, Overlay, Realised};
+pub use network::{Network, NetworkBinding, Overlay};
 pub use node::{
     ApiRange, Availability, EngineFacts, NO_NODES, Node, NodeStatus, OLDEST_ENGINE_API, Platform,
 };
-pub use placement::{IfLost, Original, Owner, Placement, Slot};
+pub use placement::{Original, Owner, Placement, RescheduleInfo, Slot};
 pub use policy::{
-    MissingBind, NetworkDriver, NoStrategy, OnNodeLoss, Policy, RandomPorts, Rebalance, Strategy,
-    SurviveNodeLoss,
+    InvalidStrategy, MissingBind, NetworkDriver, OnNodeLoss, Policy, RandomPorts, Rebalance,
+    Strategy, SurviveNodeLoss,
 };
 pub use port::{PortClaim, PortOrigin, Protocol, PublishedPort};
 pub use resources::{Resources, Shortfall};
@@ -70,6 +70,6 @@ pub use service::{
 pub use service_file::ServiceFile;
 pub use tag::Tag;
 pub use volume::{
-    KIND_LABEL, LOCAL_DRIVER, Residence, Volume, VolumeKind, VolumeOrigin, VolumeSpec,
+    KIND_LABEL, LOCAL_DRIVER, Volume, VolumeKind, VolumeLocation, VolumeOrigin, VolumeSpec,
 };
 pub use volume_move::{VolumeMove, VolumeMovePhase};

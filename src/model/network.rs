@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_switch::Subnet;
+use flotilla_switch_protocol::Subnet;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +29,7 @@ pub struct Network {
     #[serde(default)]
     pub pinned: bool,
     /// The state of the network on engines.
-    pub realised: Realised,
+    pub realised: NetworkBinding,
     /// Set for overlay networks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlay: Option<Overlay>,
@@ -45,13 +45,13 @@ impl Network {
     /// Returns the node that it is bound to.
     pub fn node(&self) -> Option<NodeId> {
         match self.realised {
-            Realised::On { node, .. } => Some(node),
-            Realised::Unbound | Realised::Fabric => None,
+            NetworkBinding::On { node, .. } => Some(node),
+            NetworkBinding::Unbound | NetworkBinding::Fabric => None,
         }
     }
 
     /// Returns true for overlay networks.
-    pub const fn crosses_hosts(&self) -> bool {
+    pub const fn is_overlay(&self) -> bool {
         self.overlay.is_some()
     }
 }
@@ -80,7 +80,7 @@ pub struct Overlay {
 /// The state of a network on engines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Realised {
+pub enum NetworkBinding {
     /// On no node yet. Its next container decides the node.
     Unbound,
     /// On one node, or about to be created there.

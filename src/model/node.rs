@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use api_compat::platform;
-use api_compat::version::ApiVersion;
+use api_compat::images::platform;
+use api_compat::protocol::version::ApiVersion;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -95,7 +95,7 @@ impl Node {
         let mut has = engine
             .map(|engine| engine.generic.clone())
             .unwrap_or_default();
-        for (name, count) in api_compat::generic::stated(&self.labels) {
+        for (name, count) in api_compat::extensions::generic_resources::declared(&self.labels) {
             has.set(name, count.into());
         }
         has
@@ -117,17 +117,17 @@ impl Node {
     }
 
     /// Returns true if the availability is `active`.
-    pub fn takes_new_work(&self) -> bool {
+    pub fn is_schedulable(&self) -> bool {
         self.availability == Availability::Active
     }
 
     /// Returns true if the node is flapping, in which case the scheduler prefers others.
-    pub fn is_unsteady(&self) -> bool {
+    pub fn is_flapping(&self) -> bool {
         self.losses > 1
     }
 
     /// Returns true if the status has been stable long enough to disregard earlier losses.
-    pub fn is_there_for_long(&self, now: Timestamp) -> bool {
+    pub fn has_stabilised(&self, now: Timestamp) -> bool {
         now.duration_since(self.since) >= STEADY_AFTER
     }
 
@@ -220,7 +220,7 @@ pub struct Platform {
 impl Platform {
     /// Reads `--platform`. `None` if the text leaves the choice to the engine, or is invalid.
     pub fn asked(text: &str) -> Option<Self> {
-        platform::asked(text).map(|(os, arch)| Self { os, arch })
+        platform::parse(text).map(|(os, arch)| Self { os, arch })
     }
 
     /// Returns true if a machine of this platform can run images for `other`: the same platform, or its 32-bit
@@ -257,7 +257,7 @@ impl ApiRange {
 
 /// Stores versions as text.
 mod version_text {
-    use api_compat::version::ApiVersion;
+    use api_compat::protocol::version::ApiVersion;
     use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
 
     pub(super) fn serialize<S: Serializer>(version: &ApiVersion, to: S) -> Result<S::Ok, S::Error> {

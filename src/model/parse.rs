@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api_compat::lenient;
+use api_compat::extensions::values as lenient;
 
 /// Parses one of several keywords. The error lists them.
 pub fn keyword<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T, String> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api_compat::restart_policy::RestartPolicy;
+use api_compat::containers::restart_policy::RestartPolicy;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -70,13 +70,13 @@ pub struct Placement {
     /// The placement version at which the create spec became stale. 0 if it is current.
     #[serde(default, skip_serializing_if = "is_zero")]
     #[serde(rename = "recipe_outdated")]
-    pub recipe_outdated: u64,
+    pub create_spec_outdated: u64,
     /// The names of networks that it was disconnected from since its create spec was stored, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disconnected_from: Vec<String>,
     /// The inputs for rescheduling after a node loss.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub if_lost: IfLost,
+    pub if_lost: RescheduleInfo,
     /// The restart state, if the cluster restarts the container instead of its engine.
     #[serde(default, skip_serializing_if = "Restarts::is_default")]
     pub restarts: Restarts,
@@ -106,7 +106,7 @@ pub struct Original {
 /// The properties that decide whether a container is rescheduled, stored because a lost node cannot be queried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct IfLost {
+pub struct RescheduleInfo {
     /// The container has a restart policy.
     pub restarts: bool,
     /// The container's own policy, which overrides the cluster setting.
@@ -121,8 +121,8 @@ pub struct IfLost {
     pub exclusive: Option<RestartPolicy>,
 }
 
-fn is_default(value: &IfLost) -> bool {
-    *value == IfLost::default()
+fn is_default(value: &RescheduleInfo) -> bool {
+    *value == RescheduleInfo::default()
 }
 
 #[expect(
@@ -142,22 +142,22 @@ impl Placement {
     }
 
     /// Returns true if the container exists and its stored create spec is missing or stale.
-    pub fn lacks_recipe(&self) -> bool {
-        self.container.is_some() && (self.recipe.is_none() || self.recipe_outdated > 0)
+    pub fn lacks_create_spec(&self) -> bool {
+        self.container.is_some() && (self.recipe.is_none() || self.create_spec_outdated > 0)
     }
 
     /// Returns true if the container should be running, whether or not its node is up.
-    pub fn is_meant_to_run(&self) -> bool {
+    pub fn should_be_running(&self) -> bool {
         self.if_lost.was_started && self.holds_resources
     }
 
     /// Returns true if the container is exclusive and may be running.
-    pub fn must_be_gone(&self) -> bool {
+    pub fn needs_fencing(&self) -> bool {
         self.if_lost.exclusive.is_some() && self.holds_resources
     }
 
     /// Returns true if the cluster restarts the container after this exit code.
-    pub fn starts_again(&self, exit_code: i32) -> bool {
+    pub fn restarts_after(&self, exit_code: i32) -> bool {
         let policy = self.if_lost.exclusive.unwrap_or_default();
         let restarts = self.restarts;
         self.holds_resources
@@ -168,21 +168,21 @@ impl Placement {
     /// Returns true if the container is rescheduled when its node is lost, given the cluster's `setting`. Tasks are
     /// replaced by their service instead.
     pub fn moves(&self, setting: OnNodeLoss) -> bool {
-        if self.is_of_task() {
+        if self.belongs_to_task() {
             return false;
         }
         let by_policy = self.if_lost.restarts && setting == OnNodeLoss::Move;
         let is_move = |asked| asked == OnNodeLoss::Move;
-        self.is_meant_to_run() && self.if_lost.asked.map_or(by_policy, is_move)
+        self.should_be_running() && self.if_lost.asked.map_or(by_policy, is_move)
     }
 
     /// Returns true if the container was rescheduled from another node.
-    pub fn is_made_anew(&self) -> bool {
+    pub fn is_rescheduled(&self) -> bool {
         self.generation > 1
     }
 
     /// Returns true if the container belongs to a service.
-    pub fn is_of_task(&self) -> bool {
+    pub fn belongs_to_task(&self) -> bool {
         matches!(self.owner, Owner::Task { .. })
     }
 
@@ -196,8 +196,8 @@ impl Placement {
     }
 
     /// Returns true if the cluster, not a client, creates the container from its create spec.
-    pub fn is_made_by_cluster(&self) -> bool {
-        self.is_made_anew() || self.is_of_task()
+    pub fn is_created_by_cluster(&self) -> bool {
+        self.is_rescheduled() || self.belongs_to_task()
     }
 }
 

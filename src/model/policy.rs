@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::str::FromStr;
 use std::time::Duration;
 
-use flotilla_switch::Subnet;
+use flotilla_switch_protocol::Subnet;
 use serde::{Deserialize, Serialize};
 
 use crate::{HostOptions, Resources};
@@ -120,19 +120,20 @@ impl fmt::Display for Strategy {
 /// An invalid strategy name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not a valid strategy: use spread, binpack or random")]
-pub struct NoStrategy(String);
+pub struct InvalidStrategy(String);
 
 impl FromStr for Strategy {
-    type Err = NoStrategy;
+    type Err = InvalidStrategy;
 
-    fn from_str(text: &str) -> Result<Self, NoStrategy> {
+    fn from_str(text: &str) -> Result<Self, InvalidStrategy> {
         let all = [
             ("spread", Self::Spread),
             ("binpack", Self::Binpack),
             ("bin-pack", Self::Binpack),
             ("random", Self::Random),
         ];
-        api_compat::lenient::keyword(text, &all).ok_or_else(|| NoStrategy(text.to_owned()))
+        api_compat::extensions::values::keyword(text, &all)
+            .ok_or_else(|| InvalidStrategy(text.to_owned()))
     }
 }
 

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api_compat::lenient;
-use flotilla_switch::Subnet;
-use flotilla_switch::subnet::BadSubnet;
+use api_compat::extensions::values as lenient;
+use flotilla_switch_protocol::Subnet;
+use flotilla_switch_protocol::subnet::BadSubnet;
 
 use crate::parse::{decimal, keyword, read_cpus, read_duration, read_size, switch};
 use crate::{
-    HostOptions, MissingBind, NetworkDriver, NoStrategy, OnNodeLoss, Policy, RandomPorts,
+    HostOptions, InvalidStrategy, MissingBind, NetworkDriver, OnNodeLoss, Policy, RandomPorts,
     Rebalance, SMALLEST_SUBNET, Strategy, SurviveNodeLoss,
 };
 
@@ -77,7 +77,7 @@ pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), Stri
 }
 
 /// Returns all settings as text, by name.
-pub fn shown_policy(policy: &Policy) -> BTreeMap<String, String> {
+pub fn format_policy(policy: &Policy) -> BTreeMap<String, String> {
     // An `f64` is precise enough for realistic CPU counts to round-trip.
     let cpus = |nanos: u64| (nanos as f64 / 1e9).to_string();
     let (reserve, default) = (policy.reserve, policy.default_claim);
@@ -214,7 +214,8 @@ fn overcommit(text: &str) -> Result<u64, String> {
 }
 
 fn strategy(text: &str) -> Result<Strategy, String> {
-    text.parse().map_err(|error: NoStrategy| error.to_string())
+    text.parse()
+        .map_err(|error: InvalidStrategy| error.to_string())
 }
 
 fn slots(text: &str) -> Result<u32, String> {
@@ -263,7 +264,7 @@ mod tests {
         }
         for policy in [policy, Policy::default()] {
             let mut again = Policy::default();
-            for (key, text) in shown_policy(&policy) {
+            for (key, text) in format_policy(&policy) {
                 set_policy(&mut again, &key, &text).expect(&key);
             }
             assert_eq!(again, policy);

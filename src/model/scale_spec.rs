@@ -5,8 +5,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use api_compat::labels::SCALE;
-use api_compat::lenient;
+use api_compat::extensions::labels::SCALE;
+use api_compat::extensions::values as lenient;
 use api_compat::swarm::service_spec::{Mode, PublishMode, ServiceSpec};
 
 /// The label suffixes.
@@ -75,7 +75,7 @@ impl ScaleSpec {
     }
 
     /// Returns true if a target is measured at the ingress.
-    pub fn counts_clients(&self) -> bool {
+    pub fn uses_traffic_metrics(&self) -> bool {
         self.targets
             .iter()
             .any(|(measure, _)| *measure != Measure::Cpu)
@@ -101,9 +101,9 @@ impl ScaleSpec {
             "the CPU of one replica, of which the target is a share: add --reserve-cpu or --limit-cpu"
         } else if self.is_out_of_reach(resources.limit_cpu_nanos) {
             "a target of at most 90% of the CPU limit, or it would never grow: lower the target, or raise --limit-cpu"
-        } else if self.counts_clients() && !has_port {
+        } else if self.uses_traffic_metrics() && !has_port {
             "a TCP ingress port, to count connections or requests: publish one, without mode=host"
-        } else if self.min == 0 && !self.counts_clients() {
+        } else if self.min == 0 && !self.uses_traffic_metrics() {
             "a target of connections or requests to come back from 0: set one, or begin the range at 1"
         } else {
             return Ok(());

@@ -2,8 +2,8 @@
 //!
 //! **Invariant**: resending the same spec, or one read from the cluster, does not change the count.
 
-use api_compat::json_edit::Edit;
-use api_compat::json_view::View;
+use api_compat::json::edit::Edit;
+use api_compat::json::view::View;
 use api_compat::swarm::service_spec::ServiceSpec;
 use serde::{Deserialize, Serialize};
 
@@ -57,7 +57,7 @@ impl Scaling {
     }
 
     /// Returns true if the service may scale to zero until a client connects.
-    pub fn may_sleep(&self) -> bool {
+    pub fn can_scale_to_zero(&self) -> bool {
         self.min == 0 && !self.is_off && !self.is_advice
     }
 

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use api_compat::error::ApiError;
-use api_compat::json_view::View;
-use api_compat::swarm::entry_spec::EntrySpec;
+use api_compat::json::view::View;
+use api_compat::protocol::error::ApiError;
+use api_compat::swarm::ingress_spec::IngressSpec;
 use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::task_state::TaskState;
 use jiff::Timestamp;
@@ -84,7 +84,7 @@ pub struct Service {
     /// The number of tasks ever created, from which task IDs are derived.
     #[serde(default)]
     #[serde(rename = "tasks_made")]
-    pub tasks_made: u64,
+    pub tasks_created: u64,
 }
 
 impl Service {
@@ -145,7 +145,7 @@ impl VersionedSpec {
     }
 
     /// Parses the ingress options.
-    pub fn entry(&self) -> EntrySpec {
+    pub fn entry(&self) -> IngressSpec {
         self.read().map(|spec| spec.entry()).unwrap_or_default()
     }
 
@@ -233,7 +233,7 @@ impl UpdateState {
     }
 
     /// Returns true while tasks are being replaced.
-    pub const fn is_under_way(self) -> bool {
+    pub const fn is_in_progress(self) -> bool {
         matches!(self, Self::Updating | Self::RollbackStarted)
     }
 

@@ -15,7 +15,7 @@
 
 use std::net::Ipv4Addr;
 
-use flotilla_switch::Subnet;
+use flotilla_switch_protocol::Subnet;
 
 use crate::{NodeId, Overlay};
 
@@ -26,7 +26,7 @@ const BLOCK_BITS: (u8, u8) = (4, 10);
 
 /// A network's subnet, divided among its nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Division {
+pub struct SubnetLayout {
     subnet: Subnet,
     divided: Subnet,
     block: u8,
@@ -34,7 +34,7 @@ pub struct Division {
 
 /// Why a subnet cannot be divided.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Indivisible {
+pub enum SubnetLayoutError {
     /// The subnet or the range has too few addresses.
     #[error("{0} has too few addresses for an overlay network: the smallest is /{SMALLEST_SUBNET}")]
     TooSmall(Subnet),
@@ -48,16 +48,16 @@ pub enum Indivisible {
     },
 }
 
-impl Division {
+impl SubnetLayout {
     /// Divides a subnet. With `range`, only that part is divided, and the rest is left for static addresses.
-    pub fn new(subnet: Subnet, range: Option<Subnet>) -> Result<Self, Indivisible> {
+    pub fn new(subnet: Subnet, range: Option<Subnet>) -> Result<Self, SubnetLayoutError> {
         let divided = range.unwrap_or(subnet);
         if divided.bits() < subnet.bits() || !subnet.contains(divided.first()) {
             let range = divided;
-            return Err(Indivisible::Outside { range, subnet });
+            return Err(SubnetLayoutError::Outside { range, subnet });
         }
         if divided.bits() > SMALLEST_SUBNET {
-            return Err(Indivisible::TooSmall(divided));
+            return Err(SubnetLayoutError::TooSmall(divided));
         }
         let (min, max) = BLOCK_BITS;
         let host_bits = ((32 - divided.bits()) / 2).clamp(min, max);
@@ -70,7 +70,7 @@ impl Division {
 
     /// Returns the default range: the upper half, which leaves the lower half for static addresses. `None` if the
     /// subnet is too small.
-    pub fn usual_range(subnet: Subnet) -> Option<Subnet> {
+    pub fn default_range(subnet: Subnet) -> Option<Subnet> {
         let half = Subnet::around(subnet.last(), subnet.bits() + 1)?;
         (half.bits() <= SMALLEST_SUBNET).then_some(half)
     }
@@ -86,7 +86,7 @@ impl Division {
     }
 
     /// Returns true if the address may be assigned dynamically.
-    pub fn gives_out(&self, address: Ipv4Addr) -> bool {
+    pub fn is_dynamic_address(&self, address: Ipv4Addr) -> bool {
         self.divided.contains(address)
     }
 
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn each_node_has_a_block_of_its_own() {
         let check = |whole: &str, nodes: u32, services: &str, first: &str, last: &str| {
-            let division = Division::new(subnet(whole), None).expect("large enough");
+            let division = SubnetLayout::new(subnet(whole), None).expect("large enough");
             assert_eq!(division.nodes(), nodes, "{whole}");
             assert_eq!(division.services(), subnet(services), "{whole}");
             assert_eq!(division.node(0), None);
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn with_a_range_only_that_is_divided() {
-        let division = Division::new(subnet("10.99.0.0/16"), Some(subnet("10.99.128.0/20")));
+        let division = SubnetLayout::new(subnet("10.99.0.0/16"), Some(subnet("10.99.128.0/20")));
         let division = division.expect("large enough");
         assert_eq!(division.subnet(), subnet("10.99.0.0/16"));
         assert_eq!(division.node(1), Some(subnet("10.99.128.64/26")));
@@ -193,7 +193,7 @@ mod tests {
     fn default_range_is_the_upper_half() {
         let check = |whole: &str, expected: Option<&str>| {
             assert_eq!(
-                Division::usual_range(subnet(whole)),
+                SubnetLayout::default_range(subnet(whole)),
                 expected.map(subnet),
                 "{whole}"
             );
@@ -206,7 +206,7 @@ mod tests {
     #[test]
     fn a_range_is_within_its_subnet() {
         let check = |range: &str| {
-            let refused = Division::new(subnet("10.99.0.0/16"), Some(subnet(range)));
+            let refused = SubnetLayout::new(subnet("10.99.0.0/16"), Some(subnet(range)));
             assert_eq!(
                 refused.expect_err("outside").to_string(),
                 format!("IP range {range} is not within subnet 10.99.0.0/16")
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn a_subnet_can_be_too_small() {
-        let refused = Division::new(subnet("10.99.0.0/27"), None);
+        let refused = SubnetLayout::new(subnet("10.99.0.0/27"), None);
         let message = refused.expect_err("too small").to_string();
         assert_eq!(
             message,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::{NodeId, Realm};
 
 /// The label with which a user sets a volume's kind: `shared` or `per-node`.
-pub const KIND_LABEL: &str = api_compat::labels::VOLUME;
+pub const KIND_LABEL: &str = api_compat::extensions::labels::VOLUME;
 /// The driver that every engine has.
 pub const LOCAL_DRIVER: &str = "local";
 
@@ -27,7 +27,7 @@ pub struct Volume {
     /// The reason why it has a record.
     pub origin: VolumeOrigin,
     /// The state of the volume on engines.
-    pub residence: Residence,
+    pub residence: VolumeLocation,
     /// The time of its first record.
     pub created: Timestamp,
 }
@@ -71,7 +71,7 @@ pub enum VolumeOrigin {
 /// The state of a volume on engines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Residence {
+pub enum VolumeLocation {
     /// On no node yet. The first container that mounts it decides the node.
     Unbound,
     /// On one node, or about to be created there.
@@ -123,7 +123,7 @@ impl VolumeSpec {
     }
 }
 
-impl Residence {
+impl VolumeLocation {
     /// Returns the state of a new volume of that kind.
     pub fn nowhere(kind: VolumeKind) -> Self {
         let nodes = BTreeSet::new();

@@ -43,7 +43,7 @@ pub enum VolumeMovePhase {
     Copying,
     /// Aborted; the containers have yet to restart on the source node.
     #[serde(rename = "given_up")]
-    GivenUp {
+    Aborted {
         /// The human-readable reason.
         why: String,
     },
@@ -60,7 +60,7 @@ impl VolumeMove {
     /// Returns true while containers wait for it.
     pub fn is_open(&self) -> bool {
         match self.phase {
-            VolumeMovePhase::Copying | VolumeMovePhase::GivenUp { .. } => true,
+            VolumeMovePhase::Copying | VolumeMovePhase::Aborted { .. } => true,
             VolumeMovePhase::Failed { .. } | VolumeMovePhase::Moved => false,
         }
     }
@@ -73,7 +73,7 @@ impl VolumeMove {
     /// Returns the reason why the move was aborted.
     pub fn failure(&self) -> Option<&str> {
         match &self.phase {
-            VolumeMovePhase::GivenUp { why } | VolumeMovePhase::Failed { why } => Some(why),
+            VolumeMovePhase::Aborted { why } | VolumeMovePhase::Failed { why } => Some(why),
             VolumeMovePhase::Copying | VolumeMovePhase::Moved => None,
         }
     }

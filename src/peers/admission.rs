@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use flotilla_model::{Endpoint, ManagerId, Node, NodeName};
 use flotilla_runtime::clock;
-use flotilla_runtime::fd_budget::as_stranger;
+use flotilla_runtime::fd_budget::run_unauthenticated;
 use raft_store::{Change, ChangeError, MemberId, ProposeError, Refusal};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
@@ -30,7 +30,7 @@ impl Managers {
         &self,
         mut stream: impl AsyncRead + AsyncWrite + Unpin,
     ) -> io::Result<()> {
-        let Some(request) = as_stranger(self.authenticate(&mut stream)).await? else {
+        let Some(request) = run_unauthenticated(self.authenticate(&mut stream)).await? else {
             return Ok(());
         };
         // Limit concurrent joins. The rest wait briefly.

@@ -7,7 +7,7 @@ use std::io;
 use std::time::Duration;
 
 use flotilla_model::{Endpoint, NodeName};
-use flotilla_transport::{Dial, Dials as _, Transports};
+use flotilla_transport::{Dial, DialFactory as _, Transports};
 use futures_util::StreamExt as _;
 
 /// Timeout for one attempt.

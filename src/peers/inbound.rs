@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use flotilla_model::ManagerId;
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::spawn_stream;
+use flotilla_runtime::spawn::spawn_detached;
 use flotilla_transport::Connection;
 use flotilla_transport::certificates::Subject;
 use futures_util::future::BoxFuture;
@@ -18,7 +18,7 @@ use crate::purpose::Purpose;
 use crate::stream::enable_keepalive;
 
 /// An inbound connection from a peer or a joining manager.
-pub enum Visit {
+pub enum InboundPeer {
     /// Raft messages.
     Log(Connection, ManagerId),
     /// HTTP requests for the proxy.
@@ -33,13 +33,13 @@ impl Managers {
         &self,
         start: StartHandshake<TcpStream>,
         purpose: Purpose,
-    ) -> BoxFuture<'_, io::Result<Visit>> {
+    ) -> BoxFuture<'_, io::Result<InboundPeer>> {
         Box::pin(async move {
             let config = self.trust().server(purpose, clock::now());
             let stream = start.into_stream(config.map_err(io::Error::other)?).await?;
             enable_keepalive(stream.get_ref().0, purpose)?;
             if purpose == Purpose::Join {
-                return Ok(Visit::Join(Box::new(stream)));
+                return Ok(InboundPeer::Join(Box::new(stream)));
             }
             let certificate = stream.get_ref().1.peer_certificates();
             let subject = certificate.and_then(|all| Subject::of(all.first()?));
@@ -48,11 +48,11 @@ impl Managers {
                 member.ok_or_else(|| io::Error::other("its certificate names no manager"))?;
             if purpose == Purpose::Log {
                 // Accept removed members too, so that the store can notify them of their removal.
-                return Ok(Visit::Log(Box::new(stream), member));
+                return Ok(InboundPeer::Log(Box::new(stream), member));
             }
             let id = MemberId(*member.as_bytes());
             match self.store.status().borrow().members.contains_key(&id) {
-                true => Ok(Visit::Api(Box::new(stream), member)),
+                true => Ok(InboundPeer::Api(Box::new(stream), member)),
                 false => Err(io::Error::other(
                     "it is no longer a manager of this cluster",
                 )),
@@ -61,19 +61,19 @@ impl Managers {
     }
 
     /// Serves a connection in the background. Returns it if it has HTTP requests, which are for the proxy.
-    pub fn receive(self: &Arc<Self>, visit: Visit) -> Option<(Connection, ManagerId)> {
+    pub fn receive(self: &Arc<Self>, visit: InboundPeer) -> Option<(Connection, ManagerId)> {
         match visit {
-            Visit::Api(stream, member) => return Some((stream, member)),
-            Visit::Log(stream, member) => {
+            InboundPeer::Api(stream, member) => return Some((stream, member)),
+            InboundPeer::Log(stream, member) => {
                 let receiving = self
                     .links
                     .clone()
                     .receive(stream, member, self.store.clone());
-                spawn_stream(tracing::info_span!("manager", %member), receiving);
+                spawn_detached(tracing::info_span!("manager", %member), receiving);
             }
-            Visit::Join(stream) => {
+            InboundPeer::Join(stream) => {
                 let managers = Arc::clone(self);
-                spawn_stream(tracing::info_span!("join"), async move {
+                spawn_detached(tracing::info_span!("join"), async move {
                     if let Err(error) = managers.admit(stream).await {
                         tracing::info!(%error, "join request failed");
                     }

@@ -17,7 +17,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::engine_check::unreachable;
 use crate::fingerprint_verifier::FingerprintVerifier;
-use crate::storage::data_dir::{self, Folder};
+use crate::storage::data_dir::{self, DataDir};
 use crate::stream::{connect_tcp, with_timeout};
 use crate::token::Token;
 use crate::trust::{issuer_of, join_client_config, server_name};
@@ -32,7 +32,7 @@ const MAX_ATTEMPTS: usize = 20;
 
 /// The options for joining a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Invitation {
+pub struct JoinOptions {
     /// The `HOST:PORT` of one of its managers.
     pub address: String,
     /// The token.
@@ -79,8 +79,8 @@ pub enum Error {
 
 /// Prepares the data directory of a manager that joins. Does nothing if the directory already belongs to the cluster.
 pub fn prepare<'a>(
-    directory: &'a Folder,
-    invitation: &'a Invitation,
+    directory: &'a DataDir,
+    invitation: &'a JoinOptions,
     own_address: &'a str,
 ) -> BoxFuture<'a, Result<(), Error>> {
     Box::pin(async move {

@@ -47,10 +47,10 @@ use std::time::Duration;
 use raft_store::{ProposeError, Store, WaitError};
 use tokio::sync::Semaphore;
 
-pub use crate::inbound::Visit;
+pub use crate::inbound::InboundPeer;
 pub use crate::startup::Error as ReadyError;
 pub use contact::{address_in, is_address};
-pub use join::{Error as JoinError, Invitation, prepare};
+pub use join::{Error as JoinError, JoinOptions, prepare};
 pub use links::Links;
 pub use members::{Error as MemberError, Known, Role};
 pub use purpose::Purpose;
@@ -59,7 +59,7 @@ pub use trust::Trust;
 
 use flotilla_model::ManagerId;
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::spawn_stream;
+use flotilla_runtime::spawn::spawn_detached;
 use flotilla_state::Cluster;
 use flotilla_transport::certificates::outward_address;
 use flotilla_transport::{Connection, Dial, Dialling};
@@ -108,9 +108,9 @@ impl Managers {
             address,
             joins: Semaphore::new(MAX_CONCURRENT_JOINS),
         });
-        spawn_stream(tracing::info_span!("links"), links.follow(store));
+        spawn_detached(tracing::info_span!("links"), links.follow(store));
         let reconciler = Arc::clone(&managers);
-        spawn_stream(tracing::info_span!("managers"), async move {
+        spawn_detached(tracing::info_span!("managers"), async move {
             reconciler.reconcile_membership().await;
         });
         managers

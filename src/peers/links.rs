@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use flotilla_model::ManagerId;
-use flotilla_runtime::spawn::spawn_stream;
+use flotilla_runtime::spawn::spawn_detached;
 use flotilla_state::Cluster;
 use parking_lot::Mutex;
 use raft_store::{FRAME_BYTES, Message, Status, Store, Transport};
@@ -143,7 +143,7 @@ impl Links {
                 let task =
                     self.clone()
                         .maintain(*member, address.clone(), outgoing, state, store.clone());
-                spawn_stream(tracing::info_span!("link", %member, address), task);
+                spawn_detached(tracing::info_span!("link", %member, address), task);
                 link
             });
         }

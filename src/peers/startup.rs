@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_runtime::clock;
-use flotilla_runtime::fd_budget::as_stranger;
-use flotilla_runtime::spawn::spawn_stream;
+use flotilla_runtime::fd_budget::run_unauthenticated;
+use flotilla_runtime::spawn::spawn_detached;
 use futures_util::future::{BoxFuture, join_all};
 use raft_store::{Ended, Status};
 use rustls::server::Acceptor;
@@ -19,7 +19,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::LazyConfigAcceptor;
 
 use crate::Managers;
-use crate::join::{self, Invitation, request_membership};
+use crate::join::{self, JoinOptions, request_membership};
 use crate::purpose::Purpose;
 use crate::stream::with_timeout;
 
@@ -88,7 +88,7 @@ impl Managers {
     pub fn ready<'a>(
         self: &'a Arc<Self>,
         listeners: &'a [&'a TcpListener],
-        invitation: Option<&'a Invitation>,
+        invitation: Option<&'a JoinOptions>,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let ready = async {
@@ -136,7 +136,7 @@ impl Managers {
     }
 
     /// Requests membership if this manager is new. Returns only on failure.
-    async fn enter(&self, invitation: Option<&Invitation>) -> Error {
+    async fn enter(&self, invitation: Option<&JoinOptions>) -> Error {
         let is_new = self.store.status().borrow().members.is_empty();
         if !is_new {
             tokio::time::sleep(WARNING_DELAY).await;
@@ -148,7 +148,7 @@ impl Managers {
             tokio::time::sleep(NO_TOKEN_TIMEOUT).await;
             return Error::NotInvited;
         };
-        let Invitation { address, token, .. } = invitation;
+        let JoinOptions { address, token, .. } = invitation;
         if let Err(error) = request_membership(address, *token, self.me(), own).await {
             return error.into();
         }
@@ -165,9 +165,10 @@ impl Managers {
             match listener.accept().await {
                 Ok((stream, address)) => {
                     let managers = Arc::clone(self);
-                    spawn_stream(tracing::debug_span!("early", %address), async move {
+                    spawn_detached(tracing::debug_span!("early", %address), async move {
                         let handshake = Box::pin(managers.handle_connection(stream));
-                        match as_stranger(with_timeout(HANDSHAKE_TIMEOUT, handshake)).await {
+                        match run_unauthenticated(with_timeout(HANDSHAKE_TIMEOUT, handshake)).await
+                        {
                             Ok(()) => {}
                             Err(why) => tracing::debug!(%why, "connection rejected"),
                         }

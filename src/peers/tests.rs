@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 
 use super::*;
-use crate::storage::data_dir::{Data, Folder};
+use crate::storage::data_dir::{Data, DataDir};
 
 /// Timeout forevery expected condition.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -33,9 +33,9 @@ async fn listen() -> (TcpListener, String) {
 
 impl Machine {
     /// Starts a manager as `serve` does, without the client API.
-    async fn start(directory: TempDir, invitation: Option<Invitation>) -> Self {
+    async fn start(directory: TempDir, invitation: Option<JoinOptions>) -> Self {
         let (listener, address) = listen().await;
-        let locked = Folder::lock(directory.path()).expect("locked");
+        let locked = DataDir::lock(directory.path()).expect("locked");
         if let Some(invitation) = &invitation {
             let prepared = prepare(&locked, invitation, &address).await;
             prepared.expect("prepared");
@@ -45,7 +45,7 @@ impl Machine {
         let ready = managers.ready(&[&listener], invitation.as_ref()).await;
         ready.expect("ready");
         let accepting = Arc::clone(&managers);
-        spawn_stream(tracing::Span::none(), async move {
+        spawn_detached(tracing::Span::none(), async move {
             tokio::select! {
                 () = accepting.accept_peers(&listener) => {}
                 _ = accepting.store.ended() => {}
@@ -59,8 +59,8 @@ impl Machine {
         }
     }
 
-    fn invitation(&self) -> Invitation {
-        Invitation {
+    fn invitation(&self) -> JoinOptions {
+        JoinOptions {
             address: self.address.clone(),
             token: self.managers.token(),
             force: false,
@@ -172,7 +172,7 @@ async fn interrupted_join_resumes_with_the_same_id() {
     let first = Machine::start(directory(), None).await;
     commit(&[&first], founding(&first)).await;
     let (directory, invitation) = (directory(), first.invitation());
-    let locked = Folder::lock(directory.path()).expect("locked");
+    let locked = DataDir::lock(directory.path()).expect("locked");
     let prepared = prepare(&locked, &invitation, &first.address).await;
     prepared.expect("prepared");
     let begun = Data::open_in(locked).expect("opened");
@@ -207,8 +207,8 @@ async fn a_manager_that_was_removed_ends() {
     assert_eq!(leads, Err(MemberError::Leads(first.managers.me())));
 }
 
-async fn join_error(directory: &Path, invitation: &Invitation, own: &str) -> String {
-    let directory = Folder::lock(directory).expect("locked");
+async fn join_error(directory: &Path, invitation: &JoinOptions, own: &str) -> String {
+    let directory = DataDir::lock(directory).expect("locked");
     let refused = prepare(&directory, invitation, own).await;
     refused.expect_err("refused").to_string()
 }
@@ -219,7 +219,7 @@ async fn rejected_joins_report_the_reason() {
     commit(&[&first], founding(&first)).await;
     let (_listener, own) = listen().await;
     let (empty, good) = (directory(), first.invitation());
-    let check = async |invitation: &Invitation, own: &str, expected: &str| {
+    let check = async |invitation: &JoinOptions, own: &str, expected: &str| {
         let actual = join_error(empty.path(), invitation, own).await;
         assert!(actual.contains(expected), "{actual}");
     };
@@ -275,7 +275,7 @@ async fn requests_go_from_one_manager_to_another() {
     // A stand-in for the proxy responds with the caller's ID.
     let (listener, address) = listen().await;
     let managers = Arc::clone(&second.managers);
-    spawn_stream(tracing::Span::none(), async move {
+    spawn_detached(tracing::Span::none(), async move {
         let (stream, _) = listener.accept().await.expect("accepted");
         let acceptor = rustls::server::Acceptor::default();
         let start = tokio_rustls::LazyConfigAcceptor::new(acceptor, stream).await;

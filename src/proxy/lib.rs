@@ -25,10 +25,10 @@ mod server;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use api_compat::version::ApiVersion;
+use api_compat::protocol::version::ApiVersion;
 use flotilla_control::Manager;
 use flotilla_engine::Fleet;
-use flotilla_ingress::EntryPoint;
+use flotilla_ingress::IngressServer;
 use flotilla_peers::Managers;
 use flotilla_planner::scheduler::PullTo;
 use flotilla_transport::certificates::Server;
@@ -37,11 +37,11 @@ use futures_util::future::BoxFuture;
 use crate::forward::reply::Outcome;
 
 pub use dashboard::team::Team;
-pub use docker::swarm::follow_services;
+pub use docker::swarm::publish_swarm_events;
 pub use server::listener::{Listener, Open, SocketFile, serve, serve_manager, serve_one};
-pub use server::local_node::serve_own_node;
+pub use server::local_node::serve_local_node;
 pub use server::node_sockets::serve_nodes;
-pub use server::tls::end_revoked;
+pub use server::tls::close_revoked_connections;
 
 /// The API server's settings.
 #[derive(Debug, Clone)]
@@ -65,7 +65,7 @@ pub struct Settings {
     /// The cluster's own unix socket, if it has one.
     pub socket: Option<PathBuf>,
     /// Whether services are permanently enabled (`--services=on`).
-    pub keeps_services: bool,
+    pub services_always_on: bool,
 }
 
 /// A handler's future. The type is explicit because the compiler cannot infer that it is `Send`.
@@ -76,7 +76,7 @@ type Handling<'a> = BoxFuture<'a, Outcome>;
 pub struct Proxy {
     manager: Arc<Manager>,
     fleet: Arc<Fleet>,
-    entry: Arc<EntryPoint>,
+    entry: Arc<IngressServer>,
     settings: Settings,
     execs: docker::exec::Execs,
     builders: docker::build::builders::Builders,
@@ -92,7 +92,7 @@ impl Proxy {
     pub fn new(
         manager: Arc<Manager>,
         fleet: Arc<Fleet>,
-        entry: Arc<EntryPoint>,
+        entry: Arc<IngressServer>,
         settings: Settings,
     ) -> Self {
         Self {

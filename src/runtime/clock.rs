@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
-use raft_store::sim::Dice;
+use raft_store::sim::SeededRng;
 use rand::Rng;
 
 thread_local! {
@@ -17,7 +17,7 @@ thread_local! {
 struct Simulated {
     started_at: Timestamp,
     from: Instant,
-    rng: Dice,
+    rng: SeededRng,
 }
 
 /// A simulation of clock and randomness for the thread that started it. It ends when dropped.
@@ -30,7 +30,7 @@ pub fn simulate(started_at: Timestamp, seed: u64) -> Simulation {
     let simulated = Simulated {
         started_at,
         from: instant(),
-        rng: Dice::new(seed),
+        rng: SeededRng::new(seed),
     };
     SIMULATED.set(Some(simulated));
     Simulation(std::marker::PhantomData)
@@ -77,7 +77,7 @@ pub fn random_bytes<const N: usize>() -> [u8; N] {
             return false;
         };
         for byte in &mut bytes {
-            *byte = simulated.rng.roll().to_le_bytes()[0];
+            *byte = simulated.rng.next_u64().to_le_bytes()[0];
         }
         true
     });

@@ -33,7 +33,7 @@ pub fn raise_limit() {
 }
 
 /// Runs `work`, which holds an unauthenticated connection. Cancels it with an error if too many newer ones arrive.
-pub async fn as_stranger<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+pub async fn run_unauthenticated<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     UNAUTHENTICATED
         .hold((limit() / 8).min(MAX_UNAUTHENTICATED), work)
         .await
@@ -43,7 +43,7 @@ pub async fn as_stranger<T>(work: impl Future<Output = io::Result<T>>) -> io::Re
 ///
 /// The kernel assigns the lowest free number, so all below that of `socket` are in use. The ingress may be the cause,
 /// so the first few clients are always admitted.
-pub fn is_one_too_many(socket: &impl AsRawFd, clients: usize) -> bool {
+pub fn exceeds_client_budget(socket: &impl AsRawFd, clients: usize) -> bool {
     let (in_use, limit) = (usize::try_from(socket.as_raw_fd()).unwrap_or(0), limit());
     in_use >= limit / 4 * 3 && clients >= limit / 16
 }

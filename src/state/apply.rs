@@ -20,7 +20,7 @@ impl Cluster {
         if let Command::InitCluster { cluster, settings } = body {
             return match self.id() {
                 Some(before) if before != cluster => {
-                    Err(Refusal::FoundedBefore { cluster: before })
+                    Err(Refusal::AlreadyInitialised { cluster: before })
                 }
                 Some(_) => Ok(Change::Founded(cluster)),
                 None => {
@@ -35,7 +35,7 @@ impl Cluster {
             };
         }
         if self.founding.is_none() {
-            return Err(Refusal::NotFounded);
+            return Err(Refusal::NotInitialised);
         }
         let is_raise = matches!(body, Command::RaiseFeatureLevel { .. });
         if feature_level > self.feature_level() && !is_raise {
@@ -85,7 +85,7 @@ impl Cluster {
                 endpoint,
                 address,
             } => self.set_node_endpoint(node, endpoint, address),
-            Command::TrustNode { node } => self.reset_losses(node),
+            Command::ResetNodeLosses { node } => self.reset_losses(node),
             Command::Maintain { node, until } => self.maintain(node, until),
             Command::ConfirmLost { node, is_off } => self.confirm_lost(node, is_off),
             Command::LocateManager {
@@ -128,16 +128,16 @@ impl Cluster {
                 anonymous_volumes,
             } => self.started(request, anonymous_volumes),
             Command::Restart { request, run, step } => self.restart(request, run, step),
-            Command::OutdateRecipe { request, leaves } => {
+            Command::InvalidateCreateSpec { request, leaves } => {
                 self.invalidate_create_spec(request, leaves)
             }
-            Command::SetRecipe(new) => {
+            Command::SetCreateSpec(new) => {
                 let (request, recipe) = (new.request, Some(new.recipe));
                 let outcome = self.set_create_spec(&new);
                 self.release_if_unused(request, recipe);
                 outcome
             }
-            Command::AskAgain {
+            Command::RetryCreate {
                 request,
                 again,
                 recipe,
@@ -155,7 +155,7 @@ impl Cluster {
             Command::CancelMove { request } => self.cancel_move(request),
             Command::ForgetReplaced { node, request } => Ok(self.forget_replaced(node, request)),
             Command::BeginVolumeMove(new) => self.begin_volume_move(new),
-            Command::GiveUpVolumeMove { id, why } => self.abort_volume_move(id, why),
+            Command::AbortVolumeMove { id, why } => self.abort_volume_move(id, why),
             Command::EndVolumeMove { id } => Ok(self.end_volume_move(id)),
             Command::Remove { request } => self.remove(request),
             Command::JobDone { node, job } => Ok(self.job_done(node, job)),

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use flotilla_model::{
-    Division, Name, NameHolder, Network, Node, NodeId, Overlay, Placement, Realised, Residence,
-    Task, Volume, VolumeOrigin,
+    Name, NameHolder, Network, NetworkBinding, Node, NodeId, Overlay, Placement, SubnetLayout,
+    Task, Volume, VolumeLocation, VolumeOrigin,
 };
 
 use crate::index::{Index, names, volumes};
@@ -110,7 +110,7 @@ fn audit_retired(cluster: &Cluster, report: &mut impl FnMut(String)) {
 
 fn audit_network(cluster: &Cluster, network: &Network, report: &mut impl FnMut(String)) {
     let name = &network.name;
-    if let Realised::On { node, .. } = &network.realised
+    if let NetworkBinding::On { node, .. } = &network.realised
         && cluster.node(*node).is_none()
     {
         report(format!("network {name} is on a node that is gone"));
@@ -208,7 +208,7 @@ fn audit_overlay(
     report: &mut impl FnMut(String),
 ) {
     let mut used = BTreeSet::new();
-    let max = Division::of(overlay).map_or(0, |division| division.nodes());
+    let max = SubnetLayout::of(overlay).map_or(0, |division| division.nodes());
     for (node, number) in &overlay.numbers {
         if cluster.node(*node).is_none() {
             report(format!(
@@ -245,7 +245,7 @@ fn audit_volume(cluster: &Cluster, volume: &Volume, report: &mut impl FnMut(Stri
         report(format!("volume {name} is on a node that is gone"));
     }
     let users = cluster.volume_users(volume.realm, name);
-    let is_reserved = matches!(volume.residence, Residence::On { made: false, .. });
+    let is_reserved = matches!(volume.residence, VolumeLocation::On { made: false, .. });
     let nowhere = volume.residence.nodes().next().is_none();
     if volume.origin == VolumeOrigin::Mounted && users == 0 && (is_reserved || nowhere) {
         report(format!("volume {name} is reserved but not mounted"));
@@ -296,13 +296,13 @@ fn audit_placement(cluster: &Cluster, placement: &Placement, report: &mut impl F
             continue;
         };
         match &network.realised {
-            Realised::On { node, .. } if *node == placement.node => {}
-            Realised::Fabric if has_number(network, placement.node) => {}
-            Realised::Fabric => report(format!(
+            NetworkBinding::On { node, .. } if *node == placement.node => {}
+            NetworkBinding::Fabric if has_number(network, placement.node) => {}
+            NetworkBinding::Fabric => report(format!(
                 "container {name} has no addresses in network {}",
                 network.name
             )),
-            Realised::On { .. } | Realised::Unbound => {
+            NetworkBinding::On { .. } | NetworkBinding::Unbound => {
                 report(format!(
                     "container {name} is not where its network {} is",
                     network.name
@@ -346,7 +346,7 @@ fn audit_task(cluster: &Cluster, task: &Task, report: &mut impl FnMut(String)) {
     if placement.is_some_and(|placement| placement.owner != task.owner()) {
         report(format!("task {id} has a container with another owner"));
     }
-    if placement.is_some_and(|placement| task.has_ended() && placement.is_meant_to_run()) {
+    if placement.is_some_and(|placement| task.has_ended() && placement.should_be_running()) {
         report(format!(
             "task {id} has ended and its container should be running"
         ));

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_model::{Name, NodeId, Original, Placement, RequestId, Residence, Volume};
+use flotilla_model::{Name, NodeId, Original, Placement, RequestId, Volume, VolumeLocation};
 
 use crate::moves::MAX_PAST_IDS;
 use crate::ports::is_held;
@@ -149,7 +149,7 @@ impl Cluster {
         let (realm, name) = (volume.realm, &volume.spec.name);
         let from = volume.residence.bound();
         let new = self.volume(realm, name).map(|new| &new.residence);
-        let exists = matches!(new, Some(Residence::On { made: true, .. }));
+        let exists = matches!(new, Some(VolumeLocation::On { made: true, .. }));
         if !from.is_some_and(|from| self.is_superseded_volume(from, name))
             || exists != is_created
             || self.volume_users(realm, name) > 0
@@ -215,7 +215,7 @@ impl Cluster {
 fn is_changed(replacement: &Placement, original: &Placement) -> bool {
     replacement.name != original.name
         || replacement.renaming.is_some()
-        || replacement.recipe_outdated > 0
+        || replacement.create_spec_outdated > 0
         || replacement.run > 1
         || replacement.claim != original.claim
         || replacement.networks != original.networks

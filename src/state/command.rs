@@ -2,19 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_compat::restart_policy::RestartPolicy;
+use api_compat::containers::restart_policy::RestartPolicy;
 use flotilla_model::generic::Counts;
 use flotilla_model::{
-    Availability, BlobId, ClientName, ClusterId, ContainerId, EngineFacts, FileId, IfLost,
-    ManagerId, NetworkId, NodeId, NodeName, OnNodeLoss, Overlay, Owner, Policy, PortClaim,
-    RequestId, Resources, Sealed, Serial, ServiceId, VolumeMove, VolumeSpec,
+    Availability, BlobId, ClientName, ClusterId, ContainerId, EngineFacts, FileId, ManagerId,
+    NetworkId, NodeId, NodeName, OnNodeLoss, Overlay, Owner, Policy, PortClaim, RequestId,
+    RescheduleInfo, Resources, Sealed, Serial, ServiceId, VolumeMove, VolumeSpec,
 };
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Authority, DeferredJob, MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, RestartStep, SAFE_MOVES,
-    SERVICES, ServiceChange, TLS_FILES, TaskStep, WantedService,
+    Authority, DeferredJob, DesiredService, MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, RestartStep,
+    SAFE_MOVES, SERVICES, ServiceChange, TLS_FILES, TaskStep,
 };
 
 /// A change proposed by the leader. The command or its envelope carries all timestamps and new IDs. Every command is
@@ -105,7 +105,7 @@ pub enum Command {
     },
     /// Resets the loss count of a node that has become stable.
     #[serde(rename = "trust_node")]
-    TrustNode {
+    ResetNodeLosses {
         /// The node.
         node: NodeId,
     },
@@ -251,10 +251,10 @@ pub enum Command {
     },
     /// Replaces a stale or missing create spec.
     #[serde(rename = "set_recipe")]
-    SetRecipe(NewRecipe),
+    SetCreateSpec(NewCreateSpec),
     /// Marks a container's create spec as outdated, before a change that no other command records.
     #[serde(rename = "outdate_recipe")]
-    OutdateRecipe {
+    InvalidateCreateSpec {
         /// The placement.
         request: RequestId,
         /// The name of the network, if the change is a disconnect.
@@ -294,7 +294,7 @@ pub enum Command {
     BeginVolumeMove(VolumeMove),
     /// Aborts a volume move that is still copying.
     #[serde(rename = "give_up_volume_move")]
-    GiveUpVolumeMove {
+    AbortVolumeMove {
         /// The move.
         id: RequestId,
         /// The human-readable reason.
@@ -307,7 +307,7 @@ pub enum Command {
     },
     /// Assigns a new request ID for retrying a create, because the engine may still process the first attempt.
     #[serde(rename = "ask_again")]
-    AskAgain {
+    RetryCreate {
         /// The placement.
         request: RequestId,
         /// The new request ID.
@@ -516,7 +516,7 @@ pub enum Command {
         /// The name.
         name: String,
         /// The desired state.
-        wanted: WantedService,
+        wanted: DesiredService,
     },
     /// Changes a service's desired state.
     UpdateService {
@@ -572,7 +572,7 @@ pub enum Command {
     StepTasks {
         /// The service.
         service: ServiceId,
-        /// [`Service::tasks_made`](flotilla_model::Service::tasks_made) at the time of the decision. New tasks are
+        /// [`Service::tasks_created`](flotilla_model::Service::tasks_created) at the time of the decision. New tasks are
         /// rejected if it has changed.
         made: u64,
         /// The steps.
@@ -595,19 +595,19 @@ impl Command {
             }
             Self::Move { moves, .. } if moves.iter().any(|one| one.group.is_some()) => SAFE_MOVES,
             Self::Started { .. }
-            | Self::SetRecipe(_)
+            | Self::SetCreateSpec(_)
             | Self::Move { .. }
-            | Self::AskAgain { .. }
+            | Self::RetryCreate { .. }
             | Self::Restart { .. }
             | Self::ConfirmLost { .. }
             | Self::BeginVolumeMove(_)
-            | Self::GiveUpVolumeMove { .. }
+            | Self::AbortVolumeMove { .. }
             | Self::EndVolumeMove { .. }
             | Self::UpdateNode {
                 with_volumes: true, ..
             }
             | Self::Maintain { .. }
-            | Self::TrustNode { .. } => MOVES,
+            | Self::ResetNodeLosses { .. } => MOVES,
             Self::StepTasks { steps, .. } if steps.iter().any(TaskStep::needs_safe_moves) => {
                 SAFE_MOVES
             }
@@ -625,7 +625,7 @@ impl Command {
             | Self::LocateManager { .. } => SERVICES,
             Self::Reserve(new) if new.owner != Owner::Plain => SERVICES,
             Self::Reserve(new) if new.if_lost.exclusive.is_some() => MOVES,
-            Self::OutdateRecipe { .. } | Self::SetUnmanagedUse { .. } => SAFE_MOVES,
+            Self::InvalidateCreateSpec { .. } | Self::SetUnmanagedUse { .. } => SAFE_MOVES,
             Self::ShareTlsFiles { .. } => TLS_FILES,
             Self::UnwatchVolume { .. } | Self::SetNodeEndpoint { .. } => SAFE_MOVES,
             Self::AddNetwork {
@@ -673,17 +673,17 @@ pub struct Reservation {
     pub recipe: Option<BlobId>,
     /// The inputs for rescheduling after a node loss.
     #[serde(default)]
-    pub if_lost: IfLost,
+    pub if_lost: RescheduleInfo,
 }
 
 /// A create spec rebuilt from the engine's current view of a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NewRecipe {
+pub struct NewCreateSpec {
     /// The placement.
     pub request: RequestId,
     /// The sealed create spec.
     pub recipe: BlobId,
-    /// [`Placement::recipe_outdated`](flotilla_model::Placement::recipe_outdated) at the time of the inspect. The spec
+    /// [`Placement::create_spec_outdated`](flotilla_model::Placement::create_spec_outdated) at the time of the inspect. The spec
     /// is discarded if the container has changed again.
     pub outdated: u64,
     /// The container has a restart policy.

@@ -19,7 +19,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Cluster {
     /// Returns true if connections may be routed to the container: it is standalone, or its task is live.
-    pub fn takes_connections(&self, container: ContainerId) -> bool {
+    pub fn accepts_connections(&self, container: ContainerId) -> bool {
         let is_plain = |placement: &Placement| placement.owner == Owner::Plain;
         let is_standalone = self
             .placement_of(container)
@@ -51,7 +51,7 @@ impl Cluster {
     }
 
     /// Returns the time by which the service's most recently started task should respond, or `None` if no task is live.
-    pub fn first_answer_by(&self, service: ServiceId) -> Option<Timestamp> {
+    pub fn startup_deadline(&self, service: ServiceId) -> Option<Timestamp> {
         let tasks = self.tasks_of(service).filter(|task| task.is_live());
         let until = tasks.map(|task| match task.state == TaskState::Assigned {
             true => Timestamp::MAX,

@@ -45,7 +45,7 @@ impl Cluster {
     }
 
     /// Returns the secrets or configs whose names begin with `prefix`.
-    pub fn files_beginning(&self, kind: Kind, prefix: &str) -> Vec<Arc<ServiceFile>> {
+    pub fn files_by_prefix(&self, kind: Kind, prefix: &str) -> Vec<Arc<ServiceFile>> {
         let from = self.index.file_names.range((kind, prefix.to_owned())..);
         let found = from.take_while(|((of, name), _)| *of == kind && name.starts_with(prefix));
         found

@@ -79,7 +79,7 @@ impl Format1Replay {
             .filter(|placement| placement.recipe.is_some() && !cluster.is_drained(placement.node));
         let stale: Vec<_> = stale.map(|placement| Placement::clone(placement)).collect();
         for mut placement in stale {
-            placement.recipe_outdated = placement.version.saturating_add(1);
+            placement.create_spec_outdated = placement.version.saturating_add(1);
             cluster.put(placement);
         }
         cluster.released.clear();

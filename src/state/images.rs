@@ -66,7 +66,7 @@ impl Cluster {
 
 /// The image that a ready node has under a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Sighting<'a> {
+pub struct ImageObservation<'a> {
     /// The image's ID on that node.
     pub image: &'a str,
     /// The time of its build, in seconds since the Unix epoch.
@@ -79,7 +79,7 @@ pub struct Sighting<'a> {
 /// image that most nodes have under the name wins, then the newest, then the one with the smallest ID.
 pub fn meant<'a>(
     tag: Option<&'a Tag>,
-    seen: &[Sighting<'a>],
+    seen: &[ImageObservation<'a>],
     is_held: impl Fn(&str) -> bool,
 ) -> Option<&'a str> {
     // A name that no node has was removed, even if the cluster did not record that.
@@ -126,7 +126,7 @@ mod tests {
             .map(|word| {
                 let (image, created) = word.split_once('@').expect("image@time");
                 let created = created.parse().expect("a number");
-                Sighting { image, created }
+                ImageObservation { image, created }
             })
             .collect();
         let is_held = |id: &str| held.split_whitespace().any(|held| held == id);
@@ -164,7 +164,7 @@ mod tests {
             let created = |id: &str| words.iter().find(|(image, _)| image == id).map_or(0, |(_, at)| *at);
             let mut seen: Vec<_> = words
                 .iter()
-                .map(|(image, _)| Sighting { image, created: created(image) })
+                .map(|(image, _)| ImageObservation { image, created: created(image) })
                 .collect();
             let pointed = pointed.and_then(|id| tag(&id));
             let is_held = |id: &str| words.iter().any(|(image, _)| image == id);

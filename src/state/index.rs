@@ -13,7 +13,7 @@ use flotilla_model::{
 };
 use imbl::{OrdMap, OrdSet};
 
-use crate::ports::PortBook;
+use crate::ports::PortTable;
 use crate::service_networks::referenced_networks;
 
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -32,7 +32,7 @@ pub(super) struct Index {
     pub(super) totals: OrdMap<NodeId, Totals>,
     /// The generic resources that placements hold, by node and kind.
     pub(super) generic: OrdMap<(NodeId, String), u64>,
-    pub(super) ports: PortBook,
+    pub(super) ports: PortTable,
     by_node: OrdSet<(NodeId, RequestId)>,
     /// Placements whose containers do not exist yet.
     pub(super) unbound: OrdSet<RequestId>,

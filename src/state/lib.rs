@@ -50,7 +50,7 @@ mod volumes;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flotilla_model::generic::{Stock, Taken, Wishes};
+use flotilla_model::generic::{GenericCapacity, GenericRequests, Taken};
 use flotilla_model::{
     Availability, BlobId, ClientCertificate, ClusterId, ContainerId, FileId, Name, NameHolder,
     Network, NetworkId, Node, NodeId, NodeName, Placement, Policy, Realm, RequestId, Resources,
@@ -65,7 +65,7 @@ use serde::{Deserialize, Serialize};
 pub use audit::{Broken, audit};
 pub use certificates::Authority;
 pub use command::{
-    Command, ImageRemoval, Keep, Move, MoveReason, NewRecipe, NewVolume, Reservation, Settings,
+    Command, ImageRemoval, Keep, Move, MoveReason, NewCreateSpec, NewVolume, Reservation, Settings,
 };
 pub use deferred::DeferredJob;
 pub use envelope::{
@@ -75,15 +75,15 @@ pub use envelope::{
 pub use files::NewFile;
 pub use format1::Format1Replay;
 pub use image_ids::ImageIds;
-pub use images::{Sighting, meant};
+pub use images::{ImageObservation, meant};
 pub use index::Totals;
 pub use machine::{Outcome, read_outcome};
 pub use node_numbers::{is_full_for, is_number_free};
-pub use ports::{PortBook, PortHold};
+pub use ports::{PortHolder, PortTable};
 pub use refusal::{Change, Refusal};
 pub use replaced::Replaced;
-pub use restarts::{RestartStep, why_not_twice};
-pub use services::{ServiceChange, WantedService};
+pub use restarts::{RestartStep, exclusive_conflict_message};
+pub use services::{DesiredService, ServiceChange};
 pub use stray_volumes::VolumeWatch;
 pub use tasks::TaskStep;
 pub use tombstones::{Cause, Tombstone};
@@ -186,7 +186,7 @@ impl Cluster {
     }
 
     /// Returns the start of the log behind this state. The cluster itself may be older.
-    pub fn log_began(&self) -> Timestamp {
+    pub fn log_started_at(&self) -> Timestamp {
         let founding = self.founding.as_ref();
         founding.map_or(Timestamp::UNIX_EPOCH, |founding| founding.at)
     }
@@ -287,7 +287,7 @@ impl Cluster {
             Some(container) => self.replacement_of(container),
             None => self
                 .placement_named(Realm::DEFAULT, &tombstone.name)
-                .filter(|placement| placement.is_made_by_cluster()),
+                .filter(|placement| placement.is_created_by_cluster()),
         }
     }
 
@@ -303,14 +303,14 @@ impl Cluster {
     }
 
     /// Returns the rescheduled placements whose containers do not exist yet.
-    pub fn being_made(&self) -> impl Iterator<Item = &Arc<Placement>> {
+    pub fn being_rescheduled(&self) -> impl Iterator<Item = &Arc<Placement>> {
         let unbound = self.index.unbound.iter();
         let unbound = unbound.filter_map(|request| self.placements.get(request));
-        unbound.filter(|placement| placement.is_made_anew())
+        unbound.filter(|placement| placement.is_rescheduled())
     }
 
     /// Returns the placement with a previous container ID that has this prefix, if the match is unique.
-    pub fn placement_that_had(&self, prefix: &str) -> Option<&Arc<Placement>> {
+    pub fn placement_by_past_id(&self, prefix: &str) -> Option<&Arc<Placement>> {
         let first = format!("{prefix:0<64}").parse::<ContainerId>().ok()?;
         let earlier = self.index.past.range(first..);
         let mut earlier = earlier.take_while(|(id, _)| id.to_string().starts_with(prefix));
@@ -424,7 +424,7 @@ impl Cluster {
     }
 
     /// Returns the nodes that need reconciling because of changes since `before`. Linear in the number of changes.
-    pub fn nodes_to_look_at(&self, before: &Self) -> BTreeSet<NodeId> {
+    pub fn nodes_to_reconcile(&self, before: &Self) -> BTreeSet<NodeId> {
         let mut nodes: BTreeSet<_> = before
             .nodes
             .diff(&self.nodes)
@@ -468,16 +468,16 @@ impl Cluster {
 
     /// Returns the node's generic resources, and how much of them placements hold. Does not subtract what unmanaged
     /// containers use.
-    pub fn stock(&self, node: NodeId) -> Stock {
+    pub fn stock(&self, node: NodeId) -> GenericCapacity {
         let has = self.nodes.get(&node).map(|node| node.generic());
-        Stock::new(
+        GenericCapacity::new(
             has.unwrap_or_default(),
             Taken::counted(self.index.generic_on(node)),
         )
     }
 
     /// Filters a request down to tracked resources. Those that no node reports are left to the engine.
-    pub fn tracked_resources(&self, mut requests: Wishes) -> Wishes {
+    pub fn tracked_resources(&self, mut requests: GenericRequests) -> GenericRequests {
         requests.retain(|name| {
             let mut nodes = self.nodes();
             nodes.any(|node| node.generic().get(name).is_some())
@@ -575,7 +575,7 @@ impl Cluster {
 
     /// Returns the overlay networks and may have changed since `before`: their records, their containers' placements,
     /// or their nodes.
-    pub fn crossing_networks_changed_since(&self, before: &Self) -> BTreeSet<NetworkId> {
+    pub fn overlays_changed_since(&self, before: &Self) -> BTreeSet<NetworkId> {
         let records = before.networks.diff(&self.networks);
         let mut changed: BTreeSet<_> = records.map(|item| key(&item)).collect();
         for placement in self.placements_changed_since(before) {
@@ -592,7 +592,7 @@ impl Cluster {
         }
         changed.retain(|id| {
             self.network(*id)
-                .is_some_and(|network| network.crosses_hosts())
+                .is_some_and(|network| network.is_overlay())
         });
         changed
     }
@@ -608,7 +608,7 @@ impl Cluster {
     }
 
     /// Returns the host ports that placements hold.
-    pub fn ports(&self) -> &PortBook {
+    pub fn ports(&self) -> &PortTable {
         &self.index.ports
     }
 

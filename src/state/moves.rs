@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use flotilla_model::{BlobId, NodeId, Original, Placement, PortOrigin, Realm, RequestId};
 
-use crate::command::{Move, MoveReason, NewRecipe, NewVolume, Reservation};
+use crate::command::{Move, MoveReason, NewCreateSpec, NewVolume, Reservation};
 use crate::networks::remember;
 use crate::ports::is_held;
 use crate::refusal::{Change, Refusal};
@@ -78,7 +78,7 @@ impl Cluster {
     /// Stores a changed placement and marks its create spec as stale.
     pub(super) fn put_changed(&mut self, mut placement: Placement) {
         if self.feature_level() >= MOVES {
-            placement.recipe_outdated = placement.version + 1;
+            placement.create_spec_outdated = placement.version + 1;
         }
         self.put(placement);
     }
@@ -98,11 +98,11 @@ impl Cluster {
     }
 
     /// Stores a create spec, unless the container has changed again.
-    pub(super) fn set_create_spec(&mut self, new: &NewRecipe) -> Result<Change, Refusal> {
+    pub(super) fn set_create_spec(&mut self, new: &NewCreateSpec) -> Result<Change, Refusal> {
         let mut placement = self.expect_placement(new.request)?.clone();
-        if placement.lacks_recipe() && placement.recipe_outdated == new.outdated {
+        if placement.lacks_create_spec() && placement.create_spec_outdated == new.outdated {
             placement.recipe = Some(new.recipe);
-            placement.recipe_outdated = 0;
+            placement.create_spec_outdated = 0;
             placement.disconnected_from.clear();
             placement.if_lost.restarts = new.restarts;
             placement.if_lost.asked = new.asked;
@@ -126,7 +126,7 @@ impl Cluster {
         self.check_no_tombstone(again)?;
         let placement = self.placement(request).cloned();
         let placement = placement.ok_or(Refusal::NoSuchPlacement { request })?;
-        if placement.container.is_some() || !placement.is_made_by_cluster() {
+        if placement.container.is_some() || !placement.is_created_by_cluster() {
             return Ok(Change::Placement(request));
         }
         self.forget_disconnects(&placement);
@@ -233,7 +233,7 @@ impl Cluster {
             });
         }
         let is_off = self.expect_node(node)?.confirmed_lost;
-        if because == MoveReason::Lost && placement.must_be_gone() && !is_off {
+        if because == MoveReason::Lost && placement.needs_fencing() && !is_off {
             return Err(Refusal::MayRunTwice {
                 name: placement.name.clone(),
                 node: self.node_label(node),
@@ -256,7 +256,7 @@ impl Cluster {
     ) -> Result<(), Refusal> {
         let (request, node) = (reservation.request, reservation.node);
         let is_needed = reservation.if_lost.was_started && replaced.holds_resources;
-        let runs = replaced.is_meant_to_run() || is_needed;
+        let runs = replaced.should_be_running() || is_needed;
         self.check_no_tombstone(request)?;
         self.check_schedulable(node)?;
         self.check_reservation(realm, &reservation)?;

@@ -11,8 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::{
-    Division, Name, NameHolder, NameKind, Network, NetworkId, NodeId, Overlay, Placement, Realised,
-    Realm, RequestId,
+    Name, NameHolder, NameKind, Network, NetworkBinding, NetworkId, NodeId, Overlay, Placement,
+    Realm, RequestId, SubnetLayout,
 };
 
 use crate::node_numbers::{assign_number, next_number};
@@ -71,12 +71,12 @@ impl Cluster {
             self.check_addresses(overlay)?;
         }
         let realised = match new.node {
-            _ if new.overlay.is_some() => Realised::Fabric,
-            Some(node) => Realised::On {
+            _ if new.overlay.is_some() => NetworkBinding::Fabric,
+            Some(node) => NetworkBinding::On {
                 node: self.expect_node(node)?.id,
                 engine_id: None,
             },
-            None => Realised::Unbound,
+            None => NetworkBinding::Unbound,
         };
         let NewNetwork {
             id,
@@ -105,7 +105,7 @@ impl Cluster {
 
     /// Returns an error if another overlay network has an overlapping subnet or the same VNI.
     fn check_addresses(&self, new: &Overlay) -> Result<(), Refusal> {
-        if Division::of(new).is_none() {
+        if SubnetLayout::of(new).is_none() {
             return Err(Refusal::SubnetTooSmall { subnet: new.subnet });
         }
         for network in self.networks.values() {
@@ -154,7 +154,7 @@ impl Cluster {
                 node: wanted,
             });
         }
-        let realised = Realised::On {
+        let realised = NetworkBinding::On {
             node,
             engine_id: Some(engine_id),
         };
@@ -393,8 +393,9 @@ impl Cluster {
             }
             return;
         }
-        if let Some(network) = unbound.filter(|network| network.realised == Realised::Unbound) {
-            let realised = Realised::On {
+        if let Some(network) = unbound.filter(|network| network.realised == NetworkBinding::Unbound)
+        {
+            let realised = NetworkBinding::On {
                 node,
                 engine_id: None,
             };
@@ -416,7 +417,7 @@ impl Cluster {
                 .cloned();
             if let Some(network) = unused {
                 self.put_network(Network {
-                    realised: Realised::Unbound,
+                    realised: NetworkBinding::Unbound,
                     ..network.as_ref().clone()
                 });
             }
@@ -444,7 +445,7 @@ impl Cluster {
             .collect();
         for network in bound {
             self.put_network(Network {
-                realised: Realised::Unbound,
+                realised: NetworkBinding::Unbound,
                 pinned: false,
                 ..network.as_ref().clone()
             });

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_model::{Division, NetworkId, NodeId, Overlay};
+use flotilla_model::{NetworkId, NodeId, Overlay, SubnetLayout};
 
 use crate::Cluster;
 
@@ -59,13 +59,13 @@ pub(super) fn assign_number(overlay: &mut Overlay, node: NodeId, number: u32) {
 /// Returns true if the node can have the number: it has none yet, and no other node has this one.
 pub fn is_number_free(overlay: &Overlay, node: NodeId, number: u32) -> bool {
     let is_taken = overlay.numbers.values().any(|taken| *taken == number);
-    let exists = Division::of(overlay).is_some_and(|division| division.node(number).is_some());
+    let exists = SubnetLayout::of(overlay).is_some_and(|division| division.node(number).is_some());
     exists && !is_taken && !overlay.numbers.contains_key(&node)
 }
 
 /// Returns true if a node has no number in a network and there is none left for it.
 pub fn is_full_for(overlay: &Overlay, node: NodeId) -> bool {
-    let max = Division::of(overlay).map_or(0, |division| division.nodes());
+    let max = SubnetLayout::of(overlay).map_or(0, |division| division.nodes());
     let is_full = u32::try_from(overlay.numbers.len()).is_ok_and(|count| count >= max);
     is_full && overlay.former.is_empty() && !overlay.numbers.contains_key(&node)
 }
@@ -75,7 +75,7 @@ pub(super) fn next_number(overlay: &Overlay, node: NodeId) -> Option<u32> {
     if let Some(number) = overlay.numbers.get(&node) {
         return Some(*number);
     }
-    let max = Division::of(overlay)?.nodes();
+    let max = SubnetLayout::of(overlay)?.nodes();
     let used = overlay.numbers.values().chain(&overlay.former);
     let used: BTreeSet<u32> = used.copied().collect();
     let next = used.last().map_or(1, |last| last + 1);

@@ -228,7 +228,7 @@ impl Cluster {
         let is_lost = node.is_ready() && matches!(status, NodeStatus::Down { .. });
         let is_expected = node.maintained_until.is_some_and(|until| until > self.now);
         if is_lost && !is_expected && self.feature_level() >= MOVES {
-            let before = match node.is_there_for_long(self.now) {
+            let before = match node.has_stabilised(self.now) {
                 true => 0,
                 false => node.losses,
             };

@@ -384,7 +384,7 @@ impl Cluster {
             volumes,
             successor: None,
             recipe,
-            recipe_outdated: 0,
+            create_spec_outdated: 0,
             disconnected_from: Vec::new(),
             if_lost,
             restarts: Restarts::default(),

@@ -10,8 +10,8 @@ use imbl::{OrdMap, OrdSet};
 /// Records which placement holds which host port. The order is by number first: a search on one node and a search in
 /// the whole cluster both look only at the holders of one number.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct PortBook {
-    held: OrdMap<Slot, PortHold>,
+pub struct PortTable {
+    held: OrdMap<Slot, PortHolder>,
     /// The number of placements on a node that publish a port, whether they hold it now or not.
     published: OrdMap<(Protocol, u16, NodeId), u32>,
     /// Placements that may listen on a port of their node's network. Several may name one port.
@@ -38,7 +38,7 @@ impl Slot {
 
 /// The holder of a port.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PortHold {
+pub struct PortHolder {
     /// The placement.
     pub request: RequestId,
     /// The party that chose the number: the user or the cluster.
@@ -47,13 +47,13 @@ pub struct PortHold {
     pub group: Option<String>,
 }
 
-impl PortBook {
+impl PortTable {
     /// Returns the holders of a port number, each with its node and address.
     pub fn holders(
         &self,
         protocol: Protocol,
         number: u16,
-    ) -> impl Iterator<Item = (NodeId, PublishedPort, &PortHold)> {
+    ) -> impl Iterator<Item = (NodeId, PublishedPort, &PortHolder)> {
         let first = NodeId::from_bytes([0; 16]);
         self.from(Slot {
             protocol,
@@ -66,7 +66,7 @@ impl PortBook {
     }
 
     /// Returns the holder on `node` that conflicts with `port`.
-    pub fn holder_on(&self, node: NodeId, port: &PublishedPort) -> Option<&PortHold> {
+    pub fn holder_on(&self, node: NodeId, port: &PublishedPort) -> Option<&PortHolder> {
         self.on_node(node, port).next().map(|(_, hold)| hold)
     }
 
@@ -140,7 +140,7 @@ impl PortBook {
             let PortClaim {
                 origin, ref group, ..
             } = *claim;
-            let hold = PortHold {
+            let hold = PortHolder {
                 request: placement.request,
                 origin,
                 group: group.clone(),
@@ -176,7 +176,7 @@ impl PortBook {
         &self,
         node: NodeId,
         port: &PublishedPort,
-    ) -> impl Iterator<Item = (&Slot, &PortHold)> {
+    ) -> impl Iterator<Item = (&Slot, &PortHolder)> {
         let PublishedPort {
             protocol, number, ..
         } = *port;
@@ -193,7 +193,7 @@ impl PortBook {
         .filter(move |(slot, _)| slot.port().overlaps(&port))
     }
 
-    fn from(&self, slot: Slot) -> impl Iterator<Item = (&Slot, &PortHold)> {
+    fn from(&self, slot: Slot) -> impl Iterator<Item = (&Slot, &PortHolder)> {
         self.held.range(slot..)
     }
 }

@@ -1,15 +1,15 @@
 //! The results of commands.
 
 use api_compat::swarm::file_spec::Kind;
-use flotilla_model::generic::Scarcity;
+use flotilla_model::generic::GenericShortfall;
 use flotilla_model::{
     Availability, ClusterId, ContainerId, FileId, ManagerId, NameKind, NetworkId, NodeId, NodeName,
     NodeStatus, PublishedPort, RequestId, Serial, ServiceId, Shortfall,
 };
-use flotilla_switch::Subnet;
+use flotilla_switch_protocol::Subnet;
 use serde::{Deserialize, Serialize};
 
-use crate::restarts::why_not_twice;
+use crate::restarts::exclusive_conflict_message;
 
 /// The change that a command made. A repeated command gives the same one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,7 +77,7 @@ pub enum Refusal {
     /// A command came before `InitCluster`.
     #[error("the cluster is not initialised")]
     #[serde(rename = "not_founded")]
-    NotFounded,
+    NotInitialised,
     /// Some managers would not understand the command.
     #[error(
         "a manager of an older version would not understand this: upgrade all managers (`flotilla manager ls` shows them)"
@@ -86,7 +86,7 @@ pub enum Refusal {
     /// Another cluster exists here.
     #[error("this is cluster {cluster} already")]
     #[serde(rename = "founded_before")]
-    FoundedBefore {
+    AlreadyInitialised {
         /// The ID of the existing cluster.
         cluster: ClusterId,
     },
@@ -140,7 +140,7 @@ pub enum Refusal {
         node: String,
     },
     /// The node may still run a container that must not run twice.
-    #[error("{}", why_not_twice(name, node))]
+    #[error("{}", exclusive_conflict_message(name, node))]
     MayRunTwice {
         /// The container.
         name: String,
@@ -169,7 +169,7 @@ pub enum Refusal {
         /// The node.
         node: NodeName,
         /// The missing amount.
-        scarcity: Scarcity,
+        scarcity: GenericShortfall,
     },
     /// Another placement holds the port.
     #[error("port {port} on node {node} is held by container {holder}")]

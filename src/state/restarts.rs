@@ -4,7 +4,7 @@
 //!
 //! **Invariant**: events from an earlier run of the container are ignored.
 
-use api_compat::restart_policy::RestartPolicy;
+use api_compat::containers::restart_policy::RestartPolicy;
 use flotilla_model::{ContainerId, NodeId, Placement, RequestId, Restarts};
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,7 @@ pub enum RestartStep {
 }
 
 /// Explains why the exclusive container `what` cannot start or be rescheduled yet.
-pub fn why_not_twice(what: &str, node: &str) -> String {
+pub fn exclusive_conflict_message(what: &str, node: &str) -> String {
     format!(
         "{what} must not run twice, and node {node} may still run it: if {node} is off, run `flotilla node confirm-lost {node}`"
     )

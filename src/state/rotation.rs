@@ -12,7 +12,7 @@ use api_compat::swarm::file_spec::Kind;
 use flotilla_model::{FileId, Service, ServiceFile, ServiceId, VersionedSpec};
 
 use crate::refusal::{Change, Refusal};
-use crate::{Cluster, NewFile, ServiceChange, WantedService};
+use crate::{Cluster, DesiredService, NewFile, ServiceChange};
 
 impl Cluster {
     /// Returns the services that use any generation of a secret or config.
@@ -138,7 +138,7 @@ impl Swap {
 
     fn update(&self, service: &Service) -> ServiceChange {
         let spec = self.spec(&service.spec);
-        ServiceChange::Tasks(WantedService {
+        ServiceChange::Tasks(DesiredService {
             spec: spec.text,
             ports: spec.ports,
             registry_auth: spec.registry_auth,

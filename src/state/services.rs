@@ -20,7 +20,7 @@ use crate::{Cluster, SAFE_MOVES, removals};
 
 /// The desired state of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WantedService {
+pub struct DesiredService {
     /// The spec as the client sent it.
     pub spec: String,
     /// The published ports in the order of the spec, with the numbers that the cluster chose.
@@ -45,13 +45,13 @@ pub struct WantedService {
 #[serde(rename_all = "snake_case")]
 pub enum ServiceChange {
     /// Its tasks stay as they are, though their number may change.
-    Settings(WantedService),
+    Settings(DesiredService),
     /// Its tasks are replaced.
-    Tasks(WantedService),
+    Tasks(DesiredService),
     /// The service is a job and runs again.
-    JobRun(WantedService),
+    JobRun(DesiredService),
     /// Changes a job's spec, starting with its next scheduled run.
-    NextJobRun(WantedService),
+    NextJobRun(DesiredService),
     /// Restores the previous spec.
     Rollback {
         /// The human-readable reason.
@@ -232,7 +232,7 @@ impl Cluster {
         &mut self,
         id: ServiceId,
         name: String,
-        wanted: WantedService,
+        wanted: DesiredService,
     ) -> Result<Change, Refusal> {
         if self.swarm.is_none() {
             return Err(Refusal::NoSwarm);
@@ -260,7 +260,7 @@ impl Cluster {
             job_began: Some(self.now),
             job_planned: None,
             is_in_run: false,
-            tasks_made: 0,
+            tasks_created: 0,
         });
         Ok(Change::Service(id))
     }
@@ -504,7 +504,7 @@ impl Cluster {
     }
 }
 
-fn versioned(wanted: WantedService, version: u64) -> VersionedSpec {
+fn versioned(wanted: DesiredService, version: u64) -> VersionedSpec {
     VersionedSpec {
         text: wanted.spec,
         version,

@@ -6,7 +6,7 @@
 //!
 //! **Invariant**: a volume whose record includes the node is never a stray there.
 
-use flotilla_model::{NodeId, Placement, Realm, Residence, VolumeSpec};
+use flotilla_model::{NodeId, Placement, Realm, VolumeLocation, VolumeSpec};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -84,15 +84,15 @@ impl Cluster {
         if kept && self.is_stray_volume(node, &name) {
             let record = self.volume(Realm::DEFAULT, &name);
             match (record.map(|it| &it.residence), spec) {
-                (Some(Residence::On { .. }), _) => {
+                (Some(VolumeLocation::On { .. }), _) => {
                     self.superseded_volumes.insert((node, name.clone()));
                 }
-                (None | Some(Residence::Unbound), Some(spec)) => {
+                (None | Some(VolumeLocation::Unbound), Some(spec)) => {
                     let found = NewVolume { spec, made: true };
                     self.mount(Realm::DEFAULT, &name, node, &[found]);
                 }
-                (None | Some(Residence::Unbound), None)
-                | (Some(Residence::Shared { .. } | Residence::PerNode { .. }), _) => {}
+                (None | Some(VolumeLocation::Unbound), None)
+                | (Some(VolumeLocation::Shared { .. } | VolumeLocation::PerNode { .. }), _) => {}
             }
         }
         if !is_confirmed || self.is_stray_volume(node, &name) {

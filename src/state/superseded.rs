@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_model::{ContainerId, Name, NodeId, Placement, RequestId, Residence};
+use flotilla_model::{ContainerId, Name, NodeId, Placement, RequestId, VolumeLocation};
 
 use crate::Cluster;
 use crate::refusal::{Change, Refusal};
@@ -84,7 +84,7 @@ impl Cluster {
     pub(super) fn supersede_volumes_of(&mut self, placement: &Placement) {
         for name in &placement.volumes {
             let is_on_node = self.volume(placement.realm, name).is_some_and(|volume| {
-                matches!(volume.residence, Residence::On { node, .. } if node == placement.node)
+                matches!(volume.residence, VolumeLocation::On { node, .. } if node == placement.node)
             });
             let stays = self.check_not_moving(placement.realm, name).is_ok();
             if is_on_node && stays && self.volume_users(placement.realm, name) == 0 {

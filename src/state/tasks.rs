@@ -140,7 +140,7 @@ impl Cluster {
         steps: Vec<TaskStep>,
     ) -> Result<Change, Refusal> {
         let adds = |step: &TaskStep| matches!(step, TaskStep::Add { .. });
-        if steps.iter().any(adds) && self.expect_service(id)?.tasks_made != made {
+        if steps.iter().any(adds) && self.expect_service(id)?.tasks_created != made {
             return Err(Refusal::StaleTasks { service: id });
         }
         let had_old_tasks = self
@@ -250,7 +250,7 @@ impl Cluster {
             return;
         };
         let version = self.next_change();
-        let number = service.tasks_made + 1;
+        let number = service.tasks_created + 1;
         self.put_task(Task {
             id: TaskId::nth(id, number),
             version,
@@ -279,7 +279,7 @@ impl Cluster {
         });
         // The client-visible service version does not change.
         self.put_service(Service {
-            tasks_made: number,
+            tasks_created: number,
             ..Service::clone(&service)
         });
     }

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_model::{
-    NodeId, Placement, Realm, RequestId, Residence, Volume, VolumeMove, VolumeMovePhase,
+    NodeId, Placement, Realm, RequestId, Volume, VolumeLocation, VolumeMove, VolumeMovePhase,
 };
 use imbl::ordmap::DiffItem;
 use jiff::{SignedDuration, Timestamp};
@@ -51,7 +51,7 @@ impl Cluster {
     }
 
     /// Returns the open move of a volume that a container mounts.
-    pub fn volumes_leave(&self, placement: &Placement) -> Option<&Arc<VolumeMove>> {
+    pub fn open_volume_move_of(&self, placement: &Placement) -> Option<&Arc<VolumeMove>> {
         let mounts = |one: &&Arc<VolumeMove>| {
             let mut volumes = placement.volumes.iter();
             one.running.contains_key(&placement.request)
@@ -62,7 +62,7 @@ impl Cluster {
     }
 
     /// Returns the earliest time at which a node may remove the source copy of a volume. `None` means immediately.
-    pub fn former_copy_kept_until(&self, node: NodeId, volume: &str) -> Option<Timestamp> {
+    pub fn source_copy_kept_until(&self, node: NodeId, volume: &str) -> Option<Timestamp> {
         let moves = self.volume_moves().filter(|one| {
             one.phase == VolumeMovePhase::Moved && one.from == node && one.volumes.contains(volume)
         });
@@ -104,7 +104,7 @@ impl Cluster {
             let record = self.volume(new.realm, name);
             let bound = record.and_then(|record| record.residence.bound());
             let (node, made) = (new.from, true);
-            if record.is_none_or(|record| record.residence != Residence::On { node, made }) {
+            if record.is_none_or(|record| record.residence != VolumeLocation::On { node, made }) {
                 return Err(Refusal::VolumeElsewhere {
                     volume: name.clone(),
                     bound: bound.map_or_else(|| "none".to_owned(), |node| self.node_label(node)),
@@ -136,7 +136,7 @@ impl Cluster {
             self.defer_if_member(known.to, DeferredJob::RemoveVolume { name });
         }
         self.remove_move_helpers(&known);
-        self.set_phase(&known, VolumeMovePhase::GivenUp { why });
+        self.set_phase(&known, VolumeMovePhase::Aborted { why });
         Ok(Change::VolumeMove(id))
     }
 
@@ -144,7 +144,7 @@ impl Cluster {
     pub(super) fn end_volume_move(&mut self, id: RequestId) -> Change {
         let known = self.volume_moves.get(&id).cloned();
         if let Some(known) = known
-            && let VolumeMovePhase::GivenUp { why } = &known.phase
+            && let VolumeMovePhase::Aborted { why } = &known.phase
         {
             let why = why.clone();
             self.set_phase(&known, VolumeMovePhase::Failed { why });
@@ -159,7 +159,7 @@ impl Cluster {
         match known.phase {
             VolumeMovePhase::Copying => {}
             VolumeMovePhase::Moved => return Ok(()),
-            VolumeMovePhase::GivenUp { .. } | VolumeMovePhase::Failed { .. } => {
+            VolumeMovePhase::Aborted { .. } | VolumeMovePhase::Failed { .. } => {
                 return Err(Refusal::NoSuchVolumeMove);
             }
         }
@@ -170,7 +170,7 @@ impl Cluster {
             };
             let (node, made) = (known.to, true);
             let moved = Volume {
-                residence: Residence::On { node, made },
+                residence: VolumeLocation::On { node, made },
                 ..Volume::clone(volume)
             };
             self.put_volume(moved);

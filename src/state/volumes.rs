@@ -11,7 +11,7 @@
 //! nodes cannot mount it.
 
 use flotilla_model::{
-    Name, NodeId, Placement, Realm, RequestId, Residence, Volume, VolumeOrigin, VolumeSpec,
+    Name, NodeId, Placement, Realm, RequestId, Volume, VolumeLocation, VolumeOrigin, VolumeSpec,
 };
 
 use crate::command::NewVolume;
@@ -71,9 +71,9 @@ impl Cluster {
             (Some(volume), Some(node)) if !volume.residence.nodes().any(|at| at == node) => {}
             (Some(volume), Some(node)) => {
                 let is_used_there = match volume.residence {
-                    Residence::Unbound => false,
-                    Residence::On { .. } => users > 0,
-                    Residence::Shared { .. } | Residence::PerNode { .. } => {
+                    VolumeLocation::Unbound => false,
+                    VolumeLocation::On { .. } => users > 0,
+                    VolumeLocation::Shared { .. } | VolumeLocation::PerNode { .. } => {
                         users > 0 && self.is_mounted_on(realm, &name, node)
                     }
                 };
@@ -145,7 +145,7 @@ impl Cluster {
         self.placement(request).is_some_and(|placement| {
             let names = placement.volumes.iter();
             let mut volumes = names.filter_map(|name| self.volume(placement.realm, name));
-            volumes.any(|volume| matches!(volume.residence, Residence::On { made: false, .. }))
+            volumes.any(|volume| matches!(volume.residence, VolumeLocation::On { made: false, .. }))
         })
     }
 
@@ -162,14 +162,16 @@ impl Cluster {
     /// Marks a replacement's pending volumes as user-created, so that they outlive it. The original had volumes with
     /// these names, and removing a container must not remove volumes.
     pub(super) fn keep_volumes_of_replacement(&mut self, placement: &Placement) {
-        if !placement.is_made_anew() || placement.is_of_task() || self.feature_level() < SAFE_MOVES
+        if !placement.is_rescheduled()
+            || placement.belongs_to_task()
+            || self.feature_level() < SAFE_MOVES
         {
             return;
         }
         for name in &placement.volumes {
             let volume = self.volume(placement.realm, name).map(|v| Volume::clone(v));
             let is_pending =
-                |it: &Volume| matches!(it.residence, Residence::On { made: false, .. });
+                |it: &Volume| matches!(it.residence, VolumeLocation::On { made: false, .. });
             if let Some(volume) = volume.filter(is_pending) {
                 let origin = VolumeOrigin::Asked;
                 self.put_volume(Volume { origin, ..volume });
@@ -185,7 +187,7 @@ impl Cluster {
             else {
                 continue;
             };
-            if matches!(volume.residence, Residence::On { made: false, .. }) {
+            if matches!(volume.residence, VolumeLocation::On { made: false, .. }) {
                 self.leave(&volume, placement.node);
             }
         }
@@ -195,7 +197,7 @@ impl Cluster {
     pub(super) fn forget_volumes_of(&mut self, node: NodeId) {
         let had: Vec<_> = self.volumes_on(node).cloned().collect();
         for volume in had {
-            if matches!(volume.residence, Residence::On { made: true, .. }) {
+            if matches!(volume.residence, VolumeLocation::On { made: true, .. }) {
                 self.take_volume(&key_of(&volume));
             } else {
                 self.leave(&volume, node);
@@ -221,7 +223,7 @@ impl Cluster {
     /// Removes a node from a volume's record. Deletes the record if the volume existed only there, or is on no node and
     /// not user-created.
     fn leave(&mut self, volume: &Volume, node: NodeId) {
-        let was_created = matches!(volume.residence, Residence::On { made: true, .. });
+        let was_created = matches!(volume.residence, VolumeLocation::On { made: true, .. });
         let residence = volume.residence.without(node);
         let is_nowhere = residence.nodes().next().is_none();
         let is_kept = !was_created
@@ -247,7 +249,7 @@ impl Cluster {
     fn new_volume(&self, realm: Realm, spec: VolumeSpec, origin: VolumeOrigin) -> Volume {
         Volume {
             realm,
-            residence: Residence::nowhere(spec.kind()),
+            residence: VolumeLocation::nowhere(spec.kind()),
             spec,
             origin,
             created: self.now,

@@ -26,7 +26,7 @@ pub fn empty() -> Body {
 
 /// A failure to buffer a body.
 #[derive(Debug)]
-pub enum NotWhole {
+pub enum CollectError {
     /// The body is longer than allowed.
     TooLong,
     /// The stream failed.
@@ -34,14 +34,14 @@ pub enum NotWhole {
 }
 
 /// Reads a body to its end, up to `max` bytes.
-pub async fn read_whole(mut body: Body, max: usize) -> Result<Bytes, NotWhole> {
+pub async fn collect_limited(mut body: Body, max: usize) -> Result<Bytes, CollectError> {
     let mut whole = BytesMut::new();
     while let Some(frame) = body.frame().await {
-        let Ok(data) = frame.map_err(NotWhole::Broken)?.into_data() else {
+        let Ok(data) = frame.map_err(CollectError::Broken)?.into_data() else {
             continue;
         };
         if whole.len() + data.len() > max {
-            return Err(NotWhole::TooLong);
+            return Err(CollectError::TooLong);
         }
         whole.extend_from_slice(&data);
     }

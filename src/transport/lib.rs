@@ -43,7 +43,7 @@ pub use plain::keep_alive;
 pub use tls::check_files as check_tls_files;
 
 pub use advice::of_refusal as advice_for_refusal;
-pub use body::{Body, BoxError, NotWhole, empty, full, io_cause, read_whole};
+pub use body::{Body, BoxError, CollectError, collect_limited, empty, full, io_cause};
 pub use peer_dialer::PeerDialer;
 
 /// A byte stream to an engine.
@@ -57,15 +57,15 @@ pub type Connection = Box<dyn Stream>;
 /// The future that [`Dial::dial`] returns.
 pub type Dialling = Pin<Box<dyn Future<Output = io::Result<Connection>> + Send>>;
 
-/// The future that [`Dials::resolve`] returns.
+/// The future that [`DialFactory::resolve`] returns.
 pub type Resolving = Pin<Box<dyn Future<Output = Vec<IpAddr>> + Send>>;
 
-/// The future that [`Dial::knock`] returns. It may take minutes: the caller decides how long to wait.
-pub type Knocking = Pin<Box<dyn Future<Output = Knock> + Send>>;
+/// The future that [`Dial::probe_host`] returns. It may take minutes: the caller decides how long to wait.
+pub type HostProbeFuture = Pin<Box<dyn Future<Output = HostProbe> + Send>>;
 
 /// A host's reply to a connection attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Knock {
+pub enum HostProbe {
     /// Something listens on the port.
     Accepted,
     /// The host is running, and nothing listens on the port.
@@ -74,7 +74,7 @@ pub enum Knock {
     Silent,
 }
 
-impl Knock {
+impl HostProbe {
     /// Classifies the result of a connection attempt.
     pub fn of<T>(result: &io::Result<T>) -> Self {
         use io::ErrorKind::{ConnectionRefused, ConnectionReset, NotFound, WouldBlock};
@@ -98,14 +98,14 @@ pub trait Dial: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Checks whether the engine's host accepts a connection, without involving the engine.
-    fn knock(&self) -> Knocking {
+    fn probe_host(&self) -> HostProbeFuture {
         let dialling = self.dial();
-        Box::pin(async { Knock::of(&dialling.await) })
+        Box::pin(async { HostProbe::of(&dialling.await) })
     }
 }
 
 /// Chooses the transport for an endpoint.
-pub trait Dials: fmt::Debug + Send + Sync + 'static {
+pub trait DialFactory: fmt::Debug + Send + Sync + 'static {
     /// Returns the transport to this engine.
     fn dialler(&self, endpoint: &Endpoint) -> Arc<dyn Dial>;
 
@@ -115,13 +115,13 @@ pub trait Dials: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Connects to a TCP port of this engine's machine, at `address` if that is known.
-    fn knock_at_port(
+    fn probe_host_port(
         &self,
         _endpoint: &Endpoint,
         _address: Option<IpAddr>,
         _port: u16,
-    ) -> Knocking {
-        Box::pin(std::future::ready(Knock::Silent))
+    ) -> HostProbeFuture {
+        Box::pin(std::future::ready(HostProbe::Silent))
     }
 }
 
@@ -146,8 +146,13 @@ impl Transports {
     }
 }
 
-impl Dials for Transports {
-    fn knock_at_port(&self, endpoint: &Endpoint, address: Option<IpAddr>, port: u16) -> Knocking {
+impl DialFactory for Transports {
+    fn probe_host_port(
+        &self,
+        endpoint: &Endpoint,
+        address: Option<IpAddr>,
+        port: u16,
+    ) -> HostProbeFuture {
         let address = match endpoint {
             Endpoint::Unix(_) => address.or(Some(Ipv4Addr::LOCALHOST.into())),
             // A port on the loopback address of another machine is not the one on this machine.
@@ -155,8 +160,8 @@ impl Dials for Transports {
         };
         Box::pin(async move {
             match address {
-                Some(address) => Knock::of(&TcpStream::connect((address, port)).await),
-                None => Knock::Silent,
+                Some(address) => HostProbe::of(&TcpStream::connect((address, port)).await),
+                None => HostProbe::Silent,
             }
         })
     }

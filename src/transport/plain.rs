@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::net::{TcpStream, UnixStream};
 
 use crate::resolve::LastAddresses;
-use crate::{Connection, Dial, Dialling, Knock, Knocking, advice, with_timeout};
+use crate::{Connection, Dial, Dialling, HostProbe, HostProbeFuture, advice, with_timeout};
 
 /// Connects to a unix socket.
 #[derive(Debug)]
@@ -56,13 +56,13 @@ impl TcpDial {
 }
 
 impl Dial for TcpDial {
-    fn knock(&self) -> Knocking {
+    fn probe_host(&self) -> HostProbeFuture {
         let tcp = self.clone();
         Box::pin(async move {
             // Attempts come too quickly for a lookup each. Probes keep the addresses fresh.
             match tcp.addresses.last().as_slice() {
-                [] => Knock::of(&connect(&tcp).await),
-                addresses => Knock::of(&TcpStream::connect(addresses).await),
+                [] => HostProbe::of(&connect(&tcp).await),
+                addresses => HostProbe::of(&TcpStream::connect(addresses).await),
             }
         })
     }

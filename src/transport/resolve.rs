@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::Endpoint;
-use flotilla_runtime::spawn::to_its_end;
+use flotilla_runtime::spawn::run_to_completion;
 use parking_lot::Mutex;
 
 use crate::certificates::outward_address;
@@ -44,7 +44,7 @@ impl LastAddresses {
             return storing.await;
         }
         // A slow lookup continues in the background, so that the next dial has its result.
-        match tokio::time::timeout(REFRESH_TIMEOUT, to_its_end(storing)).await {
+        match tokio::time::timeout(REFRESH_TIMEOUT, run_to_completion(storing)).await {
             Ok(Some(Ok(found))) => Ok(found),
             Ok(Some(Err(_)) | None) | Err(_) => Ok(last),
         }

@@ -23,7 +23,7 @@ use crate::certificates::{
     BadFile, Reloading, TlsContent, TlsFiles, bad_key, certificates, private_key, roots,
 };
 use crate::plain::{TcpDial, connect};
-use crate::{Connection, Dial, Dialling, Knocking, advice, with_timeout};
+use crate::{Connection, Dial, Dialling, HostProbeFuture, advice, with_timeout};
 
 /// Checks that a directory has valid files for TLS to an engine.
 pub fn check_files(dir: &Path) -> Result<(), BadFile> {
@@ -66,8 +66,8 @@ impl<S: Fn() -> Option<TlsContent>> TlsDial<S> {
 }
 
 impl<S: Fn() -> Option<TlsContent> + Send + Sync + 'static> Dial for TlsDial<S> {
-    fn knock(&self) -> Knocking {
-        self.tcp.knock()
+    fn probe_host(&self) -> HostProbeFuture {
+        self.tcp.probe_host()
     }
 
     fn dial(&self) -> Dialling {

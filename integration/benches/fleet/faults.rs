@@ -5,7 +5,7 @@ use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
-use api_compat::route::Operation;
+use api_compat::protocol::route::Operation;
 use flotilla_model::admin_api::{self, Node, State};
 use integration::bench::{Client, Table, make, quantile};
 use integration::fake_engine::Condition;

@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: a tag refers to one image.
 
-use api_compat::image_ref::Named;
+use api_compat::images::reference::Named;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

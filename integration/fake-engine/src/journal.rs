@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use api_compat::labels::{SERVICE_ID, SWITCH};
+use api_compat::extensions::labels::{SERVICE_ID, SWITCH};
 
 use crate::checker::restarts::{Change, Instance, Verb};
 use crate::{Container, Engine, State};

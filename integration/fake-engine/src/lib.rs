@@ -34,7 +34,7 @@ pub use images::Image;
 pub use networks::{Attachment, Network};
 pub use ports::Bound;
 pub use render::Identity;
-pub use routes::{Asked, Said, error, unversioned};
+pub use routes::{EngineRequest, ResponseBody, error, unversioned};
 pub use volumes::{Mount, Volume};
 
 use flotilla_runtime::clock;

@@ -172,7 +172,7 @@ fn size(image: &Image) -> &'static str {
     match image
         .labels
         .iter()
-        .any(|(key, _)| key == api_compat::labels::NOTHING)
+        .any(|(key, _)| key == api_compat::extensions::labels::PLACEHOLDER_IMAGE)
     {
         true => "0",
         false => "1984233",

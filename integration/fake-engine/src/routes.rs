@@ -17,7 +17,7 @@ use crate::{ApiError, Engine, render};
 
 /// A buffered request to the engine.
 #[derive(Debug, Clone)]
-pub struct Asked {
+pub struct EngineRequest {
     /// The method.
     pub method: Method,
     /// The path, with or without a version.
@@ -30,14 +30,14 @@ pub struct Asked {
 
 /// A response body.
 #[derive(Debug)]
-pub enum Said {
+pub enum ResponseBody {
     /// A complete body.
     Whole(Bytes),
     /// A stream that lasts until the engine closes it.
     Stream(mpsc::Receiver<Bytes>),
 }
 
-impl Body for Said {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -72,7 +72,7 @@ impl Body for Said {
 impl Engine {
     /// Handles a request and returns the response.
     #[must_use]
-    pub fn answer(&self, request: &Asked) -> Response<Said> {
+    pub fn answer(&self, request: &EngineRequest) -> Response<ResponseBody> {
         let mut response = self
             .route(request)
             .unwrap_or_else(|(status, message)| error(status, &message));
@@ -89,7 +89,7 @@ impl Engine {
         response
     }
 
-    fn route(&self, request: &Asked) -> Result<Response<Said>, ApiError> {
+    fn route(&self, request: &EngineRequest) -> Result<Response<ResponseBody>, ApiError> {
         let query = request.query.as_str();
         let path = unversioned(&request.path);
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
@@ -144,7 +144,11 @@ impl Engine {
         })
     }
 
-    fn network(&self, request: &Asked, parts: &[&str]) -> Result<Response<Said>, ApiError> {
+    fn network(
+        &self,
+        request: &EngineRequest,
+        parts: &[&str],
+    ) -> Result<Response<ResponseBody>, ApiError> {
         Ok(match (&request.method, parts) {
             (&Method::GET, [_]) => json(200, self.list_networks()),
             (&Method::POST, [_, "create"]) => {
@@ -168,7 +172,11 @@ impl Engine {
         })
     }
 
-    fn volume(&self, request: &Asked, parts: &[&str]) -> Result<Response<Said>, ApiError> {
+    fn volume(
+        &self,
+        request: &EngineRequest,
+        parts: &[&str],
+    ) -> Result<Response<ResponseBody>, ApiError> {
         Ok(match (&request.method, parts) {
             (&Method::GET, [_]) => json(200, self.list_volumes()),
             (&Method::POST, [_, "create"]) => {
@@ -184,7 +192,11 @@ impl Engine {
     }
 
     /// Routes an image request. Image names may contain slashes.
-    fn image(&self, request: &Asked, parts: &[&str]) -> Result<Response<Said>, ApiError> {
+    fn image(
+        &self,
+        request: &EngineRequest,
+        parts: &[&str],
+    ) -> Result<Response<ResponseBody>, ApiError> {
         let query = request.query.as_str();
         let given = |name: &str| value(query, name).unwrap_or_default();
         let name = |rest: &[&str]| {
@@ -240,7 +252,7 @@ pub fn unversioned(path: &str) -> &str {
 
 /// Returns an error response in Docker's format.
 #[must_use]
-pub fn error(status: u16, message: &str) -> Response<Said> {
+pub fn error(status: u16, message: &str) -> Response<ResponseBody> {
     json(status, render::message(message))
 }
 
@@ -301,7 +313,7 @@ fn parsed(body: &[u8]) -> Result<Value, ApiError> {
     serde_json::from_slice(body).map_err(|error| (400, error.to_string()))
 }
 
-fn ping() -> Response<Said> {
+fn ping() -> Response<ResponseBody> {
     let mut response = text(200, "text/plain; charset=utf-8", "OK");
     for (name, value) in [
         ("Builder-Version", "2"),
@@ -316,31 +328,31 @@ fn ping() -> Response<Said> {
     response
 }
 
-fn json(status: u16, body: impl Into<Bytes>) -> Response<Said> {
+fn json(status: u16, body: impl Into<Bytes>) -> Response<ResponseBody> {
     text(status, "application/json", body)
 }
 
-fn archive(body: Bytes) -> Response<Said> {
+fn archive(body: Bytes) -> Response<ResponseBody> {
     text(200, "application/x-tar", body)
 }
 
-fn text(status: u16, kind: &'static str, body: impl Into<Bytes>) -> Response<Said> {
+fn text(status: u16, kind: &'static str, body: impl Into<Bytes>) -> Response<ResponseBody> {
     let mut response = empty(status);
-    *response.body_mut() = Said::Whole(body.into());
+    *response.body_mut() = ResponseBody::Whole(body.into());
     response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     response
 }
 
-fn empty(status: u16) -> Response<Said> {
-    let mut response = Response::new(Said::Whole(Bytes::new()));
+fn empty(status: u16) -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::Whole(Bytes::new()));
     *response.status_mut() = StatusCode::from_u16(status).unwrap_or_default();
     response
 }
 
-fn stream(lines: mpsc::Receiver<Bytes>) -> Response<Said> {
-    let mut response = Response::new(Said::Stream(lines));
+fn stream(lines: mpsc::Receiver<Bytes>) -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::Stream(lines));
     response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

@@ -2,9 +2,9 @@
 //!
 //! **Invariant**: a configuration with an older revision is ignored.
 
-use api_compat::labels;
-use flotilla_switch::configuration::VARIABLE;
-use flotilla_switch::{Configuration, Order, Report};
+use api_compat::extensions::labels;
+use flotilla_switch_protocol::configuration::VARIABLE;
+use flotilla_switch_protocol::{Configuration, Order, Report};
 use serde_json::Value;
 
 use crate::Engine;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::Method;
 
-use crate::{Asked, Engine, Identity, Said};
+use crate::{Engine, EngineRequest, Identity, ResponseBody};
 
 fn engine() -> Engine {
     let identity = Identity {
@@ -22,7 +22,7 @@ fn send(engine: &Engine, request: &str) -> (u16, String) {
     let method = Method::from_bytes(words.next().unwrap_or_default().as_bytes());
     let target = words.next().unwrap_or_default();
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let parsed = Asked {
+    let parsed = EngineRequest {
         method: method.expect("a method"),
         path: path.to_owned(),
         query: query.to_owned(),
@@ -31,8 +31,8 @@ fn send(engine: &Engine, request: &str) -> (u16, String) {
     let response = engine.answer(&parsed);
     let status = response.status().as_u16();
     match response.into_body() {
-        Said::Whole(body) => (status, String::from_utf8_lossy(&body).into_owned()),
-        Said::Stream(_) => (status, String::new()),
+        ResponseBody::Whole(body) => (status, String::from_utf8_lossy(&body).into_owned()),
+        ResponseBody::Stream(_) => (status, String::new()),
     }
 }
 

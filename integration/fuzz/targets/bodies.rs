@@ -4,18 +4,20 @@
 
 use std::collections::BTreeMap;
 
-use api_compat::create::Body;
-use api_compat::json_view::View;
-use api_compat::network_members::Change;
-use api_compat::network_overlay::AskedAddresses;
-use api_compat::policies::Policies;
+use api_compat::ApiVersion;
+use api_compat::containers::create::Body;
+use api_compat::containers::features;
+use api_compat::extensions::policies::Policies;
+use api_compat::json::view::View;
+use api_compat::networks::create as network_create;
+use api_compat::networks::members::Change;
+use api_compat::networks::overlay::RequestedAddresses;
 use api_compat::swarm::file_spec::{FileSpec, Kind};
 use api_compat::swarm::schedule::Schedule;
 use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::template::{Context, Facts, Payloads};
-use api_compat::swarm::{kept, normalize, requests};
-use api_compat::volume_create::VolumeCreate;
-use api_compat::{ApiVersion, features, network_create};
+use api_compat::swarm::{normalize, requests, stored_spec};
+use api_compat::volumes::create::VolumeCreate;
 use jiff::{SignedDuration, Timestamp};
 
 #[cfg(not(test))]
@@ -58,7 +60,10 @@ fn check_network(body: &[u8]) {
     if network_create::Create::read(body).is_err() {
         return;
     }
-    let _ = (AskedAddresses::read(body), network_create::subnets(body));
+    let _ = (
+        RequestedAddresses::read(body),
+        network_create::subnets(body),
+    );
     if let Ok(edited) = network_create::for_engine(body, "front", &[("a", "b")]) {
         View::parse(&edited).expect("an edited body");
     }
@@ -70,8 +75,8 @@ fn check_service(text: &str) {
     };
     let _ = (spec.dependencies(), spec.entry(), spec.drain());
     let _ = (
-        kept::completed(text, &spec, "web"),
-        kept::with_defaults(text),
+        stored_spec::completed(text, &spec, "web"),
+        stored_spec::with_defaults(text),
     );
     let normalized = normalize::service_spec(text);
     View::parse(normalized.as_bytes()).expect("a normalized spec");

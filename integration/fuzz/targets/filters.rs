@@ -2,20 +2,21 @@
 
 #![cfg_attr(not(test), no_main)]
 
-use api_compat::affinity::Affinity;
-use api_compat::constraint::Constraint;
-use api_compat::container_item::Head;
-use api_compat::event::{Event, Origin};
-use api_compat::filters::Filters;
-use api_compat::glob::Glob;
-use api_compat::image_list::ImageQuery;
-use api_compat::image_ref::ImageRef;
-use api_compat::list_filter::{Facts, ListQuery, Resolved};
-use api_compat::network_list::NetworkQuery;
-use api_compat::query::Query;
+use api_compat::ApiVersion;
+use api_compat::containers::list_filter::{Facts, ListQuery, Resolved};
+use api_compat::containers::list_item::ItemFields;
+use api_compat::extensions::affinity::Affinity;
+use api_compat::extensions::constraint::Constraint;
+use api_compat::go::glob::Glob;
+use api_compat::go::timestamp;
+use api_compat::images::list::ImageQuery;
+use api_compat::images::reference::ImageRef;
+use api_compat::networks::list::NetworkQuery;
+use api_compat::protocol::filters::Filters;
+use api_compat::protocol::query::Query;
 use api_compat::swarm::filter::{Nodes, Services, Tasks};
-use api_compat::volume_list::VolumeQuery;
-use api_compat::{ApiVersion, timestamp};
+use api_compat::system::event::{Event, Origin};
+use api_compat::volumes::list::VolumeQuery;
 use jiff::Timestamp;
 
 #[cfg(not(test))]
@@ -67,7 +68,7 @@ fn check_lists(query: &Query) {
     let _ = ImageQuery::parse(query, ApiVersion::MAX, Timestamp::UNIX_EPOCH);
     let _ = (NetworkQuery::parse(query), VolumeQuery::parse(query));
     if let Ok(list) = ListQuery::parse(query) {
-        let head = Head::parse(CONTAINER).expect("a container");
+        let head = ItemFields::parse(CONTAINER).expect("a container");
         let _ = list.matches(&head, &Facts::default(), &Resolved::default());
     }
 }

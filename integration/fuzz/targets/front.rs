@@ -4,7 +4,7 @@
 
 use std::sync::Mutex;
 
-use flotilla_sim::Exposed;
+use flotilla_sim::FuzzTarget;
 use tokio::runtime::{Builder, Runtime};
 
 #[cfg(not(test))]
@@ -15,7 +15,7 @@ const INPUTS: usize = 100;
 /// A placeholder for the actual body length, which a fuzzer would never get right.
 const ANY_LENGTH: &str = "Content-Length: *\r\n\r\n";
 
-static RUNNING: Mutex<Option<(Exposed, Runtime, usize)>> = Mutex::new(None);
+static RUNNING: Mutex<Option<(FuzzTarget, Runtime, usize)>> = Mutex::new(None);
 
 /// No task panics, and the manager serves the next client.
 pub(crate) fn check(input: &[u8]) {
@@ -26,14 +26,14 @@ pub(crate) fn check(input: &[u8]) {
     assert_eq!(runtime.block_on(manager.send(&with_length(input))), Ok(()));
 }
 
-fn start() -> (Exposed, Runtime, usize) {
+fn start() -> (FuzzTarget, Runtime, usize) {
     let runtime = Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build();
     let runtime = runtime.expect("a runtime");
     (
-        runtime.block_on(Exposed::start()).expect("a manager"),
+        runtime.block_on(FuzzTarget::start()).expect("a manager"),
         runtime,
         0,
     )

@@ -2,9 +2,9 @@
 
 #![cfg_attr(not(test), no_main)]
 
-use api_compat::query::Query;
-use api_compat::route::{self, Lookup};
-use api_compat::version::ApiVersion;
+use api_compat::protocol::query::Query;
+use api_compat::protocol::route::{self, Lookup};
+use api_compat::protocol::version::ApiVersion;
 use http::Method;
 
 #[cfg(not(test))]

@@ -2,12 +2,12 @@
 
 #![cfg_attr(not(test), no_main)]
 
-use api_compat::event::{Event, Origin};
-use api_compat::json_view::View;
-use api_compat::lines::Lines;
-use api_compat::progress::Merger;
-use api_compat::stream::{Decoder, Stream};
-use api_compat::task_logs::{Form, Line, Writer};
+use api_compat::images::progress::Merger;
+use api_compat::json::view::View;
+use api_compat::protocol::lines::Lines;
+use api_compat::protocol::stream::{Decoder, Stream};
+use api_compat::swarm::task_logs::{Line, LogFormat, LogSource};
+use api_compat::system::event::{Event, Origin};
 
 #[cfg(not(test))]
 libfuzzer_sys::fuzz_target!(|input: &[u8]| check(input));
@@ -52,13 +52,13 @@ fn check_event(line: &[u8]) {
 
 fn check_log_line(line: &[u8]) {
     let [node, service, task] = ["n", "s", "t"].map(str::to_owned);
-    let form = Form {
+    let form = LogFormat {
         timestamps: true,
         details: true,
         framed: true,
     };
     let written = Line::read(Stream::Stdout, line.to_vec()).write(
-        &Writer {
+        &LogSource {
             node,
             service,
             task,

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use raft_store::Bytewise;
+use raft_store::RandomAccessFile;
 use raft_store::sim::SimulatedFile;
 
 use crate::faults::Effect;
@@ -42,7 +42,7 @@ impl OpenFile {
     }
 }
 
-impl Bytewise for OpenFile {
+impl RandomAccessFile for OpenFile {
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use raft_store::sim::Dice;
+use raft_store::sim::SeededRng;
 
 use crate::host::Rates;
 
@@ -60,7 +60,7 @@ impl Focus {
         if seed < FIRST_FOCUSED_SEED {
             return None;
         }
-        let mut rng = Dice::new(seed.rotate_left(32));
+        let mut rng = SeededRng::new(seed.rotate_left(32));
         let subject = one_of(&mut rng, &[Containers, Networks, Volumes, Images]);
         let faults = [
             LateRequests,
@@ -74,7 +74,7 @@ impl Focus {
         Some(Self {
             subject: if has_services { Services } else { subject },
             frequent: [(); 2].map(|()| one_of(&mut rng, &faults)),
-            offset: rng.roll(),
+            offset: rng.next_u64(),
         })
     }
 
@@ -84,7 +84,7 @@ impl Focus {
     }
 
     /// Adds the frequent faults to the rates of the engines.
-    pub(super) fn raise(self, mut rates: Rates, rng: &mut Dice) -> Rates {
+    pub(super) fn raise(self, mut rates: Rates, rng: &mut SeededRng) -> Rates {
         for fault in self.frequent {
             let more = MOST_AFFECTED / 3 + rng.below(MOST_AFFECTED * 2 / 3);
             match fault {
@@ -111,7 +111,7 @@ impl Focus {
 }
 
 /// Draws one element.
-pub(super) fn one_of<T: Copy>(rng: &mut Dice, all: &[T]) -> T {
+pub(super) fn one_of<T: Copy>(rng: &mut SeededRng, all: &[T]) -> T {
     let number = rng.below(all.len() as u64);
     all[usize::try_from(number).unwrap_or_default()]
 }

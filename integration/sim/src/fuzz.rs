@@ -37,13 +37,13 @@ const OBJECTS: [(&str, &str); 7] = [
 
 /// A fuzz target: a manager with two engines. Requires the same runtime as [`run`](crate::run).
 #[derive(Debug)]
-pub struct Exposed {
+pub struct FuzzTarget {
     client: Client,
     now: Timestamp,
     inputs: u64,
 }
 
-impl Exposed {
+impl FuzzTarget {
     /// Starts a manager with the network `front`, the volume `data`, the container `web`, the secret `key` and the
     /// service `api`.
     pub fn start() -> LocalBoxFuture<'static, Result<Self, String>> {

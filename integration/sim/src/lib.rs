@@ -6,7 +6,7 @@
 //! - [`run`] derives a random workload and faults from a seed.
 //! - [`play`] runs a scenario script.
 //! - [`create_cut_short`] crashes the manager at each step of a create.
-//! - [`Exposed`] feeds a fuzzer's input to a manager.
+//! - [`FuzzTarget`] feeds a fuzzer's input to a manager.
 //!
 //! All of them require a single-threaded Tokio runtime with a paused clock. They return boxed futures, so that the
 //! product's async code is not compiled again in each caller.
@@ -35,7 +35,7 @@ mod user;
 mod world;
 
 pub use faults::Effect;
-pub use fuzz::Exposed;
+pub use fuzz::FuzzTarget;
 pub use host::{Fault, Rates};
 pub use scenario::{create_cut_short, play};
 pub use seed::{Report, run};

@@ -92,7 +92,7 @@ impl World {
 
     /// Returns true if a container has the name of a kept one, and the cluster has decided to keep it.
     pub(super) fn is_retained(&self, container: &Container, seen: &Cluster) -> bool {
-        superseded::name_before(&container.name).is_some()
+        superseded::name_without_suffix(&container.name).is_some()
             && (self.lineage.lock().retained.contains(&container.id)
                 || record_of(seen, &container.id).is_some())
     }
@@ -113,7 +113,7 @@ impl World {
                 if node.is_some() && known.retained.contains(&container.id) && !is_users {
                     all.push(RetainedContainer {
                         node: host.name.clone(),
-                        is_renamed: superseded::name_before(&container.name).is_some(),
+                        is_renamed: superseded::name_without_suffix(&container.name).is_some(),
                         is_up: container.phase.is_up(),
                         restarts: container.restart != "no",
                         expires: since.is_some(),

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use fake_engine::checker::restarts::Cause;
-use raft_store::sim::Dice;
+use raft_store::sim::SeededRng;
 
 use crate::faults::Effect;
 use crate::steps::Steps;
@@ -82,11 +82,11 @@ pub(super) struct Link {
 #[derive(Debug)]
 struct State {
     condition: Condition,
-    rng: Dice,
+    rng: SeededRng,
 }
 
 impl Link {
-    pub(super) fn new(host: String, rng: Dice, steps: Arc<Steps>) -> Self {
+    pub(super) fn new(host: String, rng: SeededRng, steps: Arc<Steps>) -> Self {
         let condition = Condition::Clear;
         let state = Mutex::new(State { condition, rng });
         Self { host, state, steps }
@@ -160,7 +160,7 @@ mod tests {
     use flotilla_runtime::clock;
 
     fn link(condition: Condition) -> Arc<Link> {
-        let link = Link::new("n1".to_owned(), Dice::new(1), Arc::new(Steps::new()));
+        let link = Link::new("n1".to_owned(), SeededRng::new(1), Arc::new(Steps::new()));
         link.set(condition);
         Arc::new(link)
     }

@@ -12,7 +12,7 @@ use flotilla_model::ManagerId;
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, FEATURE_LEVEL};
 use flotilla_transport::{Dial, Dialling};
-use raft_store::sim::Dice;
+use raft_store::sim::SeededRng;
 use raft_store::{Change, MemberId, Message, Peer, Role, Status, Store, Transport, to_promote};
 
 use crate::faults::{Effect, FaultLog};
@@ -30,7 +30,7 @@ pub(super) struct PeerLinks(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
-    rng: Dice,
+    rng: SeededRng,
     /// The cut links, as (sender, receiver).
     cut: BTreeSet<(ManagerId, ManagerId)>,
     /// The percentage of messages that are lost. The same share is duplicated.
@@ -40,7 +40,7 @@ struct State {
 impl PeerLinks {
     pub(super) fn new(seed: u64) -> Self {
         Self(Mutex::new(State {
-            rng: Dice::new(seed.wrapping_mul(77).wrapping_add(7)),
+            rng: SeededRng::new(seed.wrapping_mul(77).wrapping_add(7)),
             cut: BTreeSet::new(),
             faults: 0,
         }))

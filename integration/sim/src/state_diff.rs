@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flotilla_model::{Node, NodeId, NodeStatus, Placement, Residence, Volume, VolumeOrigin};
+use flotilla_model::{Node, NodeId, NodeStatus, Placement, Volume, VolumeLocation, VolumeOrigin};
 use flotilla_state::{Cause, Cluster, Tombstone, audit};
 
 /// Describes the changes, one per line.
@@ -153,7 +153,7 @@ pub(super) fn new_volumes(before: &Cluster, now: &Cluster) -> Vec<(String, Strin
 
 /// Returns true if the node that a volume is bound to is known to have it.
 pub(super) fn is_created(volume: &Volume) -> bool {
-    matches!(volume.residence, Residence::On { made: true, .. })
+    matches!(volume.residence, VolumeLocation::On { made: true, .. })
 }
 
 /// Reports the deferred jobs of ready nodes. A settled cluster has none.
@@ -260,7 +260,7 @@ fn overcommitted(before: &Cluster, now: &Cluster) -> Vec<String> {
         let (wants, stock) = (placement.claim, now.stock(node.id));
         let is_over = (wants.cpu_nanos > 0 && claimed.cpu_nanos > has.cpu_nanos)
             || (wants.memory_bytes > 0 && claimed.memory_bytes > has.memory_bytes)
-            || (!placement.generic.is_empty() && stock.is_overdrawn());
+            || (!placement.generic.is_empty() && stock.is_overcommitted());
         is_over.then(|| {
             format!(
                 "{} is reserved on {}, which has {has:?} and reserved {claimed:?}, of {stock:?}",

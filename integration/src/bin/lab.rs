@@ -170,7 +170,7 @@ fn up(spec: &Spec) -> Result<()> {
 
 fn clean() -> Result<()> {
     let swept = lab::sweep()?;
-    let kept = install::folder().join("kept");
+    let kept = install::lab_dir().join("kept");
     if kept.exists() {
         std::fs::remove_dir_all(&kept)
             .with_context(|| format!("cannot remove {}", kept.display()))?;
@@ -201,7 +201,7 @@ fn doctor() -> Result<()> {
         None => {
             println!(
                 "a lab is possible here; `lab install` fetches what it needs to {}",
-                install::folder().display()
+                install::lab_dir().display()
             );
             Ok(())
         }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use bytes::Bytes;
-use fake_engine::{Said, error};
+use fake_engine::{ResponseBody, error};
 use http::{Method, Response};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -49,7 +49,7 @@ impl Control {
         drop(serving.await);
     }
 
-    fn answer(&self, method: &Method, path: &str) -> Response<Said> {
+    fn answer(&self, method: &Method, path: &str) -> Response<ResponseBody> {
         match (method, &path.split('/').collect::<Vec<_>>()[..]) {
             (&Method::GET, ["", "requests"]) => self.requests(),
             (&Method::POST, ["", name, "well"]) => self.set(name, Condition::Well),
@@ -62,17 +62,17 @@ impl Control {
         }
     }
 
-    fn requests(&self) -> Response<Said> {
+    fn requests(&self) -> Response<ResponseBody> {
         let counts = serde_json::json!(self.shared.requests.read().by_name());
-        Response::new(Said::Whole(format!("{counts:#}\n").into()))
+        Response::new(ResponseBody::Whole(format!("{counts:#}\n").into()))
     }
 
-    fn set(&self, name: &str, condition: Condition) -> Response<Said> {
+    fn set(&self, name: &str, condition: Condition) -> Response<ResponseBody> {
         let mut reply = error(404, &format!("no such engine: {name}"));
         let is_target = |one: &&Arc<ServedEngine>| name == "all" || one.engine.name() == name;
         for one in self.engines.iter().filter(is_target) {
             one.condition.send_replace(condition);
-            reply = Response::new(Said::Whole(Bytes::new()));
+            reply = Response::new(ResponseBody::Whole(Bytes::new()));
         }
         reply
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use api_compat::route::{Lookup, Operation, lookup};
+use api_compat::protocol::route::{Lookup, Operation, lookup};
 use http::Method;
 
 /// A counter for each operation, in the order of [`Operation::ALL`].

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use fake_engine::{Asked, Engine, error, unversioned};
+use fake_engine::{Engine, EngineRequest, error, unversioned};
 use http::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::combinators::UnsyncBoxBody;
@@ -109,7 +109,7 @@ impl ServedEngine {
     }
 
     async fn call(&self, path: &str, request: Request<Incoming>) -> Reply {
-        let parsed = Asked {
+        let parsed = EngineRequest {
             method: request.method().clone(),
             path: path.to_owned(),
             query: request.uri().query().unwrap_or_default().to_owned(),

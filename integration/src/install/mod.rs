@@ -103,7 +103,7 @@ impl Engine {
 /// Returns the lab directory: `$FLOTILLA_LAB_DIR`, else `/var/tmp/flotilla-lab`. It must be short, because socket paths
 /// are limited.
 #[must_use]
-pub fn folder() -> PathBuf {
+pub fn lab_dir() -> PathBuf {
     std::env::var_os("FLOTILLA_LAB_DIR")
         .map_or_else(|| PathBuf::from("/var/tmp/flotilla-lab"), PathBuf::from)
 }
@@ -177,7 +177,7 @@ pub fn engine(version: EngineVersion) -> Result<Engine, Unavailable> {
 /// Returns the image `busybox:latest` as a file for `docker load`; its ID is the same on every engine.
 pub fn busybox() -> Result<PathBuf, Unavailable> {
     engine(EngineVersion::Current)?;
-    let path = folder().join("busybox.tar");
+    let path = lab_dir().join("busybox.tar");
     let created = if path.is_file() {
         Ok(())
     } else {
@@ -193,7 +193,7 @@ pub fn registry() -> Result<PathBuf, Unavailable> {
     if let Some(reason) = impossible() {
         return Err(reason);
     }
-    let root = folder().join("registry");
+    let root = lab_dir().join("registry");
     let created = locked(|| {
         if root.is_dir() {
             Ok(())
@@ -212,7 +212,7 @@ pub fn ssh() -> Result<Engine, Unavailable> {
     if let Some(reason) = impossible() {
         return Err(reason);
     }
-    let root = folder().join("ssh");
+    let root = lab_dir().join("ssh");
     let created = locked(|| {
         if root.is_dir() {
             Ok(())
@@ -367,7 +367,7 @@ fn client(name: &str, install: fn(&Path) -> Result<()>) -> Result<PathBuf, Unava
     if let Some(reason) = impossible() {
         return Err(reason);
     }
-    let root = folder().join(name);
+    let root = lab_dir().join(name);
     let created = locked(|| {
         if root.join(INSTALLED).is_file() {
             return Ok(());
@@ -493,7 +493,7 @@ fn prepare(version: EngineVersion) -> Result<Engine> {
         locked(install_tools)?;
         return Ok(engine);
     }
-    let root = folder().join("engines").join(match version {
+    let root = lab_dir().join("engines").join(match version {
         EngineVersion::Current => "current",
         EngineVersion::Old => "old",
     });
@@ -531,7 +531,7 @@ impl Drop for Lock {
 
 /// Waits for a lock in the lab directory and takes it.
 pub(crate) fn lock(name: &str) -> Result<Lock> {
-    let dir = folder();
+    let dir = lab_dir();
     fs::create_dir_all(&dir)
         .with_context(|| format!("cannot create {}; set FLOTILLA_LAB_DIR", dir.display()))?;
     let path = dir.join(name);
@@ -715,7 +715,7 @@ fn build_busybox(path: &Path) -> Result<()> {
         return Ok(());
     }
     print_line("making the busybox image");
-    let work = folder().join("busybox.partial");
+    let work = lab_dir().join("busybox.partial");
     whole(&work.join("root"), |root| {
         Archive::open(OLD_SUITE)?.unpack(&["busybox-static"], root)
     })?;
@@ -755,7 +755,7 @@ struct Archive {
 
 impl Archive {
     fn open(suite: &'static str) -> Result<Self> {
-        let dir = folder().join("apt").join(suite);
+        let dir = lab_dir().join("apt").join(suite);
         let archive = Self {
             suite,
             config: dir.join("apt.conf"),

@@ -88,7 +88,7 @@ impl Claim {
     /// Removes what the kernel does not remove by itself after the lab's processes have ended.
     pub(super) fn release(&self, keep: bool) -> Result<()> {
         let kept = keep.then(|| {
-            install::folder()
+            install::lab_dir()
                 .join("kept")
                 .join(format!("{}-{}", self.number, std::process::id()))
         });
@@ -97,7 +97,7 @@ impl Claim {
 }
 
 fn labs() -> PathBuf {
-    install::folder().join("labs")
+    install::lab_dir().join("labs")
 }
 
 fn link(number: u8) -> String {

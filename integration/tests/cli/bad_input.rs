@@ -46,7 +46,7 @@ fn web_page(lab: &Lab) -> Result<()> {
     ] {
         let refused = wire::call_with(&pool.manager.tcp(), "POST", path, page, b"")?;
         ensure!(refused.status == 403, "{path}: {refused:?}");
-        contains(&refused.message()?, "a web page from elsewhere")?;
+        contains(&refused.message()?, "cross-origin browser requests")?;
     }
     pool.assert_output("ps -a --filter name=left --format {{.Names}}", "left")
 }

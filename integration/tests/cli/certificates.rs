@@ -218,7 +218,7 @@ fn own_files(lab: &Lab) -> Result<()> {
         .replace(" ps", "");
     user.run(&nodes, b"")?.ok()?;
     let message = pool.flotilla("client-cert alice")?.error_text()?;
-    contains(&message, "another authority (--tls)")?;
+    contains(&message, "external CA for client certificates (--tls)")?;
     // Renewed files apply to the next connection.
     let other = Authority::new()?;
     other.write_server(server.path(), &[&names[0]])?;

@@ -113,7 +113,7 @@ fn corrupted_responses(lab: &Lab, seed: u64) -> Result<()> {
 /// To a manager, an engine that joined with a false ID now looks like another machine. Checks that the manager rejects it,
 /// and follows the advice in that error.
 fn replace_node(pool: &Pool, endpoint: &str) -> Result<()> {
-    let rejection = format!("the engine at {endpoint} is not the one that node");
+    let rejection = format!("the engine at {endpoint} is not the one registered for node");
     wait::until_true("the changed engine ID to be rejected", WAIT_TIMEOUT, || {
         Ok(pool.ok("info")?.contains(&rejection))
     })?;

@@ -380,7 +380,7 @@ fn own(lab: &Lab) -> Result<()> {
     let requested = pool.run(&run)?;
     contains(
         &requested.stderr,
-        "port 24100/tcp is not open at the manager: something else on its machine listens there",
+        "port 24100/tcp is not open at the manager: another process on its machine is using the port",
     )?;
     drop(tcp);
     wait_for_response(ELSEWHERE, 24_100, "asked")
@@ -525,7 +525,7 @@ fn unrelated(lab: &Lab) -> Result<()> {
     ensure!(node != pool.node_of("first")?);
     contains(
         &second.stderr,
-        &format!("port {port} of the cluster leads to container first"),
+        &format!("port {port} of the cluster is routed to container first"),
     )?;
     contains(&second.stderr, &format!("reached at {node}:{port} only"))?;
     second.ok()?;
@@ -642,7 +642,7 @@ services:
     // Recreated, it keeps the port, and there is no warning about its predecessor.
     let recreated = project.run("up -d --force-recreate web")?;
     ensure!(
-        recreated.code == 0 && !recreated.stderr.contains("of the cluster leads"),
+        recreated.code == 0 && !recreated.stderr.contains("of the cluster is routed"),
         "{recreated:?}"
     );
     wait_for_response(MANAGER, port, "web")?;

@@ -121,11 +121,11 @@ fn cut_off_later(lab: &Lab) -> Result<()> {
     contains(&output, "node host2 is not reachable")?;
     contains(
         &output,
-        "with force (-f) it is cut off when the node is back",
+        "with force (-f) it is disconnected when the node is back",
     )?;
     contains(
         &pool.error_text("network disconnect -f bridge web")?,
-        "only from networks of the cluster can it be cut off later",
+        "only cluster networks support a deferred disconnect",
     )?;
     for name in ["web", "made"] {
         let done = pool.run(&format!("network disconnect -f front {name}"))?;
@@ -250,7 +250,7 @@ fn created_again(lab: &Lab) -> Result<()> {
     let is_used_and_goes = || {
         wait::until_true("the node to take work", WAIT_TIMEOUT, || {
             let created = pool.run(&format!("run -d --name=web {there} sleep 600"))?;
-            let not_yet = ["host2 is down", "host2 is still being counted"];
+            let not_yet = ["host2 is down", "host2 is still syncing"];
             let is_early = not_yet.iter().any(|why| created.stderr.contains(why));
             ensure!(created.code == 0 || is_early, "{created:?}");
             Ok(created.code == 0)

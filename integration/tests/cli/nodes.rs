@@ -325,7 +325,7 @@ fn invalid_requests(lab: &Lab) -> Result<()> {
     );
     // A server that is not a manager gives another error than a manager that refuses.
     let refused = pool.flotilla(&format!("node ls -H {taken}"))?;
-    contains(&refused.error_text()?, "is no Flotilla manager")?;
+    contains(&refused.error_text()?, "is not a Flotilla manager")?;
     let refused = pool.flotilla("node ls -H tcp://127.0.0.1:1")?;
     contains(
         &refused.error_text()?,
@@ -447,17 +447,20 @@ fn bad_constraints(lab: &Lab) -> Result<()> {
     for (flags, output) in [
         (
             "-e constraint:zone=b",
-            r#"invalid constraint "zone=b": it has neither == nor !=, as in zone==b"#,
+            r#"invalid constraint "zone=b": expected == or !=, as in zone==b"#,
         ),
         ("-e constraint:zone==", "a value must follow the operator"),
         (
             "-e constraint:node.lables.zone==b",
-            "node.lables.zone is none of node.id",
+            "node.lables.zone is not one of node.id",
         ),
-        ("-e constraint:node==/host[/", "is no regular expression"),
+        (
+            "-e constraint:node==/host[/",
+            "is not a valid regular expression",
+        ),
         (
             "--label com.docker.swarm.constraints=zone==b",
-            "must be a JSON array of texts",
+            "must be a JSON array of strings",
         ),
     ] {
         pool.assert_error(&format!("create {flags} busybox true"), output)?;
@@ -692,7 +695,7 @@ fn not_joined(lab: &Lab) -> Result<()> {
     let refused = pool.flotilla(&format!("node inspect {}", late.tcp()))?;
     contains(
         &refused.error_text()?,
-        "is no node yet (connection refused by ",
+        "has not joined yet (connection refused by ",
     )?;
     let refused = pool.flotilla(&format!("node add {}", late.tcp()))?;
     contains(

@@ -63,7 +63,7 @@ fn strategies(lab: &Lab) -> Result<()> {
     pool.ok("run -d --name=c1 -l com.flotilla.strategy=random busybox sleep 600")?;
     pool.assert_error(
         "run -d -l com.flotilla.strategy=most busybox true",
-        "label com.flotilla.strategy: `most` is no strategy: it is spread, binpack or random",
+        "label com.flotilla.strategy: `most` is not a valid strategy: use spread, binpack or random",
     )?;
     let settings = pool.flotilla("settings strategy=spread slots=9")?.ok()?;
     let mut rows = settings.lines().map(|row| row.split_whitespace());
@@ -109,7 +109,7 @@ fn affinities(lab: &Lab) -> Result<()> {
     pool.ok("run -d --name=x1 -e affinity:container==~nosuch busybox sleep 600")?;
     pool.assert_error(
         "run -d -e affinity:container==nosuch busybox true",
-        "no node fits: host1, host2, host3 excluded by affinity container==nosuch (have nothing of the kind)",
+        "no node fits: host1, host2, host3 excluded by affinity container==nosuch (have no match)",
     )?;
     // An image that only one node has.
     lab.host(1).docker(&["tag", "busybox", "only:there"])?;
@@ -157,14 +157,14 @@ fn invalid_preferences(lab: &Lab) -> Result<()> {
     for (preference, expected) in [
         (
             "-e affinity:container=web",
-            "invalid affinity \"container=web\": it has neither == nor !=, as in container==web",
+            "invalid affinity \"container=web\": expected == or !=, as in container==web",
         ),
         ("-e affinity:node==host1", "as in constraint:node==host1"),
         (
             "-e constraint:node==!host1",
             "written with !=, as in node!=host1",
         ),
-        ("-e whitelist:zone==b", "a whitelist names nodes"),
+        ("-e whitelist:zone==b", "a whitelist must list nodes"),
         ("-e reschedule:always", "invalid reschedule policy"),
         (
             "-l com.flotilla.constraint=zone",
@@ -172,7 +172,7 @@ fn invalid_preferences(lab: &Lab) -> Result<()> {
         ),
         (
             "-l com.docker.swarm.affinities=x",
-            "must be a JSON array of texts, as in [\"container==web\"]",
+            "must be a JSON array of strings, as in [\"container==web\"]",
         ),
     ] {
         pool.assert_error(&format!("create {preference} busybox true"), expected)?;
@@ -249,7 +249,7 @@ fn slots(lab: &Lab) -> Result<()> {
         .error_text()?;
     contains(
         &error_text,
-        "how many containers a node takes at most, and \"few\" is no number",
+        "sets a node's container limit, and \"few\" is not a number",
     )
 }
 
@@ -323,7 +323,7 @@ fn explained(lab: &Lab) -> Result<()> {
     )?;
     contains(
         &pool.flotilla("explain own")?.error_text()?,
-        "nothing was decided about own: it was made on node host1 itself",
+        "own was not scheduled by the cluster: it was created directly on node host1",
     )
 }
 
@@ -432,7 +432,7 @@ fn lost(lab: &Lab) -> Result<()> {
         ("from", "an anonymous volume is on that node only"),
         ("db", "volume data is on that node only"),
         ("app", "it stays with db: volume data is on that node only"),
-        ("own", "it was made on that node itself"),
+        ("own", "it was created directly on that node"),
         ("job", "it has no restart policy"),
     ] {
         let planned_outcome = planned_outcome(&output, container)?;
@@ -512,7 +512,7 @@ fn told_apart(lab: &Lab) -> Result<()> {
     )?;
     contains(
         &pool.flotilla("explain web")?.error_text()?,
-        "nothing was decided about web: it was made on node host1 itself",
+        "web was not scheduled by the cluster: it was created directly on node host1",
     )?;
     // Ports exposed on the host's network are only hints, so no container is refused for them.
     for name in ["h1", "h2", "h3", "h4"] {
@@ -522,7 +522,7 @@ fn told_apart(lab: &Lab) -> Result<()> {
     let output = pool.flotilla("explain h4")?.ok()?;
     contains(
         &output,
-        "it runs there all the same, for what is exposed is a hint",
+        "it runs anyway, because exposed ports are only a hint",
     )?;
     ensure!(!output.contains("has to wait"), "{output}");
     let json = pool.call("GET", "/flotilla/v1/decisions/h4", b"")?.json()?;
@@ -691,7 +691,7 @@ fn survivable(lab: &Lab) -> Result<()> {
         let error_text = pool.error_text("run -d -m 100m busybox true")?;
         contains(
             &error_text,
-            "would find no room elsewhere if that node was lost (on host",
+            "would not fit elsewhere if that node was lost (on host",
         )?;
         contains(&error_text, "this container")?;
         contains(&error_text, "survive-node-loss=refuse forbids that")?;
@@ -709,7 +709,7 @@ fn survivable(lab: &Lab) -> Result<()> {
         });
         let (alone, home) = alone.context("no container is alone")?;
         let update = |amount: &str| format!("update -m {amount} --memory-swap {amount} {alone}");
-        let no_capacity = "would find no room elsewhere if that node was lost";
+        let no_capacity = "would not fit elsewhere if that node was lost";
         pool.assert_error(&update("150m"), no_capacity)?;
         pool.ok(&update("90m"))?;
         pool.ok(&update("100m"))?;
@@ -733,11 +733,11 @@ fn survivable(lab: &Lab) -> Result<()> {
         ensure!(pool.node_of("s3")? == pool.node_of("s1")?);
         pool.assert_error(
             "run -d --name=s4 -m 100m busybox true",
-            "would find no room elsewhere",
+            "would not fit elsewhere",
         )?;
         contains(
             &pool.flotilla("explain s4")?.ok()?,
-            "would find no room elsewhere",
+            "would not fit elsewhere",
         )?;
         pool.ok("rm -f s1 s2 s3")?;
         // GPUs count like CPU and memory: the second of two is kept for the loss of the first.
@@ -749,7 +749,7 @@ fn survivable(lab: &Lab) -> Result<()> {
         pool.ok(&format!("run -d --name=g1 {gpu}"))?;
         pool.assert_error(
             &format!("run -d {gpu}"),
-            "would find no room elsewhere if that node was lost",
+            "would not fit elsewhere if that node was lost",
         )?;
         pool.ok("rm -f g1")?;
         // A container with a volume on its node cannot move, so it needs no capacity elsewhere.
@@ -777,7 +777,7 @@ fn survivable(lab: &Lab) -> Result<()> {
     ensure!(output.code == 0, "{output:?}");
     contains(
         &output.stderr,
-        "would find no room elsewhere if that node was lost",
+        "would not fit elsewhere if that node was lost",
     )
 }
 

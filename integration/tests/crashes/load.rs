@@ -6,9 +6,9 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use fake_engine::checker::{Action, Operation, Outcome, With};
+use fake_engine::checker::{Action, CreateOptions, Operation, Outcome};
 use integration::http;
-use raft_store::sim::Dice;
+use raft_store::sim::SeededRng;
 
 /// Number of clients.
 pub(crate) const CLIENTS: u64 = 8;
@@ -43,7 +43,7 @@ impl Load {
             .map(|number| {
                 let client = Client {
                     endpoint: endpoint.to_owned(),
-                    rng: Dice::new(seed * CLIENTS + number),
+                    rng: SeededRng::new(seed * CLIENTS + number),
                     mine: Vec::new(),
                     done: Vec::new(),
                     order: Arc::clone(order),
@@ -68,7 +68,7 @@ impl Load {
 
 struct Client {
     endpoint: String,
-    rng: Dice,
+    rng: SeededRng,
     /// The containers that it created and has not removed.
     mine: Vec<String>,
     done: Vec<Operation>,
@@ -171,7 +171,7 @@ fn action(preference: NextOperation) -> Action {
         NextOperation::Create { name } => Action::Create {
             name: Some(name),
             auto_remove: false,
-            with: With::default(),
+            with: CreateOptions::default(),
         },
         NextOperation::Remove { id } => Action::Remove { container: id },
         NextOperation::Rename { id, name } => Action::Rename {

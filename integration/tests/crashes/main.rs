@@ -16,7 +16,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use fake_engine::checker::{Action, Contents, Operation, Outcome, Placed, check};
+use fake_engine::checker::{Action, Contents, Operation, Outcome, PlacementRecord, check};
 use flotilla_peers::storage::data_dir::Data;
 use flotilla_state::audit;
 use integration::counter::{Counter, Moment, Watcher};
@@ -26,7 +26,7 @@ use integration::lab::{Lab, Spec};
 use integration::pool::Pool;
 use integration::small_disk::SmallDisk;
 use integration::{contents, http, wait};
-use raft_store::sim::Dice;
+use raft_store::sim::SeededRng;
 use rustix::process::{Pid, Signal, kill_process};
 
 use load::{Load, Order};
@@ -127,7 +127,7 @@ fn killed(lab: &Lab) -> Result<()> {
     let mut done = Vec::new();
     let mut sprung = 0;
     for (seed, step) in (first..first + kills).zip(STEPS.into_iter().cycle()) {
-        let mut rng = Dice::new(seed);
+        let mut rng = SeededRng::new(seed);
         let load = Load::begin(&pool.manager.unix(), seed, &order);
         let pid = pool.manager.pid().context("the manager does not run")?;
         sprung += u64::from(kill_at(&trap, step, pid, &mut rng));
@@ -156,7 +156,7 @@ fn killed(lab: &Lab) -> Result<()> {
 }
 
 /// Kills the manager at the step, or anywhere if the step does not occur. Returns true if it occurred.
-fn kill_at(trap: &Mutex<Trap>, step: Step, pid: u32, rng: &mut Dice) -> bool {
+fn kill_at(trap: &Mutex<Trap>, step: Step, pid: u32, rng: &mut SeededRng) -> bool {
     *lock(trap) = Trap {
         step,
         skip: rng.below(6),
@@ -205,7 +205,7 @@ fn wait_until_consistent(pool: &mut Pool, lab: &Lab, done: &[Operation]) -> Resu
 }
 
 /// Reads the reservations from the log of a stopped manager, and audits the log.
-fn reservations(data: &std::path::Path) -> Result<Vec<Placed>> {
+fn reservations(data: &std::path::Path) -> Result<Vec<PlacementRecord>> {
     let data = Data::open(data)?;
     let cluster = data.store.view();
     let broken: Vec<_> = audit(&cluster).iter().map(ToString::to_string).collect();
@@ -221,12 +221,12 @@ fn reservations(data: &std::path::Path) -> Result<Vec<Placed>> {
     };
     let reservations = cluster
         .placements()
-        .map(|placement| Placed {
+        .map(|placement| PlacementRecord {
             request: placement.request.to_string(),
             name: placement.name.clone(),
             node: name(placement.node),
             container: placement.container.map(|id| id.to_string()),
-            ..Placed::default()
+            ..PlacementRecord::default()
         })
         .collect();
     // Only now is the log closed, so that the next manager can open it.

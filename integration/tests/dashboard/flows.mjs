@@ -22,7 +22,7 @@ async function fillInCreate(fields) {
 
 async function remove() {
   await me.unfold("Remove");
-  await me.press("Yes, for good");
+  await me.press("Remove permanently");
 }
 
 /** The picture of the README: the pool, and below it the web server's reason. */
@@ -112,7 +112,7 @@ await run({
     const [, next] = await me.sees(/If you drain it.*mailer\s+moves to (\S+)/);
     await me.press("Drain");
     await until(async () => assert.equal(await nodeOf("mailer"), next));
-    await me.press("Take work again");
+    await me.press("Activate");
     await me.sees(`${node}\\s+ready`);
   },
 
@@ -123,8 +123,8 @@ await run({
     await me.press("Create");
     await me.sees("Deploying 0/1");
     await me.follow("Pool");
-    await me.sees("1 thing needs you");
-    await me.follow("1 thing needs you");
+    await me.sees("1 problem needs attention");
+    await me.follow("1 problem needs attention");
     const node = await nodeOf("db");
     await me.sees(`Node by node.*${node}\\s[^\\n]*zone`);
     await me.follow(/^report/);
@@ -167,7 +167,7 @@ await run({
     await me.sees(`Running.*On node (?!${lost}).*Why here.\\s+web moved from ${lost} to \\S+ because ${lost} was lost`);
     await webAnswers();
     await me.follow("Pool");
-    await me.follow("What has happened?");
+    await me.follow("View history");
     await me.sees(`web moved from ${lost} to \\S+\\s+${lost} was lost`);
     await me.follow("Pool");
     await me.sees(`${lost}\\s+down`);

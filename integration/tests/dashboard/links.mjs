@@ -64,7 +64,7 @@ await run({
     // Not even if it knew the path.
     await me.page.setContent(`<form method="post" action="${remove}"><button name="name" value="nosy">Win</button></form>`);
     await me.press("Win");
-    await me.sees("Another site sent you here");
+    await me.sees("Cross-site request blocked");
     assert.equal(await lab("docker ps --format {{.Names}}"), "nosy");
   },
 

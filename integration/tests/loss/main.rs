@@ -16,7 +16,7 @@ use std::thread::ScopedJoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use fake_engine::checker::Existing;
+use fake_engine::checker::EngineContainer;
 use integration::compose::Project;
 use integration::harness::{self, Case, case};
 use integration::lab::{Host, Lab};
@@ -176,7 +176,7 @@ fn not_kept(host: &Host) -> Result<Vec<String>> {
 }
 
 /// Returns true if a container was replaced, and is stopped and kept.
-fn is_retired(container: &Existing) -> bool {
+fn is_retired(container: &EngineContainer) -> bool {
     container.name.contains(".superseded") && !container.is_up
 }
 

@@ -138,7 +138,7 @@ pub(super) fn interrupted_and_removed(lab: &Lab) -> Result<()> {
     interrupt(
         &pool,
         &["node", "drain", "--wait", node],
-        "waiting for the end of job",
+        "waiting for job to exit",
     )?;
     pool.assert_output("inspect -f {{.State.Running}} job", "true")?;
     pool.ok("rm -f job")?;

@@ -237,7 +237,7 @@ fn without_leader(managers: &Managers<'_>) -> Result<()> {
     )?;
     ensure!(reply.status == 503, "{}", reply.head);
     has(&reply.head.to_lowercase(), "retry-after: ")?;
-    has(&reply.text(), "no manager leads")
+    has(&reply.text(), "the cluster has no leader")
 }
 
 fn recover(managers: &mut Managers<'_>) -> Result<()> {

@@ -9,7 +9,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
-use fake_engine::checker::{Action, Operation, Outcome, With, check};
+use fake_engine::checker::{Action, CreateOptions, Operation, Outcome, check};
 use integration::client::{Docker, Output, Terminal};
 use integration::managers::Managers;
 use integration::{http, wait};
@@ -259,7 +259,7 @@ fn create(name: &str, auto_remove: bool) -> Action {
     Action::Create {
         name: Some(name.to_owned()),
         auto_remove,
-        with: With::default(),
+        with: CreateOptions::default(),
     }
 }
 

@@ -46,7 +46,7 @@ fn network_on_all(lab: &Lab) -> Result<Pool> {
             "run -d --name c{index} --network ov -e constraint:node=={node} busybox sleep 600"
         ))?;
     }
-    wait_for_report(&pool, "Nothing is wrong")?;
+    wait_for_report(&pool, "No problems found")?;
     Ok(pool)
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn closed_ports(lab: &Lab) -> Result<()> {
     let pool = network_on_all(lab)?;
     let (first, second) = (lab.host(0), lab.host(1));
     close(second, first, true)?;
-    let one_way = "no way from host1 to host2: UDP port 4793 is closed";
+    let one_way = "no connectivity from host1 to host2: UDP port 4793 is closed";
     wait_for_report(&pool, one_way)?;
     let warning = format!("WARNING: network ov: {one_way}");
     wait::until_true("a warning", REPORT_TIMEOUT, || {
@@ -70,11 +70,11 @@ pub(crate) fn closed_ports(lab: &Lab) -> Result<()> {
     close(first, second, true)?;
     wait_for_report(
         &pool,
-        "no way between host1 and host2: UDP port 4793 is closed",
+        "no connectivity between host1 and host2: UDP port 4793 is closed",
     )?;
     close(first, second, false)?;
     close(second, first, false)?;
-    wait_for_report(&pool, "Nothing is wrong")?;
+    wait_for_report(&pool, "No problems found")?;
     leave(&pool)
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn a_switch(lab: &Lab) -> Result<()> {
     wait_for_report(&pool, "the switch on host3 does not answer")?;
     // Follow the advice in the message.
     third.docker(&["rm", "-f", switch.trim()])?;
-    wait_for_report(&pool, "Nothing is wrong")?;
+    wait_for_report(&pool, "No problems found")?;
     leave(&pool)
 }
 
@@ -120,7 +120,7 @@ pub(crate) fn a_blocked_number(lab: &Lab) -> Result<()> {
             || Ok(pool.run(&format!("exec {from} ping -c 1 -W 1 {to}"))?.code == 0),
         )?;
     }
-    wait_for_report(&pool, "Nothing is wrong")?;
+    wait_for_report(&pool, "No problems found")?;
     ensure!(renumbered() == 1, "one number was not enough");
     leave(&pool)
 }

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use flotilla_model::Division;
+use flotilla_model::SubnetLayout;
 use flotilla_planner::overlay::protocol::configuration::{FORMAT, Path};
 use flotilla_planner::overlay::protocol::{
     Configuration, Device, Member, Mode, Order, Peer, Report,
@@ -52,7 +52,7 @@ impl<'lab> Joined<'lab> {
     /// Creates the network and starts a switch on each lab host.
     pub(crate) fn over(lab: &'lab Lab, kind: Kind) -> Result<Self> {
         let hosts: Vec<&Host> = lab.hosts().iter().collect();
-        let division = Division::new(kind.subnet.parse()?, None)?;
+        let division = SubnetLayout::new(kind.subnet.parse()?, None)?;
         let numbers = 1..=u32::try_from(hosts.len())?;
         let blocks = numbers.map(|number| division.node(number).context("too many hosts"));
         let blocks = blocks.collect::<Result<Vec<_>>>()?;
@@ -98,7 +98,7 @@ impl<'lab> Joined<'lab> {
         Ok(joined)
     }
 
-    fn make(&self, host: &Host, division: &Division, spec: &str) -> Result<()> {
+    fn make(&self, host: &Host, division: &SubnetLayout, spec: &str) -> Result<()> {
         let image = &flotilla_app::built_in_switch_image();
         if host.docker(&["image", "inspect", &image.name()]).is_err() {
             post(host, &image.import(), &image.archive())?;

@@ -387,7 +387,7 @@ fn failures(lab: &Lab) -> Result<()> {
         ),
         (
             format!("{}?tls={files}", plain.tcp()),
-            "what listens there does not speak TLS".to_owned(),
+            "the server does not speak TLS".to_owned(),
         ),
         (
             format!("tcp://{}:9?tls={files}", tls.address()),
@@ -411,7 +411,7 @@ fn failures(lab: &Lab) -> Result<()> {
         ),
         (
             format!("ssh://stranger@{address}"),
-            format!("{address} lets us in with no key that ssh has: `ssh stranger@{address}`"),
+            format!("{address} accepts none of the ssh keys: `ssh stranger@{address}`"),
         ),
         (
             "ssh://unknown-key".to_owned(),
@@ -419,7 +419,7 @@ fn failures(lab: &Lab) -> Result<()> {
         ),
         (
             "ssh://changed-key".to_owned(),
-            "the host key of changed-key is not the one that is known".to_owned(),
+            "the host key of changed-key has changed".to_owned(),
         ),
         (
             format!("ssh://{}", plain.address()),
@@ -447,7 +447,7 @@ fn failures(lab: &Lab) -> Result<()> {
     let clear = manager(lab, &[tls.tcp()])?;
     wait_for_output(
         &clear,
-        &["it speaks TLS there and was spoken to in the clear: give --engine-tls"],
+        &["it requires TLS but received a plaintext request: give --engine-tls"],
     )?;
     drop(clear);
     ends(lab)

@@ -163,7 +163,7 @@ impl<'a> Shop<'a> {
         self.wait_for_scale("greedy", 4..=4)?;
         self.explains(
             "greedy",
-            "4 of 6 wanted: one more would leave no room for what runs on",
+            "4 of 6 wanted: one more would leave no failover capacity for",
         )?;
         self.shows(
             "/metrics?usage=0",

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use api_compat::lenient;
+use api_compat::extensions::values as lenient;
 use flotilla_cli::Environment;
 use flotilla_transport::certificates::{TlsFiles, check_files};
 

@@ -25,11 +25,11 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use api_compat::version::ApiVersion;
+use api_compat::protocol::version::ApiVersion;
 use flotilla_cli::directory;
 use flotilla_ingress::Scope;
 use flotilla_model::{Endpoint, NodeName};
-use flotilla_peers::{Invitation, Token};
+use flotilla_peers::{JoinOptions, Token};
 use flotilla_planner::scheduler::PullTo;
 use flotilla_transport::certificates::BadFile;
 
@@ -42,6 +42,7 @@ pub use listen::Listen;
 pub use settings::{Origin, Settings};
 
 use settings::Sources;
+
 #[cfg(test)]
 pub(crate) use settings::variable;
 use values::{
@@ -259,8 +260,8 @@ impl Config {
 
 impl Config {
     /// Returns the parameters for joining a cluster, if configured.
-    pub fn invitation(&self) -> Option<Invitation> {
-        Some(Invitation {
+    pub fn invitation(&self) -> Option<JoinOptions> {
+        Some(JoinOptions {
             address: self.join.clone()?,
             token: self.token?,
             force: self.force,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use api_compat::lenient;
+use api_compat::extensions::values as lenient;
 use flotilla_cli::Base;
 use serde::Deserialize;
 

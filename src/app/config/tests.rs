@@ -203,7 +203,7 @@ fn a_manager_that_joins_listens_for_the_others() {
     let socket = format!("--join m1:2376 {token} --listen unix:///x");
     check(&socket, "add --listen tcp://0.0.0.0:2376");
     check("--join m1", "must be a host and a port");
-    check("--join m1:2376 --token x", "it is no token");
+    check("--join m1:2376 --token x", "it is not a valid token");
 }
 
 #[test]
@@ -233,12 +233,12 @@ fn file_errors_name_the_location_and_cause() {
     );
     let cpus = problem("reserve-cpu = \"-1\"");
     assert!(
-        cpus.ends_with("`-1` is no number of CPUs such as 2 or 0.5"),
+        cpus.ends_with("`-1` is not a number of CPUs such as 2 or 0.5"),
         "{cpus}"
     );
     let bare = problem("reserve-cpu = -0.25");
     assert!(
-        bare.ends_with("`-0.25` is no number of CPUs such as 2 or 0.5"),
+        bare.ends_with("`-0.25` is not a number of CPUs such as 2 or 0.5"),
         "{bare}"
     );
     let whole = problem("overcommit = -1");
@@ -338,19 +338,19 @@ fn invalid_values_are_explained() {
     );
     check(
         "--node-timeout 1s",
-        "--node-timeout: 1s is too short: nodes are asked once a second; give 2s or more",
+        "--node-timeout: 1s is too short: nodes are probed once a second; use 2s or more",
     );
     check(
         "--drain soon",
-        "--drain: `soon` is no time such as 10, 500ms or 1m 30s",
+        "--drain: `soon` is not a duration such as 10, 500ms or 1m 30s",
     );
     check(
         "--max-body 1x",
-        "--max-body: `1x` is no size such as 16MiB, 1.5g or 4096",
+        "--max-body: `1x` is not a size such as 16MiB, 1.5g or 4096",
     );
     check(
         "--max-body 0",
-        "--max-body: `0` is no size such as 16MiB, 1.5g or 4096",
+        "--max-body: `0` is not a size such as 16MiB, 1.5g or 4096",
     );
     check(
         "--api-advertise 1.99",

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use api_compat::lenient::{self, is_keyword};
-use api_compat::version::ApiVersion;
+use api_compat::extensions::values::{self as lenient, is_keyword};
+use api_compat::protocol::version::ApiVersion;
 use flotilla_ingress::Scope;
 use flotilla_model::parse::{keyword, switch};
 use flotilla_peers::{BadToken, Token, is_address};

@@ -1,6 +1,6 @@
 //! Startup warnings for settings and environment variables that have no effect.
 
-use api_compat::labels::closest;
+use api_compat::extensions::labels::closest;
 use clap::Args as _;
 use flotilla_cli::Environment;
 use flotilla_ingress::Scope;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use api_compat::stream::{Decoder, Stream};
+use api_compat::protocol::stream::{Decoder, Stream};
 use flotilla_model::Endpoint;
 use http::Method;
 use serde::de::DeserializeOwned;

@@ -39,7 +39,7 @@ impl Autoscaler {
                         *request.method_mut() = Method::POST;
                         let _ = tokio::time::timeout(
                             RETRY_DELAY,
-                            this.core.ask_manager(leader, &target, request),
+                            this.core.send_to_manager(leader, &target, request),
                         )
                         .await;
                     }
@@ -53,7 +53,7 @@ impl Autoscaler {
     fn sleeping(&self, id: ServiceId) -> Option<Arc<Service>> {
         let service = self.core.cluster().service(id).cloned()?;
         let scaling = service.spec.autoscaled()?;
-        (scaling.may_sleep() && scaling.replicas == 0).then_some(service)
+        (scaling.can_scale_to_zero() && scaling.replicas == 0).then_some(service)
     }
 
     async fn start_first(&self, service: Arc<Service>) {

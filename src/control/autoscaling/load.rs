@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flotilla_model::{ManagerId, Measure, ScaleSpec, ServiceId, Task, Traffic};
-use flotilla_planner::view::{Sight, View};
+use flotilla_planner::view::{TaskObservation, View};
 use flotilla_runtime::clock;
 use flotilla_transport::full;
 use futures_util::future::join_all;
@@ -65,7 +65,7 @@ impl Meter {
 
 impl Autoscaler {
     /// Sets how this manager reads the traffic at its ingress. Call it only once.
-    pub fn counts_by(&self, count: impl Fn() -> Counts + Send + Sync + 'static) {
+    pub fn set_traffic_source(&self, count: impl Fn() -> Counts + Send + Sync + 'static) {
         let registered = self.traffic_source.set(TrafficSource(Box::new(count)));
         debug_assert!(registered.is_ok(), "callback registered twice");
     }
@@ -105,7 +105,7 @@ impl Autoscaler {
         let request = Request::new(full(Bytes::new()));
         let reply = self
             .core
-            .ask_manager(manager, TRAFFIC_PATH, request)
+            .send_to_manager(manager, TRAFFIC_PATH, request)
             .await
             .ok()?;
         let body = Limited::new(reply.into_body(), MAX_RESPONSE_BYTES).collect();
@@ -115,7 +115,7 @@ impl Autoscaler {
     /// Returns a service's load. Engines are queried only if it has a CPU target.
     pub(super) fn load_of(&self, service: ServiceId, spec: &ScaleSpec, meter: &Meter) -> Load {
         let mut load = meter.loads.get(&service).copied().unwrap_or_default();
-        load.has_gaps = meter.has_gaps && spec.counts_clients();
+        load.has_gaps = meter.has_gaps && spec.uses_traffic_metrics();
         if spec
             .targets
             .iter()
@@ -135,14 +135,14 @@ impl Autoscaler {
     /// Returns a task's CPU usage in cores. Usage during startup is ignored.
     fn cores_of(&self, view: &View<'_>, task: &Task) -> Option<f64> {
         match view.sight(task) {
-            Sight::Running => {
+            TaskObservation::Running => {
                 let used = self.core.fleet.used_by(view.container_of_task(task)?)?;
                 let nanos = used
                     .cpu_nanos
                     .filter(|_| clock::instant() < used.at + STALE)?;
                 Some(nanos as f64 / 1e9)
             }
-            Sight::Unseen => None,
+            TaskObservation::Unseen => None,
             _ => Some(0.0),
         }
     }

@@ -30,7 +30,7 @@ use self::load::{Meter, TrafficSource};
 use crate::autoscaling::scaled_service::{Recommendation, ScaledService};
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
-use crate::{Core, Services, UnderWay};
+use crate::{Core, InProgress, Services};
 
 pub use self::load::TRAFFIC_PATH;
 pub use crate::autoscaling::activation::WAKE_PATH;
@@ -51,7 +51,7 @@ pub struct Autoscaler {
     /// Reads the traffic counters of the ingress.
     traffic_source: OnceLock<TrafficSource>,
     /// Services that are being scaled up from zero.
-    waking: UnderWay<ServiceId>,
+    waking: InProgress<ServiceId>,
 }
 
 impl Autoscaler {
@@ -60,7 +60,7 @@ impl Autoscaler {
             core: Arc::clone(core),
             services: Arc::clone(services),
             traffic_source: OnceLock::default(),
-            waking: UnderWay::default(),
+            waking: InProgress::default(),
         })
     }
 
@@ -83,7 +83,7 @@ impl Autoscaler {
         loop {
             tokio::time::sleep(TICK).await;
             all = self.watched(all);
-            let needs_traffic = all.values().any(|one| one.spec.counts_clients());
+            let needs_traffic = all.values().any(|one| one.spec.uses_traffic_metrics());
             meter = match needs_traffic {
                 true => self.count_clients(meter).await,
                 false => Meter::default(),

@@ -58,7 +58,9 @@ impl ScaledService {
         let ScaleSpec { min, max, calm, .. } = spec;
         let (demand, last) = match known.filter(|known| known.spec == spec) {
             Some(mut known) => {
-                known.demand.overrule(now, known.replicas, replicas);
+                known
+                    .demand
+                    .record_manual_change(now, known.replicas, replicas);
                 (known.demand, known.last)
             }
             None => (Demand::new(Limits { min, max, calm }, now), None),
@@ -85,7 +87,7 @@ impl ScaledService {
             .service
             .update
             .as_ref()
-            .is_some_and(|it| it.state.is_under_way());
+            .is_some_and(|it| it.state.is_in_progress());
         let (wanted, why) = self.demand.decide(from, is_updating);
         Recommendation {
             service: Arc::clone(&self.service),

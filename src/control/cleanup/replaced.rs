@@ -12,8 +12,8 @@
 
 use std::time::Duration;
 
-use api_compat::json_view::View as Json;
-use api_compat::route::Operation;
+use api_compat::json::view::View as Json;
+use api_compat::protocol::route::Operation;
 use bytes::Bytes;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::inventory::{Container, superseded};
@@ -85,7 +85,7 @@ impl Cleanup {
             }
             return self.remove_container(host, id, true).await;
         }
-        if seen.name != name && superseded::name_before(&seen.name).is_some() {
+        if seen.name != name && superseded::name_without_suffix(&seen.name).is_some() {
             host.change(id).await.finish(None).await;
             return true;
         }
@@ -117,7 +117,9 @@ impl Cleanup {
         let is_over = match inspected {
             Err(error) => self.is_gone_after(host, id, &error),
             // It was renamed on its engine.
-            Ok(seen) if has_expired && superseded::name_before(&seen.name).is_none() => true,
+            Ok(seen) if has_expired && superseded::name_without_suffix(&seen.name).is_none() => {
+                true
+            }
             Ok(_) if has_expired => self.remove_container(host, id, false).await,
             Ok(seen) => {
                 let change = host.change(id).await;

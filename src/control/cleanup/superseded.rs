@@ -19,7 +19,7 @@
 use std::time::Duration;
 
 use api_compat::ApiVersion;
-use api_compat::json_view::View;
+use api_compat::json::view::View;
 use flotilla_engine::{EngineCall, EngineReply, Host};
 use flotilla_model::ContainerId;
 use flotilla_model::inventory::superseded;

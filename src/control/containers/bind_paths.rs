@@ -57,7 +57,7 @@ fn body(paths: &[Cow<'_, str>]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use api_compat::create::Body;
+    use api_compat::containers::create::Body;
 
     #[test]
     fn probe_requires_every_path_to_exist() {
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn only_a_missing_path_counts() {
         let check = |status: StatusCode, message: &str, expected: bool| {
-            let refusal = api_compat::error::ApiError {
+            let refusal = api_compat::protocol::error::ApiError {
                 status,
                 message: message.to_owned(),
             };

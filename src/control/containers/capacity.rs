@@ -38,7 +38,7 @@ pub(crate) fn check_update(
         to: claim,
     };
     if let Some((node, short)) = view.lacking(before.node, growth) {
-        return Err(Error::NoRoomToGrow {
+        return Err(Error::NoCapacityForUpdate {
             container: before.name.clone(),
             node,
             claim: claim.of(short.kind),

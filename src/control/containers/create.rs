@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::container_dns::ContainerDns;
+use api_compat::containers::dns::ContainerDns;
 use flotilla_engine::{EngineReply, Host};
 use flotilla_model::inventory::Details;
 use flotilla_model::{BlobId, Caller, ContainerId, NodeId, NodeName, PortClaim, Realm, RequestId};
@@ -308,7 +308,7 @@ impl Containers {
             pinned_tags.push(self.images.pin_tag(host.info.id, image));
             if self
                 .core
-                .view(|view| view.keeps_its_image(order.wanted, image, host.info.id))
+                .view(|view| view.keeps_local_image(order.wanted, image, host.info.id))
             {
                 continue;
             }
@@ -322,7 +322,7 @@ impl Containers {
         match &choice.foreign {
             // The engine reports an image of another platform. A pull would not help the client.
             Some(refusal)
-                if reply.status == StatusCode::NOT_FOUND && refusal.is_for_lack_of_room() =>
+                if reply.status == StatusCode::NOT_FOUND && refusal.is_for_lack_of_capacity() =>
             {
                 Err(Unplaceable::NoNode(refusal.clone()).into())
             }

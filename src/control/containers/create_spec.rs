@@ -7,12 +7,12 @@
 use std::collections::BTreeSet;
 
 use api_compat::ApiVersion;
-use api_compat::json_view::{Malformed, View};
-use api_compat::query::Query;
-use api_compat::recreate::{create_body, update_body, without_networks};
+use api_compat::containers::recreate::{create_body, update_body, without_networks};
+use api_compat::json::view::{Malformed, View};
+use api_compat::protocol::query::Query;
 use bytes::Bytes;
 use flotilla_model::RequestId;
-use flotilla_model::encryption::Unsealable;
+use flotilla_model::encryption::DecryptionError;
 use flotilla_planner::scheduler::CreateOrder;
 use flotilla_planner::view::Image;
 use raft_store::BlobError;
@@ -49,7 +49,7 @@ pub enum Error {
         /// The placement's request.
         request: RequestId,
         /// The reason.
-        why: Unsealable,
+        why: DecryptionError,
     },
     /// The decrypted bytes are not a create spec.
     #[error("the create spec of request {request} cannot be read: {why}")]

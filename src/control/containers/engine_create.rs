@@ -5,18 +5,19 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use api_compat::container_dns::NodeOptions;
-use api_compat::create::{Body, Joined};
-use api_compat::json_view::View as Json;
-use api_compat::network_overlay::{keep_hardware_addresses, static_addresses};
-use api_compat::requested::Requested;
-use api_compat::{ApiVersion, asked_names, ingress, internal_objects, labels};
+use api_compat::ApiVersion;
+use api_compat::containers::create::{Body, EngineNetwork};
+use api_compat::containers::dns::NodeOptions;
+use api_compat::extensions::original_request::Requested;
+use api_compat::extensions::{dns_names, ingress, internal_objects, labels};
+use api_compat::json::view::View as Json;
+use api_compat::networks::overlay::{pin_mac_addresses, static_addresses};
 use bytes::Bytes;
 use flotilla_engine::{EngineCall, EngineReply};
-use flotilla_model::{ContainerId, Division, RequestId};
+use flotilla_model::{ContainerId, RequestId, SubnetLayout};
 use flotilla_planner::overlay::protocol::Subnet;
-use flotilla_planner::overlay::switches_before;
-use flotilla_planner::scheduler::{Choice, CreateOrder, ports_at_managers};
+use flotilla_planner::overlay::switch_resolver_count;
+use flotilla_planner::scheduler::{Choice, CreateOrder, shared_ingress_ports};
 use flotilla_planner::view::{View, is_internal, precedence};
 use http::StatusCode;
 
@@ -37,7 +38,7 @@ pub(crate) struct Prepared<'a> {
     /// The IDs that the engine knows for the client's images, where it does not know the client's own reference.
     pub(crate) images: &'a BTreeMap<&'a str, String>,
     /// The node's networks by the client's references.
-    pub(crate) networks: &'a BTreeMap<String, Joined>,
+    pub(crate) networks: &'a BTreeMap<String, EngineNetwork>,
     /// The resolver options that the node gives a container without any.
     pub(crate) dns_options: &'a [String],
 }
@@ -60,7 +61,7 @@ pub(crate) fn call(
         managed.push((labels::RESTART, restart));
         body.never_restart();
     }
-    let at_managers = ports_at_managers(order.wanted, &prepared.choice.numbers);
+    let at_managers = shared_ingress_ports(order.wanted, &prepared.choice.numbers);
     let at_managers = ingress::write(&at_managers);
     if !at_managers.is_empty() {
         managed.push((labels::INGRESS, &at_managers));
@@ -117,31 +118,34 @@ fn with_cluster_names(
 ) -> Result<Vec<u8>, Error> {
     let joins = prepared.choice.joins.ids().into_iter();
     let joins = joins.filter_map(|id| view.cluster.network(id));
-    let mut crossing: Vec<_> = joins.filter(|network| network.crosses_hosts()).collect();
+    let mut crossing: Vec<_> = joins.filter(|network| network.is_overlay()).collect();
     if crossing.is_empty() {
         return Ok(body);
     }
     crossing.sort_by_key(|&network| precedence(is_internal(network), network));
     let names: Vec<_> = crossing.iter().map(|network| &*network.name).collect();
-    let blocks = crossing
-        .iter()
-        .filter_map(|network| Division::block_of(network.overlay.as_ref()?, prepared.choice.node));
+    let blocks = crossing.iter().filter_map(|network| {
+        SubnetLayout::block_of(network.overlay.as_ref()?, prepared.choice.node)
+    });
     let mut servers: Vec<_> = blocks.map(Subnet::switch).collect();
     for (name, address) in static_addresses(&body) {
         let network = crossing.iter().find(|network| network.name == name);
-        if let Some(why) = network.and_then(|network| view.why_no_address(network, address)) {
+        if let Some(why) = network.and_then(|network| view.invalid_address_reason(network, address))
+        {
             return Err(Error::Conflict(why));
         }
     }
     let mut edited = parsed(&body)?;
-    keep_hardware_addresses(&mut edited, &names, version);
-    servers.truncate(switches_before(asked_names::own_servers(&mut edited)));
+    pin_mac_addresses(&mut edited, &names, version);
+    servers.truncate(switch_resolver_count(dns_names::name_server_count(
+        &mut edited,
+    )));
     let node = view.inventory.node(prepared.choice.node);
     let options = NodeOptions {
         defaults: prepared.dns_options,
         version: node.map_or(ApiVersion::MAX, |node| node.facts.window.max),
     };
-    asked_names::take_for_node(&mut edited, &names, &servers, &options);
+    dns_names::take_for_node(&mut edited, &names, &servers, &options);
     Ok(edited.finish())
 }
 
@@ -189,12 +193,12 @@ fn is_node_specific(outcome: &Result<EngineReply, Error>) -> bool {
     match outcome {
         Ok(reply) => reply.status.is_server_error(),
         Err(Error::Engine(error)) => error.is_transient(),
-        Err(Error::NetworkNotMade { status, .. }) => {
+        Err(Error::NetworkCreateFailed { status, .. }) => {
             status.is_server_error() || lacks_addresses(outcome)
         }
         // Another node may have the missing path or image, and may not have the orphaned network or the name's former holder.
         Err(
-            Error::NotBrought { .. }
+            Error::ImageTransferFailed { .. }
             | Error::NameNotReleased { .. }
             | Error::NoSuchPath { .. }
             | Error::NetworkNotGone { .. },
@@ -224,7 +228,7 @@ pub(crate) fn failure_reason(outcome: &Result<EngineReply, Error>) -> String {
 fn lacks_addresses(outcome: &Result<EngineReply, Error>) -> bool {
     matches!(
         outcome,
-        Err(Error::NetworkNotMade {
+        Err(Error::NetworkCreateFailed {
             lacks_addresses: true,
             ..
         })
@@ -247,7 +251,7 @@ pub(crate) fn created(reply: &EngineReply) -> Option<ContainerId> {
 
 #[cfg(test)]
 mod tests {
-    use api_compat::error::ApiError;
+    use api_compat::protocol::error::ApiError;
 
     use super::*;
 
@@ -258,7 +262,7 @@ mod tests {
             Ok(EngineReply::refusal(&ApiError { status, message }))
         };
         let network_error = |status, lacks_addresses| {
-            Err(Error::NetworkNotMade {
+            Err(Error::NetworkCreateFailed {
                 network: "n".to_owned(),
                 status,
                 why: String::new(),

@@ -7,7 +7,7 @@ use flotilla_model::generic::Amount;
 use flotilla_model::inventory::{Container, RunState, Standing};
 use flotilla_model::{Caller, ContainerId, NetworkId, Placement, RequestId, Resources};
 use flotilla_planner::reconcile::{
-    after_start, after_stop, end_of_rename, is_late_create, is_made_for,
+    after_start, after_stop, end_of_rename, is_late_create, matches_reservation,
 };
 use flotilla_planner::scheduler::Scheduler;
 use flotilla_planner::view::View;
@@ -30,11 +30,7 @@ fn is_late_network_member(view: &View<'_>, container: &Container, request: Reque
     let mut networks = container.networks.iter();
     view.cluster.placement(request).is_none()
         && tombstone.is_some_and(|tombstone| is_late_create(container, tombstone))
-        && networks.any(|id| {
-            view.cluster
-                .network(*id)
-                .is_some_and(|it| !it.crosses_hosts())
-        })
+        && networks.any(|id| view.cluster.network(*id).is_some_and(|it| !it.is_overlay()))
 }
 
 /// A start that is in progress. Until this is dropped, the container's networks are not removed.
@@ -58,7 +54,7 @@ impl Changing {
 }
 
 impl Containers {
-    /// Stops reconciliation and rescheduling of a container until [`Self::changed_by_us`]. Fails if its move has been proposed
+    /// Stops reconciliation and rescheduling of a container until [`Self::finish_change`]. Fails if its move has been proposed
     /// already, because the change would be lost with the original. Fails between two terms too: the next one would ignore it.
     pub fn changing(&self, container: &Arc<Container>) -> Result<Changing, Error> {
         let term = self.core.term();
@@ -95,7 +91,7 @@ impl Containers {
 
     /// Ends a change, once the engine has responded and the inventory shows the result. Returns when the resulting
     /// commands are committed.
-    pub async fn changed_by_us(&self, changing: Changing) {
+    pub async fn finish_change(&self, changing: Changing) {
         let Changing { busy, container } = changing;
         if container.superseded.is_some() {
             self.cleanup.note_use(container.id);
@@ -106,7 +102,7 @@ impl Containers {
 
     /// Reserves resources again before an exited container starts. Fails if one of its networks was removed or bound to
     /// another node.
-    pub async fn claim_for_start(
+    pub async fn reserve_for_start(
         &self,
         container: &Container,
         caller: &Caller,
@@ -115,7 +111,7 @@ impl Containers {
             self.cleanup.take_over_replaced(container).await?;
             return Ok(Starting { _mark: None });
         };
-        self.expect_volumes_stay(container)?;
+        self.check_volumes_not_moving(container)?;
         if let Some(why) = self.core.view(|view| view.why_not_started(container))
             && !container.state.is_up()
         {
@@ -178,7 +174,7 @@ impl Containers {
         decide: impl FnOnce(&View<'_>, &Container, &Placement) -> Option<Command>,
     ) -> Result<(), Error> {
         let container = &changing.container;
-        let command = self.promised_for(container).and_then(|request| {
+        let command = self.create_request_of(container).and_then(|request| {
             self.core.view(|view| {
                 let seen = view.inventory.get(&container.id)?;
                 decide(view, seen, view.cluster.placement(request)?)
@@ -199,11 +195,12 @@ impl Containers {
     }
 
     /// Fails if a container mounts volumes that are being moved.
-    pub fn expect_volumes_stay(&self, container: &Container) -> Result<(), Error> {
+    pub fn check_volumes_not_moving(&self, container: &Container) -> Result<(), Error> {
         let cluster = self.core.cluster();
         let request = container.request;
         let placement = request.and_then(|request| cluster.placement(request));
-        let Some(moving) = placement.and_then(|placement| cluster.volumes_leave(placement)) else {
+        let Some(moving) = placement.and_then(|placement| cluster.open_volume_move_of(placement))
+        else {
             return Ok(());
         };
         Err(Error::Refused(Refusal::VolumeMoves {
@@ -316,7 +313,7 @@ impl Containers {
     }
 
     /// Reserves the new amounts for a container. Call it before an update. Fails if the node lacks capacity.
-    pub async fn claim_for_update(
+    pub async fn reserve_for_update(
         &self,
         container: &Container,
         claim: Resources,
@@ -353,7 +350,12 @@ impl Containers {
 
     /// Restores the previous resource request after a failed update. Capacity is not checked, since the engine still
     /// grants it.
-    pub async fn claims_as_before(&self, container: &Container, claim: Resources, caller: &Caller) {
+    pub async fn restore_reservation(
+        &self,
+        container: &Container,
+        claim: Resources,
+        caller: &Caller,
+    ) {
         let Some(request) = container.request else {
             return;
         };
@@ -380,7 +382,7 @@ impl Containers {
         self.expect_free_name(new_name, Some(container)).await?;
         if let Some(why) = self
             .core
-            .view(|view| view.why_not_taken_back(container, new_name))
+            .view(|view| view.reclaim_conflict(container, new_name))
         {
             return Err(Error::Conflict(why));
         }
@@ -442,7 +444,7 @@ impl Containers {
     /// Frees the container's name and resources. Call it after a removal. Fails if a new term has rescheduled the container
     /// meanwhile: its replacement stays.
     pub async fn removed(&self, container: &Container, caller: &Caller) -> Result<(), Error> {
-        let Some(request) = self.promised_for(container) else {
+        let Some(request) = self.create_request_of(container) else {
             return Ok(());
         };
         let past = self
@@ -507,7 +509,7 @@ impl Containers {
         }
         self.nodes.ensure_marked_down(host).await?;
         self.ensure_bound(container).await?;
-        let removed = match self.promised_for(container) {
+        let removed = match self.create_request_of(container) {
             Some(request) => Some(self.remove_from_lost(host, request, caller).await?),
             None => None,
         };
@@ -524,7 +526,7 @@ impl Containers {
         let cluster = self.core.cluster();
         let placement = container.request.and_then(|id| cluster.placement(id));
         let is_unbound =
-            |it: &&Arc<Placement>| it.container.is_none() && is_made_for(container, it);
+            |it: &&Arc<Placement>| it.container.is_none() && matches_reservation(container, it);
         let Some(request) = placement.filter(is_unbound).map(|it| it.request) else {
             return Ok(());
         };
@@ -572,7 +574,7 @@ impl Containers {
     }
 
     /// Returns the request that created a container, or `None` if its labels were only copied from another container.
-    pub fn promised_for(&self, container: &Container) -> Option<RequestId> {
+    pub fn create_request_of(&self, container: &Container) -> Option<RequestId> {
         let request = container.request?;
         let bound = self
             .core

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use api_compat::json_view::View as Json;
+use api_compat::json::view::View as Json;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, NodeId, Placement, Realm, RequestId};

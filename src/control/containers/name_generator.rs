@@ -101,7 +101,10 @@ mod tests {
         for first in 0..=255 {
             for attempt in [0, 2] {
                 let name = name([first, 255 - first, 1, 2], attempt);
-                assert!(api_compat::create::check_name(&name).is_ok(), "{name}");
+                assert!(
+                    api_compat::containers::create::check_name(&name).is_ok(),
+                    "{name}"
+                );
             }
         }
     }

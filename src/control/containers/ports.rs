@@ -39,7 +39,7 @@ pub struct PortRelease {
 
 impl Containers {
     /// Sets how this manager stops listening on ports. Call it only once.
-    pub fn listens_on(
+    pub fn set_port_releaser(
         &self,
         release: impl Fn(PortRelease) -> BoxFuture<'static, ()> + Send + Sync + 'static,
     ) {
@@ -60,7 +60,7 @@ impl Containers {
         let others = self.core.other_managers().into_iter().map(|other| {
             let mut request = Request::new(full(body.clone()));
             *request.method_mut() = Method::POST;
-            let response = self.core.ask_manager(other, PORTS_PATH, request);
+            let response = self.core.send_to_manager(other, PORTS_PATH, request);
             // A manager that is down has no listeners.
             tokio::time::timeout(RELEASE_TIMEOUT, response)
         });

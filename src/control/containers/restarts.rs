@@ -8,7 +8,7 @@
 //!
 //! **Invariant**: if a client's stop races with a restart, the container ends up stopped.
 
-use api_compat::restart_policy::RestartPolicy;
+use api_compat::containers::restart_policy::RestartPolicy;
 use flotilla_model::inventory::Container;
 use flotilla_model::{Caller, Placement, RequestId};
 use flotilla_state::{Command, MOVES, Refusal, RestartStep};
@@ -39,23 +39,24 @@ impl Containers {
 
     /// Records that a client stops a container, or has failed to start it. Call it before the stop: the cluster does not start
     /// the container again.
-    pub async fn stays_stopped(&self, container: &Container, caller: &Caller) -> Result<(), Error> {
+    pub async fn keep_stopped(&self, container: &Container, caller: &Caller) -> Result<(), Error> {
         self.record_step(container, RestartStep::Stopped, caller)
             .await
     }
 
-    /// Like [`Self::stays_stopped`], for a request that ends the container. With several managers it is recorded for other
+    /// Like [`Self::keep_stopped`], for a request that ends the container. With several managers it is recorded for other
     /// containers too, so that the request is not repeated at the next leader while it may still be on its way to the engine.
     pub async fn begin_stop(&self, container: &Container, caller: &Caller) -> Result<(), Error> {
         let cluster = self.core.cluster();
         let may_be_repeated = !self.core.is_alone() && cluster.feature_level() >= MOVES;
         let placement = cluster.placement_of(container.id);
-        match placement.filter(|it| may_be_repeated && it.holds_resources && !it.is_of_task()) {
+        match placement.filter(|it| may_be_repeated && it.holds_resources && !it.belongs_to_task())
+        {
             Some(placement) => {
                 self.commit_step(placement, RestartStep::Stopped, caller)
                     .await
             }
-            None => self.stays_stopped(container, caller).await,
+            None => self.keep_stopped(container, caller).await,
         }
     }
 
@@ -91,7 +92,7 @@ impl Containers {
     pub(super) fn check_gone(&self, placement: &Placement) -> Result<(), Error> {
         let cluster = self.core.cluster();
         let node = cluster.node(placement.node);
-        match node.filter(|node| placement.must_be_gone() && !node.confirmed_lost) {
+        match node.filter(|node| placement.needs_fencing() && !node.confirmed_lost) {
             Some(node) => Err(Error::Refused(Refusal::MayRunTwice {
                 name: placement.name.clone(),
                 node: node.name.to_string(),
@@ -104,7 +105,7 @@ impl Containers {
     pub fn check_former_gone(&self, request: RequestId) -> Result<(), Error> {
         let former = self.core.view(|view| {
             let placement = view.cluster.placement(request)?;
-            let node = view.node_of_former(placement)?;
+            let node = view.predecessor_node(placement)?;
             Some((placement.name.clone(), view.node_name(node)))
         });
         match former {

@@ -47,7 +47,7 @@ impl Containers {
         tokio::select! {
             biased;
             applied = applied => applied.map(drop).map_err(|_| Error::Commit(ProposeError::Unknown)),
-            () = self.core.until_not_led_by(Leader::Me) => Err(Error::Commit(ProposeError::NotLeader { hint: None })),
+            () = self.core.until_leader_changes(Leader::Me) => Err(Error::Commit(ProposeError::NotLeader { hint: None })),
         }
     }
 
@@ -125,7 +125,7 @@ impl Containers {
         let placement = cluster.placement_named(Realm::DEFAULT, name);
         let own = placement.filter(|own| is_attempt_of(order.request, own.request));
         let host = own.and_then(|own| self.core.fleet.host(&own.node));
-        host.map_or(error, |host| host.no_answer(OUTCOME_TIMEOUT).into())
+        host.map_or(error, |host| host.timeout_error(OUTCOME_TIMEOUT).into())
     }
 
     /// Fails if the attempt before `next` still has a reservation and no container. Its engine may have created one, and without a
@@ -138,7 +138,7 @@ impl Containers {
         let placement = cluster.placement(id_of_attempt(order.request, last));
         let undecided = placement.filter(|placement| placement.container.is_none());
         match undecided.and_then(|placement| self.core.fleet.host(&placement.node)) {
-            Some(host) => Err(host.no_answer(OUTCOME_TIMEOUT).into()),
+            Some(host) => Err(host.timeout_error(OUTCOME_TIMEOUT).into()),
             None => Ok(()),
         }
     }

@@ -37,7 +37,7 @@ impl Containers {
             return false;
         };
         let caller = Caller::manager(self.core.me);
-        if self.stays_stopped(&container, &caller).await.is_err() {
+        if self.keep_stopped(&container, &caller).await.is_err() {
             return false;
         }
         tracing::warn!(container = %id, node = %host.info.name, "stopping a container that was started in a network that is not available on its node, or with a reserved port");

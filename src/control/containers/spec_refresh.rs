@@ -7,17 +7,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::create::Body;
-use api_compat::json_view::Malformed;
-use api_compat::network_members::with_aliases;
-use api_compat::policies::Policies;
-use api_compat::{asked_names, restart_policy};
+use api_compat::containers::create::Body;
+use api_compat::containers::restart_policy;
+use api_compat::extensions::dns_names;
+use api_compat::extensions::policies::Policies;
+use api_compat::json::view::Malformed;
+use api_compat::networks::members::with_aliases;
 use flotilla_engine::EngineCall;
 use flotilla_model::inventory::Container;
 use flotilla_model::{BlobId, Caller, Key, RequestId};
-use flotilla_planner::scheduler::wishes_if_lost;
+use flotilla_planner::scheduler::reschedule_info_of;
 use flotilla_runtime::clock;
-use flotilla_state::{Command, NewRecipe, Refusal, SAFE_MOVES};
+use flotilla_state::{Command, NewCreateSpec, Refusal, SAFE_MOVES};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -92,7 +93,7 @@ impl Containers {
 
     /// Marks a container's create spec as outdated. Call it before a change that is not committed otherwise. `leaves`
     /// is the name of the network if that change is a disconnect.
-    pub async fn outdate_recipe(
+    pub async fn invalidate_create_spec(
         &self,
         container: &Container,
         leaves: Option<String>,
@@ -104,7 +105,7 @@ impl Containers {
             return Ok(());
         };
         let request = placement.request;
-        let outdate = Command::OutdateRecipe { request, leaves };
+        let outdate = Command::InvalidateCreateSpec { request, leaves };
         match self.core.commit_for(request, caller.clone(), outdate).await {
             Ok(_) | Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => Ok(()),
             Err(error) => Err(error),
@@ -112,7 +113,7 @@ impl Containers {
     }
 
     /// Waits briefly until a container's create spec includes a client's change.
-    pub async fn until_recipe_follows(&self, container: &Container) {
+    pub async fn until_create_spec_refreshed(&self, container: &Container) {
         let Some(request) = container.request else {
             return;
         };
@@ -120,7 +121,7 @@ impl Containers {
         let is_outdated = || {
             let cluster = self.core.cluster();
             let placement = cluster.placement(request);
-            placement.is_some_and(|placement| placement.recipe_outdated > 0)
+            placement.is_some_and(|placement| placement.create_spec_outdated > 0)
         };
         let stored = async { while is_outdated() && applied.changed().await.is_ok() {} };
         let _ = tokio::time::timeout(STORE_TIMEOUT, stored).await;
@@ -130,7 +131,7 @@ impl Containers {
     async fn refresh_spec(&self, term: &Term, request: RequestId) -> Result<(), Error> {
         let cluster = term.log.expected();
         let placement = cluster.placement(request);
-        let Some(placement) = placement.filter(|placement| placement.lacks_recipe()) else {
+        let Some(placement) = placement.filter(|placement| placement.lacks_create_spec()) else {
             return Ok(());
         };
         let (Some(host), Some(container)) =
@@ -156,12 +157,14 @@ impl Containers {
         let malformed = |error: Malformed| unreadable(error.to_string());
         // The engine's own policy is `no` if the cluster restarts the container.
         let exclusive = placement.if_lost.exclusive;
-        let exclusive = exclusive.or_else(|| restart_policy::kept_in(&response.body));
+        let exclusive = exclusive.or_else(|| restart_policy::from_inspect(&response.body));
         let inspect = match exclusive {
-            Some(policy) => restart_policy::shown_in(&response.body, policy).map_err(malformed)?,
+            Some(policy) => {
+                restart_policy::set_in_inspect(&response.body, policy).map_err(malformed)?
+            }
             None => response.body.to_vec(),
         };
-        let inspect = asked_names::restored(&inspect).map_err(malformed)?;
+        let inspect = dns_names::restored(&inspect).map_err(malformed)?;
         let aliases = cluster.connected_aliases(container);
         let inspect = with_aliases(&inspect, &aliases).map_err(malformed)?;
         let spec = CreateSpec::inspected(before, &inspect, &host.facts().hostname);
@@ -170,14 +173,14 @@ impl Containers {
         let wanted = body.read().map_err(|error| unreadable(error.message))?;
         let labels = wanted.labels.iter().map(|(key, value)| (&**key, &**value));
         let policies = Policies::of_valid_labels(&labels.collect::<Vec<_>>());
-        let preferences = wishes_if_lost(&wanted, &policies);
+        let preferences = reschedule_info_of(&wanted, &policies);
         let Some(blob) = self.encrypt_spec(&spec, request) else {
             return Ok(());
         };
-        let command = Command::SetRecipe(NewRecipe {
+        let command = Command::SetCreateSpec(NewCreateSpec {
             request,
             recipe: BlobId::from_bytes(blob.id.0),
-            outdated: placement.recipe_outdated,
+            outdated: placement.create_spec_outdated,
             restarts: preferences.restarts,
             asked: preferences.asked,
             exclusive,

@@ -19,11 +19,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use api_compat::image_ref::ImageRef;
-use api_compat::json_view::View;
-use api_compat::labels;
-use api_compat::query::Query;
-use api_compat::route::Operation;
+use api_compat::extensions::labels;
+use api_compat::images::reference::ImageRef;
+use api_compat::json::view::View;
+use api_compat::protocol::query::Query;
+use api_compat::protocol::route::Operation;
 use bytes::Bytes;
 use dashmap::DashMap;
 use flotilla_engine::{EngineCall, Error as EngineError, Host, ListKind};
@@ -36,7 +36,7 @@ use parking_lot::Mutex;
 
 use super::Images;
 use crate::Error;
-use crate::leader::in_progress::{Mark, UnderWay};
+use crate::leader::in_progress::{InProgress, Mark};
 use crate::leader::term::Term;
 
 /// Timeout for creating and removing an empty image.
@@ -49,7 +49,7 @@ const EMPTY_TAR: Bytes = Bytes::from_static(&[0; 1024]);
 pub(crate) struct Locks {
     locks: DashMap<NodeId, Arc<tokio::sync::Mutex<()>>>,
     /// The tags that running creates use.
-    pinned: UnderWay<(NodeId, String)>,
+    pinned: InProgress<(NodeId, String)>,
     /// The tags that clients are moving, each with the flag that its [`TagMove`]s share.
     moving: Mutex<BTreeMap<String, Weak<AtomicBool>>>,
 }
@@ -243,7 +243,7 @@ pub(crate) async fn import_empty_image(
         query.set("repo", &name.familiar_name());
         query.set("tag", name.tag.as_deref().unwrap_or("latest"));
     }
-    query.set("changes", &format!("LABEL {}=1", labels::NOTHING));
+    query.set("changes", &format!("LABEL {}=1", labels::PLACEHOLDER_IMAGE));
     let target = format!("{}?{}", Operation::ImageCreate.target(&[]), query.encode());
     let call = EngineCall {
         content_type: Some(HeaderValue::from_static("application/x-tar")),

@@ -18,7 +18,7 @@ impl Images {
     pub(crate) async fn replicate(self: Arc<Self>) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            for name in self.core.view(|view| view.images_that_move()) {
+            for name in self.core.view(|view| view.reschedulable_images()) {
                 self.copy_if_needed(&name).await;
             }
         }
@@ -28,7 +28,7 @@ impl Images {
         let Some(image) = self.core.image(name) else {
             return;
         };
-        let holder = self.core.view(|view| view.second_holder(name, &image));
+        let holder = self.core.view(|view| view.second_copy_target(name, &image));
         let Some(host) = holder.and_then(|holder| self.core.fleet.host(&holder)) else {
             return;
         };

@@ -17,8 +17,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::image_ref::ImageRef;
-use api_compat::json_view::View;
+use api_compat::images::reference::ImageRef;
+use api_compat::json::view::View;
 use bollard::query_parameters::TagImageOptions;
 use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
 use flotilla_model::inventory::tag_name;
@@ -197,7 +197,7 @@ impl Images {
     }
 
     /// Returns true if the node has a deferred removal of this name.
-    pub fn image_is_due(&self, host: &Host, name: &str) -> bool {
+    pub fn has_deferred_image_removal(&self, host: &Host, name: &str) -> bool {
         let cluster = self.core.cluster();
         let mut due = cluster.deferred_images_on(host.info.id);
         due.any(|(image, _)| image == name)
@@ -224,7 +224,7 @@ impl Images {
         let Some(image) = self.core.image(reference) else {
             return Ok(None);
         };
-        if image.is_meant_on(&host.images(), reference) {
+        if image.resolves_on(&host.images(), reference) {
             return Ok(None);
         }
         if let Some(tag) = image

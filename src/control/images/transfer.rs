@@ -12,18 +12,18 @@ use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use api_compat::image_ref::ImageRef;
-use api_compat::json_view::View;
-use api_compat::query::Query;
-use api_compat::route::Operation;
-use api_compat::version::ApiVersion;
+use api_compat::images::reference::ImageRef;
+use api_compat::json::view::View;
+use api_compat::protocol::query::Query;
+use api_compat::protocol::route::Operation;
+use api_compat::protocol::version::ApiVersion;
 use bytes::BytesMut;
 use dashmap::{DashMap, Entry};
 use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
 use flotilla_model::{Caller, NodeId};
 use flotilla_planner::view::Image;
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::spawn_stream;
+use flotilla_runtime::spawn::spawn_detached;
 use flotilla_state::Command;
 use flotilla_transport::{Body, empty};
 use futures_util::stream;
@@ -141,7 +141,7 @@ impl Images {
                 let images = Arc::clone(self);
                 let (image, host) = (image.clone(), Arc::clone(host));
                 let span = tracing::info_span!("bring", image = image.id, node = %host.info.name);
-                spawn_stream(span, async move {
+                spawn_detached(span, async move {
                     let guard = TransferGuard { images, key };
                     let outcome = guard.images.run_transfer(&image, &host).await;
                     drop(guard);
@@ -159,7 +159,7 @@ impl Images {
         };
         outcome.unwrap_or_else(broken).map_err(|reasons| {
             let texts: Vec<_> = reasons.iter().map(|reason| reason.text.as_str()).collect();
-            Error::NotBrought {
+            Error::ImageTransferFailed {
                 image: reference.to_owned(),
                 node: host.info.name.clone(),
                 why: texts.join("; "),
@@ -379,7 +379,7 @@ async fn stream_image(image: &Image, source: &Arc<Host>, host: &Arc<Host>) -> Re
     let tar = HeaderValue::from_static("application/x-tar");
     request.headers_mut().insert(CONTENT_TYPE, tar);
     let target = format!("{}?quiet=1", Operation::ImageLoad.target(&[]));
-    let loaded = host.send_long(ApiVersion::MAX, &target, request).await;
+    let loaded = host.send_large(ApiVersion::MAX, &target, request).await;
     let outcome = match loaded {
         Ok(reply) => finished(reply, host, SAVE_START_TIMEOUT).await,
         Err(error) => Err(Reason::of(&error)),
@@ -451,7 +451,7 @@ pub(crate) async fn finished(
             biased;
             frame = tokio::time::timeout(timeout, body.frame()) => {
                 // The engine still responds to probes, so the source of the image has stalled.
-                frame.map_err(|_| Reason::permanent(host.no_answer(timeout).to_string()))?
+                frame.map_err(|_| Reason::permanent(host.timeout_error(timeout).to_string()))?
             }
             lost = host.lost() => return Err(Reason::of(&lost)),
         };

@@ -134,7 +134,7 @@ mod tests {
         attempts.end(node, &job, false, at(6));
         assert_eq!(attempts.begin(node, &job, at(6)), Admission::Later(at(8)));
         // Another job takes its place.
-        let next = Job::MakeAnew(flotilla_model::RequestId::from_bytes([1; 16]));
+        let next = Job::Recreate(flotilla_model::RequestId::from_bytes([1; 16]));
         assert_eq!(attempts.begin(node, &job, at(8)), Admission::Now);
         attempts.replace(node, &job, next.clone(), at(8));
         assert_eq!(attempts.begin(node, &next, at(8)), Admission::Later(at(12)));

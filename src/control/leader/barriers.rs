@@ -23,7 +23,7 @@ impl Core {
         let progress = Progress {
             is_busy: &|request| term.busy.contains(&request),
             was_tried: &|node, job| term.attempts.lock().was_tried(node, job),
-            lacks_room: &|service, task| {
+            lacks_capacity: &|service, task| {
                 let tasks = unschedulable.get(&service);
                 tasks.is_some_and(|tasks| tasks.contains(&task))
             },

@@ -9,9 +9,9 @@ use dashmap::DashMap;
 
 /// The marked keys, such as requests or nodes, each with its number of marks.
 #[derive(Debug, Clone)]
-pub struct UnderWay<K: Hash + Eq>(Arc<DashMap<K, usize>>);
+pub struct InProgress<K: Hash + Eq>(Arc<DashMap<K, usize>>);
 
-impl<K: Hash + Eq> Default for UnderWay<K> {
+impl<K: Hash + Eq> Default for InProgress<K> {
     fn default() -> Self {
         Self(Arc::default())
     }
@@ -20,11 +20,11 @@ impl<K: Hash + Eq> Default for UnderWay<K> {
 /// A mark on one key. It ends when dropped.
 #[derive(Debug)]
 pub struct Mark<K: Hash + Eq> {
-    all: UnderWay<K>,
+    all: InProgress<K>,
     key: K,
 }
 
-impl<K: Hash + Eq + Clone> UnderWay<K> {
+impl<K: Hash + Eq + Clone> InProgress<K> {
     /// Marks a key.
     pub fn mark(&self, key: K) -> Mark<K> {
         *self.0.entry(key.clone()).or_default() += 1;

@@ -58,7 +58,7 @@ impl Core {
         tokio::select! {
             biased;
             true = self.has_caught_up() => Ok(()),
-            _ = tokio::time::timeout(COMMIT_TIMEOUT, self.until_not_led_by(Leader::Me)) => {
+            _ = tokio::time::timeout(COMMIT_TIMEOUT, self.until_leader_changes(Leader::Me)) => {
                 Err(Error::Commit(ProposeError::NotLeader { hint: None }))
             }
         }

@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use flotilla_model::{Caller, RequestId};
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::spawn_stream;
+use flotilla_runtime::spawn::spawn_detached;
 use flotilla_state::{Change, Cluster, Command, Envelope};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
-use raft_store::{Blob, Pending, Place, ProposeError, Store, watch};
+use raft_store::{Blob, Pending, ProposeError, QueueSlot, Store, watch};
 
 use crate::Error;
 use crate::leader::expected_state::{Basis, Expected};
@@ -83,7 +83,7 @@ impl Drop for Proposed {
         if let Some(pending) = self.pending.take() {
             let outcome = outcome(self.log.clone(), self.number, pending);
             // The caller that dropped it reconciles the object again.
-            spawn_stream(tracing::debug_span!("unwatched"), outcome.map(drop));
+            spawn_detached(tracing::debug_span!("unwatched"), outcome.map(drop));
         }
     }
 }
@@ -204,7 +204,7 @@ impl Log {
     }
 
     /// Waits for a free slot in the store's queue.
-    pub(crate) async fn place(&self) -> Result<Place, Error> {
+    pub(crate) async fn place(&self) -> Result<QueueSlot, Error> {
         let place = self.0.store.place(clock::deadline(COMMIT_TIMEOUT)).await;
         place.map_err(Error::Commit)
     }
@@ -216,7 +216,7 @@ impl Log {
     }
 
     /// Proposes a command without waiting for its outcome.
-    pub(crate) fn submit(&self, place: Place, proposal: Proposal) -> Result<Proposed, Error> {
+    pub(crate) fn submit(&self, place: QueueSlot, proposal: Proposal) -> Result<Proposed, Error> {
         let mut proposal = Some(proposal);
         let mut decide = |_: &Arc<Cluster>| {
             let proposal = proposal.take();
@@ -230,7 +230,7 @@ impl Log {
 
     fn propose<T, E: Into<Error>>(
         &self,
-        place: Place,
+        place: QueueSlot,
         decide: &mut impl FnMut(&Arc<Cluster>) -> Result<(Proposal, T), E>,
     ) -> Result<Decided<T>, Error> {
         let mut expected = self.0.expected.lock();

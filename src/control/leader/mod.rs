@@ -16,7 +16,6 @@ mod work_queue;
 
 use std::sync::{Arc, OnceLock};
 
-use crate::Error;
 use arc_swap::ArcSwap;
 use flotilla_engine::Fleet;
 use flotilla_model::encryption::Seal;
@@ -32,6 +31,7 @@ use flotilla_transport::PeerDialer;
 use parking_lot::Mutex;
 use raft_store::{ProposeError, Store, watch};
 
+use crate::Error;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 use crate::metrics::Metrics;

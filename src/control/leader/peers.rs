@@ -126,7 +126,7 @@ impl Core {
     }
 
     /// Waits until the leader differs from `leader`.
-    pub async fn until_not_led_by(&self, leader: Leader) {
+    pub async fn until_leader_changes(&self, leader: Leader) {
         let mut status = self.store.status();
         while self.leader() == leader {
             if status.changed().await.is_err() {
@@ -136,13 +136,16 @@ impl Core {
     }
 
     /// Sends a request to another manager.
-    pub async fn ask_manager(
+    pub async fn send_to_manager(
         &self,
         manager: ManagerId,
         target: &str,
         request: Request<flotilla_transport::Body>,
     ) -> Result<Response<Incoming>, flotilla_engine::Error> {
-        self.others.client(manager).send_bare(target, request).await
+        self.others
+            .client(manager)
+            .send_unversioned(target, request)
+            .await
     }
 
     /// Waits until this manager has applied the log index in a peer's response.
@@ -166,7 +169,7 @@ impl Core {
         *request.method_mut() = Method::POST;
         let client = self.others.client(leader);
         let hinting = async move {
-            if let Err(error) = client.send_bare(HINTS_PATH, request).await {
+            if let Err(error) = client.send_unversioned(HINTS_PATH, request).await {
                 tracing::debug!(%error, "failed to forward a placement hint");
             }
         };
@@ -179,7 +182,7 @@ impl Core {
             .map_err(|error| Error::Conflict(format!("the hint cannot be read: {error}")))?;
         // A former leader does not forward the hint again.
         if self.leader() == Leader::Me {
-            self.looked_for(&group, shared);
+            self.record_lookup(&group, shared);
         }
         Ok(())
     }
@@ -212,7 +215,7 @@ impl Core {
                 Leader::Other(leader) => tokio::select! {
                     biased;
                     outcome = self.outcome_at(leader, &body) => outcome,
-                    () = self.until_not_led_by(Leader::Other(leader)) => None,
+                    () = self.until_leader_changes(Leader::Other(leader)) => None,
                 },
                 Leader::Nobody => None,
             };
@@ -231,7 +234,7 @@ impl Core {
     async fn outcome_at(&self, leader: ManagerId, body: &Bytes) -> Option<Bytes> {
         let mut request = Request::new(full(body.clone()));
         *request.method_mut() = Method::POST;
-        let reply = self.ask_manager(leader, COMMANDS_PATH, request).await;
+        let reply = self.send_to_manager(leader, COMMANDS_PATH, request).await;
         let reply = reply.inspect_err(|error| tracing::debug!(%error, "the leader did not answer"));
         let reply = reply
             .ok()
@@ -242,7 +245,7 @@ impl Core {
     }
 
     /// Commits a command that another manager has forwarded, and returns its logged outcome.
-    pub async fn commit_passed_on(&self, body: &[u8]) -> Result<flotilla_state::Outcome, Error> {
+    pub async fn commit_forwarded(&self, body: &[u8]) -> Result<flotilla_state::Outcome, Error> {
         let ForwardedCommand {
             request,
             caller,

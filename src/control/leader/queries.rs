@@ -34,11 +34,11 @@ impl Core {
     }
 
     /// Records that the client of a Compose project looked up a network or volume that it may share with others.
-    pub fn looked_for(&self, group: &str, shared: Shared) {
+    pub fn record_lookup(&self, group: &str, shared: Shared) {
         if let Leader::Other(leader) = self.leader() {
             return self.forward_hint(leader, group, &shared);
         }
-        self.schedule(|scheduler, view| scheduler.hints.looked_for(view, group, shared));
+        self.schedule(|scheduler, view| scheduler.hints.record_lookup(view, group, shared));
     }
 
     /// Finds a placement whose container the manager has not seen since its node went down; see `View::last_known`.

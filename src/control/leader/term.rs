@@ -23,7 +23,7 @@ use crate::Error;
 use crate::autoscaling::ScalingState;
 use crate::containers::spec_refresh::SpecRefreshQueue;
 use crate::leader::attempts::Attempts;
-use crate::leader::in_progress::{Mark, UnderWay};
+use crate::leader::in_progress::{InProgress, Mark};
 use crate::leader::log::Log;
 use crate::leader::work_queue::WorkQueue;
 use crate::metrics::Metrics;
@@ -42,9 +42,9 @@ pub(crate) struct Term {
     /// The scheduler's state between decisions.
     pub(crate) scheduler: Arc<Mutex<Scheduler>>,
     /// Creates and containers that clients are changing. Reconciliation waits until they are done.
-    pub(crate) busy: UnderWay<RequestId>,
+    pub(crate) busy: InProgress<RequestId>,
     /// Containers that are being started. The networks that they join are in use.
-    pub(crate) starting: UnderWay<RequestId>,
+    pub(crate) starting: InProgress<RequestId>,
     /// Networks whose removal failed to commit, for example on a full disk. It may take effect later.
     pub(crate) pending_network_removals: Mutex<BTreeSet<NetworkId>>,
     /// Request IDs that must not be used for another create, because an engine may still carry out an earlier one:
@@ -92,8 +92,8 @@ impl Term {
             last_earlier_command: store.view().now(),
             log: Log::new(store, raft_term, Arc::clone(metrics)),
             scheduler: Arc::default(),
-            busy: UnderWay::default(),
-            starting: UnderWay::default(),
+            busy: InProgress::default(),
+            starting: InProgress::default(),
             pending_network_removals: Mutex::default(),
             queue: WorkQueue::default(),
             create_specs: SpecRefreshQueue::default(),

@@ -22,19 +22,19 @@ impl Manager {
                     || self.core.cluster().placement_of(*id).is_none()
                     || self.cleanup.confirm(host.info.id, *id).await == Presence::Gone
             }
-            Job::MakeAnew(request) => self.rescheduler.recreate(term, host, *request).await,
+            Job::Recreate(request) => self.rescheduler.recreate(term, host, *request).await,
             Job::CheckReplacement(id) => self.rescheduler.check_replacement(term, *id).await,
             Job::Start(id) => {
                 // While this job waited for a commit, its task may have ended and released its resources.
                 let cluster = term.log.expected();
                 let placement = cluster.placement_of(*id);
-                let Some(placement) = placement.filter(|one| one.is_meant_to_run()) else {
+                let Some(placement) = placement.filter(|one| one.should_be_running()) else {
                     return true;
                 };
                 let request = placement.request;
                 let _starting = term.starting.mark(request);
                 // A starting task may already be running, so its service is reconciled only once the result is known.
-                let _busy = placement.is_of_task().then(|| term.busy_with(request));
+                let _busy = placement.belongs_to_task().then(|| term.busy_with(request));
                 self.rescheduler.start_container(term, host, *id).await
             }
             Job::Restart { container, run } => {
@@ -43,7 +43,7 @@ impl Manager {
             Job::RemoveOrphan(id) => self.cleanup.remove_container(host, *id, false).await,
             Job::RevertRename(id) => self.containers.revert_rename(host, *id).await,
             Job::RevertStart(id) => self.containers.revert_start(host, *id).await,
-            Job::NameSuperseded(id) => self.cleanup.name_superseded(host, *id).await,
+            Job::RenameSuperseded(id) => self.cleanup.name_superseded(host, *id).await,
             Job::StopSuperseded(id) => self.cleanup.stop_superseded(host, *id).await,
             Job::CheckReplaced(request) => self.cleanup.check_replaced(host, *request).await,
             Job::StopTask(id) => self.services.stop_task(term, host, *id).await,
@@ -54,7 +54,7 @@ impl Manager {
                     .remove_orphaned_network(host, *id, false)
                     .await
             }
-            Job::CompletePart(id) => self.networks.complete_segment(host, *id).await,
+            Job::EnsureOverlay(id) => self.networks.complete_segment(host, *id).await,
             Job::ReplaceSwitch(id, switch) => {
                 self.networks.replace_switch(host, *id, *switch).await
             }

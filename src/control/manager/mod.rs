@@ -6,7 +6,6 @@ mod reconciler;
 
 use std::sync::Arc;
 
-use crate::Error;
 use flotilla_engine::Fleet;
 use flotilla_model::{ClusterId, ManagerId};
 use flotilla_planner::view::{Settings, View};
@@ -18,8 +17,8 @@ use crate::leader::peers::Leader;
 use crate::metrics::Metrics;
 use crate::nodes::registration::FIRST_SYNC_TIMEOUT;
 use crate::{
-    Autoscaler, Cleanup, Containers, Core, Images, Log, Member, Networks, Nodes, Rescheduler,
-    Services, Volumes,
+    Autoscaler, Cleanup, Containers, Core, Error, Images, Log, Member, Networks, Nodes,
+    Rescheduler, Services, Volumes,
 };
 
 /// One manager of the cluster, composed of one component per subject.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use flotilla_model::inventory::Container;
 use flotilla_model::{Caller, ContainerId, Key, NodeId, RequestId};
 use flotilla_planner::reconcile::{Action, Job, all_keys, changed_keys, services_of};
-use flotilla_planner::view::{Sight, View};
+use flotilla_planner::view::{TaskObservation, View};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
 use flotilla_state::{Command, Refusal};
@@ -177,15 +177,15 @@ impl Manager {
                     }
                     Action::Run(node, job) => jobs += usize::from(self.run(term, node, job, key)),
                     Action::MarkUnmanaged(id) => self.core.fleet.inventory.mark_unmanaged(&id),
-                    Action::ShowAgain(id) => shown.push(id),
-                    Action::ReadRecipe(request) => term.create_specs.add(request),
-                    Action::MoveAway(node, because) => {
+                    Action::Reclassify(id) => shown.push(id),
+                    Action::FetchCreateSpec(request) => term.create_specs.add(request),
+                    Action::Evacuate(node, because) => {
                         self.rescheduler.evacuate(term, node, because)
                     }
                     Action::PlaceTasks(service, tasks) => {
                         self.services.place_tasks(term, service, tasks)
                     }
-                    Action::LookAgain(pause) => term.queue.add_at(key, clock::deadline(pause)),
+                    Action::Requeue(pause) => term.queue.add_at(key, clock::deadline(pause)),
                 }
             }
             // A large service nearly always has more work. Its commit requeues it.
@@ -252,7 +252,7 @@ fn is_unstarted_and_unwanted(view: &View<'_>, id: ContainerId) -> bool {
         let placement = view.placement_of_task(task);
         !task.is_live()
             && placement.is_some_and(|placement| placement.holds_resources)
-            && view.sight(task) == Sight::Made
+            && view.sight(task) == TaskObservation::Made
     })
 }
 

@@ -104,7 +104,7 @@ impl Gauges {
     fn node(&mut self, view: &View<'_>, node: &Node) {
         let name = ("node", node.name.as_str());
         self.set(READY, &[name], node.is_ready().into());
-        self.set(ACTIVE, &[name], node.takes_new_work().into());
+        self.set(ACTIVE, &[name], node.is_schedulable().into());
         let counts = view.inventory.counts(&node.id);
         let running = if node.is_down() { 0 } else { counts.running };
         let others = counts.containers.saturating_sub(running);

@@ -2,7 +2,7 @@
 
 use bollard::models::NetworkDisconnectRequest;
 use flotilla_engine::Host;
-use flotilla_model::inventory::OwnNetwork;
+use flotilla_model::inventory::ClusterNetwork;
 use flotilla_model::{Caller, ContainerId, NetworkId, Placement, RequestId};
 use flotilla_state::{Command, DeferredJob};
 
@@ -81,7 +81,7 @@ impl Networks {
 async fn disconnect(
     host: &Host,
     container: ContainerId,
-    own: &OwnNetwork,
+    own: &ClusterNetwork,
 ) -> Result<(), flotilla_engine::Error> {
     let request = NetworkDisconnectRequest {
         container: container.to_string(),

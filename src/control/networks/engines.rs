@@ -5,13 +5,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::create::Joined;
-use api_compat::network_create::{for_engine, subnets};
-use api_compat::{json_view, labels};
+use api_compat::containers::create::EngineNetwork;
+use api_compat::extensions::labels;
+use api_compat::json::view as json_view;
+use api_compat::networks::create::{for_engine, subnets};
 use bytes::Bytes;
 use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
-use flotilla_model::inventory::{Container, OwnNetwork};
-use flotilla_model::{ContainerId, Network, NetworkId, NodeId, NodeName, Realised};
+use flotilla_model::inventory::{ClusterNetwork, Container};
+use flotilla_model::{ContainerId, Network, NetworkBinding, NetworkId, NodeId, NodeName};
 use flotilla_planner::view::{Joins, View};
 use flotilla_state::{Command, DeferredJob};
 use futures_util::future::join_all;
@@ -30,7 +31,7 @@ impl Networks {
         &self,
         host: &Arc<Host>,
         joins: &Joins,
-    ) -> Result<BTreeMap<String, Joined>, Error> {
+    ) -> Result<BTreeMap<String, EngineNetwork>, Error> {
         // A node that was already down has not been lost because of this request.
         host.ready()?;
         let mut joined = BTreeMap::new();
@@ -41,7 +42,7 @@ impl Networks {
                 (error, _) => error,
             })?;
             let (name, id) = (own.name, own.engine_id.to_string());
-            joined.insert(reference.clone(), Joined { name, id });
+            joined.insert(reference.clone(), EngineNetwork { name, id });
         }
         Ok(joined)
     }
@@ -51,9 +52,9 @@ impl Networks {
         &self,
         host: &Arc<Host>,
         id: NetworkId,
-    ) -> Result<OwnNetwork, Error> {
+    ) -> Result<ClusterNetwork, Error> {
         let network = self.expect_network(id)?;
-        if network.crosses_hosts() {
+        if network.is_overlay() {
             return self.ensure_segment(host, &network).await;
         }
         if let Some(own) = host.info.networks.of(id)
@@ -81,7 +82,7 @@ impl Networks {
         host: &Arc<Host>,
         network: &Network,
         _guard: &NetworkGuard,
-    ) -> Result<OwnNetwork, Error> {
+    ) -> Result<ClusterNetwork, Error> {
         // A delayed removal would leave a new container without its network. It cannot hit a new copy.
         if let Some(own) = host.info.networks.of(network.id)
             && self
@@ -123,7 +124,7 @@ impl Networks {
 
     /// Removes an earlier network whose name is needed. First runs the deferred jobs that take containers out of it,
     /// because the node may have just come back, or those jobs may have failed.
-    async fn free_network_name(&self, host: &Arc<Host>, earlier: &OwnNetwork) {
+    async fn free_network_name(&self, host: &Arc<Host>, earlier: &ClusterNetwork) {
         let cleanup = async {
             let cluster = self.core.cluster();
             // Only jobs for the earlier network may run. The caller holds the lock of another network, and a job that
@@ -175,15 +176,15 @@ impl Networks {
                 Ok(reply.status)
             }
             Ok(reply) if reply.status == StatusCode::CONFLICT => {
-                host.info.networks.expect_no_more(&network.name);
+                host.info.networks.cancel_expected(&network.name);
                 Ok(reply.status)
             }
             Ok(reply) => {
-                host.info.networks.expect_no_more(&network.name);
+                host.info.networks.cancel_expected(&network.name);
                 Err(refused(&network.name, &host.info.name, &reply))
             }
             Err(error) => {
-                host.info.networks.expect_no_more(&network.name);
+                host.info.networks.cancel_expected(&network.name);
                 tracing::warn!(network = network.name, %error, "no response to a network create");
                 Err(error.into())
             }
@@ -257,7 +258,7 @@ impl Networks {
     }
 
     /// Removes a network from an engine. Returns false if another attempt is needed.
-    pub(super) async fn delete_network(&self, host: &Arc<Host>, own: &OwnNetwork) -> bool {
+    pub(super) async fn delete_network(&self, host: &Arc<Host>, own: &ClusterNetwork) -> bool {
         if own.overlay.is_some() && !self.remove_switch_of(host, own.id).await {
             return false;
         }
@@ -271,7 +272,7 @@ impl Networks {
 }
 
 /// Removes an engine's copy of a network, and lists its networks again.
-async fn remove_copy(host: &Host, own: &OwnNetwork) -> Result<(), flotilla_engine::Error> {
+async fn remove_copy(host: &Host, own: &ClusterNetwork) -> Result<(), flotilla_engine::Error> {
     let (docker, id) = (host.docker(), own.engine_id.to_string());
     match host.answer(TIMEOUT, docker.remove_network(&id)).await {
         Err(error) if !error.is_not_found() => {
@@ -301,7 +302,7 @@ fn members_in(inspect: &[u8]) -> Vec<ContainerId> {
 }
 
 /// Returns the network as the engine lists it after its creation.
-async fn created_copy(host: &Host, network: &Network) -> Result<OwnNetwork, Error> {
+async fn created_copy(host: &Host, network: &Network) -> Result<ClusterNetwork, Error> {
     host.reread(ListKind::Networks).await;
     host.info.networks.of(network.id).ok_or_else(|| {
         Error::Conflict(format!(
@@ -323,7 +324,7 @@ fn unmanaged_name_conflict(network: &Network, host: &Host) -> Error {
 /// Returns the error for an engine that refused to create a network.
 pub(super) fn refused(network: &str, node: &NodeName, reply: &EngineReply) -> Error {
     let message = reply.message();
-    Error::NetworkNotMade {
+    Error::NetworkCreateFailed {
         network: network.to_owned(),
         // For a client that creates a container, 404 would mean that the image is missing.
         status: match reply.status {
@@ -353,7 +354,7 @@ fn lost(network: &Network, error: flotilla_engine::Error) -> Error {
     if subnets.is_empty() || !is_silence(&error) {
         return error.into();
     }
-    Error::LostMakingNetwork {
+    Error::NodeLostCreatingNetwork {
         network: network.name.clone(),
         subnets: subnets.join(", "),
         source: error,
@@ -382,7 +383,7 @@ fn may_have_been_orphaned(
     view: &View<'_>,
     network: &Network,
     node: NodeId,
-    own: &OwnNetwork,
+    own: &ClusterNetwork,
 ) -> bool {
     !is_recorded(network, node, own)
         && view.inventory.switches.of(node, own.id).is_none()
@@ -391,9 +392,9 @@ fn may_have_been_orphaned(
 }
 
 /// Returns true if the state has the ID of the engine's network.
-fn is_recorded(network: &Network, node: NodeId, own: &OwnNetwork) -> bool {
+fn is_recorded(network: &Network, node: NodeId, own: &ClusterNetwork) -> bool {
     network.realised
-        == Realised::On {
+        == NetworkBinding::On {
             node,
             engine_id: Some(own.engine_id),
         }
@@ -447,7 +448,7 @@ mod tests {
                 created: Timestamp::UNIX_EPOCH,
                 group: None,
                 pinned: false,
-                realised: Realised::Unbound,
+                realised: NetworkBinding::Unbound,
                 overlay: None,
                 deleting: false,
                 unmanaged_use: BTreeMap::new(),
@@ -458,7 +459,7 @@ mod tests {
         let check = |error: flotilla_engine::Error, expected: bool| {
             let message = error.to_string();
             let error = lost(with_subnet, error);
-            let is_the_networks = matches!(error, Error::LostMakingNetwork { .. });
+            let is_the_networks = matches!(error, Error::NodeLostCreatingNetwork { .. });
             assert_eq!(is_the_networks, expected, "{message}");
         };
         check(down(), true);

@@ -12,7 +12,7 @@ use flotilla_engine::Host;
 use flotilla_model::admin_api::NetworkCheck;
 use flotilla_model::{ContainerId, Network};
 use flotilla_planner::overlay::protocol::Order;
-use flotilla_planner::overlay::{Said, problems, warnings};
+use flotilla_planner::overlay::{SwitchStatus, problems, warnings};
 use flotilla_planner::view::Switches;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
@@ -119,11 +119,11 @@ impl Networks {
 pub(crate) async fn request_report(
     host: Arc<Host>,
     switch: ContainerId,
-) -> (Arc<Host>, Option<Said>) {
+) -> (Arc<Host>, Option<SwitchStatus>) {
     let order = serde_json::to_string(&Order::Report).expect("an order is plain data");
     // An earlier connection may have ended in the middle of a line.
     let lines = format!("\n{order}\n");
-    let sending = tokio::time::timeout(TIMEOUT, host.say(switch, &lines, Said::read));
+    let sending = tokio::time::timeout(TIMEOUT, host.say(switch, &lines, SwitchStatus::read));
     let report = sending.await.ok().and_then(Result::ok);
     (host, report)
 }

@@ -46,7 +46,7 @@ use dashmap::DashMap;
 use flotilla_engine::Host;
 use flotilla_model::inventory::Container;
 use flotilla_model::{Caller, Key, Network, NetworkId, NodeId, RequestId};
-use flotilla_planner::view::WantedOverlay;
+use flotilla_planner::view::OverlayRequest;
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, Refusal};
 use parking_lot::Mutex;
@@ -72,7 +72,7 @@ pub struct NewNetwork {
     /// The node to create the network on.
     pub node: Option<NodeId>,
     /// The requested addressing, for an overlay network.
-    pub overlay: Option<WantedOverlay>,
+    pub overlay: Option<OverlayRequest>,
 }
 
 /// Locks for creating and removing networks: one per network, or one per node for an overlay.
@@ -256,7 +256,7 @@ impl Networks {
             inspected.check_complete(cluster, id)?;
             let mut at_rest = self
                 .core
-                .view_of(cluster, |view| view.at_rest_in(id, silent));
+                .view_of(cluster, |view| view.stopped_in_network(id, silent));
             at_rest.retain(|request| !term.starting.contains(request));
             let remove = Command::RemoveNetwork {
                 network: id,
@@ -298,7 +298,7 @@ impl Networks {
     /// Asks engines about the placements in the network. Ends the first one whose container is gone, and returns true
     /// if there was one.
     async fn forget_one_gone(&self, id: NetworkId) -> bool {
-        for placement in self.core.view(|view| view.promised_in(id)) {
+        for placement in self.core.view(|view| view.placements_in_network(id)) {
             if let Some(container) = placement.container
                 && !self.cleanup.confirm_exists(placement.node, container).await
             {
@@ -311,8 +311,11 @@ impl Networks {
 
     /// Adds the names of the containers in the network to a refusal, if any of them exist.
     fn in_use_error(&self, id: NetworkId, silent: &BTreeSet<NodeId>, refusal: Refusal) -> Error {
-        let at_rest = self.core.view(|view| view.at_rest_in(id, silent));
-        let placements = self.core.view(|view| view.promised_in(id)).into_iter();
+        let at_rest = self.core.view(|view| view.stopped_in_network(id, silent));
+        let placements = self
+            .core
+            .view(|view| view.placements_in_network(id))
+            .into_iter();
         let holders: Vec<_> = placements
             .filter(|placement| !at_rest.contains(&placement.request))
             .filter_map(|placement| Some((placement.name.to_string(), placement.container?)))
@@ -337,9 +340,9 @@ impl Networks {
     ) -> Result<Joining, Error> {
         // Of other networks, the engine knows all names. It refuses to connect a running container a second time,
         // but updates the endpoint of any other.
-        let crosses_hosts = self.expect_network(id)?.crosses_hosts();
+        let is_overlay = self.expect_network(id)?.is_overlay();
         let is_refused = container.state.is_up() && container.networks.contains(&id);
-        let aliases = match crosses_hosts && !is_refused {
+        let aliases = match is_overlay && !is_refused {
             true => aliases,
             false => Vec::new(),
         };
@@ -367,7 +370,7 @@ impl Networks {
     }
 
     /// Provides a network for a build on `host`. The containers of its steps have no placements.
-    pub async fn lend_network(
+    pub async fn lease_network(
         self: &Arc<Self>,
         id: NetworkId,
         host: &Arc<Host>,
@@ -391,7 +394,7 @@ impl Networks {
     async fn join_unmanaged(&self, id: NetworkId, host: &Arc<Host>) -> Result<Joining, Error> {
         let lock = self.locks.lock(id).await;
         let network = self.expect_network(id)?;
-        if network.crosses_hosts() {
+        if network.is_overlay() {
             return self.join_segment_unmanaged(host, &network).await;
         }
         if let Some(bound) = self

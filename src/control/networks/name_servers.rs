@@ -11,14 +11,14 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::container_dns::default_options;
-use api_compat::json_view::View;
-use api_compat::query::Query;
+use api_compat::containers::dns::default_options;
+use api_compat::json::view::View;
+use api_compat::protocol::query::Query;
 use bytes::Bytes;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::{ContainerId, NetworkId, NodeId};
 use flotilla_planner::overlay::redirect_body;
-use flotilla_switch::resolv_conf;
+use flotilla_switch_protocol::resolv_conf;
 use http::StatusCode;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;

@@ -18,8 +18,8 @@ impl Networks {
         name_is_needed: bool,
     ) -> bool {
         let node = host.info.id;
-        let crosses_hosts = host.info.networks.crosses(id) || self.has_switch(node, id);
-        let _guard = match crosses_hosts {
+        let is_overlay = host.info.networks.crosses(id) || self.has_switch(node, id);
+        let _guard = match is_overlay {
             true => self.locks.lock_on(id, node).await,
             false => self.locks.lock(id).await,
         };

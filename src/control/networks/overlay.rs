@@ -11,19 +11,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::container_item::Head;
-use api_compat::filters::Filters;
-use api_compat::internal_objects::{SWITCH_NAME_PREFIX, is_switch_image, is_switch_item};
-use api_compat::json_view::View as Json;
-use api_compat::labels;
-use api_compat::query::Query;
+use api_compat::containers::list_item::ItemFields;
+use api_compat::extensions::internal_objects::{
+    SWITCH_NAME_PREFIX, is_switch_image, is_switch_item,
+};
+use api_compat::extensions::labels;
+use api_compat::json::view::View as Json;
+use api_compat::protocol::filters::Filters;
+use api_compat::protocol::query::Query;
 use bytes::Bytes;
 use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
-use flotilla_model::inventory::OwnNetwork;
-use flotilla_model::{ContainerId, Division, Network, NetworkId, Overlay};
+use flotilla_model::inventory::ClusterNetwork;
+use flotilla_model::{ContainerId, Network, NetworkId, Overlay, SubnetLayout};
 use flotilla_planner::overlay::{Switch, SwitchImage, UPLINK, bridge};
 use flotilla_planner::reconcile::is_switch_image_unused;
-use flotilla_planner::view::{View, has_its_addresses, is_internal};
+use flotilla_planner::view::{View, has_current_block, is_internal};
 use http::{HeaderValue, StatusCode};
 
 use super::engines::refused;
@@ -42,7 +44,7 @@ impl Networks {
         &self,
         host: &Arc<Host>,
         network: &Network,
-    ) -> Result<OwnNetwork, Error> {
+    ) -> Result<ClusterNetwork, Error> {
         let (id, node) = (network.id, host.info.id);
         // Lock even if the segment is complete: its removal may have begun before this container's reservation.
         let lock = self.locks.lock_on(id, node).await;
@@ -53,7 +55,7 @@ impl Networks {
         }
         self.check_overlay_support(host, &network)?;
         let earlier = host.info.networks.of(id);
-        if let Some(earlier) = earlier.filter(|own| !has_its_addresses(&network, own, node))
+        if let Some(earlier) = earlier.filter(|own| !has_current_block(&network, own, node))
             // The switch is left unchanged while containers run in the segment.
             && (self.core.view(|view| view.runs_in(id, node)) || !self.delete_network(host, &earlier).await)
         {
@@ -153,7 +155,7 @@ impl Networks {
         labels: &[(&str, &str)],
     ) -> Result<Vec<u8>, Error> {
         let (node, name) = (host.info.id, &network.name);
-        let division = Division::of(overlay).zip(Division::block_of(overlay, node));
+        let division = SubnetLayout::of(overlay).zip(SubnetLayout::block_of(overlay, node));
         let (division, block) = division.ok_or_else(|| no_addresses(host, network))?;
         let mut own = overlay.clone();
         own.numbers.retain(|id, _| *id == node);
@@ -337,7 +339,7 @@ async fn has_switches(host: &Host) -> Result<bool, flotilla_engine::Error> {
     let listed = Json::parse(&listed.body).map_err(|why| host.client.invalid_response(why))?;
     Ok(listed
         .elements()
-        .any(|item| is_switch_item(&Head::of(item))))
+        .any(|item| is_switch_item(&ItemFields::of(item))))
 }
 
 /// Removes the switches' images, also those of earlier versions, unless a container has them.

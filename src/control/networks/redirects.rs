@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use flotilla_model::{ContainerId, NetworkId};
-use flotilla_switch::dns::EMBEDDED_SERVER;
+use flotilla_switch_protocol::dns::EMBEDDED_SERVER;
 
 /// Each attempt creates a container, so a rewrite that keeps failing is abandoned until its target changes.
 const MAX_ATTEMPTS: u32 = 5;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use flotilla_engine::Host;
 use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, Key, NetworkId};
-use flotilla_planner::overlay::Answer;
+use flotilla_planner::overlay::ConfigResponse;
 use flotilla_planner::overlay::protocol::Order;
 use flotilla_runtime::clock;
 use futures_util::StreamExt as _;
@@ -181,7 +181,7 @@ impl Networks {
     }
 
     /// Waits until a container resolves the names of the networks that it is in now. `before` is its state before the change.
-    pub async fn until_names_follow(&self, before: &Container) {
+    pub async fn until_dns_updated(&self, before: &Container) {
         let now = self.core.fleet.inventory.get(&before.id);
         let Some(now) = now.filter(|now| now.state.is_up()) else {
             return;
@@ -261,12 +261,12 @@ impl Networks {
         };
         let node = &host.info.name;
         let known = match send_update(&host, &one).await {
-            Ok(Answer::Taken) => Some(Known {
+            Ok(ConfigResponse::Taken) => Some(Known {
                 revision,
                 content: Some(one.content),
             }),
             // Either another manager leads by now, or the time of the log was set back.
-            Ok(Answer::Later(revision)) => {
+            Ok(ConfigResponse::Later(revision)) => {
                 tracing::debug!(%node, revision, "a switch has a later configuration");
                 let leads = self.core.has_caught_up().await
                     && self.core.store.status().borrow().is_leader();
@@ -292,9 +292,9 @@ fn lines(one: &Update) -> String {
     format!("\n{}", orders.concat())
 }
 
-async fn send_update(host: &Host, one: &Update) -> Result<Answer, flotilla_engine::Error> {
+async fn send_update(host: &Host, one: &Update) -> Result<ConfigResponse, flotilla_engine::Error> {
     let lines = lines(one);
-    let response = |output: &[u8]| Answer::read(output, one.configuration.revision);
+    let response = |output: &[u8]| ConfigResponse::read(output, one.configuration.revision);
     let exchange = host.say(one.switch, &lines, response);
     host.within(TIMEOUT, exchange).await
 }

@@ -45,7 +45,7 @@ impl Nodes {
         tracing::info!(node = %name, engine = endpoint.shown(), "node has a new endpoint");
         self.core.fleet.remove(&id).await;
         self.resume(id, &Member::at(endpoint.clone()), Ok(facts), resolved);
-        self.core.fleet.note_joining(endpoint, None);
+        self.core.fleet.set_join_error(endpoint, None);
         drop(joining);
         if let Some(host) = self.core.fleet.host(&id) {
             self.share_files_for(&host, &mut BTreeMap::new()).await;

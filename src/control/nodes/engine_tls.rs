@@ -25,14 +25,14 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The TLS files in the state.
 #[derive(Debug)]
-pub struct FilesInState {
+pub struct ReplicatedTlsFiles {
     /// The state.
     pub store: Store<Cluster>,
     /// Decrypts the files.
     pub seal: Arc<Seal>,
 }
 
-impl SharedFiles for FilesInState {
+impl SharedFiles for ReplicatedTlsFiles {
     fn files_for(&self, endpoint: &Endpoint) -> Option<TlsContent> {
         files_in(&self.store.view(), &self.seal, endpoint)
     }

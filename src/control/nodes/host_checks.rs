@@ -19,7 +19,7 @@ use flotilla_model::{Endpoint, NodeId, RequestId};
 use flotilla_planner::view::CheckedPort;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
-use flotilla_transport::Knock;
+use flotilla_transport::HostProbe;
 use futures_util::future::{join, join_all};
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 
@@ -149,7 +149,7 @@ impl Nodes {
                 tokio::time::sleep(ATTEMPT_INTERVAL).await;
             }
             if self.is_back_for_others(host.info.id).await {
-                host.show_evidence(|evidence| *evidence = Evidence::UNKNOWN);
+                host.update_evidence(|evidence| *evidence = Evidence::UNKNOWN);
                 tokio::time::sleep(HOST_INTERVAL).await;
                 continue;
             }
@@ -162,16 +162,16 @@ impl Nodes {
                 (false, false) => (FIRST_CHECK + self.core.fleet.probe_lag(), ATTEMPT_INTERVAL),
             };
             // Another engine at the node's endpoint says nothing about the node's own host.
-            if self.is_running(host, duration, interval).await && !host.is_another_engine() {
+            if self.is_running(host, duration, interval).await && !host.has_engine_mismatch() {
                 *last_reply = Some(clock::instant());
-                host.show_evidence(Evidence::note_running);
+                host.update_evidence(Evidence::note_running);
             } else if !is_silent() {
                 // The result is stale if the node goes down much later.
                 let is_down = tokio::time::timeout(FIRST_CHECK, host.lost()).await.is_ok();
                 if !is_down || is_doubtful() {
                     continue;
                 }
-                host.show_evidence(|evidence| *evidence = Evidence::SILENT);
+                host.update_evidence(|evidence| *evidence = Evidence::SILENT);
             }
             tokio::time::sleep(HOST_INTERVAL).await;
         }
@@ -202,13 +202,14 @@ impl Nodes {
             let port = attempt.checked_rem(ports.len()).map(|at| ports[at]);
             async move {
                 // A refusal may come from a firewall, or from this machine if the node's address is wrong.
-                match self.core.fleet.knock_at_port(host, port?).await {
-                    Knock::Accepted => Some(()),
-                    Knock::Refused | Knock::Silent => None,
+                match self.core.fleet.probe_host_port(host, port?).await {
+                    HostProbe::Accepted => Some(()),
+                    HostProbe::Refused | HostProbe::Silent => None,
                 }
             }
         };
-        let by_engine = |_| async { (host.client.knock().await != Knock::Silent).then_some(()) };
+        let by_engine =
+            |_| async { (host.client.probe_host().await != HostProbe::Silent).then_some(()) };
         let signs = FuturesUnordered::<Sign<'_>>::new();
         signs.push(Box::pin(first_reply(duration, interval, by_engine)));
         signs.push(Box::pin(async {
@@ -264,7 +265,7 @@ impl Nodes {
             let results = stream::iter(checks).buffer_unordered(CONCURRENT_CHECKS);
             let serving: BTreeSet<_> = results.filter_map(std::future::ready).collect().await;
             if is_due() && !self.is_doubtful(host.info.id) {
-                host.show_evidence(|evidence| evidence.serving = Some(serving));
+                host.update_evidence(|evidence| evidence.serving = Some(serving));
             }
             tokio::time::sleep(CONTAINER_INTERVAL).await;
         }
@@ -279,10 +280,11 @@ impl Nodes {
     ) -> Option<RequestId> {
         for port in ports {
             let attempt = |_| async {
-                let knock = self.core.fleet.knock_at_port(host, port).await;
-                (knock != Knock::Silent).then_some(knock)
+                let probe_host = self.core.fleet.probe_host_port(host, port).await;
+                (probe_host != HostProbe::Silent).then_some(probe_host)
             };
-            if first_reply(THOROUGH_CHECK, ATTEMPT_INTERVAL, attempt).await == Some(Knock::Accepted)
+            if first_reply(THOROUGH_CHECK, ATTEMPT_INTERVAL, attempt).await
+                == Some(HostProbe::Accepted)
             {
                 return Some(container);
             }

@@ -17,7 +17,7 @@ pub(crate) struct LastSeen(Mutex<BTreeMap<ContainerId, Arc<Container>>>);
 
 /// A container that is being recreated.
 #[derive(Debug)]
-pub struct BeingMoved {
+pub struct MovingContainer {
     /// The container as it was.
     pub container: Arc<Container>,
     /// Its new node.
@@ -38,7 +38,7 @@ impl Nodes {
     }
 
     /// Returns the containers that are being recreated, without those that are still listed themselves.
-    pub fn being_moved(&self) -> Vec<BeingMoved> {
+    pub fn being_moved(&self) -> Vec<MovingContainer> {
         let cluster = self.core.cluster();
         let mut last_seen = self.last_seen.0.lock();
         let is_made = |id: &ContainerId| {
@@ -46,7 +46,7 @@ impl Nodes {
             new.is_none_or(|new| new.container.is_some())
         };
         last_seen.retain(|id, _| !is_made(id));
-        let moving = cluster.being_made().filter_map(|new| {
+        let moving = cluster.being_rescheduled().filter_map(|new| {
             let id = new.past.last()?;
             if self.core.fleet.inventory.get(id).is_some() && !self.is_superseded(*id) {
                 return None;
@@ -54,7 +54,7 @@ impl Nodes {
             let had = last_seen.get(id).cloned();
             let container = had.or_else(|| self.container_from_placement(new))?;
             let to = new.node;
-            Some(BeingMoved { container, to })
+            Some(MovingContainer { container, to })
         });
         moving.collect()
     }

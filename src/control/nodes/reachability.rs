@@ -98,7 +98,7 @@ impl Nodes {
     async fn is_reached_by(&self, manager: ManagerId, node: NodeId) -> bool {
         let target = format!("{REACHED_PATH}{node}");
         let request = Request::new(full(Bytes::new()));
-        let sending = self.core.ask_manager(manager, &target, request);
+        let sending = self.core.send_to_manager(manager, &target, request);
         let response = tokio::time::timeout(TIMEOUT, sending).await;
         matches!(response, Ok(Ok(reply)) if reply.status() == StatusCode::NO_CONTENT)
     }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_engine::{Absence, Host, another_engine};
+use flotilla_engine::{Absence, Host, engine_mismatch_message};
 use flotilla_model::inventory::{Facts, Liveness, NodeInfo, RunState, Unlisted};
 use flotilla_model::{Endpoint, NO_NODES, NetworkId, NodeId, NodeName};
 use flotilla_planner::reconcile::engine_facts;
@@ -130,7 +130,7 @@ impl Nodes {
                 endpoint: endpoint_text,
             })
             .await?;
-        self.core.fleet.note_joining(endpoint, None);
+        self.core.fleet.set_join_error(endpoint, None);
         Ok(())
     }
 
@@ -234,9 +234,11 @@ impl Nodes {
         .resolved_to(resolved);
         let known = node.engine.as_ref();
         let contacted = contacted.and_then(|facts| match known {
-            Some(known) if known.engine_id != facts.engine_id => {
-                Err(another_engine(&info, &known.engine_id, &facts.engine_id))
-            }
+            Some(known) if known.engine_id != facts.engine_id => Err(engine_mismatch_message(
+                &info,
+                &known.engine_id,
+                &facts.engine_id,
+            )),
             _ => Ok(facts),
         });
         match contacted {
@@ -294,7 +296,7 @@ impl Nodes {
         let cluster = self.core.cluster();
         // An operator may have added or removed it in the meantime.
         if cluster.node_at(&endpoint).is_some() || cluster.retired(&endpoint).is_some() {
-            self.core.fleet.note_joining(&member.endpoint, None);
+            self.core.fleet.set_join_error(&member.endpoint, None);
             return true;
         }
         let joined = match contacted {
@@ -329,7 +331,7 @@ impl Nodes {
         if self.core.fleet.joining().get(endpoint) != Some(&reason) {
             tracing::warn!(engine = endpoint.shown(), reason, "engine cannot join yet");
         }
-        self.core.fleet.note_joining(endpoint, Some(reason));
+        self.core.fleet.set_join_error(endpoint, Some(reason));
     }
 
     /// Makes the engine a node. Fails if the engine already is one under another endpoint. The guard keeps two
@@ -373,7 +375,7 @@ impl Nodes {
             })
             .await?;
         tracing::info!(node = %name, engine = member.endpoint.shown(), version = facts.version, "engine joined");
-        self.core.fleet.note_joining(&member.endpoint, None);
+        self.core.fleet.set_join_error(&member.endpoint, None);
         let info = NodeInfo::new(
             node,
             name,

@@ -37,7 +37,7 @@ impl NodeChange {
         // `docker node update` sends all labels back. Those that the node already has are not checked again.
         for (key, value) in &self.add_labels {
             if node.labels.get(key) != Some(value) {
-                let checked = api_compat::labels::check_of_node(key, value);
+                let checked = api_compat::extensions::labels::check_of_node(key, value);
                 checked.map_err(|refusal| Error::Conflict(refusal.message))?;
             }
         }

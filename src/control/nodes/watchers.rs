@@ -60,7 +60,7 @@ impl Nodes {
         // The original of an unconfirmed move stays listed once its node responds again.
         let hidden = hidden.filter(|tombstone| {
             now.unconfirmed_replacement(tombstone.request).is_none()
-                || !self.core.view(|view| view.is_in_sight(tombstone.node))
+                || !self.core.view(|view| view.is_observable(tombstone.node))
         });
         // A container that its engine has just renamed stays listed too: no later event would bring it back.
         let is_kept = |id: &ContainerId| {
@@ -201,7 +201,7 @@ impl Nodes {
         let contacted = contacted.unwrap_or_else(|_| Err("no answer".to_owned()));
         self.core.fleet.remove(&node.id).await;
         self.resume(node.id, &member, contacted, address);
-        self.core.fleet.note_joining(&member.endpoint, None);
+        self.core.fleet.set_join_error(&member.endpoint, None);
     }
 }
 
@@ -210,7 +210,7 @@ impl Nodes {
 fn has_moved(node: &Node, before: Option<&Arc<Node>>, watched: &Endpoint) -> bool {
     match before.is_some_and(|before| before.endpoint != node.endpoint) {
         true => node.endpoint != watched.to_string(),
-        false => Endpoint::text_as_shown(&node.endpoint) != watched.shown(),
+        false => Endpoint::display_text(&node.endpoint) != watched.shown(),
     }
 }
 
@@ -221,7 +221,7 @@ fn is_hidden(cluster: &Cluster, over: &Tombstone) -> bool {
     let is_awaited = over.container.is_some_and(|id| {
         let new = cluster.replacement_of(id);
         // The second check scans all deferred removals, so it comes last.
-        new.is_some_and(|new| new.must_be_gone()) && cluster.node_to_remove_from(id).is_some()
+        new.is_some_and(|new| new.needs_fencing()) && cluster.node_to_remove_from(id).is_some()
     });
     over.cause == Cause::RemovalDeferred && is_down && !is_awaited
 }

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::create::Body;
+use api_compat::containers::create::Body;
 use flotilla_model::{BlobId, Key, NodeId, Placement, RequestId};
 use flotilla_planner::scheduler::{Departure, Departures, NodeLossPlan, Unplaceable, WithVolumes};
 use flotilla_runtime::clock;
@@ -51,7 +51,7 @@ impl Rescheduler {
             let again = match this.move_all(&term, node, because).await {
                 Ok(departures) => {
                     let waits = this.drain_volumes(node, &departures).await;
-                    (waits || departures.waits_for_room).then_some(CAPACITY_RETRY_DELAY)
+                    (waits || departures.waits_for_capacity).then_some(CAPACITY_RETRY_DELAY)
                 }
                 Err(error) => {
                     tracing::warn!(%error, "failed to move containers off a node");
@@ -97,7 +97,7 @@ impl Rescheduler {
                 // create spec first. A lost engine cannot be inspected for that.
                 let is_busy = |one: &Departure| {
                     let [had, has] = [&before, cluster].map(|state| state.placement(one.request));
-                    let is_outdated = has.is_some_and(|has| has.lacks_recipe());
+                    let is_outdated = has.is_some_and(|has| has.lacks_create_spec());
                     term.busy.contains(&one.request)
                         || (is_outdated && because == MoveReason::Planned)
                         || had.map(|had| had.recipe) != has.map(|has| has.recipe)
@@ -106,7 +106,7 @@ impl Rescheduler {
                 departures
                     .leaving
                     .retain(|group| !group.iter().any(is_busy));
-                departures.waits_for_room |= departures.leaving.len() < groups;
+                departures.waits_for_capacity |= departures.leaving.len() < groups;
                 Ok::<_, Unplaceable>(match because {
                     MoveReason::Lost => departures,
                     MoveReason::Planned => view.next_to_leave(node, departures),
@@ -114,7 +114,7 @@ impl Rescheduler {
             })?;
             let proposal = self.moves(cluster, because, &departures, &create_specs, None);
             let leaving = departures.leaving.iter().map(Vec::len).sum::<usize>();
-            departures.waits_for_room |= proposal.as_ref().map_or(0, number_of_moves) < leaving;
+            departures.waits_for_capacity |= proposal.as_ref().map_or(0, number_of_moves) < leaving;
             let is_back = because == MoveReason::Lost && self.nodes.reaches(node);
             match proposal.filter(|_| !is_back) {
                 Some(proposal) => Ok((proposal, departures)),

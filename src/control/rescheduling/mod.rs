@@ -21,7 +21,7 @@ pub struct Rescheduler {
     volumes: Arc<Volumes>,
     containers: Arc<Containers>,
     services: Arc<Services>,
-    volume_moves: volume_moves::UnderWay,
+    volume_moves: volume_moves::InProgress,
     /// Cached reasons why containers wait for lost nodes.
     wait_reasons: wait_reasons::Cache,
     /// The cached rebalancing recommendation.
@@ -49,7 +49,7 @@ impl Rescheduler {
             volumes: Arc::clone(volumes),
             containers: Arc::clone(containers),
             services: Arc::clone(services),
-            volume_moves: volume_moves::UnderWay::default(),
+            volume_moves: volume_moves::InProgress::default(),
             wait_reasons: wait_reasons::Cache::default(),
             advice: rebalance::Advice::default(),
         })

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use flotilla_model::RequestId;
 use flotilla_model::admin_api::{self, GroupMove};
 use flotilla_planner::scheduler::{
-    NodeLossPlan, Rebalancing, at_most, first_moves, shown_rebalance,
+    NodeLossPlan, Rebalancing, at_most, first_moves, rebalance_report,
 };
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
@@ -49,7 +49,7 @@ impl Rescheduler {
         let known = self.load_candidates().await;
         self.core.schedule(|scheduler, view| {
             let planned = scheduler.rebalance(view, &known.plans, at_most(limit));
-            shown_rebalance(view, &planned, QUIET_PERIOD)
+            rebalance_report(view, &planned, QUIET_PERIOD)
         })
     }
 
@@ -69,18 +69,19 @@ impl Rescheduler {
         let mut response = None;
         let begun = term.log.decide(|cluster| {
             let (planned, departures) = self.core.schedule_on(term, cluster, |scheduler, view| {
-                let mut planned =
-                    match view.why_not_now(quiet_period).is_none() && view.moving().is_empty() {
-                        true => scheduler.rebalance(view, &known.plans, at_most(limit)),
-                        false => Rebalancing::default(),
-                    };
+                let mut planned = match view.rebalance_blocker(quiet_period).is_none()
+                    && view.moving().is_empty()
+                {
+                    true => scheduler.rebalance(view, &known.plans, at_most(limit)),
+                    false => Rebalancing::default(),
+                };
                 let is_outdated = |one| {
                     let placement = view.cluster.placement(one);
-                    placement.is_some_and(|placement| placement.lacks_recipe())
+                    placement.is_some_and(|placement| placement.lacks_create_spec())
                 };
                 let is_busy = |one: &RequestId| term.busy.contains(one) || is_outdated(*one);
                 let departures = first_moves(view, &mut planned, is_busy);
-                (shown_rebalance(view, &planned, quiet_period), departures)
+                (rebalance_report(view, &planned, quiet_period), departures)
             });
             let proposal = self.moves(
                 cluster,
@@ -155,7 +156,7 @@ impl Rescheduler {
         }
         let is_applicable = |view: &View<'_>| {
             view.policy().rebalance == flotilla_model::Rebalance::Off
-                && view.why_not_now(QUIET_PERIOD).is_none()
+                && view.rebalance_blocker(QUIET_PERIOD).is_none()
                 && view.moving().is_empty()
         };
         let advice = match self.core.view(is_applicable) {

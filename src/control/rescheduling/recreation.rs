@@ -6,19 +6,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::create::Body;
-use api_compat::filters::Filters;
-use api_compat::json_view::Malformed;
-use api_compat::network_members;
-use api_compat::policies::Policies;
-use api_compat::recreate::{Endpoint, with_one_network};
-use api_compat::requested::Requested;
+use api_compat::containers::create::Body;
+use api_compat::containers::recreate::{Endpoint, with_one_network};
+use api_compat::extensions::original_request::Requested;
+use api_compat::extensions::policies::Policies;
+use api_compat::json::view::Malformed;
+use api_compat::networks::members as network_members;
+use api_compat::protocol::filters::Filters;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_engine::{EngineCall, EngineReply, Host};
 use flotilla_model::inventory::{Container, tag_name};
 use flotilla_model::{BlobId, ContainerId, NetworkId, Placement, Realm, RequestId};
 use flotilla_planner::reconcile::{Job, unchecked_replacement};
-use flotilla_planner::scheduler::{Choice, CreateOrder, numbers_kept};
+use flotilla_planner::scheduler::{Choice, CreateOrder, retained_port_numbers};
 use flotilla_planner::view::{Joins, OriginalImage};
 use flotilla_runtime::clock;
 use flotilla_state::{Command, RestartStep};
@@ -137,7 +137,7 @@ impl Rescheduler {
         container: ContainerId,
     ) -> bool {
         let name = &placement.name;
-        if let Some(spec) = spec.filter(|_| !placement.is_of_task()) {
+        if let Some(spec) = spec.filter(|_| !placement.belongs_to_task()) {
             // Its image is unknown until its node lists it.
             if self.core.fleet.inventory.get(&container).is_none() {
                 return false;
@@ -168,7 +168,7 @@ impl Rescheduler {
             placement.request,
             RequestId::from_bytes(clock::random_bytes()),
         );
-        let (job, next) = (Job::MakeAnew(request), Job::MakeAnew(again));
+        let (job, next) = (Job::Recreate(request), Job::Recreate(again));
         let now = clock::instant();
         term.attempts
             .lock()
@@ -190,7 +190,7 @@ impl Rescheduler {
         let proposal = Proposal {
             request: again,
             caller: self.core.as_caller(),
-            command: Command::AskAgain {
+            command: Command::RetryCreate {
                 request,
                 again,
                 recipe: BlobId::from_bytes(blob.id.0),
@@ -209,7 +209,8 @@ impl Rescheduler {
         placement: &Placement,
         host: &Arc<Host>,
     ) -> Result<EngineReply, Error> {
-        let unreadable = |error: api_compat::error::ApiError| Error::Conflict(error.message);
+        let unreadable =
+            |error: api_compat::protocol::error::ApiError| Error::Conflict(error.message);
         let mut body = Body::parse(&spec.body).map_err(unreadable)?;
         let named = body.read().map_err(unreadable)?.image.to_string();
         if let Some(image) = self.image_before(spec, placement, &named)? {
@@ -224,7 +225,7 @@ impl Rescheduler {
             wanted.exposed.extend(exposed.into_iter().map(Into::into));
         }
         for needed in wanted.needed() {
-            self.until_made_anew(&needed).await;
+            self.until_recreated(&needed).await;
         }
         let takes_several = host.facts().window.max >= SEVERAL_NETWORKS;
         let unsplit = |error: Malformed| Error::Conflict(error.to_string());
@@ -254,9 +255,11 @@ impl Rescheduler {
         };
         let choice = Choice {
             node: placement.node,
-            numbers: numbers_kept(&wanted, &placement.ports),
+            numbers: retained_port_numbers(&wanted, &placement.ports),
             ports: placement.ports.clone(),
-            joins: self.core.view(|view| view.joins_again(&wanted, placement)),
+            joins: self
+                .core
+                .view(|view| view.joins_on_recreate(&wanted, placement)),
             foreign: None,
         };
         let (name, request) = (&placement.name, placement.request);
@@ -306,12 +309,10 @@ impl Rescheduler {
         connect: &str,
     ) -> Result<(), Error> {
         let cluster = self.core.cluster();
-        let crosses_hosts = cluster
-            .network(network)
-            .is_some_and(|it| it.crosses_hosts());
+        let is_overlay = cluster.network(network).is_some_and(|it| it.is_overlay());
         let member = network_members::Change::Connect.read(connect.as_bytes());
         let aliases = member.map_or_else(|_| Vec::new(), |member| member.aliases);
-        if !crosses_hosts || aliases.is_empty() {
+        if !is_overlay || aliases.is_empty() {
             return Ok(());
         }
         let join = Command::JoinNetwork {
@@ -339,9 +340,9 @@ impl Rescheduler {
         }
         match self.core.view(|view| view.original_image(name, had)) {
             OriginalImage::ById(id) => Ok(Some(id)),
-            OriginalImage::Missing if !placement.is_of_task() => Err(Error::Conflict(format!(
-                "no node that is up has its image {had} ({name})"
-            ))),
+            OriginalImage::Missing if !placement.belongs_to_task() => Err(Error::Conflict(
+                format!("no node that is up has its image {had} ({name})"),
+            )),
             OriginalImage::ByName | OriginalImage::Missing => Ok(None),
         }
     }
@@ -374,7 +375,7 @@ impl Rescheduler {
         let cluster = self.core.cluster();
         let name = reference.strip_prefix('/').unwrap_or(reference);
         let named = cluster.placement_named(Realm::DEFAULT, name);
-        let named = named.filter(|placement| placement.is_made_anew());
+        let named = named.filter(|placement| placement.is_rescheduled());
         let had_id = || self.core.view(|view| view.moved(name).cloned());
         named.cloned().or_else(had_id)
     }
@@ -385,12 +386,12 @@ impl Rescheduler {
         let Some(own) = container
             .request
             .and_then(|id| cluster.placement(id))
-            .filter(|own| own.is_made_anew())
+            .filter(|own| own.is_rescheduled())
         else {
             return Ok(());
         };
         let others: Vec<_> = cluster
-            .being_made()
+            .being_rescheduled()
             .filter(|other| other.node == own.node)
             .cloned()
             .collect();
@@ -416,7 +417,7 @@ impl Rescheduler {
     }
 
     /// Waits until a container that is being recreated exists.
-    pub async fn until_made_anew(&self, reference: &str) {
+    pub async fn until_recreated(&self, reference: &str) {
         let deadline = clock::deadline(RECREATE_TIMEOUT);
         let is_seen = |id| self.core.fleet.inventory.get(&id).is_some();
         let is_missing = || {
@@ -432,7 +433,7 @@ impl Rescheduler {
     pub fn add_new_ids(&self, filters: &mut Filters, key: &str) {
         let cluster = self.core.cluster();
         let moved = filters.get(key);
-        let moved = moved.filter_map(|id| cluster.placement_that_had(id)?.container);
+        let moved = moved.filter_map(|id| cluster.placement_by_past_id(id)?.container);
         for id in moved.collect::<Vec<_>>() {
             filters.add(key, &id.to_string());
         }

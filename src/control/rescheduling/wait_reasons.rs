@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use flotilla_model::NodeId;
 use flotilla_runtime::clock;
-use flotilla_state::{MoveReason, why_not_twice};
+use flotilla_state::{MoveReason, exclusive_conflict_message};
 
 use super::Rescheduler;
 
@@ -38,7 +38,7 @@ impl Rescheduler {
         let held = held.unwrap_or_default().into_iter();
         let mut waiting: BTreeMap<_, _> = held.map(|one| (one.container, one.why)).collect();
         self.core.view(|view| {
-            let why = why_not_twice("it", &view.node_name(node));
+            let why = exclusive_conflict_message("it", &view.node_name(node));
             let leaving = view.waiting_for_former_on(node);
             waiting.extend(leaving.map(|one| (one.name.clone(), why.clone())));
         });

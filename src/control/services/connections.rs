@@ -40,31 +40,34 @@ impl std::fmt::Debug for ConnectionCheck {
 
 impl Services {
     /// Registers the ingress's connection check. Call it only once.
-    pub fn leads_by(&self, routes: impl Fn(ContainerId) -> bool + Send + Sync + 'static) {
+    pub fn set_connection_check(
+        &self,
+        routes: impl Fn(ContainerId) -> bool + Send + Sync + 'static,
+    ) {
         let registered = self.connection_check.set(ConnectionCheck(Box::new(routes)));
         debug_assert!(registered.is_ok(), "callback registered twice");
     }
 
     /// Returns true if clients of this manager are, or may yet be, connected to the container of a task.
-    pub fn leads_clients_to(&self, container: ContainerId) -> bool {
+    pub fn routes_clients_to(&self, container: ContainerId) -> bool {
         let routes = || {
             self.connection_check
                 .get()
                 .is_some_and(|routes| routes.0(container))
         };
-        self.core.cluster().takes_connections(container) || routes()
+        self.core.cluster().accepts_connections(container) || routes()
     }
 
     /// Waits until a task's container is drained. Returns false if it should keep running.
     pub(super) async fn until_drained(&self, container: ContainerId) -> bool {
         let mut commits = self.core.store.watch();
         let committed = async {
-            while self.core.cluster().takes_connections(container)
+            while self.core.cluster().accepts_connections(container)
                 && commits.changed().await.is_ok()
             {}
         };
         let _ = tokio::time::timeout(COMMIT_TIMEOUT, committed).await;
-        if self.core.cluster().takes_connections(container) {
+        if self.core.cluster().accepts_connections(container) {
             return false;
         }
         // The deadline changes if the service is updated or removed.
@@ -77,7 +80,7 @@ impl Services {
         };
         let mut pause = INITIAL_BACKOFF;
         while is_draining()
-            && (self.leads_clients_to(container) || self.any_peer_routes_to(container).await)
+            && (self.routes_clients_to(container) || self.any_peer_routes_to(container).await)
         {
             tokio::time::sleep(pause).await;
             pause = MAX_BACKOFF.min(pause * 2);
@@ -99,7 +102,7 @@ impl Services {
             let request = Request::new(full(Bytes::new()));
             let reply = self
                 .core
-                .ask_manager(manager, &target, request)
+                .send_to_manager(manager, &target, request)
                 .await
                 .ok()?;
             if reply.status() != StatusCode::OK {

@@ -21,12 +21,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::ApiVersion;
-use api_compat::container_item::Head;
-use api_compat::filters::Filters;
-use api_compat::internal_objects::is_helper;
-use api_compat::json_view::View;
-use api_compat::labels::HELPER;
-use api_compat::query::Query;
+use api_compat::containers::list_item::ItemFields;
+use api_compat::extensions::internal_objects::is_helper;
+use api_compat::extensions::labels::HELPER;
+use api_compat::json::view::View;
+use api_compat::protocol::filters::Filters;
+use api_compat::protocol::query::Query;
 use api_compat::swarm::{task_archive, task_files};
 use bytes::Bytes;
 use flotilla_engine::{EngineCall, EngineReply, Error, Host};
@@ -98,7 +98,7 @@ impl Upload {
             started = starting => (started, false),
         };
         let node = Arc::clone(host);
-        flotilla_runtime::spawn::spawn_stream(tracing::debug_span!("files"), async move {
+        flotilla_runtime::spawn::spawn_detached(tracing::debug_span!("files"), async move {
             drop(hold);
             if !is_sent {
                 let _ = tokio::time::timeout(TIMEOUT, sending).await;
@@ -150,7 +150,7 @@ impl Upload {
             "Labels": {HELPER: self.task},
             "HostConfig": {
                 "NetworkMode": "none",
-                "Mounts": [task_files::whole(&volume, IN_HELPER, cluster)],
+                "Mounts": [task_files::volume_mount(&volume, IN_HELPER, cluster)],
                 "Tmpfs": covered.collect::<serde_json::Map<_, _>>(),
             },
         });
@@ -251,7 +251,7 @@ pub(crate) async fn remove_files(host: &Host, task: TaskId) -> Result<(), Error>
     let listed = View::parse(&listed.body).map_err(|why| host.client.invalid_response(why))?;
     for helper in listed.elements() {
         if is_helper(helper) {
-            remove(host, container_path(&*Head::of(helper).id)).await?;
+            remove(host, container_path(&*ItemFields::of(helper).id)).await?;
         }
     }
     let volume = task_files::volume_of(&task.to_string());

@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api_compat::labels::TLS;
-use api_compat::swarm::entry_spec::Tls;
+use api_compat::extensions::labels::TLS;
 use api_compat::swarm::file_spec::{FileSpec, Kind};
+use api_compat::swarm::ingress_spec::Tls;
 use bytes::Bytes;
 use flotilla_model::{BlobId, Caller, FileId, RequestId, ServiceFile};
 use flotilla_runtime::clock;

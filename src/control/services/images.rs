@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::ApiVersion;
-use api_compat::image_ref::ImageRef;
-use api_compat::query::Query;
-use api_compat::route::Operation;
+use api_compat::images::reference::ImageRef;
+use api_compat::protocol::query::Query;
+use api_compat::protocol::route::Operation;
 use dashmap::DashMap;
 use flotilla_engine::{Host, ListKind};
 use flotilla_model::inventory::tag_name;
@@ -189,7 +189,7 @@ pub(crate) async fn begin_pull(
         Ok(reply) => reply.map_err(|error| Reason::of(&error)),
         // The engine still responds to probes, so it is the registry that is silent.
         Err(_) => Err(Reason::permanent(
-            host.no_answer(PULL_START_TIMEOUT).to_string(),
+            host.timeout_error(PULL_START_TIMEOUT).to_string(),
         )),
     }
 }

@@ -15,10 +15,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use api_compat::extensions::labels;
+use api_compat::json::view as json_view;
 use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::task_files::is_within;
 use api_compat::swarm::task_spec::{Placement as PlacementSpec, RestartCondition};
-use api_compat::{json_view, labels};
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::{ContainerId, Node, NodeId, Owner, Placement, Service};
 use flotilla_planner::scheduler::{binds_engine_socket, is_engine_socket, requires_role};
@@ -119,7 +120,7 @@ impl Services {
         let cluster = self.core.cluster();
         let node = cluster.node(placement.node);
         let directory = node.and_then(|node| node.socket_directory());
-        let Some(directory) = directory.filter(|_| placement.is_of_task()) else {
+        let Some(directory) = directory.filter(|_| placement.belongs_to_task()) else {
             return Ok(body);
         };
         let Some(changed) = bind_socket_directory(&body, directory, NODE_SOCKET) else {

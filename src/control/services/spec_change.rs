@@ -4,17 +4,17 @@
 
 use std::collections::BTreeSet;
 
-use api_compat::labels::{EXCLUSIVE, HOST_CONFIG, LISTEN, SCHEDULE};
+use api_compat::extensions::labels::{EXCLUSIVE, HOST_CONFIG, LISTEN, SCHEDULE};
 use api_compat::swarm::container_spec::ContainerSpec;
-use api_compat::swarm::entry_spec::EntrySpec;
-use api_compat::swarm::kept;
+use api_compat::swarm::ingress_spec::IngressSpec;
 use api_compat::swarm::service_spec::{PublishMode, ServiceSpec, replaces_tasks};
+use api_compat::swarm::stored_spec;
 use api_compat::swarm::task_spec::TaskSpec;
 use flotilla_model::{
     FileId, JoinedNetwork, NetworkId, Protocol, ScaleSpec, Scaling, Sealed, Service, ServiceId,
     ServicePort, VersionedSpec, with_replicas,
 };
-use flotilla_state::{Cluster, Refusal, SAFE_MOVES, ServiceChange, WantedService};
+use flotilla_state::{Cluster, DesiredService, Refusal, SAFE_MOVES, ServiceChange};
 
 use crate::Error;
 
@@ -62,7 +62,7 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
         read: &ServiceSpec,
         name: &str,
         before: Option<&VersionedSpec>,
-    ) -> Result<WantedService, Error> {
+    ) -> Result<DesiredService, Error> {
         if before.is_none_or(|before| replaces_tasks(&before.text, text)) {
             self.check_host_options(read)?;
         }
@@ -80,7 +80,7 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
         if let Some(scaling) = &scaling {
             spec = with_replicas(&spec, scaling.replicas);
         }
-        Ok(WantedService {
+        Ok(DesiredService {
             spec,
             scaling,
             ports,
@@ -195,7 +195,7 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
         &self,
         mut ports: Vec<ServicePort>,
         name: &str,
-        entry: &EntrySpec,
+        entry: &IngressSpec,
     ) -> Result<Vec<ServicePort>, Error> {
         let may = |port: &ServicePort| {
             port.is_ingress && port.protocol == Protocol::Tcp && entry.is_http(port.published)
@@ -238,7 +238,7 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
     }
 }
 
-fn check_shared(port: u16, entry: &EntrySpec, other: &Service) -> Result<(), Error> {
+fn check_shared(port: u16, entry: &IngressSpec, other: &Service) -> Result<(), Error> {
     let (its, name) = (other.spec.entry(), &other.name);
     let why = match entry.routes.iter().find(|route| its.routes.contains(route)) {
         Some(route) => {
@@ -253,7 +253,7 @@ fn check_shared(port: u16, entry: &EntrySpec, other: &Service) -> Result<(), Err
 }
 
 /// Classifies a new spec by its effect on the service's tasks.
-fn changed(service: &Service, new: &ServiceSpec, wanted: WantedService) -> ServiceChange {
+fn changed(service: &Service, new: &ServiceSpec, wanted: DesiredService) -> ServiceChange {
     if new.labels.contains_key(SCHEDULE) {
         rescheduled(service, new, wanted)
     } else if new.mode.is_job() {
@@ -266,7 +266,7 @@ fn changed(service: &Service, new: &ServiceSpec, wanted: WantedService) -> Servi
 }
 
 /// A change of a job with a schedule. Only `--force` runs it now.
-fn rescheduled(service: &Service, new: &ServiceSpec, wanted: WantedService) -> ServiceChange {
+fn rescheduled(service: &Service, new: &ServiceSpec, wanted: DesiredService) -> ServiceChange {
     let is_same = |old: &ServiceSpec| {
         old.labels.get(SCHEDULE) == new.labels.get(SCHEDULE) && !old.is_replaced_by(new)
     };
@@ -309,7 +309,7 @@ fn networks_of(task: &TaskSpec) -> Vec<JoinedNetwork> {
 
 /// Returns the spec in its stored form.
 fn completed(spec: &str, read: &ServiceSpec, name: &str) -> Result<String, Error> {
-    kept::completed(spec, read, name).map_err(|error| Error::Conflict(error.message))
+    stored_spec::completed(spec, read, name).map_err(|error| Error::Conflict(error.message))
 }
 
 #[cfg(test)]

@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api_compat::image_ref::ImageRef;
+use api_compat::images::reference::ImageRef;
 use flotilla_model::{NodeId, Service, ServiceId};
 use flotilla_planner::scheduler::Waiting;
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::spawn_stream;
+use flotilla_runtime::spawn::spawn_detached;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use raft_store::watch;
@@ -135,7 +135,7 @@ impl Services {
         let receiver = progress.subscribe();
         let this = Arc::clone(self);
         let span = tracing::info_span!(parent: None, "pull", tag);
-        spawn_stream(span, async move {
+        spawn_detached(span, async move {
             let pulled = this.pull_tag(&service, &tag, &holders, &progress).await;
             if let Err(reason) = &pulled {
                 tracing::info!(

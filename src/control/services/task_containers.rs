@@ -37,7 +37,7 @@ impl Services {
         let is_silent = match reply {
             Ok(_) => is_name_taken(reply),
             Err(Error::Engine(error)) => error.is_transient(),
-            Err(Error::NotBrought { is_transient, .. }) => *is_transient,
+            Err(Error::ImageTransferFailed { is_transient, .. }) => *is_transient,
             Err(Error::Commit(_) | Error::Late(_)) => true,
             Err(_) => false,
         };
@@ -83,7 +83,7 @@ impl Services {
         let mut applied = self.core.store.watch();
         let is_taking = |view: &View<'_>| {
             let container = view.inventory.get(&id);
-            container.is_some_and(|container| view.takes_connections(container))
+            container.is_some_and(|container| view.accepts_connections(container))
         };
         while self.core.view(is_taking) {
             if applied.changed().await.is_err() {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api_compat::ApiVersion;
-use api_compat::query::Query;
+use api_compat::protocol::query::Query;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{BlobId, Key, NodeId, RequestId, ServiceId, Slot, Task, TaskId};
 use flotilla_planner::reconcile::failed_task;

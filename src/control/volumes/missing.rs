@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use flotilla_engine::{EngineReply, Host, ListKind};
-use flotilla_model::{Caller, Realm, Residence, VolumeSpec};
+use flotilla_model::{Caller, Realm, VolumeLocation, VolumeSpec};
 
 use super::Volumes;
 use crate::Error;
@@ -35,7 +35,7 @@ impl Volumes {
     fn missing_volume(&self, name: &str) -> Option<(Arc<Host>, VolumeSpec)> {
         let cluster = self.core.cluster();
         let volume = cluster.volume(Realm::DEFAULT, name)?;
-        let Residence::On { node, made: true } = volume.residence else {
+        let VolumeLocation::On { node, made: true } = volume.residence else {
             return None;
         };
         let host = self.core.fleet.host(&node)?;

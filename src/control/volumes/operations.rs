@@ -19,14 +19,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::create::Create;
-use api_compat::json_view::View;
+use api_compat::containers::create::Create;
+use api_compat::json::view::View;
 use bytes::Bytes;
 use dashmap::DashMap;
 use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
-use flotilla_model::{Caller, NodeId, Realm, RequestId, Residence, Volume, VolumeKind, VolumeSpec};
+use flotilla_model::{
+    Caller, NodeId, Realm, RequestId, Volume, VolumeKind, VolumeLocation, VolumeSpec,
+};
 use flotilla_planner::reconcile::{missing_volumes, replaced_stray};
-use flotilla_planner::scheduler::is_made_before;
+use flotilla_planner::scheduler::is_precreated;
 use flotilla_state::{Command, Refusal, Reservation};
 use http::StatusCode;
 use serde::Serialize;
@@ -96,7 +98,7 @@ pub enum VolumeRemoval {
 
 /// A request to remove a volume.
 #[derive(Debug)]
-pub struct VolumeRemovalOrder<'a> {
+pub struct VolumeRemovalRequest<'a> {
     /// The volume's name.
     pub name: &'a str,
     /// The nodes that have the volume.
@@ -187,8 +189,8 @@ impl Volumes {
         let cluster = self.core.cluster();
         for mounted in &wanted.volumes {
             let record = cluster.volume(Realm::DEFAULT, &mounted.name);
-            let lacking = record
-                .filter(|record| is_made_before(record) && !host.volumes().has(&mounted.name));
+            let lacking =
+                record.filter(|record| is_precreated(record) && !host.volumes().has(&mounted.name));
             let Some(record) = lacking else { continue };
             if let Some(refused) = self.create_volume(&record.spec, host).await? {
                 return Ok((Some(lock), Some(refused)));
@@ -210,7 +212,7 @@ impl Volumes {
             let watch = cluster.volume_watch(node, name);
             let record = cluster.volume(Realm::DEFAULT, name);
             watch.is_some_and(|watch| watch.reserved <= term.last_earlier_command)
-                && record.is_some_and(|it| it.residence == Residence::On { node, made: false })
+                && record.is_some_and(|it| it.residence == VolumeLocation::On { node, made: false })
         };
         let mut mounted = wanted.volumes.iter();
         if flotilla_runtime::clock::instant() >= until
@@ -241,12 +243,12 @@ impl Volumes {
     }
 
     /// Keeps volumes of this node from being removed until the result is dropped.
-    pub async fn volume_creation_turn(&self, node: NodeId) -> OwnedRwLockReadGuard<()> {
+    pub async fn lock_for_creation(&self, node: NodeId) -> OwnedRwLockReadGuard<()> {
         self.locks.for_creation(node).await
     }
 
     /// Keeps new containers from mounting volumes of this node until the result is dropped.
-    pub async fn volume_removal_turn(&self, node: NodeId) -> VolumeRemovalGuard {
+    pub async fn lock_for_removal(&self, node: NodeId) -> VolumeRemovalGuard {
         self.locks.for_removal(node).await
     }
 
@@ -262,7 +264,7 @@ impl Volumes {
     /// deferred.
     pub async fn remove_volume(
         &self,
-        order: VolumeRemovalOrder<'_>,
+        order: VolumeRemovalRequest<'_>,
         caller: &Caller,
     ) -> Result<VolumeRemoval, Error> {
         let term = self.core.term();

@@ -45,7 +45,7 @@ pub struct Session {
 
 /// The random values of one link.
 #[derive(Debug)]
-pub struct Dice {
+pub struct LinkSecrets {
     /// The secret in the link.
     pub token: [u8; 24],
     /// The session's path prefix.
@@ -85,7 +85,7 @@ impl Gate {
     }
 
     /// Creates a sign-in link and returns its path.
-    pub fn link(&mut self, session: &Session, random: &Dice, now: Timestamp) -> String {
+    pub fn link(&mut self, session: &Session, random: &LinkSecrets, now: Timestamp) -> String {
         self.evict_oldest();
         let (token, path) = (BASE64.encode(random.token), BASE64.encode(random.path));
         let plain = serde_json::to_vec(session).expect("a session has only text and numbers");

@@ -11,6 +11,6 @@ mod requests;
 #[cfg(test)]
 mod tests;
 
-pub use gate::{Dice, Gate, LINK_VALIDITY, Session, SignIn};
+pub use gate::{Gate, LINK_VALIDITY, LinkSecrets, Session, SignIn};
 pub use notice::Notice;
 pub use requests::{Visitor, behind_proxy};

@@ -42,7 +42,7 @@ fn link(gate: &mut Gate, seed: u8) -> String {
         role: Role::Look,
         certificate: None,
     };
-    let random = Dice {
+    let random = LinkSecrets {
         token: [seed; 24],
         path: [seed; 18],
         nonce: [seed; 12],

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use api_compat::ApiVersion;
-use api_compat::query::Query;
+use api_compat::protocol::query::Query;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::admin_api::{Decision, Loss, Plan};
 use flotilla_model::inventory::Container;
@@ -16,12 +16,12 @@ use flotilla_model::{
 };
 use flotilla_planner::scheduler::{Incompatible, Obstacle, Reason};
 use flotilla_planner::view::testing::{World, node as id, reservation};
-use flotilla_state::{Command, FEATURE_LEVEL, ServiceChange, TaskStep, WantedService};
+use flotilla_state::{Command, DesiredService, FEATURE_LEVEL, ServiceChange, TaskStep};
 use serde_json::json;
 
 use super::*;
 use crate::project::Project;
-use crate::waiting::Trouble;
+use crate::waiting::Problem;
 
 const GIB: u64 = 1 << 30;
 
@@ -142,7 +142,7 @@ fn with_service() -> World {
     world
 }
 
-fn replicas(count: u32) -> WantedService {
+fn replicas(count: u32) -> DesiredService {
     let spec = NewWorkload::read(
         &Query::parse_lossy(&format!("name=api&image=api&replicas={count}")),
         true,
@@ -200,7 +200,7 @@ fn the_pool_has_a_card_for_each_node() {
 #[test]
 fn headline_reports_fault_tolerance_only_if_simulated() {
     let check = |troubles: usize, losses: Option<&[Loss]>, expected: &str| {
-        let troubles = vec![Trouble::new("what", "advice"); troubles];
+        let troubles = vec![Problem::new("what", "advice"); troubles];
         let page =
             shop().view(|view| pool::page(view, &Search::default(), &troubles, losses, &|_| None));
         assert!(
@@ -227,14 +227,14 @@ fn waiting_page_shows_reasons_and_remedies() {
     );
     world.view(|view| {
         let held = BTreeMap::from([("shop-db-1".to_owned(), "volume data is there".to_owned())]);
-        let mut troubles = vec![Trouble::of_node(
+        let mut troubles = vec![Problem::of_node(
             view.cluster.node(id(2)).unwrap(),
             None,
             &held,
         )];
         let service = view.cluster.service_named("api").unwrap();
-        troubles.extend(Trouble::of_service(view, service, Some(&obstacle())));
-        troubles.extend(Trouble::of_service(view, service, None));
+        troubles.extend(Problem::of_service(view, service, Some(&obstacle())));
+        troubles.extend(Problem::of_service(view, service, None));
         check("waiting", &waiting::page(&troubles, &Search::default()));
     });
 }
@@ -243,7 +243,7 @@ fn waiting_page_shows_reasons_and_remedies() {
 fn a_down_node_shows_why_nothing_is_rescheduled() {
     shop().view(|view| {
         let node = view.cluster.node(id(2)).unwrap();
-        let trouble = Trouble::of_node(node, Some("rescheduling is paused"), &BTreeMap::new());
+        let trouble = Problem::of_node(node, Some("rescheduling is paused"), &BTreeMap::new());
         let page = pool::page(view, &Search::default(), &[trouble], None, &|_| None);
         let html = page.html("test", Role::Look, "");
         assert!(html.contains("; rescheduling is paused"), "{html}");

@@ -4,11 +4,13 @@
 
 use std::time::{Duration, Instant};
 
-use api_compat::event::Event;
-use api_compat::internal_objects::{SWITCH_IMAGE_PREFIX, is_switch_event, may_be_helper_event};
-use api_compat::json_edit::Edit;
-use api_compat::json_view::Malformed;
+use api_compat::extensions::internal_objects::{
+    SWITCH_IMAGE_PREFIX, is_switch_event, may_be_helper_event,
+};
+use api_compat::json::edit::Edit;
+use api_compat::json::view::Malformed;
 use api_compat::swarm::task_files;
+use api_compat::system::event::Event;
 use bytes::{Buf as _, BytesMut};
 use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, RequestId};
@@ -108,7 +110,7 @@ impl Watcher {
         let managed_id = node.networks.told(&event.action, &event.actor, name);
         // Until the engine has listed a part, only its name identifies it.
         let is_overlay = self.ring.is_overlay(name)
-            || managed_id.is_some_and(|id| node.networks.has_crossed(id));
+            || managed_id.is_some_and(|id| node.networks.was_overlay(id));
         if is_overlay && matches!(event.action.as_ref(), "create" | "destroy") {
             return None;
         }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use api_compat::inspect::Link;
+use api_compat::containers::inspect::Link;
 use flotilla_model::ContainerId;
 use flotilla_model::inventory::Found;
 use flotilla_runtime::clock;

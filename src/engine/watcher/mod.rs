@@ -33,7 +33,7 @@ use serde_json::value::RawValue;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::error::Error;
-use crate::event_log::Ring;
+use crate::event_log::EventLog;
 use crate::host::{Command, Host, ListKind};
 use crate::reads::Inspected;
 use crate::refresh_queue::{Read, RefreshQueue};
@@ -96,7 +96,7 @@ struct EventFacts {
 pub(super) struct Watcher {
     host: Arc<Host>,
     inventory: Arc<SharedInventory>,
-    ring: Arc<Ring>,
+    ring: Arc<EventLog>,
     commands: mpsc::Receiver<Command>,
     stopping: Stopping,
     refreshes: RefreshQueue<Object, Waiter>,
@@ -126,7 +126,7 @@ impl Watcher {
     pub(super) fn new(
         host: Arc<Host>,
         inventory: Arc<SharedInventory>,
-        ring: Arc<Ring>,
+        ring: Arc<EventLog>,
         commands: mpsc::Receiver<Command>,
         session_throttle: Arc<Throttle>,
         inspect_permits: Arc<Semaphore>,

@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use api_compat::event::Event;
+use api_compat::system::event::Event;
 
 use crate::stale_images::{EventKey, key};
 

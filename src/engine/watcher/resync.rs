@@ -45,7 +45,7 @@ impl Watcher {
     /// Reads all lists. Containers are compared first, because most of them have not changed.
     pub(super) fn resync(&mut self) {
         let host = Arc::clone(&self.host);
-        let has_image_events = host.facts().tells_of_each_image();
+        let has_image_events = host.facts().has_image_events();
         self.pending_reads.push(Box::pin(async move {
             let all = EngineCall::get("/containers/json?all=1");
             let listed = with_timeout(&host, host.client.ask(all)).await;

@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: an event that changes no list causes no refresh.
 
-use api_compat::event::Event;
+use api_compat::system::event::Event;
 
 use super::Object;
 use crate::host::ListKind;

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::spawn_stream;
+use flotilla_runtime::spawn::spawn_detached;
 use raft_store::watch;
 use tokio::net::UdpSocket;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -198,7 +198,7 @@ impl Forwarder {
         let span =
             tracing::debug_span!("datagrams", port = self.number, client = %flow.peer.client);
         let port = Arc::downgrade(&self.port);
-        spawn_stream(span, Arc::clone(&flow).run(port, stopped));
+        spawn_detached(span, Arc::clone(&flow).run(port, stopped));
         flow
     }
 

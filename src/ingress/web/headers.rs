@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use api_compat::swarm::entry_spec::BackendProtocol;
+use api_compat::swarm::ingress_spec::BackendProtocol;
 use http::header::{
     CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HOST, TE, TRANSFER_ENCODING, UPGRADE,
 };

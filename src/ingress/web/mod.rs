@@ -25,9 +25,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::swarm::entry_spec::Tls;
+use api_compat::swarm::ingress_spec::Tls;
 use flotilla_control::Manager;
-use flotilla_runtime::spawn::{Connections, PinnedPool, spawn_stream};
+use flotilla_runtime::spawn::{Connections, PinnedPool, spawn_detached};
 use http::header::{CONNECTION, CONTENT_TYPE, LOCATION, UPGRADE};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
@@ -312,7 +312,7 @@ impl Client {
                 upgrade::on(&mut response),
                 lease,
             );
-            spawn_stream(tracing::Span::current(), tunnel);
+            spawn_detached(tracing::Span::current(), tunnel);
             return Ok(response.map(|_| Body::Local(None)));
         }
         crate::web::headers::for_client(&mut response);

@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use api_compat::swarm::entry_spec::Route;
+use api_compat::swarm::ingress_spec::Route;
 
 /// The routes of one port by host, longest path first. `*.example.org` is kept as `.example.org`.
 #[derive(Debug)]

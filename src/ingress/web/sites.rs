@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api_compat::swarm::entry_spec::{EntrySpec, Route};
+use api_compat::swarm::ingress_spec::{IngressSpec, Route};
 use flotilla_model::{Protocol, ServiceId};
 
 use super::routes::Routes;
@@ -23,7 +23,7 @@ const HTTPS: u16 = 443;
 pub(crate) struct Site {
     service: ServiceId,
     pub(crate) backends: Arc<Backends>,
-    pub(super) spec: EntrySpec,
+    pub(super) spec: IngressSpec,
     pub(super) certificates: Arc<Certificates>,
     /// True if the service serves HTTP on port 443.
     pub(super) has_https_port: bool,

@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api_compat::labels::TLS;
-use api_compat::swarm::entry_spec::Tls;
+use api_compat::extensions::labels::TLS;
 use api_compat::swarm::file_spec::Kind;
+use api_compat::swarm::ingress_spec::Tls;
 use flotilla_control::Manager;
 use flotilla_model::{BlobId, Protocol, Service, ServiceFile};
 use rustls::ServerConfig;
@@ -56,6 +56,7 @@ impl Certificates {
 impl Loaded {
     async fn read(&mut self, manager: &Manager, secret: &ServiceFile) -> Result<(), String> {
         let pem = manager
+            .services
             .file_data(secret)
             .await
             .map_err(|error| error.to_string())?;

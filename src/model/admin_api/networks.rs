@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: nodes are identified by name throughout, so a response is self-contained.
 
-use flotilla_switch::configuration::Condition;
+use flotilla_switch_protocol::configuration::Condition;
 use serde::{Deserialize, Serialize};
 
 /// Path of overlay networks. A GET checks all of them, a GET of `…/{network}` only one.

@@ -8,10 +8,10 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use api_compat::inspect::with_our_ids;
-use api_compat::json_view::View;
-use api_compat::labels;
-use flotilla_switch::Subnet;
+use api_compat::containers::inspect::with_cluster_ids;
+use api_compat::extensions::labels;
+use api_compat::json::view::View;
+use flotilla_switch_protocol::Subnet;
 
 use crate::{ClusterId, NetworkId, Overlay};
 
@@ -20,7 +20,7 @@ const MAX_REMOVED: usize = 64;
 
 /// A network of the cluster on one engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OwnNetwork {
+pub struct ClusterNetwork {
     /// The cluster's ID.
     pub id: NetworkId,
     /// The engine's ID.
@@ -33,29 +33,29 @@ pub struct OwnNetwork {
 
 /// The cluster's networks on one engine.
 #[derive(Debug, Default)]
-pub struct OwnNetworks(RwLock<Known>);
+pub struct ClusterNetworks(RwLock<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
-    here: Vec<OwnNetwork>,
+    here: Vec<ClusterNetwork>,
     /// Networks being created, by name: the event may come before the engine's response.
     expected: BTreeMap<String, NetworkId>,
-    gone: VecDeque<OwnNetwork>,
+    gone: VecDeque<ClusterNetwork>,
 }
 
-impl OwnNetworks {
+impl ClusterNetworks {
     /// Returns the networks that the engine has.
-    pub fn here(&self) -> Vec<OwnNetwork> {
+    pub fn here(&self) -> Vec<ClusterNetwork> {
         self.read().here.clone()
     }
 
     /// Returns the engine's copy of a cluster network.
-    pub fn of(&self, id: NetworkId) -> Option<OwnNetwork> {
+    pub fn of(&self, id: NetworkId) -> Option<ClusterNetwork> {
         self.read().here.iter().find(|own| own.id == id).cloned()
     }
 
     /// Returns the cluster's ID for a network with this engine ID, even if the network was just removed.
-    pub fn our_id(&self, engine_id: &str) -> Option<NetworkId> {
+    pub fn cluster_id_of(&self, engine_id: &str) -> Option<NetworkId> {
         let engine_id: NetworkId = engine_id.parse().ok()?;
         let known = self.read();
         let found = known.here.iter().chain(&known.gone);
@@ -66,9 +66,10 @@ impl OwnNetworks {
     }
 
     /// Replaces the engine's network IDs in a text by the cluster's.
-    pub fn in_our_words<'a>(&self, text: &'a str) -> Cow<'a, str> {
-        with_our_ids(text, &|id| {
-            self.our_id(id).map(|managed_id| managed_id.to_string())
+    pub fn translate_ids<'a>(&self, text: &'a str) -> Cow<'a, str> {
+        with_cluster_ids(text, &|id| {
+            self.cluster_id_of(id)
+                .map(|managed_id| managed_id.to_string())
         })
     }
 
@@ -81,28 +82,28 @@ impl OwnNetworks {
             let named = known.here.iter().find(|own| own.name == name)?;
             id.is_none_or(|id| id == named.id).then_some(named.id)
         };
-        self.our_id(engine_id).or_else(by_name)
+        self.cluster_id_of(engine_id).or_else(by_name)
     }
 
     /// Returns true if any of the networks is an overlay.
-    pub fn has_crossing(&self) -> bool {
+    pub fn has_overlay_network(&self) -> bool {
         self.read().here.iter().any(|own| own.overlay.is_some())
     }
 
     /// Returns true if the cluster network is an overlay.
     pub fn crosses(&self, id: NetworkId) -> bool {
-        self.subnet_across(id).is_some()
+        self.overlay_subnet(id).is_some()
     }
 
     /// Like [`Self::crosses`], even if the network was just removed.
-    pub fn has_crossed(&self, id: NetworkId) -> bool {
+    pub fn was_overlay(&self, id: NetworkId) -> bool {
         let known = self.read();
         let mut all = known.here.iter().chain(&known.gone);
         all.any(|own| own.id == id && own.overlay.is_some())
     }
 
     /// Returns the subnet of an overlay network.
-    pub fn subnet_across(&self, id: NetworkId) -> Option<Subnet> {
+    pub fn overlay_subnet(&self, id: NetworkId) -> Option<Subnet> {
         let known = self.read();
         let mut here = known.here.iter().filter(|own| own.id == id);
         here.find_map(|own| Some(own.overlay.as_ref()?.subnet))
@@ -114,12 +115,12 @@ impl OwnNetworks {
     }
 
     /// Notes that the create has failed.
-    pub fn expect_no_more(&self, name: &str) {
+    pub fn cancel_expected(&self, name: &str) {
         self.write().expected.remove(name);
     }
 
     /// Notes that the network was created.
-    pub fn made(&self, own: OwnNetwork) {
+    pub fn made(&self, own: ClusterNetwork) {
         let mut known = self.write();
         known.expected.remove(&own.name);
         if !known.here.contains(&own) {
@@ -129,12 +130,12 @@ impl OwnNetworks {
 
     /// Returns the cluster's ID for the network of an event.
     pub fn told(&self, action: &str, engine_id: &str, name: &str) -> Option<NetworkId> {
-        let known = self.our_id(engine_id);
+        let known = self.cluster_id_of(engine_id);
         if known.is_some() || action != "create" {
             return known;
         }
         let expected = self.read().expected.get(name).copied()?;
-        self.made(OwnNetwork {
+        self.made(ClusterNetwork {
             id: expected,
             engine_id: engine_id.parse().ok()?,
             name: name.to_owned(),
@@ -145,7 +146,7 @@ impl OwnNetworks {
     }
 
     /// Replaces the networks by the engine's latest list.
-    pub fn listed(&self, here: Vec<OwnNetwork>) {
+    pub fn listed(&self, here: Vec<ClusterNetwork>) {
         let mut known = self.write();
         let before = std::mem::replace(&mut known.here, here);
         for own in before {
@@ -168,7 +169,7 @@ impl OwnNetworks {
     }
 }
 
-impl OwnNetwork {
+impl ClusterNetwork {
     /// Reads an element of an engine's list. `None` if the network is not this cluster's.
     pub fn read(network: View<'_>, cluster: ClusterId) -> Option<Self> {
         let all = network.get("Labels")?;
@@ -200,8 +201,8 @@ mod tests {
         NetworkId::from_bytes([number; 32])
     }
 
-    fn own(managed_id: u8, local_id: u8, name: &str) -> OwnNetwork {
-        OwnNetwork {
+    fn own(managed_id: u8, local_id: u8, name: &str) -> ClusterNetwork {
+        ClusterNetwork {
             id: id(managed_id),
             engine_id: id(local_id),
             name: name.to_owned(),
@@ -211,7 +212,7 @@ mod tests {
 
     #[test]
     fn events_use_the_cluster_id_from_create_to_destroy() {
-        let known = OwnNetworks::default();
+        let known = ClusterNetworks::default();
         let local_id = id(7).to_string();
         assert_eq!(known.told("create", &local_id, "front"), None);
         known.expect("front", id(1));
@@ -228,22 +229,22 @@ mod tests {
             known.listed(vec![own(2, 9, "back")]);
             known.listed(vec![]);
         }
-        assert_eq!(known.our_id(&local_id), None);
+        assert_eq!(known.cluster_id_of(&local_id), None);
     }
 
     #[test]
     fn engine_messages_use_cluster_ids() {
-        let known = OwnNetworks::default();
+        let known = ClusterNetworks::default();
         known.listed(vec![own(1, 7, "front")]);
         known.listed(vec![]);
         let text = |id: NetworkId| format!("network {id} not found");
-        assert_eq!(known.in_our_words(&text(id(7))), text(id(1)));
-        assert_eq!(known.in_our_words(&text(id(8))), text(id(8)));
+        assert_eq!(known.translate_ids(&text(id(7))), text(id(1)));
+        assert_eq!(known.translate_ids(&text(id(8))), text(id(8)));
     }
 
     #[test]
     fn a_container_that_never_ran_joins_by_name() {
-        let known = OwnNetworks::default();
+        let known = ClusterNetworks::default();
         known.listed(vec![own(1, 7, "front")]);
         assert_eq!(known.joined("front", ""), Some(id(1)));
         assert_eq!(known.joined("x", &id(7).to_string()), Some(id(1)));
@@ -262,7 +263,7 @@ mod tests {
                 id(1)
             );
             let view = View::parse(json.as_bytes()).expect("JSON");
-            OwnNetwork::read(view, cluster)
+            ClusterNetwork::read(view, cluster)
         };
         assert_eq!(read(cluster), Some(own(1, 7, "front")));
         assert_eq!(read(ClusterId::from_bytes([6; 16])), None);

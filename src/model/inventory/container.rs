@@ -6,21 +6,21 @@ use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use api_compat::container_dns::ContainerDns;
-use api_compat::container_item::{Head, ShownAs, Template};
-use api_compat::container_status::{ContainerStatus, Since as Age};
-use api_compat::internal_objects::{is_helper, is_switch_item};
-use api_compat::json_view::{Malformed, View};
-use api_compat::version::ApiVersion;
-use api_compat::{compose, labels};
+use api_compat::containers::compose;
+use api_compat::containers::dns::ContainerDns;
+use api_compat::containers::list_item::{ItemFields, RenderOptions, Template};
+use api_compat::containers::status::{ContainerStatus, Since as Age};
+use api_compat::extensions::internal_objects::{is_helper, is_switch_item};
+use api_compat::extensions::labels;
+use api_compat::json::view::{Malformed, View};
+use api_compat::protocol::version::ApiVersion;
 use jiff::Timestamp;
 
 use super::list_item::{
     crossing, ingress, is_image, joined, label_hashes, link_names, own_names, published, volumes,
 };
-use super::superseded;
-use super::{NodeInfo, RunState};
-use crate::generic::Wishes;
+use super::{NodeInfo, RunState, superseded};
+use crate::generic::GenericRequests;
 use crate::{BadId, ContainerId, NetworkId, Protocol, PublishedPort, RequestId, Resources};
 
 /// Shown instead of the image of a container that no engine has listed yet.
@@ -36,7 +36,7 @@ pub struct Details {
     /// The CPU and memory that it may use.
     pub claim: Resources,
     /// The generic resources that it uses.
-    pub generic: Wishes,
+    pub generic: GenericRequests,
     /// The host ports on which it may listen: those it exposes, if it is on its host's network.
     pub exposed: Box<[PublishedPort]>,
     /// The containers that it depends on, by name or ID.
@@ -72,7 +72,7 @@ pub struct Membership {
     /// The container's aliases in the network.
     pub aliases: Box<[Box<str>]>,
     /// True if the client specified DNS servers.
-    pub has_own_servers: bool,
+    pub has_custom_dns: bool,
     /// True if the container is also in a network that the cluster does not manage, such as the default bridge.
     pub has_unmanaged_network: bool,
     /// True if the container is also in a user-defined network of one host. Only its engine knows the names there.
@@ -207,16 +207,16 @@ pub enum BadItem {
 impl Container {
     /// Reads a list item from the engine's bytes.
     pub fn read(raw: &[u8], host: &Arc<NodeInfo>) -> Result<Self, BadItem> {
-        let head = Head::parse(raw)?;
+        let head = ItemFields::parse(raw)?;
         let id: ContainerId = head.id.parse()?;
         let item = Template::new(
             raw,
-            &ShownAs {
+            &RenderOptions {
                 name: host.name.as_str(),
                 id: &host.text.id,
                 address: host.address.as_deref(),
                 prefix_names: host.prefix_names,
-                network_id: &|id| host.networks.our_id(id).map(|id| id.to_string()),
+                network_id: &|id| host.networks.cluster_id_of(id).map(|id| id.to_string()),
             },
         )?;
         let cluster = head.label(labels::CLUSTER);
@@ -334,13 +334,15 @@ impl Container {
             return Ok(self);
         };
         let known_as = self.name();
-        let original_name = superseded::name_before(&known_as);
+        let original_name = superseded::name_without_suffix(&known_as);
         let superseded = Superseded {
             request,
             has_alias,
             is_renamed: original_name.is_some(),
             is_task: self.is_task(),
-            is_of_project: self.labels.contains(&label_hash(labels::GROUP, None)),
+            is_of_project: self
+                .labels
+                .contains(&label_hash(labels::COMPOSE_PROJECT, None)),
             name: original_name.unwrap_or(&known_as).into(),
         };
         let shown_as = match original_name {
@@ -405,7 +407,7 @@ impl Container {
     pub fn label(&self, key: &str) -> Option<String> {
         let mut item = Vec::new();
         self.render(&mut item, ApiVersion::MAX, self.state.as_str(), "");
-        Head::parse(&item).ok()?.label(key).map(str::to_owned)
+        ItemFields::parse(&item).ok()?.label(key).map(str::to_owned)
     }
 
     /// Returns true if `reference` is a name from a link, with or without the node in front.
@@ -510,7 +512,7 @@ impl Container {
     pub fn mounted_images(&self) -> Vec<String> {
         let mut item = Vec::new();
         self.render(&mut item, ApiVersion::MAX, "", "");
-        let head = Head::parse(&item);
+        let head = ItemFields::parse(&item);
         let mounts = head.map(|head| head.mounts).unwrap_or_default();
         let images = mounts.iter().filter(|mount| is_image(mount));
         images.map(|mount| mount.name.to_string()).collect()

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api_compat::version::ApiVersion;
+use api_compat::protocol::version::ApiVersion;
 use bytes::Bytes;
 use jiff::Timestamp;
 
@@ -81,7 +81,7 @@ impl Facts {
 
     /// Returns true if images can be synced one by one: the engine emits an event for each change, and its inspects
     /// contain all list fields. Otherwise the whole list is reread.
-    pub fn tells_of_each_image(&self) -> bool {
+    pub fn has_image_events(&self) -> bool {
         self.window.max >= INSPECTS_WITH_MANIFESTS && self.images_in_containerd
     }
 }

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use api_compat::image_ref::{ImageRef, Named};
-use api_compat::internal_objects::{is_placeholder_image, is_switch_image};
-use api_compat::json_view::View;
-use api_compat::{image_list, labels};
+use api_compat::extensions::internal_objects::{is_placeholder_image, is_switch_image};
+use api_compat::extensions::labels;
+use api_compat::images::list as image_list;
+use api_compat::images::reference::{ImageRef, Named};
+use api_compat::json::view::View;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde::de::Error as _;
@@ -134,7 +135,8 @@ impl Images {
         let (mut images, mut hidden) = (Vec::new(), Vec::new());
         for (raw, item) in raw.into_iter().zip(items) {
             let is_marked = |labels: &HashMap<_, _>| {
-                labels.contains_key(labels::NOTHING) || labels.contains_key(labels::SWITCH)
+                labels.contains_key(labels::PLACEHOLDER_IMAGE)
+                    || labels.contains_key(labels::SWITCH)
             };
             if item.labels.as_ref().is_some_and(is_marked)
                 && let Ok(image) = View::parse(raw.get().as_bytes())
@@ -208,7 +210,7 @@ impl Images {
 
     /// Returns the images after some were inspected again.
     pub fn with(&self, inspects: &[Look]) -> serde_json::Result<(Self, Found)> {
-        let malformed = serde_json::Error::custom::<api_compat::json_view::Malformed>;
+        let malformed = serde_json::Error::custom::<api_compat::json::view::Malformed>;
         let (mut found, mut left) = (Found::default(), Vec::new());
         // The names and IDs that the inspects have shown to belong to no other image.
         let mut taken = BTreeSet::new();

@@ -2,34 +2,35 @@
 
 use std::net::IpAddr;
 
-use api_compat::asked_names::AskedNames;
-use api_compat::container_item::{Head, Mount, Network, Port};
-use api_compat::published::is_reached_at;
+use api_compat::containers::compose;
+use api_compat::containers::list_item::{ItemFields, Mount, Network, Port};
+use api_compat::containers::published_ports::is_reached_at;
+use api_compat::extensions::dns_names::RequestedDns;
+use api_compat::extensions::labels;
 use api_compat::swarm::task_files;
-use api_compat::{compose, labels};
 
 use super::NodeInfo;
 use super::container::{Ingress, Membership, label_hash};
 use crate::{NetworkId, Protocol, PublishedPort};
 
-pub(super) fn own_names(head: &Head<'_>) -> Box<[Box<str>]> {
+pub(super) fn own_names(head: &ItemFields<'_>) -> Box<[Box<str>]> {
     let own = bare_names(head).filter(|name| !name.contains('/'));
     own.map(Box::from).collect()
 }
 
-pub(super) fn link_names(head: &Head<'_>) -> Box<[Box<str>]> {
+pub(super) fn link_names(head: &ItemFields<'_>) -> Box<[Box<str>]> {
     let links = bare_names(head).filter(|name| name.contains('/'));
     links.map(Box::from).collect()
 }
 
-fn bare_names<'a>(head: &'a Head<'_>) -> impl Iterator<Item = &'a str> {
+fn bare_names<'a>(head: &'a ItemFields<'_>) -> impl Iterator<Item = &'a str> {
     let names = head.names.iter();
     names.map(|name| name.strip_prefix('/').unwrap_or(name))
 }
 
 /// Returns the published ports. `node` is the address at which they are reached. A port on all addresses of one family
 /// counts as being on all addresses, if it can be reached there.
-pub(super) fn published(head: &Head<'_>, node: Option<&str>) -> Box<[PublishedPort]> {
+pub(super) fn published(head: &ItemFields<'_>, node: Option<&str>) -> Box<[PublishedPort]> {
     let node = node.unwrap_or_default();
     let is_same_mapping = |one: &Port<'_>, other: &Port<'_>| {
         one.private == other.private && one.public == other.public && one.protocol == other.protocol
@@ -55,9 +56,9 @@ pub(super) fn published(head: &Head<'_>, node: Option<&str>) -> Box<[PublishedPo
 }
 
 /// Returns the service ports that a task has bound on its node, whose address is `node`.
-pub(super) fn ingress(label: &str, head: &Head<'_>, node: Option<&str>) -> Box<[Ingress]> {
+pub(super) fn ingress(label: &str, head: &ItemFields<'_>, node: Option<&str>) -> Box<[Ingress]> {
     let node = node.unwrap_or_default();
-    let open = api_compat::ingress::read(label).into_iter();
+    let open = api_compat::extensions::ingress::read(label).into_iter();
     let open = open.filter_map(|requested| {
         let mut ports = head.ports.iter();
         let port = ports.find(|port| {
@@ -73,18 +74,18 @@ pub(super) fn ingress(label: &str, head: &Head<'_>, node: Option<&str>) -> Box<[
     open.collect()
 }
 
-pub(super) fn joined(head: &Head<'_>, host: &NodeInfo) -> Box<[NetworkId]> {
+pub(super) fn joined(head: &ItemFields<'_>, host: &NodeInfo) -> Box<[NetworkId]> {
     let networks = head.networks.iter();
     networks
         .filter_map(|network| host.networks.joined(&network.name, &network.id))
         .collect()
 }
 
-pub(super) fn crossing(head: &Head<'_>, host: &NodeInfo) -> Box<[Membership]> {
-    if !host.networks.has_crossing() {
+pub(super) fn crossing(head: &ItemFields<'_>, host: &NodeInfo) -> Box<[Membership]> {
+    if !host.networks.has_overlay_network() {
         return Box::default();
     }
-    let requested = head.label(labels::NAMES).and_then(AskedNames::read);
+    let requested = head.label(labels::NAMES).and_then(RequestedDns::read);
     let requested = requested.unwrap_or_default();
     let id_of = |network: &Network<'_>| host.networks.joined(&network.name, &network.id);
     let has_unmanaged_network = head.networks.iter().any(|network| id_of(network).is_none());
@@ -95,12 +96,12 @@ pub(super) fn crossing(head: &Head<'_>, host: &NodeInfo) -> Box<[Membership]> {
         let id = id_of(network)?;
         let aliases = requested.aliases.get(&*network.name);
         let aliases = aliases.into_iter().flatten();
-        host.networks.subnet_across(id).map(|_| Membership {
+        host.networks.overlay_subnet(id).map(|_| Membership {
             network: id,
             address: network.address.parse().ok(),
             chosen: network.chosen_address.parse().ok(),
             aliases: aliases.map(|alias| alias.as_str().into()).collect(),
-            has_own_servers: requested.servers.iter().flatten().next().is_some(),
+            has_custom_dns: requested.servers.iter().flatten().next().is_some(),
             has_unmanaged_network,
             has_local_names,
         })
@@ -113,14 +114,14 @@ pub(super) fn is_image(mount: &Mount<'_>) -> bool {
 }
 
 /// Returns the mounted volumes, except the hidden one for secrets and configs.
-pub(super) fn volumes(head: &Head<'_>) -> Box<[Box<str>]> {
+pub(super) fn volumes(head: &ItemFields<'_>) -> Box<[Box<str>]> {
     let is_volume =
         |mount: &&Mount<'_>| mount.kind == "volume" && task_files::task_of(&mount.name).is_none();
     let mounts = head.mounts.iter().filter(is_volume);
     mounts.map(|mount| Box::from(mount.name.as_ref())).collect()
 }
 
-pub(super) fn label_hashes(head: &Head<'_>, node: &str) -> Box<[u64]> {
+pub(super) fn label_hashes(head: &ItemFields<'_>, node: &str) -> Box<[u64]> {
     let both = |key: &str, value: &str| [label_hash(key, Some(value)), label_hash(key, None)];
     let shows_engine = compose::shows_engine(|name| head.label(name).is_some());
     let engine = shows_engine.then(|| both(compose::ENGINE, node));

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use api_compat::json_view::View;
-use api_compat::labels;
-use api_compat::network_list::is_builtin;
+use api_compat::extensions::labels;
+use api_compat::json::view::View;
+use api_compat::networks::list::is_builtin;
 use api_compat::swarm::task_files;
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::OwnNetwork;
+use super::ClusterNetwork;
 use crate::{ClusterId, TaskId, VolumeSpec};
 
 /// Digits in Docker's short form of an ID.
@@ -37,7 +37,10 @@ pub struct Networks {
 
 impl Networks {
     /// Parses the engine's response to `GET /networks`. The second value has the cluster's networks on this engine.
-    pub fn read(body: &[u8], cluster: ClusterId) -> serde_json::Result<(Self, Vec<OwnNetwork>)> {
+    pub fn read(
+        body: &[u8],
+        cluster: ClusterId,
+    ) -> serde_json::Result<(Self, Vec<ClusterNetwork>)> {
         let items: Vec<Box<RawValue>> = serde_json::from_slice(body)?;
         let mut networks = Self::default();
         let mut own = Vec::new();
@@ -50,7 +53,7 @@ impl Networks {
                 let created = network.text_of("Created").parse::<Timestamp>().ok();
                 networks.engine_started = created.and_then(|at| at.as_nanosecond().try_into().ok());
             }
-            if let Some(managed) = OwnNetwork::read(network, cluster) {
+            if let Some(managed) = ClusterNetwork::read(network, cluster) {
                 own.push(managed);
                 continue;
             }
@@ -184,6 +187,6 @@ fn views(items: &[Box<RawValue>]) -> impl Iterator<Item = View<'_>> {
 
 /// Returns the compose project in an item's labels.
 fn group(item: View<'_>) -> Option<String> {
-    let group = item.at(&["Labels", labels::GROUP])?.str()?;
+    let group = item.at(&["Labels", labels::COMPOSE_PROJECT])?.str()?;
     Some(group.into_owned())
 }

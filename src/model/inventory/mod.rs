@@ -29,13 +29,13 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use api_compat::labels;
+use api_compat::extensions::labels;
 
 use crate::generic::Taken;
 use crate::{ContainerId, NetworkId, NodeId, PublishedPort};
 use container::{image_hash, label_hash};
 
-pub use crate::inventory::cluster_networks::{OwnNetwork, OwnNetworks};
+pub use crate::inventory::cluster_networks::{ClusterNetwork, ClusterNetworks};
 pub use crate::inventory::lookup::{Ambiguous, Found};
 pub use container::{
     BadItem, Container, Details, Ingress, Membership, Since, Superseded, Unlisted,
@@ -108,7 +108,7 @@ impl Inventory {
     }
 
     /// Returns the node with this name or ID.
-    pub fn node_called(&self, reference: &str) -> Option<&Arc<Node>> {
+    pub fn node_by_reference(&self, reference: &str) -> Option<&Arc<Node>> {
         self.nodes().find(|node| node.info.is(reference))
     }
 
@@ -312,7 +312,7 @@ impl Inventory {
     }
 
     /// Returns up to `limit` containers after `after` in the order of lists, each with its position.
-    pub fn some_after(
+    pub fn page_after(
         &self,
         after: Option<Order>,
         limit: usize,
@@ -396,7 +396,7 @@ impl Inventory {
     }
 
     /// Returns the number of containers of `node` that were created from the image with this ID.
-    pub fn made_from(&self, node: &NodeId, image: &str) -> usize {
+    pub fn image_use_count(&self, node: &NodeId, image: &str) -> usize {
         let images = self.totals(node).map(|totals| &totals.images);
         images
             .and_then(|images| images.get(&image_hash(image)))
@@ -406,7 +406,7 @@ impl Inventory {
 
     /// Returns the containers of `node` that were created from the image with this ID.
     pub fn users_of(&self, node: &NodeId, image: &str) -> Vec<Arc<Container>> {
-        if self.made_from(node, image) == 0 {
+        if self.image_use_count(node, image) == 0 {
             return Vec::new();
         }
         let wanted = image_hash(image);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api_compat::json_view::View;
+use api_compat::json::view::View;
 use jiff::Timestamp;
 
 use super::{Evidence, Facts, Images, Networks, NodeInfo, Volumes};

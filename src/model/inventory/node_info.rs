@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use api_compat::event::Origin;
+use api_compat::system::event::Origin;
 
-use super::OwnNetworks;
+use super::ClusterNetworks;
 use crate::{ClusterId, Endpoint, NodeId, NodeName};
 
 /// A node's identity, shared by all its containers.
@@ -27,7 +27,7 @@ pub struct NodeInfo {
     /// True if container names are shown as `/node/name`.
     pub prefix_names: bool,
     /// The cluster's networks that this node has.
-    pub networks: OwnNetworks,
+    pub networks: ClusterNetworks,
 }
 
 /// Preformatted node attributes for events.
@@ -62,7 +62,7 @@ impl NodeInfo {
             text,
             cluster,
             prefix_names,
-            networks: OwnNetworks::default(),
+            networks: ClusterNetworks::default(),
         }
     }
 

@@ -15,7 +15,7 @@ pub fn name(name: &str, attempt: u32) -> String {
 }
 
 /// Returns the name that a container had before it was superseded. `None` if it has no superseded name.
-pub fn name_before(name: &str) -> Option<&str> {
+pub fn name_without_suffix(name: &str) -> Option<&str> {
     let numbered = name.rsplit_once('-').filter(|(_, number)| {
         let is_number = number.bytes().all(|byte| byte.is_ascii_digit());
         !number.is_empty() && is_number
@@ -62,9 +62,12 @@ mod tests {
     #[test]
     fn original_name_is_recoverable() {
         for attempt in 0..3 {
-            assert_eq!(name_before(&name("shop-db-1", attempt)), Some("shop-db-1"));
+            assert_eq!(
+                name_without_suffix(&name("shop-db-1", attempt)),
+                Some("shop-db-1")
+            );
         }
-        assert_eq!(name_before("web.superseded-2"), Some("web"));
+        assert_eq!(name_without_suffix("web.superseded-2"), Some("web"));
         for other in [
             "web",
             "web-1",
@@ -73,7 +76,7 @@ mod tests {
             "web.superseded-x",
             "web.superseded.old",
         ] {
-            assert_eq!(name_before(other), None, "{other}");
+            assert_eq!(name_without_suffix(other), None, "{other}");
         }
     }
 }

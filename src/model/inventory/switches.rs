@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api_compat::labels;
+use api_compat::extensions::labels;
 
 use super::Container;
 use super::container::label_hash;

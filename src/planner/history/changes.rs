@@ -121,7 +121,7 @@ impl StateDiff<'_> {
 
     fn removed(&self, old: &Placement) -> Option<Entry> {
         let next = self.now.placement_named(old.realm, &old.name);
-        if old.is_of_task()
+        if old.belongs_to_task()
             || next.is_some_and(|next| continues(old, next) || is_original_of(next, old))
         {
             return None;
@@ -167,7 +167,7 @@ impl StateDiff<'_> {
         let (kind, verb, why) = match &one.phase {
             VolumeMovePhase::Copying => (Kind::Move, "began to move", &requested),
             VolumeMovePhase::Moved => (Kind::Move, "moved", &requested),
-            VolumeMovePhase::GivenUp { why } | VolumeMovePhase::Failed { why } => {
+            VolumeMovePhase::Aborted { why } | VolumeMovePhase::Failed { why } => {
                 (Kind::Failure, "did not move", why)
             }
         };
@@ -180,7 +180,7 @@ impl StateDiff<'_> {
 
 /// Returns true if `new` is the same container under a new request ID, after a move or a retried create.
 fn continues(old: &Placement, new: &Placement) -> bool {
-    old.generation < new.generation || (new.is_made_by_cluster() && old.at == new.at)
+    old.generation < new.generation || (new.is_created_by_cluster() && old.at == new.at)
 }
 
 /// Returns true if `replacement` replaces `original` in a cancellable move.
@@ -190,7 +190,7 @@ fn is_original_of(original: &Placement, replacement: &Placement) -> bool {
 }
 
 fn subject(placement: &Placement) -> Subject {
-    Subject::container(&placement.name, placement.is_of_task())
+    Subject::container(&placement.name, placement.belongs_to_task())
 }
 
 /// Returns the changes of a node, each with its reason.

@@ -2,7 +2,7 @@
 
 use flotilla_model::{BlobId, RequestId, ServiceId};
 use flotilla_state::{
-    Command, Move, MoveReason, SAFE_MOVES, SERVICES, ServiceChange, WantedService,
+    Command, DesiredService, Move, MoveReason, SAFE_MOVES, SERVICES, ServiceChange,
 };
 
 use super::*;
@@ -95,7 +95,7 @@ fn move_entries_include_the_reason() {
         moves(MoveReason::Planned, 2, 1),
         "web moved from host2 to host1 (the cluster was rebalanced)",
     );
-    let again = Command::AskAgain {
+    let again = Command::RetryCreate {
         request: request(3),
         again: request(4),
         recipe: BlobId::from_bytes([1; 32]),
@@ -110,7 +110,7 @@ fn move_entries_include_the_reason() {
     );
 }
 
-fn wanted(image: &str, replicas: u8) -> WantedService {
+fn wanted(image: &str, replicas: u8) -> DesiredService {
     let spec = serde_json::json!({
         "Name": "web",
         "TaskTemplate": {"ContainerSpec": {"Image": image}},

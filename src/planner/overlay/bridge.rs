@@ -2,11 +2,11 @@
 //!
 //! **Invariant**: all of the user's options reach the engine, except cluster-only ones.
 
-use api_compat::json_edit::{Edit, quote};
-use api_compat::json_view::{Malformed, View};
-use api_compat::network_create::for_engine;
-use flotilla_model::Division;
-use flotilla_switch::Subnet;
+use api_compat::json::edit::{Edit, quote};
+use api_compat::json::view::{Malformed, View};
+use api_compat::networks::create::for_engine;
+use flotilla_model::SubnetLayout;
+use flotilla_switch_protocol::Subnet;
 
 const MTU: &str = "com.docker.network.driver.mtu";
 /// Fields that an engine refuses for a bridge, or that would change its meaning.
@@ -18,7 +18,7 @@ pub fn bridge(
     spec: &[u8],
     name: &str,
     labels: &[(&str, &str)],
-    division: &Division,
+    division: &SubnetLayout,
     block: Subnet,
     mtu: u32,
 ) -> Result<Vec<u8>, Malformed> {
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn a_bridge_has_the_whole_subnet_and_the_nodes_block() {
-        let division = Division::new("10.99.0.0/16".parse().expect("a subnet"), None);
+        let division = SubnetLayout::new("10.99.0.0/16".parse().expect("a subnet"), None);
         let division = division.expect("large enough");
         let check = |spec: &str, number: u32, expected: serde_json::Value| {
             let block = division.node(number).expect("a node");

@@ -5,9 +5,9 @@
 use std::fmt::{self, Write};
 use std::sync::Arc;
 
-use api_compat::labels;
-use api_compat::query::Query;
-use api_compat::route::Operation;
+use api_compat::extensions::labels;
+use api_compat::protocol::query::Query;
+use api_compat::protocol::route::Operation;
 use ring::digest::{SHA256, digest};
 
 const REPOSITORY: &str = "flotilla-switch";

@@ -15,10 +15,10 @@ mod status;
 mod switch;
 
 pub use bridge::bridge;
-pub use flotilla_switch as protocol;
+pub use flotilla_switch_protocol as protocol;
 pub use image::{InvalidExecutable, SwitchImage};
 pub use problems::{problems, warnings};
-pub use resolution::{Attached, Attachment, Plan, switches_before};
-pub use response::Answer;
-pub use status::Said;
+pub use resolution::{Attached, Attachment, Plan, switch_resolver_count};
+pub use response::ConfigResponse;
+pub use status::SwitchStatus;
 pub use switch::{Switch, UPLINK, redirect_body};

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_model::admin_api::{
     NetworkCheck, NetworkNode, NetworkPath, NetworkProblem, SwitchState,
 };
-use flotilla_switch::configuration::Condition;
+use flotilla_switch_protocol::configuration::Condition;
 
 use super::links::{Link, phrases};
 

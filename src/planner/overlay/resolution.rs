@@ -8,9 +8,9 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use api_compat::container_dns::{ContainerDns, MAX_SERVERS};
-use flotilla_switch::dns::EMBEDDED_SERVER;
-use flotilla_switch::{SingleLabels, Subnet, Upstream};
+use api_compat::containers::dns::{ContainerDns, MAX_SERVERS};
+use flotilla_switch_protocol::dns::EMBEDDED_SERVER;
+use flotilla_switch_protocol::{SingleLabels, Subnet, Upstream};
 
 /// An overlay network of a container.
 #[derive(Debug, Clone, Copy)]
@@ -49,7 +49,7 @@ pub struct Plan {
 
 /// Returns how many switches a new container gets as name servers. Only the first is essential, so the client's servers
 /// take priority over the rest.
-pub fn switches_before(own_servers: usize) -> usize {
+pub fn switch_resolver_count(own_servers: usize) -> usize {
     MAX_SERVERS.saturating_sub(own_servers).max(1)
 }
 

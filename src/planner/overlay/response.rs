@@ -4,21 +4,21 @@
 
 use std::cmp::Ordering;
 
-use flotilla_switch::Report;
+use flotilla_switch_protocol::Report;
 
 /// The prefix of the line that reports the active configuration.
 const STATE: &[u8] = br#"{"state":"#;
 
 /// A switch's response to a configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answer {
+pub enum ConfigResponse {
     /// The configuration is active.
     Taken,
     /// The switch keeps its configuration, which has this later revision.
     Later(u64),
 }
 
-impl Answer {
+impl ConfigResponse {
     /// Parses the output that follows sending `revision`. Stream frame headers may appear between lines. Returns `None`
     /// until the response has arrived.
     pub fn read(output: &[u8], revision: u64) -> Option<Self> {
@@ -48,19 +48,26 @@ mod tests {
     #[test]
     fn earlier_revisions_are_ignored() {
         let state = |revision| format!(r#"{{"state":{{"revision":{revision},"connected":true}}}}"#);
-        let check = |output: &str, expected: Option<Answer>| {
-            assert_eq!(Answer::read(output.as_bytes(), 7), expected, "{output}");
+        let check = |output: &str, expected: Option<ConfigResponse>| {
+            assert_eq!(
+                ConfigResponse::read(output.as_bytes(), 7),
+                expected,
+                "{output}"
+            );
         };
         check("", None);
         // The configuration was lost, and the switch responds to the status request that followed it.
         check(&state(6), None);
-        check(&format!("\u{1}\0\0{}\n", state(7)), Some(Answer::Taken));
+        check(
+            &format!("\u{1}\0\0{}\n", state(7)),
+            Some(ConfigResponse::Taken),
+        );
         check(
             &format!("{}\n\u{1}\0{}\n", state(6), state(7)),
-            Some(Answer::Taken),
+            Some(ConfigResponse::Taken),
         );
         check(&state(7)[..20], None);
-        check(&state(9), Some(Answer::Later(9)));
+        check(&state(9), Some(ConfigResponse::Later(9)));
         let bad = r#"{"trouble":{"trouble":"bad_order","message":"this is no order"}}"#;
         check(bad, None);
     }

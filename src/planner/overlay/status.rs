@@ -2,17 +2,17 @@
 //!
 //! **Invariant**: the line with the active configuration ends a report. See [`Order::Report`].
 //!
-//! [`Order::Report`]: flotilla_switch::Order::Report
+//! [`Order::Report`]: flotilla_switch_protocol::Order::Report
 
 use std::collections::BTreeMap;
 
 use flotilla_model::admin_api::{NetworkCheck, NetworkPath, SwitchState};
-use flotilla_switch::configuration::Path;
-use flotilla_switch::{Report, Trouble};
+use flotilla_switch_protocol::configuration::Path;
+use flotilla_switch_protocol::{Report, Trouble};
 
 /// The status that a switch reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Said {
+pub struct SwitchStatus {
     /// True if the host's kernel carries the network.
     pub connected: bool,
     /// A human-readable reason if it is not connected.
@@ -23,7 +23,7 @@ pub struct Said {
     pub paths: Vec<Path>,
 }
 
-impl Said {
+impl SwitchStatus {
     /// Parses the output that follows a status request. Stream frame headers may appear between lines. Returns `None`
     /// until the report is complete.
     pub fn read(output: &[u8]) -> Option<Self> {
@@ -89,7 +89,7 @@ mod tests {
         for (connected, expected) in [(false, Some(9)), (true, None)] {
             let output =
                 format!(r#"{trouble}{{"state":{{"revision":7,"connected":{connected}}}}}"#);
-            let read = Said::read(output.as_bytes()).expect("a complete report");
+            let read = SwitchStatus::read(output.as_bytes()).expect("a complete report");
             assert_eq!(read.blocked_vni, expected);
         }
     }
@@ -109,9 +109,9 @@ mod tests {
             path("c", "lossy"),
             path("b", "silent"),
         );
-        assert_eq!(Said::read(output.as_bytes()), None);
+        assert_eq!(SwitchStatus::read(output.as_bytes()), None);
         output.push_str(state);
-        let read = Said::read(output.as_bytes()).expect("a complete report");
+        let read = SwitchStatus::read(output.as_bytes()).expect("a complete report");
         assert!(!read.connected);
         assert_eq!(read.trouble, r#"no {"device"}"#);
         let paths = read

@@ -7,9 +7,9 @@
 
 use std::net::Ipv4Addr;
 
-use api_compat::labels;
-use flotilla_switch::configuration::VARIABLE;
-use flotilla_switch::{Configuration, Resolution, resolv_conf};
+use api_compat::extensions::labels;
+use flotilla_switch_protocol::configuration::VARIABLE;
+use flotilla_switch_protocol::{Configuration, Resolution, resolv_conf};
 use serde_json::{Value, json};
 
 /// The engine network that the switch of an internal network joins before it starts, to reach other hosts and its
@@ -119,7 +119,7 @@ fn hardware_address(address: Ipv4Addr) -> String {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_switch::{Device, Member};
+    use flotilla_switch_protocol::{Device, Member};
 
     use super::*;
 
@@ -133,7 +133,7 @@ mod tests {
                 vni: 99,
                 port: 4793,
                 mtu: 1450,
-                mode: flotilla_switch::Mode::Host,
+                mode: flotilla_switch_protocol::Mode::Host,
             },
             peers: vec![],
             former: vec![],

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use api_compat::network_create::Create;
-use api_compat::{json_view, labels};
-use flotilla_model::inventory::{Container, OwnNetwork, RunState, Standing};
+use api_compat::extensions::labels;
+use api_compat::json::view as json_view;
+use api_compat::networks::create::Create;
+use flotilla_model::inventory::{ClusterNetwork, Container, RunState, Standing};
 use flotilla_model::{
     ContainerId, Network, NetworkId, NodeId, OnNodeLoss, Overlay, Owner, Placement, PortOrigin,
     Realm, RequestId, Resources,
@@ -45,7 +46,7 @@ pub(super) fn request(view: &View<'_>, progress: &Progress<'_>, request: Request
         return seen(view, progress, made);
     }
     match placement {
-        Some(placement) if view.is_in_sight(placement.node) => {
+        Some(placement) if view.is_observable(placement.node) => {
             vec![without_container(view, placement)]
         }
         Some(_) => Vec::new(),
@@ -56,15 +57,15 @@ pub(super) fn request(view: &View<'_>, progress: &Progress<'_>, request: Request
 /// Handles a reservation with no create in progress. If a container still appears, the tombstone identifies it.
 fn without_container(view: &View<'_>, placement: &Placement) -> Action {
     let (node, request) = (placement.node, placement.request);
-    match placement.is_made_by_cluster() {
-        _ if has_to_wait(view, placement) => Action::LookAgain(PREDECESSOR_POLL_INTERVAL),
-        true => Action::Run(node, Job::MakeAnew(request)),
+    match placement.is_created_by_cluster() {
+        _ if has_to_wait(view, placement) => Action::Requeue(PREDECESSOR_POLL_INTERVAL),
+        true => Action::Run(node, Job::Recreate(request)),
         false => Action::Commit(Command::Release { request }),
     }
 }
 
 fn has_to_wait(view: &View<'_>, placement: &Placement) -> bool {
-    view.waits_for_predecessor(placement) || view.cluster.volumes_leave(placement).is_some()
+    view.waits_for_predecessor(placement) || view.cluster.open_volume_move_of(placement).is_some()
 }
 
 /// Reconciles an unrecorded container that could not be adopted while its name was taken.
@@ -118,7 +119,7 @@ fn seen(view: &View<'_>, progress: &Progress<'_>, container: &Container) -> Vec<
         None if unchecked_replacement(view.cluster, container).is_some() => {
             vec![Action::Run(placement.node, Job::CheckReplacement(id))]
         }
-        None if is_made_for(container, placement) => vec![Action::Commit(Command::Bind {
+        None if matches_reservation(container, placement) => vec![Action::Commit(Command::Bind {
             request,
             container: id,
         })],
@@ -135,7 +136,7 @@ fn bound(
     placement: &Placement,
 ) -> Vec<Action> {
     // The observation may be older than a start or stop that the state has recorded. Tasks run only once.
-    if !view.is_in_sight(placement.node) && !placement.is_of_task() {
+    if !view.is_observable(placement.node) && !placement.belongs_to_task() {
         return Vec::new();
     }
     // Precedes any commit: a container that is recorded as running could be rescheduled without the network.
@@ -170,7 +171,7 @@ fn failed_connect(
     container: &Container,
     placement: &Placement,
 ) -> Option<Command> {
-    if container.state.is_up() || !view.is_in_sight(placement.node) {
+    if container.state.is_up() || !view.is_observable(placement.node) {
         return None;
     }
     let network = view.unconnected_network(container, placement)?;
@@ -234,8 +235,8 @@ fn idle_port_holder<'a>(
         let seen = holder.container.and_then(|id| view.inventory.get(&id));
         seen.is_some_and(|seen| seen.state == RunState::Created)
             && holder.holds_resources
-            && !holder.is_meant_to_run()
-            && !holder.is_of_task()
+            && !holder.should_be_running()
+            && !holder.belongs_to_task()
             && !(progress.is_busy)(holder.request)
     });
     idle.map(AsRef::as_ref)
@@ -251,9 +252,9 @@ fn listed(view: &View<'_>, container: &Container, placement: &Placement) -> Opti
 
 /// Starts a container that the cluster created.
 fn first_start(view: &View<'_>, container: &Container, placement: &Placement) -> Option<Action> {
-    let is_due = container.state == RunState::Created && placement.is_meant_to_run();
+    let is_due = container.state == RunState::Created && placement.should_be_running();
     is_due.then(|| match view.must_not_start(placement) {
-        true => Action::LookAgain(PREDECESSOR_POLL_INTERVAL),
+        true => Action::Requeue(PREDECESSOR_POLL_INTERVAL),
         // From here on the replacement may run, so the move must not be cancelled.
         false if placement.original.is_some() => Action::Commit(Command::ConfirmMove {
             request: placement.request,
@@ -274,8 +275,8 @@ fn changed(view: &View<'_>, container: &Container, placement: &Placement) -> Opt
 /// Fetches a missing create spec from the engine, so that the container can be rescheduled.
 fn recipe(view: &View<'_>, placement: &Placement) -> Option<Action> {
     let can_move = view.cluster.feature_level() >= MOVES;
-    let is_due = can_move && view.is_up(placement.node) && placement.lacks_recipe();
-    is_due.then_some(Action::ReadRecipe(placement.request))
+    let is_due = can_move && view.is_up(placement.node) && placement.lacks_create_spec();
+    is_due.then_some(Action::FetchCreateSpec(placement.request))
 }
 
 /// Returns true if a container of this node can be in the network.
@@ -337,7 +338,7 @@ fn has_ended(container: &Container) -> bool {
 }
 
 /// Returns true if the container belongs to the reservation. Labels alone prove nothing.
-pub fn is_made_for(container: &Container, placement: &Placement) -> bool {
+pub fn matches_reservation(container: &Container, placement: &Placement) -> bool {
     container.host.id == placement.node
         && container.names.iter().any(|name| **name == *placement.name)
 }
@@ -350,10 +351,10 @@ pub fn unchecked_replacement<'a>(
 ) -> Option<&'a Placement> {
     let placement: &Placement = cluster.placement(container.request?)?;
     let is_unchecked = placement.container.is_none()
-        && placement.is_made_anew()
-        && !placement.is_of_task()
+        && placement.is_rescheduled()
+        && !placement.belongs_to_task()
         && container.state == RunState::Created
-        && is_made_for(container, placement);
+        && matches_reservation(container, placement);
     is_unchecked.then_some(placement)
 }
 
@@ -377,7 +378,7 @@ fn record_of_start(container: &Container, placement: &Placement) -> Option<Comma
 /// would be started too. If the node is unreachable or unlisted, the engine's response counts instead of the
 /// observation.
 pub fn after_start(view: &View<'_>, seen: &Container, placement: &Placement) -> Option<Command> {
-    let may_run = seen.state.is_up() || !view.is_in_sight(placement.node);
+    let may_run = seen.state.is_up() || !view.is_observable(placement.node);
     record_of_start(seen, placement).filter(|_| may_run && !placement.if_lost.was_started)
 }
 
@@ -385,8 +386,8 @@ pub fn after_start(view: &View<'_>, seen: &Container, placement: &Placement) -> 
 /// container nor a replacement. If the node is unreachable or unlisted, the engine's response counts instead of the
 /// observation.
 pub fn after_stop(view: &View<'_>, seen: &Container, placement: &Placement) -> Option<Command> {
-    let runs_again = seen.state.is_up() && view.is_in_sight(placement.node);
-    let is_due = placement.is_meant_to_run() && !placement.is_of_task() && !runs_again;
+    let runs_again = seen.state.is_up() && view.is_observable(placement.node);
+    let is_due = placement.should_be_running() && !placement.belongs_to_task() && !runs_again;
     is_due.then_some(Command::Exited {
         request: placement.request,
         run: placement.run,
@@ -396,7 +397,7 @@ pub fn after_stop(view: &View<'_>, seen: &Container, placement: &Placement) -> O
 /// Records CPU and memory limits that were changed directly on the engine. An unset limit keeps its reserved value,
 /// which may be a default.
 fn updated(container: &Container, placement: &Placement) -> Option<Command> {
-    if placement.is_of_task() {
+    if placement.belongs_to_task() {
         // A task holds its service's reservations, but the container reports only limits.
         return None;
     }
@@ -521,10 +522,10 @@ fn without_record(view: &View<'_>, container: &Container, request: RequestId) ->
             node: holder.node,
             name,
         };
-        return vec![Action::Commit(supersede), Action::ShowAgain(held)];
+        return vec![Action::Commit(supersede), Action::Reclassify(held)];
     }
     match view.standing(container) {
-        Standing::Superseded | Standing::Kept | Standing::Removed => vec![Action::ShowAgain(id)],
+        Standing::Superseded | Standing::Kept | Standing::Removed => vec![Action::Reclassify(id)],
         // The container comes from an image that was committed from one of the cluster's containers.
         Standing::AsLabelled => vec![Action::MarkUnmanaged(id)],
     }
@@ -593,7 +594,7 @@ fn with_all_numbers(view: &View<'_>, id: NetworkId, mut overlay: Overlay) -> Ove
 }
 
 /// Restores a returning node's number in a network, so that its containers keep their addresses.
-fn restore_node_number(record: &Network, own: &OwnNetwork, node: NodeId) -> Option<Command> {
+fn restore_node_number(record: &Network, own: &ClusterNetwork, node: NodeId) -> Option<Command> {
     let (overlay, number) = (record.overlay.as_ref()?, own.number()?);
     is_number_free(overlay, node, number).then(|| Command::AddNetwork {
         network: record.id,
@@ -617,7 +618,7 @@ pub(super) fn adopt_network(view: &View<'_>, container: &Container) -> Option<Co
         .iter()
         .filter_map(|item| json_view::View::parse(item.get().as_bytes()).ok());
     networks.find_map(|network| {
-        let own = OwnNetwork::read(network, container.host.cluster)?;
+        let own = ClusterNetwork::read(network, container.host.cluster)?;
         if !container.networks.contains(&own.id) {
             return None;
         }
@@ -635,7 +636,7 @@ pub(super) fn adopt_network(view: &View<'_>, container: &Container) -> Option<Co
         }
         let spec = network.at(&["Labels", labels::NETWORK_SPEC])?.str()?;
         let group = Create::read(spec.as_bytes()).ok()?;
-        let group = group.label(labels::GROUP).map(str::to_owned);
+        let group = group.label(labels::COMPOSE_PROJECT).map(str::to_owned);
         Some(Command::AddNetwork {
             network: own.id,
             name: own.name,

@@ -18,11 +18,11 @@ pub(super) fn moving(view: &View<'_>, node: NodeId) -> Vec<Action> {
     let mut on_node = view.cluster.placements_on(node);
     let mut actions = Vec::new();
     if view.cluster.is_drained(node) && on_node.any(|placement| placement.moves(OnNodeLoss::Move)) {
-        actions.push(Action::MoveAway(node, MoveReason::Planned));
+        actions.push(Action::Evacuate(node, MoveReason::Planned));
     }
     let mut jobs = view.cluster.deferred_on(node);
     if jobs.any(|job| must_keep_running(view, node, job)) {
-        actions.push(Action::LookAgain(POLL_INTERVAL));
+        actions.push(Action::Requeue(POLL_INTERVAL));
     }
     actions
 }
@@ -42,6 +42,6 @@ pub(super) fn must_keep_running(view: &View<'_>, node: NodeId, job: &DeferredJob
     is_ready
         && !never_ran
         && new.is_some_and(|new| {
-            new.is_meant_to_run() && !view.predecessor_stops_first(new) && !view.runs(new)
+            new.should_be_running() && !view.predecessor_stops_first(new) && !view.runs(new)
         })
 }

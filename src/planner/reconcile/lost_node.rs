@@ -14,7 +14,7 @@ pub(super) fn moving(view: &View<'_>, node: NodeId) -> Vec<Action> {
     let remaining = view.lost_in(node);
     match remaining.filter(|_| placements.any(|placement| placement.moves(setting))) {
         None => Vec::new(),
-        Some(Duration::ZERO) => vec![Action::MoveAway(node, MoveReason::Lost)],
-        Some(remaining) => vec![Action::LookAgain(remaining)],
+        Some(Duration::ZERO) => vec![Action::Evacuate(node, MoveReason::Lost)],
+        Some(remaining) => vec![Action::Requeue(remaining)],
     }
 }

@@ -38,8 +38,8 @@ use flotilla_state::{Cluster, Command, DeferredJob, MoveReason};
 use crate::view::View;
 
 pub use container::{
-    after_start, after_stop, end_of_rename, is_late_create, is_made_for, is_removed_unbound,
-    unchecked_replacement,
+    after_start, after_stop, end_of_rename, is_late_create, is_removed_unbound,
+    matches_reservation, unchecked_replacement,
 };
 pub use image::StaleTag;
 pub use network::{is_orphaned, is_switch_image_unused};
@@ -62,15 +62,15 @@ pub enum Action {
     /// Treat the container as unmanaged. It carries the cluster's labels but is not the cluster's.
     MarkUnmanaged(ContainerId),
     /// Reclassify the container in the inventory.
-    ShowAgain(ContainerId),
+    Reclassify(ContainerId),
     /// Fetch the container's create spec from its engine.
-    ReadRecipe(RequestId),
+    FetchCreateSpec(RequestId),
     /// Move containers off a node.
-    MoveAway(NodeId, MoveReason),
+    Evacuate(NodeId, MoveReason),
     /// Find nodes for tasks of a service.
     PlaceTasks(ServiceId, Vec<TaskId>),
     /// Reconcile the object again after this delay.
-    LookAgain(Duration),
+    Requeue(Duration),
 }
 
 impl Action {
@@ -91,7 +91,7 @@ pub enum Job {
     /// Checks whether a placed container that its node does not list is gone.
     ConfirmContainer(ContainerId),
     /// Recreates a container whose node was lost.
-    MakeAnew(RequestId),
+    Recreate(RequestId),
     /// Binds a replacement whose create was interrupted, or discards it if it has the wrong image.
     CheckReplacement(ContainerId),
     /// Starts a recreated container.
@@ -112,7 +112,7 @@ pub enum Job {
     /// port of a replacement.
     RevertStart(ContainerId),
     /// Renames a container to mark it as superseded.
-    NameSuperseded(ContainerId),
+    RenameSuperseded(ContainerId),
     /// Stops a superseded container.
     StopSuperseded(ContainerId),
     /// Removes a container that is kept after its replacement if it has expired, and forgets it once it is gone.
@@ -120,7 +120,7 @@ pub enum Job {
     /// Removes the node's copy of a cluster network that the node does not need.
     RemoveNetwork(NetworkId),
     /// Creates the node's missing bridge or switch for an overlay network.
-    CompletePart(NetworkId),
+    EnsureOverlay(NetworkId),
     /// Replaces this switch of an overlay network by one with this manager's program.
     ReplaceSwitch(NetworkId, ContainerId),
     /// Removes the switch image from a node without overlay networks.
@@ -167,7 +167,7 @@ pub struct Progress<'a> {
     /// Returns true if a job has been tried since the node came back.
     pub was_tried: &'a dyn Fn(NodeId, &Job) -> bool,
     /// Returns true if the last attempt to place the task found no capacity.
-    pub lacks_room: &'a dyn Fn(ServiceId, TaskId) -> bool,
+    pub lacks_capacity: &'a dyn Fn(ServiceId, TaskId) -> bool,
     /// Superseded containers that clients have started to look at their data.
     pub in_use: &'a BTreeSet<ContainerId>,
     /// Tags that may still point at their former images on some nodes.
@@ -200,7 +200,7 @@ pub fn all_keys(view: &View<'_>) -> BTreeSet<Key> {
         .containers()
         .filter(|one| one.request.is_some());
     let seen = managed.map(|container| Key::Container(container.id));
-    let overlays = view.cluster.networks().filter(|one| one.crosses_hosts());
+    let overlays = view.cluster.networks().filter(|one| one.is_overlay());
     let overlays = overlays.map(|network| Key::Network(network.id));
     let services = view.cluster.services().map(|service| service.id);
     // Tasks of services that are gone may still have containers.
@@ -245,7 +245,7 @@ fn service_of(placement: &Placement) -> Option<ServiceId> {
 /// Returns the objects whose records have changed. Takes time in proportion to the changes.
 pub fn changed_keys(before: &Cluster, now: &Cluster) -> BTreeSet<Key> {
     let mut keys: BTreeSet<_> = now
-        .nodes_to_look_at(before)
+        .nodes_to_reconcile(before)
         .into_iter()
         .map(Key::Node)
         .collect();
@@ -258,7 +258,7 @@ pub fn changed_keys(before: &Cluster, now: &Cluster) -> BTreeSet<Key> {
         keys.insert(Key::Request(placement.request));
         keys.extend(placement.container.map(Key::Container));
     }
-    let overlays = now.crossing_networks_changed_since(before);
+    let overlays = now.overlays_changed_since(before);
     keys.extend(overlays.into_iter().map(Key::Network));
     let services = now.services_changed_since(before);
     keys.extend(services.into_iter().map(Key::Service));

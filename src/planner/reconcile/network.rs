@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use api_compat::{json_view, labels};
-use flotilla_model::inventory::{Container, OwnNetwork, RunState};
+use api_compat::extensions::labels;
+use api_compat::json::view as json_view;
+use flotilla_model::inventory::{ClusterNetwork, Container, RunState};
 use flotilla_model::{NetworkId, NodeId};
 use serde_json::value::RawValue;
 
@@ -84,20 +85,23 @@ fn missing_parts(view: &View<'_>, id: NetworkId) -> Vec<Action> {
         return Vec::new();
     };
     let lacks_it = |node: &NodeId| {
-        view.is_listed(*node)
-            && network.crosses_hosts()
-            && view.network_part(network, *node).is_none()
+        view.is_listed(*node) && network.is_overlay() && view.network_part(network, *node).is_none()
     };
     let nodes = view.overlay_nodes(network).into_iter().filter(lacks_it);
     nodes
-        .map(|node| Action::Run(node, Job::CompletePart(id)))
+        .map(|node| Action::Run(node, Job::EnsureOverlay(id)))
         .collect()
 }
 
 /// Returns true if the node no longer needs its copy of the network. The network must be gone, unbound or bound to
 /// another node, and no container of the node may need it. Superseded containers keep their networks, so that a user
 /// can start them to look at their data. Only if another network needs the name do they lose them.
-pub fn is_orphaned(view: &View<'_>, node: NodeId, own: &OwnNetwork, name_is_needed: bool) -> bool {
+pub fn is_orphaned(
+    view: &View<'_>,
+    node: NodeId,
+    own: &ClusterNetwork,
+    name_is_needed: bool,
+) -> bool {
     let network = view.cluster.network(own.id);
     let is_needed = network.is_some_and(|network| view.is_network_needed_on(network, node));
     let joined = view.inventory.joined(&node, own.id);

@@ -51,8 +51,8 @@ pub(super) fn node(view: &View<'_>, progress: &Progress<'_>, id: NodeId) -> Vec<
         }
     }
     if known.is_ready() {
-        if known.losses > 0 && known.is_there_for_long(view.now) {
-            actions.push(Action::Commit(Command::TrustNode { node: id }));
+        if known.losses > 0 && known.has_stabilised(view.now) {
+            actions.push(Action::Commit(Command::ResetNodeLosses { node: id }));
         }
         actions.extend(volume_move::leaving(view, id));
         actions.extend(drained_node::moving(view, id));

@@ -52,6 +52,6 @@ pub(super) fn retention(view: &View<'_>, node: NodeId) -> Vec<Action> {
             false => waits.push(remaining.min(MAX_REQUEUE_DELAY)),
         }
     }
-    actions.extend(waits.into_iter().min().map(Action::LookAgain));
+    actions.extend(waits.into_iter().min().map(Action::Requeue));
     actions
 }

@@ -24,15 +24,15 @@ pub(super) fn of_ended(
     placement: &Placement,
 ) -> Option<Vec<Action>> {
     // There is no exit code if the container died with its host.
-    if !placement.starts_again(container.exit_code().unwrap_or(1)) {
+    if !placement.restarts_after(container.exit_code().unwrap_or(1)) {
         return None;
     }
     let action = match placement.restarts.due_in(view.now) {
-        _ if !view.is_in_sight(placement.node) => return Some(Vec::new()),
+        _ if !view.is_observable(placement.node) => return Some(Vec::new()),
         None => step(placement, RestartStep::Ended),
-        Some(left) if !left.is_zero() => Action::LookAgain(left),
+        Some(left) if !left.is_zero() => Action::Requeue(left),
         Some(_) if view.must_not_start(placement) => {
-            Action::LookAgain(super::PREDECESSOR_POLL_INTERVAL)
+            Action::Requeue(super::PREDECESSOR_POLL_INTERVAL)
         }
         Some(_) => start(container, placement),
     };
@@ -46,7 +46,7 @@ pub(super) fn of_started(
     placement: &Placement,
 ) -> Option<Action> {
     placement.restarts.due?;
-    let is_seen = container.state.is_up() && view.is_in_sight(placement.node);
+    let is_seen = container.state.is_up() && view.is_observable(placement.node);
     is_seen.then(|| match placement.restarts.is_stopped {
         // A client stopped it during the restart. The job stops it again.
         true => start(container, placement),

@@ -100,7 +100,7 @@ impl Demand {
     }
 
     /// Records a manual change. An increase holds for one stabilisation window; a decrease clears the history.
-    pub fn overrule(&mut self, now: Duration, from: u64, to: u64) {
+    pub fn record_manual_change(&mut self, now: Duration, from: u64, to: u64) {
         if to > from {
             self.held_until = now + self.limits.calm;
         } else if to < from {

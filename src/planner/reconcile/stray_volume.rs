@@ -3,7 +3,7 @@
 //! **Invariant**: when in doubt, a volume is kept.
 
 use flotilla_model::inventory::Container;
-use flotilla_model::{LOCAL_DRIVER, Node, NodeId, Realm, Residence, VolumeOrigin, VolumeSpec};
+use flotilla_model::{LOCAL_DRIVER, Node, NodeId, Realm, VolumeLocation, VolumeOrigin, VolumeSpec};
 use flotilla_state::{Cluster, Command, VolumeWatch};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
@@ -79,7 +79,7 @@ pub fn replaced_stray<'a>(
     let watch = cluster.volume_watch(node, name)?;
     let volume = cluster.volume(Realm::DEFAULT, name)?;
     let is_at_risk = volume.origin == VolumeOrigin::Asked
-        && volume.residence == Residence::On { node, made: true }
+        && volume.residence == VolumeLocation::On { node, made: true }
         && volume.created >= watch.reserved;
     is_at_risk.then_some(&volume.spec)
 }

@@ -32,7 +32,7 @@ pub(super) fn naming(view: &View<'_>, node: NodeId) -> Vec<Action> {
                 node,
                 name: superseded.name.to_string(),
             })),
-            (false, true) => actions.push(Action::Run(node, Job::NameSuperseded(container.id))),
+            (false, true) => actions.push(Action::Run(node, Job::RenameSuperseded(container.id))),
             (true, true) if view.is_newly_kept(&container) => {}
             (true, true) => actions.push(Action::Commit(Command::ForgetTombstone { request })),
             (true, false) => {}

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api_compat::restart_policy::RestartPolicy;
+use api_compat::containers::restart_policy::RestartPolicy;
 use flotilla_model::generic::Counts;
 use flotilla_model::inventory::{
-    Container, Details, Facts, Health, Inventory, Liveness, Networks, Node, NodeInfo, OwnNetwork,
-    Volumes,
+    ClusterNetwork, Container, Details, Facts, Health, Inventory, Liveness, Networks, Node,
+    NodeInfo, Volumes,
 };
 use flotilla_model::{BlobId, Caller, ClusterId, Owner, Policy, Realm, Resources};
 use flotilla_state::{
-    Envelope, MOVES, Move, NewRecipe, NewVolume, OVERLAYS, Reservation, RestartStep, SAFE_MOVES,
+    Envelope, MOVES, Move, NewCreateSpec, NewVolume, OVERLAYS, Reservation, RestartStep, SAFE_MOVES,
 };
 use jiff::Timestamp;
 use serde_json::json;
@@ -161,7 +161,7 @@ impl World {
         let info = &self.inventory.node(node(1)).expect("exists").info;
         let mut joined = serde_json::Map::new();
         for number in networks {
-            info.networks.made(OwnNetwork {
+            info.networks.made(ClusterNetwork {
                 id: network(*number),
                 engine_id: network(number + 0x80),
                 name: format!("n{number}"),
@@ -203,7 +203,7 @@ impl World {
         let progress = Progress {
             is_busy: &|request| self.busy.contains(&request),
             was_tried: &|_, job| self.tried.contains(job),
-            lacks_room: &|_, _| false,
+            lacks_capacity: &|_, _| false,
             in_use: &self.in_use,
             stale_tags: &self.stale_tags,
         };
@@ -223,11 +223,11 @@ impl World {
             Action::Commit(command) => format!("{command:?}"),
             Action::Run(_, job) => format!("{job:?}"),
             Action::MarkUnmanaged(_)
-            | Action::ShowAgain(_)
-            | Action::ReadRecipe(_)
-            | Action::MoveAway(..)
+            | Action::Reclassify(_)
+            | Action::FetchCreateSpec(_)
+            | Action::Evacuate(..)
             | Action::PlaceTasks(..)
-            | Action::LookAgain(_) => format!("{action:?}"),
+            | Action::Requeue(_) => format!("{action:?}"),
         });
         let name = |text: String| {
             let end = text.find(|c: char| !c.is_alphanumeric());
@@ -296,18 +296,18 @@ fn missing_or_stale_create_spec_is_fetched() {
         claim: Resources::ZERO,
         observed: false,
     });
-    assert_eq!(world.action_names(key), "ReadRecipe");
+    assert_eq!(world.action_names(key), "FetchCreateSpec");
     world.busy.insert(request(1));
     assert_eq!(world.action_names(key), "");
     world.busy.clear();
-    world.apply(Command::SetRecipe(NewRecipe {
+    world.apply(Command::SetCreateSpec(NewCreateSpec {
         request: request(1),
         recipe: BlobId::from_bytes([2; 32]),
         outdated: world
             .cluster
             .placement(request(1))
             .expect("exists")
-            .recipe_outdated,
+            .create_spec_outdated,
         restarts: true,
         asked: None,
         exclusive: None,
@@ -320,7 +320,7 @@ fn missing_or_stale_create_spec_is_fetched() {
     world.settle(Key::Container(container(2)));
     assert_eq!(
         world.action_names(Key::Container(container(2))),
-        "ReadRecipe"
+        "FetchCreateSpec"
     );
     world.sees(1, |node| node.health.liveness = Liveness::Down);
     assert_eq!(world.action_names(Key::Container(container(2))), "");
@@ -342,7 +342,7 @@ fn exclusive_container_is_restarted_by_the_cluster() {
     assert_eq!(world.action_names(key), "Restart");
     step(&mut world, RestartStep::Ended);
     // The state is 100 s ahead of the clock.
-    assert_eq!(world.action_names(key), "LookAgain");
+    assert_eq!(world.action_names(key), "Requeue");
     world.now = Timestamp::from_second(101).expect("a time");
     assert_eq!(world.action_names(key), "Restart");
     assert!(matches!(world.actions(key)[..], [Action::Run(..)]));
@@ -505,10 +505,10 @@ fn a_replaced_container_is_checked_when_it_expires_or_disappears() {
     };
     world.apply(Command::JobDone { node: node(1), job });
     world.apply(Command::MarkNodeReady { node: node(1) });
-    world.apply(Command::TrustNode { node: node(1) });
+    world.apply(Command::ResetNodeLosses { node: node(1) });
     world.settle(key);
     world.lists(1, "web.superseded", "exited", &[]);
-    for (age, expected) in [(86_400, "CheckReplaced"), (86_399, "LookAgain")] {
+    for (age, expected) in [(86_400, "CheckReplaced"), (86_399, "Requeue")] {
         world.now = Timestamp::from_second(100 + age).expect("a time");
         assert_eq!(world.action_names(key), expected, "after {age} s");
     }
@@ -625,7 +625,7 @@ fn only_an_adopted_container_keeps_a_network_that_was_removed_earlier() {
 fn unused_networks_are_orphaned() {
     let mut world = with_networks();
     let check = |world: &World, number: u8, expected: bool| {
-        let own = OwnNetwork {
+        let own = ClusterNetwork {
             id: network(number),
             engine_id: network(number + 0x80),
             name: format!("n{number}"),

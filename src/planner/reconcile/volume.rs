@@ -1,6 +1,6 @@
 //! Handles volumes that were removed on a node's engine itself, and deferred removals.
 
-use flotilla_model::{NodeId, Realm, Residence, Volume};
+use flotilla_model::{NodeId, Realm, Volume, VolumeLocation};
 use flotilla_state::{Cluster, DeferredJob};
 
 use super::{Action, Job};
@@ -17,7 +17,7 @@ pub(super) fn confirmation(view: &View<'_>, node: NodeId) -> Option<Action> {
 pub fn missing_volumes(cluster: &Cluster, node: NodeId, has: impl Fn(&str) -> bool) -> Vec<String> {
     let is_gone = |volume: &Volume| {
         let name = &volume.spec.name;
-        let was_made = !matches!(volume.residence, Residence::On { made: false, .. });
+        let was_made = !matches!(volume.residence, VolumeLocation::On { made: false, .. });
         was_made && cluster.volume_users(volume.realm, name) == 0 && !has(name)
     };
     let gone = cluster.volumes_on(node).filter(|volume| is_gone(volume));

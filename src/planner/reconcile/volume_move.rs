@@ -19,7 +19,7 @@ pub(super) fn leaving(view: &View<'_>, node: NodeId) -> Vec<Action> {
         .collect();
     let due = view.cluster.deferred_volumes_on(node);
     let remaining = due.filter_map(|name| kept_for(view, node, name)).min();
-    actions.extend(remaining.map(Action::LookAgain));
+    actions.extend(remaining.map(Action::Requeue));
     actions
 }
 
@@ -29,7 +29,7 @@ pub(super) fn is_kept(view: &View<'_>, node: NodeId, job: &DeferredJob) -> bool 
 }
 
 fn kept_for(view: &View<'_>, node: NodeId, name: &str) -> Option<Duration> {
-    let until = view.cluster.former_copy_kept_until(node, name)?;
+    let until = view.cluster.source_copy_kept_until(node, name)?;
     let remaining = Duration::try_from(until.duration_since(view.now)).ok();
     remaining.filter(|remaining| !remaining.is_zero())
 }

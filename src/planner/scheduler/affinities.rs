@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api_compat::ApiVersion;
-use api_compat::affinity::{Affinity, Subject};
-use api_compat::container_item::Head;
-use api_compat::create::Create;
-use api_compat::labels::GROUP;
+use api_compat::containers::create::Create;
+use api_compat::containers::list_item::ItemFields;
+use api_compat::extensions::affinity::{Affinity, Subject};
+use api_compat::extensions::labels::COMPOSE_PROJECT;
 use flotilla_model::inventory::{Container, Found, Node};
 use flotilla_model::{NodeId, Placement, Realm, RequestId};
 
@@ -46,7 +46,8 @@ impl PendingContainers {
 
     /// Returns the nodes of a Compose project's pending containers that are in their hosts' networks.
     pub(crate) fn in_host_network(&self, project: &str) -> Vec<NodeId> {
-        let is_of_project = |(key, value): &(String, String)| key == GROUP && value == project;
+        let is_of_project =
+            |(key, value): &(String, String)| key == COMPOSE_PROJECT && value == project;
         let all = self.0.values().filter(|one| one.is_in_host_network);
         let all = all.filter(|one| one.labels.iter().any(is_of_project));
         all.map(|one| one.node).collect()
@@ -160,7 +161,7 @@ impl View<'_> {
         let is_match = |container: &Arc<Container>| {
             let mut item = Vec::new();
             container.render(&mut item, ApiVersion::MAX, "", "");
-            let head = Head::parse(&item);
+            let head = ItemFields::parse(&item);
             let value = head.as_ref().ok().and_then(|head| head.label(key));
             value.is_some_and(|value| affinity.names(value))
         };

@@ -9,11 +9,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_compat::create::Create;
-use api_compat::labels::GROUP;
-use api_compat::{ApiVersion, json_view};
+use api_compat::ApiVersion;
+use api_compat::containers::create::Create;
+use api_compat::extensions::labels::COMPOSE_PROJECT;
+use api_compat::json::view as json_view;
 use flotilla_model::inventory::Container;
-use flotilla_model::{NetworkId, NodeId, Realm, Residence};
+use flotilla_model::{NetworkId, NodeId, Realm, VolumeLocation};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -42,7 +43,7 @@ pub struct ProjectHints(BTreeMap<(String, Shared), Timestamp>);
 
 impl ProjectHints {
     /// Records that a project's client looked up a network or volume. Ignores the project's own.
-    pub fn looked_for(&mut self, view: &View<'_>, group: &str, shared: Shared) {
+    pub fn record_lookup(&mut self, view: &View<'_>, group: &str, shared: Shared) {
         let is_own = match &shared {
             Shared::Network(id) => {
                 let network = view.cluster.network(*id);
@@ -50,7 +51,8 @@ impl ProjectHints {
             }
             Shared::Volume(name) => {
                 let volume = view.cluster.volume(Realm::DEFAULT, name);
-                let of = volume.and_then(|volume| volume.spec.labels.as_ref()?.get(GROUP));
+                let of =
+                    volume.and_then(|volume| volume.spec.labels.as_ref()?.get(COMPOSE_PROJECT));
                 volume.is_none() || of.is_some_and(|of| of == group)
             }
         };
@@ -112,8 +114,10 @@ fn node_of(view: &View<'_>, shared: &Shared) -> Option<NodeId> {
     match shared {
         Shared::Network(id) => view.node_of_network(view.cluster.network(*id)?),
         Shared::Volume(name) => match view.cluster.volume(Realm::DEFAULT, name)?.residence {
-            Residence::On { node, .. } => Some(node),
-            Residence::Unbound | Residence::Shared { .. } | Residence::PerNode { .. } => None,
+            VolumeLocation::On { node, .. } => Some(node),
+            VolumeLocation::Unbound
+            | VolumeLocation::Shared { .. }
+            | VolumeLocation::PerNode { .. } => None,
         },
     }
 }
@@ -132,12 +136,12 @@ impl Scheduler {
             .ids()
             .into_iter()
             .filter_map(|id| view.cluster.network(id))
-            .filter(|network| network.node().is_none() && !network.crosses_hosts())
+            .filter(|network| network.node().is_none() && !network.is_overlay())
             .collect();
         if unbound.is_empty() && !follows_project_from_host_network(wanted) {
             return None;
         }
-        let named = wanted.labels.iter().find(|(key, _)| key == GROUP);
+        let named = wanted.labels.iter().find(|(key, _)| key == COMPOSE_PROJECT);
         let groups: BTreeSet<&str> = unbound
             .iter()
             .filter_map(|network| network.group.as_deref())
@@ -160,7 +164,10 @@ impl Scheduler {
         }
         if nodes.is_empty() {
             for group in &groups {
-                let listed = view.inventory.labelled(GROUP, Some(group)).into_iter();
+                let listed = view
+                    .inventory
+                    .labelled(COMPOSE_PROJECT, Some(group))
+                    .into_iter();
                 let listed = listed.filter(|container| is_in_host_network(container));
                 nodes.extend(listed.map(|container| container.host.id));
                 nodes.extend(self.pending.in_host_network(group));

@@ -56,19 +56,19 @@ pub use nodes::ledger::Ledger;
 pub use nodes::resources::Growth;
 pub use nodes::usage::Usage;
 pub use order::CreateOrder;
-pub use pins::is_made_before;
-pub use placement::{Choice, Scheduler, Unplaceable, wishes_if_lost};
-pub use ports::host::{Number, Random, exposed_claim, numbers_kept};
-pub use ports::ingress::ports_at_managers;
+pub use pins::is_precreated;
+pub use placement::{Choice, Scheduler, Unplaceable, reschedule_info_of};
+pub use ports::host::{Number, Random, exposed_claim, retained_port_numbers};
+pub use ports::ingress::shared_ingress_ports;
 pub use pull_targets::{PullTo, Receiver, receivers};
-pub use rebalance::steps::{at_most, first_moves, shown_rebalance};
+pub use rebalance::steps::{at_most, first_moves, rebalance_report};
 pub use rebalance::{Rebalancing, Relocation, goal};
 pub use request::{Near, Pin, Request};
 pub use rescheduling::{Departure, Departures, NodeLossPlan, VolumeDeparture, WithVolumes};
 pub use tasks::distribution::Distribution;
 pub use tasks::eligibility::constraints;
 pub use tasks::pending::{Waiting, has_files, with_node_facts};
-pub use tasks::scale_up::MoreReplicas;
+pub use tasks::scale_up::ScaleUpSimulation;
 pub use tasks::sockets::{ENGINE_SOCKETS, binds_engine_socket, is_engine_socket, requires_role};
 
 /// The chosen node.

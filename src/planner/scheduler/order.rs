@@ -1,10 +1,10 @@
 //! The input for creating a container.
 
 use api_compat::ApiVersion;
-use api_compat::create::Create;
-use api_compat::features::Feature;
-use api_compat::policies::Policies;
-use api_compat::query::Query;
+use api_compat::containers::create::Create;
+use api_compat::containers::features::Feature;
+use api_compat::extensions::policies::Policies;
+use api_compat::protocol::query::Query;
 use flotilla_model::{Caller, RequestId, Strategy};
 
 use super::Pin;

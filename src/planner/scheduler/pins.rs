@@ -8,10 +8,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api_compat::create::{Create, NeedKind, Volume as Mounted};
+use api_compat::containers::create::{Create, DependencyKind, Volume as Mounted};
 use flotilla_model::inventory::{Ambiguous, Container, Found, Node};
 use flotilla_model::{
-    LOCAL_DRIVER, NodeId, Placement, Realm, Residence, Volume, VolumeKind, VolumeSpec,
+    LOCAL_DRIVER, NodeId, Placement, Realm, Volume, VolumeKind, VolumeLocation, VolumeSpec,
 };
 use flotilla_state::NewVolume;
 
@@ -60,7 +60,7 @@ impl View<'_> {
     fn overlay_pins(&self, joins: &Joins) -> Vec<Pin> {
         let networks = joins.ids().into_iter();
         let networks = networks.filter_map(|id| self.cluster.network(id));
-        let overlays = networks.filter(|network| network.crosses_hosts());
+        let overlays = networks.filter(|network| network.is_overlay());
         let pins = overlays.flat_map(|network| {
             let obstacles = self.overlay_obstacles(network).into_iter();
             obstacles.map(|(why, unable)| {
@@ -130,7 +130,7 @@ impl View<'_> {
         let name = reference.trim_start_matches('/');
         let is_name = self.cluster.placement_named(Realm::DEFAULT, name).is_some()
             || !self.inventory.named(name).is_empty();
-        (!is_name).then(|| self.cluster.placement_that_had(name))?
+        (!is_name).then(|| self.cluster.placement_by_past_id(name))?
     }
 
     /// Returns the name or ID that the engine of `node` knows for a container, where it does not know the client's own
@@ -157,7 +157,7 @@ impl View<'_> {
             Some(Dependency {
                 name: container.name(),
                 node: container.host.id,
-                has_data: need.kind == NeedKind::VolumesFrom,
+                has_data: need.kind == DependencyKind::VolumesFrom,
             })
         });
         let needs: Vec<_> = needs.collect();
@@ -257,7 +257,7 @@ impl View<'_> {
         let spec = record.map_or_else(|| spec_of(mounted), |record| record.spec.clone());
         if spec.kind() == VolumeKind::OneNode {
             let mut holders = self.volume_holders(name);
-            if let Some(its_own) = self.with_its_project(name, &holders) {
+            if let Some(its_own) = self.holder_by_project(name, &holders) {
                 holders = vec![its_own];
             }
             let is_everywhere = |node: &Node| self.is_volume_everywhere(node, name);
@@ -292,7 +292,7 @@ impl View<'_> {
     pub fn new_volumes(&self, wanted: &Create<'_>, node: NodeId) -> Vec<NewVolume> {
         let is_new = |volume: &&Mounted<'_>| {
             let record = self.cluster.volume(Realm::DEFAULT, &volume.name);
-            record.is_none_or(|record| record.residence == Residence::Unbound)
+            record.is_none_or(|record| record.residence == VolumeLocation::Unbound)
         };
         let listed = |name: &str| {
             let node = self
@@ -323,7 +323,7 @@ fn pin_to(holders: &[&Arc<Node>], what: String) -> Pin {
 
 /// Returns true if the manager creates the volume before the container. Other volumes are created by the engine
 /// together with the container, as its body says.
-pub fn is_made_before(volume: &Volume) -> bool {
+pub fn is_precreated(volume: &Volume) -> bool {
     use flotilla_model::VolumeOrigin;
     volume.origin == VolumeOrigin::Asked || volume.spec.kind() != VolumeKind::OneNode
 }

@@ -4,13 +4,13 @@
 
 use std::collections::BTreeSet;
 
-use api_compat::create::Create;
-use api_compat::image_ref::ImageRef;
-use api_compat::policies::Policies;
+use api_compat::containers::create::Create;
+use api_compat::extensions::policies::Policies;
+use api_compat::images::reference::ImageRef;
 use flotilla_model::inventory::Ambiguous;
 use flotilla_model::{
-    BlobId, IfLost, NodeId, OnNodeLoss, Owner, Platform, PortClaim, PortOrigin, PublishedPort,
-    RequestId,
+    BlobId, NodeId, OnNodeLoss, Owner, Platform, PortClaim, PortOrigin, PublishedPort, RequestId,
+    RescheduleInfo,
 };
 use flotilla_state::{MOVES, Reservation};
 
@@ -90,28 +90,28 @@ impl Choice {
 }
 
 /// Returns the order's rescheduling policy, as far as the oldest manager supports it.
-fn if_lost(view: &View<'_>, order: &CreateOrder<'_>) -> IfLost {
+fn if_lost(view: &View<'_>, order: &CreateOrder<'_>) -> RescheduleInfo {
     match view.cluster.feature_level() < MOVES {
         // Exclusivity must not be ignored, so keep it and let the commit fail.
-        true => IfLost {
+        true => RescheduleInfo {
             exclusive: order.wanted.exclusive,
-            ..IfLost::default()
+            ..RescheduleInfo::default()
         },
-        false => wishes_if_lost(order.wanted, order.policies),
+        false => reschedule_info_of(order.wanted, order.policies),
     }
 }
 
 /// Returns the rescheduling policy of a create request.
-pub fn wishes_if_lost(wanted: &Create<'_>, policies: &Policies) -> IfLost {
+pub fn reschedule_info_of(wanted: &Create<'_>, policies: &Policies) -> RescheduleInfo {
     let policy = |moves| match moves {
         true => OnNodeLoss::Move,
         false => OnNodeLoss::Hold,
     };
-    IfLost {
+    RescheduleInfo {
         restarts: !matches!(wanted.restart_policy.as_ref(), "" | "no"),
         asked: policies.moves.map(policy),
         exclusive: wanted.exclusive,
-        ..IfLost::default()
+        ..RescheduleInfo::default()
     }
 }
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use api_compat::constraint::Constraint;
-use api_compat::features::Feature;
-use flotilla_model::generic::Wishes;
+use api_compat::containers::features::Feature;
+use api_compat::extensions::constraint::Constraint;
+use flotilla_model::generic::GenericRequests;
 use flotilla_model::{NodeId, Platform, PublishedPort, Resources, Strategy};
 
 /// The requirements of a container.
@@ -13,7 +13,7 @@ pub struct Request {
     /// The CPU and memory that the container needs.
     pub claim: Resources,
     /// The generic resources that the container needs. Resources that no node reports are left out.
-    pub generic: Wishes,
+    pub generic: GenericRequests,
     /// Host ports that must be free on the node.
     pub ports: Vec<PublishedPort>,
     /// The image, as the user wrote it.

@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use api_compat::labels;
+use api_compat::extensions::labels;
 use flotilla_model::Placement;
 
 use crate::scheduler::CreateOrder;

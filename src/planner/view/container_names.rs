@@ -57,7 +57,7 @@ impl View<'_> {
             None => {
                 let named = self.inventory.named(name);
                 let is_listed = named.iter().any(|it| it.request == Some(placement.request));
-                !is_listed && !placement.is_made_anew()
+                !is_listed && !placement.is_rescheduled()
             }
         };
         is_unobserved.then_some(placement)

@@ -32,7 +32,7 @@ impl View<'_> {
         let Some(container) = placement.container else {
             return false;
         };
-        self.is_in_sight(placement.node) && self.inventory.get(&container).is_none()
+        self.is_observable(placement.node) && self.inventory.get(&container).is_none()
     }
 
     /// Returns the host ports whose numbers the cluster chose for a container.
@@ -46,7 +46,7 @@ impl View<'_> {
     }
 
     /// Returns messages about the container's host ports that another container on its node holds.
-    pub fn ports_in_the_way(&self, container: &Container) -> Vec<String> {
+    pub fn host_port_conflicts(&self, container: &Container) -> Vec<String> {
         let Some(placement) = container
             .request
             .and_then(|request| self.cluster.placement(request))
@@ -82,7 +82,7 @@ impl View<'_> {
 
     /// Returns the container's node if it is not in the inventory yet, because this manager has just started or just
     /// learned of it.
-    pub fn node_not_met(&self, reference: &str) -> Option<&str> {
+    pub fn unobserved_node(&self, reference: &str) -> Option<&str> {
         let node = self.recorded(reference)?.node;
         let is_met = self.inventory.node(node).is_some();
         let known = self.cluster.node(node).filter(|_| !is_met)?;
@@ -99,7 +99,7 @@ impl View<'_> {
         let unbound = self.cluster.unbound_requests();
         let mut unbound = unbound.filter_map(|request| self.cluster.placement(request));
         let unlisted = unbound.find(|it| {
-            !it.is_made_by_cluster() && self.is_up(it.node) && !self.is_listed(it.node)
+            !it.is_created_by_cluster() && self.is_up(it.node) && !self.is_listed(it.node)
         })?;
         Some(self.cluster.node(unlisted.node)?.name.as_str())
     }

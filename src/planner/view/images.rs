@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api_compat::create::Create;
-use api_compat::labels::GROUP;
+use api_compat::containers::create::Create;
+use api_compat::extensions::labels::COMPOSE_PROJECT;
 use flotilla_model::inventory::{Container, Images, Liveness, Node, tag_name};
 use flotilla_model::{NodeId, Realm, Tag};
-use flotilla_state::{ImageIds, Sighting, meant};
+use flotilla_state::{ImageIds, ImageObservation, meant};
 use jiff::SignedDuration;
 
 use super::{View, project_of};
@@ -38,7 +38,7 @@ impl Image {
     }
 
     /// Returns true if an engine with these images resolves the reference to this image.
-    pub fn is_meant_on(&self, images: &Images, reference: &str) -> bool {
+    pub fn resolves_on(&self, images: &Images, reference: &str) -> bool {
         let found = images.find(reference);
         found.is_some_and(|image| self.ids.contains(&image.id))
     }
@@ -131,7 +131,7 @@ impl View<'_> {
                 Some(tag) => node.images.named(tag),
                 None => node.images.find(reference),
             })
-            .map(|image| Sighting {
+            .map(|image| ImageObservation {
                 image: known.shown(&image.id),
                 created: image.created,
             })
@@ -165,7 +165,7 @@ impl View<'_> {
         // The sort is stable, so healthier nodes stay first among equals.
         holders.sort_by_cached_key(|node| {
             let shown = node.images.with_id(&image.id).is_some();
-            (!shown, !image.is_meant_on(&node.images, reference))
+            (!shown, !image.resolves_on(&node.images, reference))
         });
         let holders = holders.iter().map(|node| node.info.id).collect();
         Some(Image { holders, ..image })
@@ -205,7 +205,7 @@ impl View<'_> {
     /// Returns the image that `node/reference` names on a node that is up.
     pub fn image_of_node(&self, reference: &str) -> Option<Image> {
         let (node, rest) = reference.split_once('/')?;
-        let node = self.inventory.node_called(node)?;
+        let node = self.inventory.node_by_reference(node)?;
         let there = node.images.find(rest).filter(|_| node.is_up())?;
         Some(Image {
             id: there.id.clone(),
@@ -218,9 +218,9 @@ impl View<'_> {
 
     /// Returns the node to query about an image, and the name to use: the client's reference, if it resolves to the
     /// same image there.
-    pub fn ask_about(&self, image: &Image, reference: &str) -> Option<(NodeId, String)> {
+    pub fn query_target(&self, image: &Image, reference: &str) -> Option<(NodeId, String)> {
         let node = self.inventory.node(*image.holders.first()?)?;
-        let name = match image.is_meant_on(&node.images, reference) {
+        let name = match image.resolves_on(&node.images, reference) {
             true => reference.to_owned(),
             false => image.id_on(&node.images)?,
         };
@@ -237,7 +237,7 @@ impl View<'_> {
 
     /// Returns true if any container of the node uses the image with this ID.
     pub fn is_image_used(&self, node: &Node, image: &str) -> bool {
-        self.inventory.made_from(&node.info.id, image) > 0
+        self.inventory.image_use_count(&node.info.id, image) > 0
             || self.mounting_image(node, image).next().is_some()
     }
 
@@ -277,7 +277,7 @@ impl View<'_> {
 
     /// Returns true if a container uses the image that its node has under the name, even if other nodes have another
     /// one. This is so if the container's project already runs on that image there, or if its data is already there.
-    pub fn keeps_its_image(&self, wanted: &Create<'_>, image: &str, node: NodeId) -> bool {
+    pub fn keeps_local_image(&self, wanted: &Create<'_>, image: &str, node: NodeId) -> bool {
         let Some(node) = self.inventory.node(node) else {
             return false;
         };
@@ -289,7 +289,8 @@ impl View<'_> {
             container.host.id == node.info.id && image.is_some_and(|(_, id)| *id == *own)
         };
         let project = project_of(wanted);
-        let project = project.map(|project| self.inventory.labelled(GROUP, Some(project)));
+        let project =
+            project.map(|project| self.inventory.labelled(COMPOSE_PROJECT, Some(project)));
         let mut volumes = wanted.volumes.iter();
         project.into_iter().flatten().any(|one| runs_on_it(&one))
             || volumes.any(|volume| node.volumes.has(&volume.name))
@@ -345,7 +346,7 @@ mod tests {
             let requested = world.view(|view| {
                 let image = view.image(reference);
                 let image = image.or_else(|| view.image_of_node(reference))?;
-                view.ask_about(&image, reference)
+                view.query_target(&image, reference)
             });
             let expected = expected.map(|(number, name)| (node(number), name.to_owned()));
             assert_eq!(requested, expected, "{reference}");

@@ -6,7 +6,7 @@
 //!
 //! **Invariant**: a task without an ingress port joins no network that its service does not name.
 
-use api_compat::json_edit::Edit;
+use api_compat::json::edit::Edit;
 use api_compat::swarm::service_spec::ServiceSpec;
 use flotilla_state::Cluster;
 

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use api_compat::labels;
+use api_compat::extensions::labels;
 use flotilla_model::NodeId;
 use flotilla_model::inventory::{Container, RunState};
 
@@ -43,9 +43,9 @@ impl View<'_> {
         }
         let service = container.label(labels::SERVICE_ID);
         let service = service.and_then(|id| self.cluster.service(id.parse().ok()?));
-        let log_began = self.cluster.log_began().as_nanosecond();
+        let log_started_at = self.cluster.log_started_at().as_nanosecond();
         service.is_some()
-            || (container.state.is_up() && i128::from(container.created_nanos) >= log_began)
+            || (container.state.is_up() && i128::from(container.created_nanos) >= log_started_at)
     }
 
     fn has_never_been_ready(&self, node: NodeId) -> bool {

@@ -48,13 +48,13 @@ pub use name_resolution::{DnsClient, other_zones, precedence};
 pub use network_check::Switches;
 pub use networks::{Joins, called};
 pub use overlay::{
-    CHOSEN_BITS as SUBNET_BITS, DEFAULT_MTU, PORT as NETWORK_PORT, WantedOverlay,
-    has_its_addresses, is_internal, members,
+    CHOSEN_BITS as SUBNET_BITS, DEFAULT_MTU, OverlayRequest, PORT as NETWORK_PORT,
+    has_current_block, is_internal, members,
 };
 pub use projects::{ProjectHome, project_of};
 pub use quiet_period::NotNow;
 pub use service_addresses::address_in;
-pub use services::{ServiceStatus, ShownTask, Sight};
+pub use services::{DisplayedTask, ServiceStatus, TaskObservation};
 pub use settings::Settings;
 pub use volumes::is_anonymous;
 
@@ -101,7 +101,7 @@ impl View<'_> {
     }
 
     /// Returns true if the node is reachable and its container list is current.
-    pub fn is_in_sight(&self, node: NodeId) -> bool {
+    pub fn is_observable(&self, node: NodeId) -> bool {
         self.is_up(node) && self.is_listed(node)
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api_compat::create::{Create, Need, NeedKind};
+use api_compat::containers::create::{Create, Dependency, DependencyKind};
 use flotilla_model::inventory::{Container, Found, RunState};
 use flotilla_model::{NodeId, Placement, PortOrigin};
 
@@ -33,8 +33,8 @@ impl View<'_> {
         let mut holders = holds.filter_map(|hold| self.cluster.placement(hold.request));
         holders.find(|holder| {
             holder.request != own.request
-                && holder.is_made_anew()
-                && holder.is_meant_to_run()
+                && holder.is_rescheduled()
+                && holder.should_be_running()
                 && !self.has_begun(holder)
         })
     }
@@ -69,13 +69,13 @@ impl View<'_> {
     pub fn needs_exclusive(&self, wanted: &Create<'_>) -> bool {
         let needs = wanted.needs.iter();
         needs
-            .filter(|need| need.kind != NeedKind::VolumesFrom)
+            .filter(|need| need.kind != DependencyKind::VolumesFrom)
             .filter_map(|need| self.placement_of_needed(need))
             .any(|placement| placement.if_lost.exclusive.is_some())
     }
 
     /// Returns the placement of a needed container. Its client may know it by the ID that it had before a move.
-    fn placement_of_needed(&self, need: &Need<'_>) -> Option<&Arc<Placement>> {
+    fn placement_of_needed(&self, need: &Dependency<'_>) -> Option<&Arc<Placement>> {
         let current = || match self.inventory.find(&need.container) {
             Found::One(needed) => self.cluster.placement(needed.request?),
             Found::None | Found::SameName(_) | Found::SamePrefix => None,
@@ -92,7 +92,7 @@ impl View<'_> {
 
     /// Returns the node that has not yet confirmed removing a predecessor of this exclusive container. An unreachable
     /// engine cannot confirm it.
-    pub fn node_of_former(&self, new: &Placement) -> Option<NodeId> {
+    pub fn predecessor_node(&self, new: &Placement) -> Option<NodeId> {
         new.if_lost.exclusive?;
         let mut past = new.past.iter();
         past.find_map(|id| self.cluster.node_to_remove_from(*id))
@@ -109,8 +109,8 @@ impl View<'_> {
             task.is_some_and(|task| self.is_exclusive_task(task))
         };
         (is_off && (is_exclusive || is_exclusive_task()))
-            || self.node_of_former(placement).is_some()
-            || self.cluster.volumes_leave(placement).is_some()
+            || self.predecessor_node(placement).is_some()
+            || self.cluster.open_volume_move_of(placement).is_some()
     }
 
     /// Returns the replacements that are waiting because this node may still run their predecessors.
@@ -118,12 +118,12 @@ impl View<'_> {
         let due = self.cluster.deferred_removals_on(node);
         let new = due.filter_map(|tombstone| self.cluster.replacement_of(tombstone.container?));
         let new = new.map(AsRef::as_ref);
-        new.filter(|new| self.node_of_former(new).is_some())
+        new.filter(|new| self.predecessor_node(new).is_some())
     }
 
     /// Returns true while the container that this one replaces runs and has to leave first.
     pub fn waits_for_predecessor(&self, new: &Placement) -> bool {
-        if self.node_of_former(new).is_some() {
+        if self.predecessor_node(new).is_some() {
             return true;
         }
         let former = new.past.last().and_then(|id| self.inventory.get(id));

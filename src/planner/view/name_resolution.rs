@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use api_compat::container_dns::ContainerDns;
+use api_compat::containers::dns::ContainerDns;
 use flotilla_model::inventory::Container;
-use flotilla_model::{Division, Network, NetworkId, NodeId};
+use flotilla_model::{Network, NetworkId, NodeId, SubnetLayout};
 
 use super::{View, address_in, is_internal, members};
 use crate::overlay::protocol::{Client, Resolution, SingleLabels, Upstream, Zone};
@@ -133,6 +133,6 @@ fn attachment(network: &Network, node: NodeId) -> Option<Attachment> {
     let overlay = network.overlay.as_ref()?;
     Some(Attachment {
         subnet: overlay.subnet,
-        switch: Division::block_of(overlay, node)?.switch(),
+        switch: SubnetLayout::block_of(overlay, node)?.switch(),
     })
 }

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api_compat::container_item::Head;
-use api_compat::create::{Create, Joined};
-use api_compat::network_list::is_builtin;
-use api_compat::{ApiVersion, json_view};
-use flotilla_model::inventory::{Container, Node, OwnNetwork, RunState};
+use api_compat::ApiVersion;
+use api_compat::containers::create::{Create, EngineNetwork};
+use api_compat::containers::list_item::ItemFields;
+use api_compat::json::view as json_view;
+use api_compat::networks::list::is_builtin;
+use flotilla_model::inventory::{ClusterNetwork, Container, Node, RunState};
 use flotilla_model::{Network, NetworkId, NodeId, Placement, Realm, RequestId};
 use flotilla_state::Cluster;
 
@@ -60,7 +61,7 @@ impl View<'_> {
     }
 
     /// Returns the cluster networks that a recreated container joins: those of its placement.
-    pub fn joins_again(&self, wanted: &Create<'_>, placement: &Placement) -> Joins {
+    pub fn joins_on_recreate(&self, wanted: &Create<'_>, placement: &Placement) -> Joins {
         let committed = wanted.networks.iter().filter_map(|reference| {
             let id = self.committed_network(placement, reference)?;
             Some((reference.to_string(), id))
@@ -87,7 +88,7 @@ impl View<'_> {
                     .unmanaged_network_on(placement.node, reference)
                     .is_some()
         };
-        placement.is_meant_to_run()
+        placement.should_be_running()
             && (is_known || is_probable())
             && self.committed_network(placement, reference).is_none()
             && !is_unmanaged()
@@ -99,7 +100,7 @@ impl View<'_> {
         let host = self.inventory.node(placement.node);
         let mut nodes = self.inventory.nodes();
         host.is_none_or(|host| host.networks.items.is_empty())
-            && placement.is_meant_to_run()
+            && placement.should_be_running()
             && self.committed_network(placement, reference).is_none()
             && !self.has_left(placement, reference)
             && self.bridge_by_id(reference).is_none()
@@ -109,16 +110,16 @@ impl View<'_> {
     /// Splits `node/name` into the node and the name, if the node's engine has an unmanaged network of that name.
     pub fn network_of_node<'r>(&self, reference: &'r str) -> Option<(&Arc<Node>, &'r str)> {
         let (node, name) = reference.split_once('/')?;
-        let node = self.inventory.node_called(node)?;
+        let node = self.inventory.node_by_reference(node)?;
         node.networks.has_unmanaged(name).then_some((node, name))
     }
 
     /// Returns the name that the engine of `node` knows for an unmanaged network. The client called it `node/name`, or
     /// named `bridge` by the ID that it has on some node.
-    pub fn unmanaged_network_on(&self, node: NodeId, reference: &str) -> Option<Joined> {
+    pub fn unmanaged_network_on(&self, node: NodeId, reference: &str) -> Option<EngineNetwork> {
         if let Some((host, name)) = self.network_of_node(reference) {
             let is_here = host.info.id == node;
-            return is_here.then(|| Joined {
+            return is_here.then(|| EngineNetwork {
                 name: name.to_owned(),
                 // An engine accepts a name in place of an ID.
                 id: name.to_owned(),
@@ -128,10 +129,10 @@ impl View<'_> {
     }
 
     /// Returns the name `bridge`, if a client gave the ID that `bridge` has on some node. Every engine knows that name.
-    pub fn bridge_by_id(&self, reference: &str) -> Option<Joined> {
+    pub fn bridge_by_id(&self, reference: &str) -> Option<EngineNetwork> {
         let name = self.inventory.builtin_network(reference)?;
         // A container cannot join the other built-in networks by ID.
-        (name == "bridge").then(|| Joined {
+        (name == "bridge").then(|| EngineNetwork {
             id: name.to_owned(),
             name: name.to_owned(),
         })
@@ -142,7 +143,7 @@ impl View<'_> {
     pub fn node_of_network(&self, network: &Network) -> Option<NodeId> {
         let mut nodes = self.inventory.nodes().map(|node| node.info.id);
         let seen = || nodes.find(|node| self.is_network_on(network, *node));
-        match network.crosses_hosts() {
+        match network.is_overlay() {
             true => None,
             false => network.node().or_else(seen),
         }
@@ -174,7 +175,7 @@ impl View<'_> {
 
     /// Returns the placements that join the network, whether or not nodes report them there. A node that is down may
     /// have connected them.
-    pub fn promised_in(&self, id: NetworkId) -> Vec<Arc<Placement>> {
+    pub fn placements_in_network(&self, id: NetworkId) -> Vec<Arc<Placement>> {
         let nodes = self.cluster.network_nodes(id);
         let placements = nodes.flat_map(|node| self.cluster.placements_on(node));
         placements
@@ -188,10 +189,14 @@ impl View<'_> {
     ///
     /// An unresponsive engine may have restarted a container, or may do so when it returns. `silent` lists such nodes
     /// that are not marked down.
-    pub fn at_rest_in(&self, id: NetworkId, silent: &BTreeSet<NodeId>) -> BTreeSet<RequestId> {
+    pub fn stopped_in_network(
+        &self,
+        id: NetworkId,
+        silent: &BTreeSet<NodeId>,
+    ) -> BTreeSet<RequestId> {
         let may_restart = |placement: &Placement| {
             placement.if_lost.restarts
-                && (silent.contains(&placement.node) || !self.is_in_sight(placement.node))
+                && (silent.contains(&placement.node) || !self.is_observable(placement.node))
         };
         let seen = self.seen_in(id).into_iter();
         let at_rest = seen.filter(|container| !container.state.is_up());
@@ -229,19 +234,19 @@ impl View<'_> {
     /// Returns a network that was removed or is bound to another node, but that the container's engine still has and
     /// would start the container in. One that the container is about to be disconnected from does not count. Returns
     /// `None` for an unmanaged container, unless it is that of a create that was abandoned.
-    pub fn stale_network(&self, container: &Container) -> Option<OwnNetwork> {
+    pub fn stale_network(&self, container: &Container) -> Option<ClusterNetwork> {
         let placement = self.placement_of(container);
         let tombstone = self.cluster.tombstone(container.request?);
         if placement.is_none() && tombstone.is_none_or(|it| it.container.is_some()) {
             return None;
         }
-        let is_stale = |own: &OwnNetwork| {
+        let is_stale = |own: &ClusterNetwork| {
             let network = self.cluster.network(own.id);
             network.is_none_or(|it| it.node().is_some_and(|bound| bound != container.host.id))
                 && placement.is_none_or(|it| !self.cluster.is_leaving(it, own.id))
         };
         // The engine may have created its copy after it last listed the container, which then has only the name.
-        let is_joined = |own: &OwnNetwork| {
+        let is_joined = |own: &ClusterNetwork| {
             container.networks.contains(&own.id)
                 || (!container.state.is_up() && lacks_id_of(container, &own.name))
         };
@@ -274,7 +279,8 @@ impl View<'_> {
                 || node.networks.has_unmanaged(name)
                 || own.iter().any(|own| own.name == name)
         };
-        Head::parse(&item).is_ok_and(|head| head.networks.iter().any(|it| !is_listed(&it.name)))
+        ItemFields::parse(&item)
+            .is_ok_and(|head| head.networks.iter().any(|it| !is_listed(&it.name)))
     }
 
     /// Returns true if any placement or observed container joins the network.
@@ -288,8 +294,8 @@ impl View<'_> {
         if self.seen_in(id).iter().any(|one| one.state.is_up()) {
             return true;
         }
-        let at_rest = self.at_rest_in(id, &BTreeSet::new());
-        let mut committed = self.promised_in(id).into_iter();
+        let at_rest = self.stopped_in_network(id, &BTreeSet::new());
+        let mut committed = self.placements_in_network(id).into_iter();
         committed.any(|one| !at_rest.contains(&one.request) && !self.is_gone(&one))
     }
 }
@@ -318,8 +324,8 @@ fn was_disconnected(placement: &Placement, reference: &str) -> bool {
 /// Returns true if the cluster is about to start a stopped container, because it was recreated or is exclusive.
 fn is_about_to_start(container: &Container, placement: &Placement) -> bool {
     match container.state == RunState::Created {
-        true => placement.is_meant_to_run(),
-        false => placement.starts_again(container.exit_code().unwrap_or(1)),
+        true => placement.should_be_running(),
+        false => placement.restarts_after(container.exit_code().unwrap_or(1)),
     }
 }
 

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use api_compat::json_view;
-use flotilla_model::inventory::{Container, Node, OwnNetwork};
-use flotilla_model::{Division, Network, NetworkId, NodeId, Overlay};
+use api_compat::json::view as json_view;
+use flotilla_model::inventory::{ClusterNetwork, Container, Node};
+use flotilla_model::{Network, NetworkId, NodeId, Overlay, SubnetLayout};
 use flotilla_state::is_full_for;
 
 use super::View;
@@ -27,7 +27,7 @@ const VNI_MASK: u32 = 0x00ff_ffff;
 
 /// The addressing that a client requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct WantedOverlay {
+pub struct OverlayRequest {
     /// The subnet. By default the cluster chooses one.
     pub subnet: Option<Subnet>,
     /// The range for dynamic addresses. Defaults to the upper half of a user-specified subnet.
@@ -40,7 +40,7 @@ pub struct WantedOverlay {
 #[derive(Debug, Clone)]
 pub struct Located {
     node: NodeId,
-    has_own_servers: bool,
+    has_custom_dns: bool,
     /// The networks that it joins.
     networks: Box<[NetworkId]>,
     member: Member,
@@ -52,7 +52,7 @@ impl View<'_> {
     /// exhausted.
     pub fn new_overlay(
         &self,
-        wanted: &WantedOverlay,
+        wanted: &OverlayRequest,
         managers: &[Ipv4Addr],
         random: u32,
     ) -> Option<Overlay> {
@@ -70,7 +70,7 @@ impl View<'_> {
             subnet,
             range: wanted
                 .range
-                .or_else(|| Division::usual_range(wanted.subnet?)),
+                .or_else(|| SubnetLayout::default_range(wanted.subnet?)),
             vni,
             mtu: wanted.mtu,
             numbers: BTreeMap::new(),
@@ -181,7 +181,7 @@ impl View<'_> {
 
     /// Returns true if containers of the network are on the node, or about to be.
     pub fn is_network_needed_on(&self, network: &Network, node: NodeId) -> bool {
-        match network.crosses_hosts() {
+        match network.is_overlay() {
             true => {
                 self.cluster.network_nodes(network.id).any(|on| on == node)
                     || self.has_unmanaged_members(network, node)
@@ -210,7 +210,7 @@ impl View<'_> {
         };
         let seen = self.inventory.node(node);
         let own = seen.and_then(|seen| seen.info.networks.of(network.id));
-        own.is_some_and(|own| has_its_addresses(network, &own, node))
+        own.is_some_and(|own| has_current_block(network, &own, node))
             && self
                 .inventory
                 .joined(&node, network.id)
@@ -219,21 +219,21 @@ impl View<'_> {
     }
 
     /// Returns the node's bridge for an overlay network, if it has the right addresses and a running switch.
-    pub fn network_part(&self, network: &Network, node: NodeId) -> Option<OwnNetwork> {
+    pub fn network_part(&self, network: &Network, node: NodeId) -> Option<ClusterNetwork> {
         let own = self.inventory.node(node)?.info.networks.of(network.id)?;
         let switch = self.inventory.switches.of(node, network.id)?;
-        (switch.state.is_up() && has_its_addresses(network, &own, node)).then_some(own)
+        (switch.state.is_up() && has_current_block(network, &own, node)).then_some(own)
     }
 }
 
 /// Returns true if the engine's bridge allocates from the node's current block.
-pub fn has_its_addresses(network: &Network, own: &OwnNetwork, node: NodeId) -> bool {
+pub fn has_current_block(network: &Network, own: &ClusterNetwork, node: NodeId) -> bool {
     let made = own.overlay.as_ref().and_then(|made| {
         let number = own.number()?;
-        Division::of(made)?.node(number)
+        SubnetLayout::of(made)?.node(number)
     });
     let overlay = network.overlay.as_ref();
-    made.is_some() && made == overlay.and_then(|overlay| Division::block_of(overlay, node))
+    made.is_some() && made == overlay.and_then(|overlay| SubnetLayout::block_of(overlay, node))
 }
 
 /// Switches.
@@ -262,7 +262,7 @@ impl View<'_> {
             let is_lost = self.cluster.node(node).is_none_or(|node| node.is_down());
             is_listed || is_lost
         };
-        let committed = self.promised_in(id).into_iter();
+        let committed = self.placements_in_network(id).into_iter();
         let mut open = committed.filter(|placement| !is_known(placement.node));
         open.all(|placement| placement.container.is_none_or(is_seen))
     }
@@ -307,7 +307,10 @@ impl View<'_> {
         located: &[Located],
     ) -> Option<Configuration> {
         let overlay = network.overlay.as_ref()?;
-        let (division, block) = (Division::of(overlay)?, Division::block_of(overlay, node)?);
+        let (division, block) = (
+            SubnetLayout::of(overlay)?,
+            SubnetLayout::block_of(overlay, node)?,
+        );
         let is_in_use = self.overlay_nodes(network);
         let others = overlay.numbers.keys().filter(|other| **other != node);
         let former = overlay.former.iter();
@@ -316,7 +319,7 @@ impl View<'_> {
             Some(Peer {
                 name: known.name.to_string(),
                 address: address(self.inventory.node(*id)?)?,
-                block: Division::block_of(overlay, *id)?,
+                block: SubnetLayout::block_of(overlay, *id)?,
                 // Containers left on a node that no longer uses the network may have been rescheduled.
                 down: !self.may_serve(*id) || !is_in_use.contains(id),
             })
@@ -344,7 +347,7 @@ impl View<'_> {
             guests: addresses(&|one| is_here(one) && !is_in_block(one)),
             departed: addresses(&|one| !is_here(one) && is_in_block(one)),
             members: Vec::new(),
-            own_servers: addresses(&|one| is_here(one) && one.has_own_servers),
+            own_servers: addresses(&|one| is_here(one) && one.has_custom_dns),
             with_way_out: is_internal(network)
                 .then(|| addresses(&|one| is_here(one) && self.has_egress(one))),
             service_block: Some(division.services()),
@@ -357,7 +360,7 @@ impl View<'_> {
 /// Static addresses.
 impl View<'_> {
     /// Returns why the address is not a valid static address in the network, whether or not it is in use.
-    pub fn why_no_address(&self, network: &Network, address: Ipv4Addr) -> Option<String> {
+    pub fn invalid_address_reason(&self, network: &Network, address: Ipv4Addr) -> Option<String> {
         let overlay = network.overlay.as_ref()?;
         let name = &network.name;
         if !overlay.subnet.contains(address) {
@@ -366,7 +369,7 @@ impl View<'_> {
                 overlay.subnet
             ));
         }
-        if Division::of(overlay).is_some_and(|division| !division.gives_out(address)) {
+        if SubnetLayout::of(overlay).is_some_and(|division| !division.is_dynamic_address(address)) {
             return None;
         }
         let remedy = match overlay.range {
@@ -381,7 +384,7 @@ impl View<'_> {
 
     /// Returns why a container cannot join a network with this address now. Its engine knows the addresses of its own
     /// containers only.
-    pub fn why_not_at(
+    pub fn address_conflict(
         &self,
         network: &Network,
         address: Ipv4Addr,
@@ -401,7 +404,8 @@ impl View<'_> {
                 holder.host.name
             ))
         };
-        self.why_no_address(network, address).or_else(is_in_use)
+        self.invalid_address_reason(network, address)
+            .or_else(is_in_use)
     }
 
     /// Returns why a container cannot start with the addresses and ports that its client chose.
@@ -409,7 +413,7 @@ impl View<'_> {
         let mut memberships = container.crossing.iter();
         let taken = memberships.find_map(|its| {
             let network = self.cluster.network(its.network)?;
-            self.why_not_at(network, its.chosen?, container)
+            self.address_conflict(network, its.chosen?, container)
         });
         let reserved = || {
             let name = &self.replacement_needing_port(container)?.name;
@@ -452,12 +456,12 @@ impl View<'_> {
         }
         Some(Located {
             node: container.host.id,
-            has_own_servers: membership.has_own_servers,
+            has_custom_dns: membership.has_custom_dns,
             networks: container.networks.clone(),
             member: Member {
                 address: membership.address?,
                 names,
-                healthy: self.takes_connections(container),
+                healthy: self.accepts_connections(container),
             },
         })
     }
@@ -500,7 +504,7 @@ fn has_security_option(info: &[u8], name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use api_compat::labels;
+    use api_compat::extensions::labels;
     use jiff::Timestamp;
     use serde_json::json;
 
@@ -519,7 +523,7 @@ mod tests {
         let mut world = World::new(3);
         world.apply(Command::RaiseFeatureLevel { level: OVERLAYS });
         let overlay = world.view(|view| {
-            let wanted = WantedOverlay {
+            let wanted = OverlayRequest {
                 subnet: None,
                 range: None,
                 mtu: DEFAULT_MTU,
@@ -663,7 +667,7 @@ mod tests {
                 let mut own = part.info.networks.of(record.id).expect("exists");
                 let overlay = own.overlay.as_mut().expect("it crosses hosts");
                 overlay.numbers = BTreeMap::from([(node(9), number)]);
-                has_its_addresses(record, &own, node(1))
+                has_current_block(record, &own, node(1))
             });
             assert_eq!(is_right, expected, "{number}");
         };
@@ -676,7 +680,7 @@ mod tests {
         let world = world();
         let managers = [Ipv4Addr::new(10, 128, 70, 1)];
         let check = |subnet: Option<&str>, expected: &str| {
-            let wanted = WantedOverlay {
+            let wanted = OverlayRequest {
                 subnet: subnet.map(|subnet| subnet.parse().expect("a subnet")),
                 range: None,
                 mtu: DEFAULT_MTU,
@@ -736,7 +740,7 @@ mod tests {
         let check = |world: &World, number: u8, address: &str, expected: &str| {
             let why = world.view(|view| {
                 let record = view.cluster.network(network(number)).expect("exists");
-                view.why_no_address(record, address.parse().expect("an address"))
+                view.invalid_address_reason(record, address.parse().expect("an address"))
             });
             let why = why.unwrap_or_default();
             assert!(

@@ -8,8 +8,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api_compat::create::Create;
-use api_compat::labels::GROUP;
+use api_compat::containers::create::Create;
+use api_compat::extensions::labels::COMPOSE_PROJECT;
 use flotilla_model::inventory::Node;
 use flotilla_model::{NodeId, Realm};
 
@@ -91,7 +91,7 @@ impl View<'_> {
 
     fn footprint(&self, project: &str) -> Footprint {
         let mut footprint = Footprint::default();
-        for container in self.inventory.labelled(GROUP, Some(project)) {
+        for container in self.inventory.labelled(COMPOSE_PROJECT, Some(project)) {
             let nodes = match container.request {
                 Some(_) => &mut footprint.cluster,
                 None => &mut footprint.containers,
@@ -122,7 +122,7 @@ impl View<'_> {
     }
 
     /// Chooses among nodes that all have a volume of this name: returns the one that the volume's project is on.
-    pub fn with_its_project<'n>(
+    pub fn holder_by_project<'n>(
         &self,
         volume: &str,
         holders: &[&'n Arc<Node>],
@@ -141,7 +141,7 @@ impl View<'_> {
 /// Returns the Compose project of a create.
 pub fn project_of<'a>(wanted: &'a Create<'_>) -> Option<&'a str> {
     let mut labels = wanted.labels.iter();
-    let project = labels.find(|(key, _)| key == GROUP);
+    let project = labels.find(|(key, _)| key == COMPOSE_PROJECT);
     project.map(|(_, project)| &**project)
 }
 

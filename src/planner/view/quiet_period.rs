@@ -24,7 +24,7 @@ pub struct NotNow {
 
 impl View<'_> {
     /// Returns why no containers should move now. Every node must have been ready for `quiet_period`.
-    pub fn why_not_now(&self, quiet_period: Duration) -> Option<NotNow> {
+    pub fn rebalance_blocker(&self, quiet_period: Duration) -> Option<NotNow> {
         let indefinitely = |why: String| Some(NotNow { why, wait: None });
         if self.cluster.feature_level() < MOVES {
             return indefinitely(

@@ -49,7 +49,7 @@ impl View<'_> {
         id.and_then(|id| self.inventory.get(&id))
             .is_some_and(|seen| {
                 seen.name() == replacement.name
-                    && (seen.state.is_up() || !replacement.is_meant_to_run())
+                    && (seen.state.is_up() || !replacement.should_be_running())
                     && self.why_not_started(seen).is_none()
             })
     }

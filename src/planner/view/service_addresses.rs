@@ -21,7 +21,7 @@ impl View<'_> {
         let is_wanted = spec.endpoint_mode == EndpointMode::VirtualIp;
         let joined = spec.task.networks.iter().filter(move |_| is_wanted);
         let joined = joined.filter_map(|joined| self.network_joined(&joined.target));
-        joined.filter(|network| network.crosses_hosts() && !network.deleting)
+        joined.filter(|network| network.is_overlay() && !network.deleting)
     }
 
     /// Returns the network that a service joins. Clients give its ID or its name.
@@ -62,7 +62,7 @@ impl View<'_> {
         let containers = tasks.filter(|task| task.is_live());
         let containers = containers.filter_map(|task| self.container_of_task(task));
         let able: Vec<_> = containers.filter(|one| self.can_serve(one)).collect();
-        let best = able.iter().filter(|one| self.takes_connections(one));
+        let best = able.iter().filter(|one| self.accepts_connections(one));
         let best: Vec<_> = best.copied().collect();
         let chosen = if best.is_empty() { able } else { best };
         let addresses = chosen.into_iter().map(|one| address_in(network, one));
@@ -70,7 +70,7 @@ impl View<'_> {
     }
 
     /// Returns true if the container is running, healthy and not a stopping task.
-    pub fn takes_connections(&self, container: &Container) -> bool {
+    pub fn accepts_connections(&self, container: &Container) -> bool {
         let node = self.cluster.node(container.host.id);
         self.can_serve(container) && node.is_some_and(|node| !node.is_down())
     }
@@ -108,7 +108,7 @@ mod tests {
     use flotilla_model::{
         Attempts, ContainerId, JoinedNetwork, RequestId, ServiceId, Slot, TaskId,
     };
-    use flotilla_state::{Command, Reservation, SERVICES, TaskStep, WantedService};
+    use flotilla_state::{Command, DesiredService, Reservation, SERVICES, TaskStep};
 
     fn web() -> ServiceId {
         ServiceId::from_number(1)
@@ -128,7 +128,7 @@ mod tests {
         world.apply(Command::AddService {
             service: web(),
             name: "web".to_owned(),
-            wanted: WantedService {
+            wanted: DesiredService {
                 scaling: None,
                 spec: spec.to_string(),
                 ports: Vec::new(),
@@ -149,7 +149,7 @@ mod tests {
 
     impl World {
         fn steps(&mut self, steps: Vec<TaskStep>) {
-            let made = self.cluster.service(web()).expect("exists").tasks_made;
+            let made = self.cluster.service(web()).expect("exists").tasks_created;
             self.apply(Command::StepTasks {
                 service: web(),
                 made,

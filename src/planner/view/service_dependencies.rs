@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use api_compat::labels::DEPENDS_ON;
+use api_compat::extensions::labels::DEPENDS_ON;
 use api_compat::swarm::depends_on::{Condition, Dependency};
 use api_compat::swarm::service_spec::{Mode, ServiceSpec};
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Service, Slot, Task};
 
-use super::{Sight, View};
+use super::{TaskObservation, View};
 
 impl View<'_> {
     /// Returns why the tasks of a service get no nodes yet, or `None` if it waits for no other service.
@@ -44,7 +44,8 @@ impl View<'_> {
         let mut tasks = self.cluster.tasks_of(service.id);
         let has_started =
             |task: &Task| task.state == TaskState::Complete || self.sight(task).is_up();
-        let is_healthy = |task: &Task| task.is_live() && self.sight(task) == Sight::Running;
+        let is_healthy =
+            |task: &Task| task.is_live() && self.sight(task) == TaskObservation::Running;
         let (is_met, missing) = match dependency.condition {
             Condition::Started => (tasks.any(|task| has_started(task)), "start"),
             Condition::Healthy => (tasks.any(|task| is_healthy(task)), "be healthy"),

@@ -18,7 +18,7 @@ const RESPREAD: &str = "moved back to spread the service after a node loss";
 
 /// The observed state of a task's container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sight {
+pub enum TaskObservation {
     /// The task has no node.
     Unplaced,
     /// Its node has been chosen, and has no container yet.
@@ -41,7 +41,7 @@ pub enum Sight {
     Lost,
 }
 
-impl Sight {
+impl TaskObservation {
     /// Returns true if the container is observed to be running.
     pub const fn is_up(self) -> bool {
         matches!(self, Self::Starting | Self::Running | Self::Unhealthy)
@@ -55,7 +55,7 @@ impl Sight {
 
 /// A task as clients see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ShownTask {
+pub struct DisplayedTask {
     /// Its state.
     pub state: TaskState,
     /// The status message.
@@ -81,7 +81,7 @@ impl View<'_> {
     pub fn placement_of_task(&self, task: &Task) -> Option<&Arc<Placement>> {
         // A container that reappears with its node is adopted under the same request, but not as the task's.
         let placement = self.cluster.placement(task.request?);
-        placement.filter(|placement| placement.is_of_task())
+        placement.filter(|placement| placement.belongs_to_task())
     }
 
     /// Returns the container of a task, if its node has listed it.
@@ -108,36 +108,36 @@ impl View<'_> {
     }
 
     /// Returns the observed state of a task's container.
-    pub fn sight(&self, task: &Task) -> Sight {
+    pub fn sight(&self, task: &Task) -> TaskObservation {
         if task.request.is_none() {
-            return Sight::Unplaced;
+            return TaskObservation::Unplaced;
         }
         let Some(placement) = self.placement_of_task(task) else {
-            return Sight::Gone;
+            return TaskObservation::Gone;
         };
         if self.lost_in(placement.node) == Some(Duration::ZERO)
-            && !self.needs_its_node(placement)
+            && !self.is_pinned_to_node(placement)
             && !self.still_serves(placement)
             && !self.awaits_confirmed_loss(task)
         {
-            return Sight::Lost;
+            return TaskObservation::Lost;
         }
         let node = self.inventory.node(placement.node);
         if !node.is_some_and(|node| node.is_up() && node.is_listed) {
-            return Sight::Unseen;
+            return TaskObservation::Unseen;
         }
         let Some(id) = placement.container else {
-            return Sight::NotCreated;
+            return TaskObservation::NotCreated;
         };
         match self.inventory.get(&id) {
             Some(container) => seen(container),
             // The engine has yet to confirm that it is gone.
-            None => Sight::Unseen,
+            None => TaskObservation::Unseen,
         }
     }
 
     /// Returns true if the task must wait for its node, because it has a volume there or its service is global.
-    pub fn needs_its_node(&self, placement: &Placement) -> bool {
+    pub fn is_pinned_to_node(&self, placement: &Placement) -> bool {
         let is_there = |name: &String| {
             let volume = self.cluster.volume(placement.realm, name);
             volume.is_some_and(|volume| volume.residence.bound().is_some())
@@ -185,7 +185,7 @@ impl View<'_> {
             } = claim.port;
             let is_match = claim.port.address.is_none() && claim.origin != PortOrigin::Exposed;
             let service = self.cluster.service_at(protocol, number)?;
-            (is_match && !placement.is_of_task()).then(|| {
+            (is_match && !placement.belongs_to_task()).then(|| {
                 format!(
                     "port {number}/{protocol} is already in use by service {}, on all managers: publish another port",
                     service.name
@@ -195,7 +195,7 @@ impl View<'_> {
     }
 
     /// Returns a task as clients see it, without the scheduler's reason for leaving it pending.
-    pub fn shown_task(&self, task: &Task) -> ShownTask {
+    pub fn displayed_task(&self, task: &Task) -> DisplayedTask {
         let state = self.shown_state(task);
         let message = match task.respread_target() {
             Some(_) => format!("{} ({RESPREAD})", state.message()),
@@ -203,7 +203,7 @@ impl View<'_> {
         };
         let error = task.error.clone();
         let error = error.or_else(|| self.waits_for_confirmed_loss(task));
-        ShownTask {
+        DisplayedTask {
             state,
             message,
             error: error.or_else(|| self.waits_for_node(task)),
@@ -215,19 +215,23 @@ impl View<'_> {
             return task.state;
         }
         match self.sight(task) {
-            Sight::Unplaced => TaskState::Pending,
-            Sight::NotCreated => TaskState::Preparing,
-            Sight::Made if task.desired < TaskState::Running => TaskState::Ready,
-            Sight::Made | Sight::Starting => TaskState::Starting.max(task.state),
-            Sight::Running => TaskState::Running,
-            Sight::Unhealthy | Sight::Ended(_) | Sight::Gone | Sight::Unseen | Sight::Lost => {
-                task.state
+            TaskObservation::Unplaced => TaskState::Pending,
+            TaskObservation::NotCreated => TaskState::Preparing,
+            TaskObservation::Made if task.desired < TaskState::Running => TaskState::Ready,
+            TaskObservation::Made | TaskObservation::Starting => {
+                TaskState::Starting.max(task.state)
             }
+            TaskObservation::Running => TaskState::Running,
+            TaskObservation::Unhealthy
+            | TaskObservation::Ended(_)
+            | TaskObservation::Gone
+            | TaskObservation::Unseen
+            | TaskObservation::Lost => task.state,
         }
     }
 
     /// Returns the desired state that clients see. Ended tasks, and global tasks on down nodes, are shown as shut down.
-    pub fn shown_desired(&self, task: &Task) -> TaskState {
+    pub fn displayed_desired_state(&self, task: &Task) -> TaskState {
         let has_completed =
             task.desired == TaskState::Complete && task.state == TaskState::Complete;
         match (task.has_ended() && !has_completed) || self.is_spared(task) {
@@ -254,7 +258,7 @@ impl View<'_> {
         } else if self.awaits_confirmed_loss(task) {
             // Confirming the loss would not move a task that needs its node.
             let placement = self.placement_of_task(task)?;
-            task.node.filter(|_| !self.needs_its_node(placement))
+            task.node.filter(|_| !self.is_pinned_to_node(placement))
         } else if task.is_live() && task.state < TaskState::Running {
             let slot = self.cluster.tasks_in(task.service, task.slot);
             let mut former = slot.filter(|former| former.number < task.number);
@@ -305,16 +309,16 @@ impl View<'_> {
     }
 }
 
-fn seen(container: &Container) -> Sight {
+fn seen(container: &Container) -> TaskObservation {
     match container.state {
-        RunState::Created => Sight::Made,
+        RunState::Created => TaskObservation::Made,
         RunState::Exited | RunState::Dead | RunState::Removing => {
-            Sight::Ended(container.exit_code())
+            TaskObservation::Ended(container.exit_code())
         }
         RunState::Running | RunState::Paused | RunState::Restarting => match container.health() {
-            "starting" => Sight::Starting,
-            "unhealthy" => Sight::Unhealthy,
-            _ => Sight::Running,
+            "starting" => TaskObservation::Starting,
+            "unhealthy" => TaskObservation::Unhealthy,
+            _ => TaskObservation::Running,
         },
     }
 }

@@ -51,7 +51,7 @@ impl View<'_> {
     }
 
     /// Returns why a superseded container cannot belong to the cluster again under this name.
-    pub fn why_not_taken_back(&self, container: &Container, new_name: &str) -> Option<String> {
+    pub fn reclaim_conflict(&self, container: &Container, new_name: &str) -> Option<String> {
         let superseded = container.superseded.as_ref()?;
         let had = &superseded.name;
         if superseded.is_of_project && **had != *new_name {
@@ -103,7 +103,7 @@ fn standing(container: &Container, cluster: &Cluster, made: &CreatedAt<'_>) -> S
     let tombstone = tombstone.filter(|tombstone| tombstone.container == Some(container.id));
     let has_suffix = || {
         let mut names = container.names.iter();
-        names.any(|name| superseded::name_before(name).is_some())
+        names.any(|name| superseded::name_without_suffix(name).is_some())
     };
     let is_renamed =
         tombstone.is_some_and(|tombstone| has_suffix() && tombstone.name != container.name());
@@ -160,7 +160,7 @@ fn is_replaced(container: &Container, cluster: &Cluster, made: &CreatedAt<'_>) -
         return !elsewhere.is_empty()
             || volumes.any(|volume| cluster.is_superseded_volume(node, volume));
     }
-    let began = i64::try_from(cluster.log_began().as_nanosecond()).unwrap_or(i64::MAX);
+    let began = i64::try_from(cluster.log_started_at().as_nanosecond()).unwrap_or(i64::MAX);
     let is_older = |other: &&Arc<Placement>| {
         let made = other.container.and_then(made);
         made.is_some_and(|made| made < container.created_nanos)

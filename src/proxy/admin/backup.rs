@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: the cluster key is sent only over the manager's unix socket or mutual TLS.
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use flotilla_transport::BoxError;
 use futures_util::stream;
 use http::header::CONTENT_TYPE;

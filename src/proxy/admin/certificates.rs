@@ -1,7 +1,7 @@
 //! Signs, lists and revokes the certificates of clients.
 
-use api_compat::error::ApiError;
-use flotilla_model::admin_api::{AskCertificate, SignedCertificate};
+use api_compat::protocol::error::ApiError;
+use flotilla_model::admin_api::{CertificateRequest, SignedCertificate};
 use flotilla_model::{BadClientName, Caller};
 use flotilla_runtime::clock;
 
@@ -10,18 +10,20 @@ use crate::Proxy;
 use crate::forward::reply::{self, Outcome, from_manager};
 
 /// Signs a certificate for a client.
-pub(super) async fn sign(proxy: &Proxy, request: AskCertificate, caller: Caller) -> Outcome {
+pub(super) async fn sign(proxy: &Proxy, request: CertificateRequest, caller: Caller) -> Outcome {
     let name = request.name.parse();
     let name = name.map_err(|error: BadClientName| ApiError::bad_parameter(error.to_string()))?;
     let tls = proxy.settings.tls.as_ref();
-    if tls.is_some_and(|server| !server.is_the_clusters()) {
+    if tls.is_some_and(|server| !server.uses_cluster_ca()) {
         return Err(ApiError::conflict(
             "this manager uses an external CA for client certificates (--tls): request one from that CA",
         ));
     }
     let expires = expiry(clock::now(), request.days)?;
     let manager = &proxy.manager;
-    let signed = manager.sign_client(&request.request, name, expires, caller);
+    let signed = manager
+        .core
+        .sign_client(&request.request, name, expires, caller);
     let certificate = signed.await.map_err(from_manager)?;
     let authority = manager
         .cluster()
@@ -45,7 +47,10 @@ pub(super) async fn revoke(proxy: &Proxy, client: &str, caller: Caller) -> Outco
             "No such certificate: {client} (`flotilla client-cert ls` shows those that can be revoked)"
         )));
     }
-    let revoked = proxy.manager.revoke_certificates(serials.clone(), caller);
+    let revoked = proxy
+        .manager
+        .core
+        .revoke_certificates(serials.clone(), caller);
     revoked.await.map_err(from_manager)?;
     let cluster = proxy.manager.cluster();
     let revoked = cluster

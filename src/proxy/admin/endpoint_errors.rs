@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: they name the endpoint, since the engine has no name yet.
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use flotilla_model::Endpoint;
 
 use crate::forward::reply::from_manager;

@@ -1,8 +1,8 @@
 //! Lists and removes managers, and hands out the token for new ones.
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use flotilla_model::Caller;
-use flotilla_model::admin_api::{AskToken, JoinToken, Manager, ManagerRole};
+use flotilla_model::admin_api::{JoinToken, JoinTokenRequest, Manager, ManagerRole};
 use flotilla_peers::{Known, Managers, MemberError, Role};
 use http::StatusCode;
 
@@ -17,7 +17,7 @@ pub(super) fn list(proxy: &Proxy) -> Outcome {
 }
 
 /// Responds with the join token for managers.
-pub(super) async fn token(proxy: &Proxy, request: AskToken, caller: Caller) -> Outcome {
+pub(super) async fn token(proxy: &Proxy, request: JoinTokenRequest, caller: Caller) -> Outcome {
     let managers = managers(proxy)?;
     let Some(address) = managers.address() else {
         return Err(ApiError::conflict(
@@ -26,7 +26,7 @@ pub(super) async fn token(proxy: &Proxy, request: AskToken, caller: Caller) -> O
         ));
     };
     if request.rotate {
-        let rotated = proxy.manager.rotate_join_token(caller).await;
+        let rotated = proxy.manager.core.rotate_join_token(caller).await;
         rotated.map_err(from_manager)?;
     }
     reply::ok_json(&JoinToken {

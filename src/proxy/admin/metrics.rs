@@ -2,8 +2,8 @@
 //!
 //! **Invariant**: a scrape is served from memory and never waits for an engine or another manager.
 
-use api_compat::error::ApiError;
-use api_compat::query::Query;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::query::Query;
 use flotilla_control::Leader;
 use flotilla_control::metrics::{CONTENT_TYPE, Gauges};
 use http::{Method, Request, StatusCode};
@@ -32,7 +32,7 @@ pub(crate) fn respond(proxy: &Proxy, query: Option<&str>) -> Outcome {
     if leads {
         let scaled = cluster
             .services()
-            .filter_map(|one| proxy.manager.explain_scaling(one));
+            .filter_map(|one| proxy.manager.autoscaler.explain_scaling(one));
         scaled.for_each(|decision| gauges.scaling(&decision));
     }
     let text = proxy.manager.metrics.text(gauges);

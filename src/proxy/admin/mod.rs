@@ -22,20 +22,21 @@ mod volume_moves;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::create::{self, check_content_type};
-use api_compat::error::ApiError;
-use api_compat::policies::Policies;
-use api_compat::query::Query;
-use api_compat::{ApiVersion, features};
+use api_compat::ApiVersion;
+use api_compat::containers::create::{self, check_content_type};
+use api_compat::containers::features;
+use api_compat::extensions::policies::Policies;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::query::Query;
 use bytes::Bytes;
-use flotilla_model::admin_api::{AskRebalance, Node};
+use flotilla_model::admin_api::{Node, RebalanceRequest};
 use flotilla_model::inventory::Container;
-use flotilla_model::policy_settings::shown_policy;
+use flotilla_model::policy_settings::format_policy;
 use flotilla_model::{Caller, Endpoint, NodeId, RequestId};
 use flotilla_planner::scheduler::{CreateOrder, WithVolumes};
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::to_its_end;
+use flotilla_runtime::spawn::run_to_completion;
 use flotilla_state::MoveReason;
 use flotilla_transport::Body;
 use http::header::CONTENT_TYPE;
@@ -87,7 +88,7 @@ pub(super) async fn respond(
                 }
             };
             let broken = || Err(ApiError::internal("internal error: see the manager's log"));
-            to_its_end(work).await.unwrap_or_else(broken)
+            run_to_completion(work).await.unwrap_or_else(broken)
         }
         Err(error) => Err(error),
     };
@@ -131,7 +132,7 @@ async fn perform(
         Operation::SetEndpoint(node) => Box::pin(set_endpoint(proxy, &node, body)).await,
         Operation::ConfirmLost(node) => {
             let node = find(proxy, &node)?;
-            let confirmed = proxy.manager.confirm_lost(node).await;
+            let confirmed = proxy.manager.nodes.confirm_lost(node).await;
             confirmed.map_err(from_manager)?;
             reply::ok_json(&node_of(proxy, node)?)
         }
@@ -139,20 +140,20 @@ async fn perform(
         Operation::Plan => plan(proxy, query, body).await,
         Operation::PlanRebalance => {
             let limit = crate::admin::requests::max_moves(query)?;
-            reply::ok_json(&proxy.manager.plan_rebalance(limit).await)
+            reply::ok_json(&proxy.manager.rescheduler.plan_rebalance(limit).await)
         }
         Operation::Rebalance => {
-            let request: AskRebalance = crate::admin::requests::read_json(body)?;
-            let begun = proxy.manager.rebalance(request.max_moves).await;
+            let request: RebalanceRequest = crate::admin::requests::read_json(body)?;
+            let begun = proxy.manager.rescheduler.rebalance(request.max_moves).await;
             reply::ok_json(&begun.map_err(from_manager)?)
         }
-        Operation::Settings => reply::ok_json(&shown_policy(&proxy.manager.cluster().policy())),
+        Operation::Settings => reply::ok_json(&format_policy(&proxy.manager.cluster().policy())),
         Operation::ChangeSettings => {
             let before = proxy.manager.cluster().policy();
             let policy = crate::admin::requests::policy(body, before)?;
-            let changed = proxy.manager.set_policy(before, policy, caller).await;
+            let changed = proxy.manager.core.set_policy(before, policy, caller).await;
             changed.map_err(from_manager)?;
-            reply::ok_json(&shown_policy(&policy))
+            reply::ok_json(&format_policy(&policy))
         }
         Operation::MoveVolume(volume) => {
             volume_moves::begin(
@@ -194,10 +195,10 @@ async fn perform(
         Operation::Remove(node) => {
             let found = find(proxy, &node);
             let removed = match joining(proxy, &node).filter(|_| found.is_err()) {
-                Some((endpoint, _)) => proxy.manager.retire_engine(&endpoint).await,
+                Some((endpoint, _)) => proxy.manager.nodes.retire_engine(&endpoint).await,
                 None => {
                     let force = query.bool("force");
-                    proxy.manager.remove_node(found?, force).await
+                    proxy.manager.nodes.remove_node(found?, force).await
                 }
             };
             removed.map_err(from_manager)?;
@@ -208,7 +209,9 @@ async fn perform(
 
 async fn explain(proxy: &Proxy, container: &str) -> Outcome {
     let service = proxy.manager.cluster().service_named(container).cloned();
-    if let Some(decision) = service.and_then(|service| proxy.manager.explain_scaling(&service)) {
+    if let Some(decision) =
+        service.and_then(|service| proxy.manager.autoscaler.explain_scaling(&service))
+    {
         return reply::ok_json(&decision);
     }
     let found = proxy.container(container).ok().map(|(_, found)| found);
@@ -217,7 +220,7 @@ async fn explain(proxy: &Proxy, container: &str) -> Outcome {
         .as_ref()
         .is_none_or(|found| found.superseded.is_none());
     let decision = is_current
-        .then(|| proxy.manager.explain(container))
+        .then(|| proxy.manager.core.explain(container))
         .flatten();
     let wait_reason = match &found {
         Some(found) if is_current => wait_reason(proxy, found).await,
@@ -244,7 +247,7 @@ async fn wait_reason(proxy: &Proxy, container: &Container) -> Option<String> {
     if !proxy.fleet.lost().contains_key(&node.id) {
         return None;
     }
-    let waiting = proxy.manager.waiting_for(node.id).await;
+    let waiting = proxy.manager.rescheduler.waiting_for(node.id).await;
     let why = waiting.get(&container.name())?;
     Some(format!("It waits for {}, which is down: {why}", node.name))
 }
@@ -257,7 +260,10 @@ async fn plan(proxy: &Proxy, query: &Query, body: &Bytes) -> Outcome {
                 true => MoveReason::Planned,
                 false => MoveReason::Lost,
             };
-            let plan = proxy.manager.node_loss_plan(find(proxy, &node)?, because);
+            let plan = proxy
+                .manager
+                .rescheduler
+                .node_loss_plan(find(proxy, &node)?, because);
             let volumes = match request.with_volumes {
                 true => WithVolumes::Leave,
                 false => WithVolumes::Stay,
@@ -267,12 +273,15 @@ async fn plan(proxy: &Proxy, query: &Query, body: &Bytes) -> Outcome {
         None => None,
     };
     let Some(create) = request.create else {
-        let plan = proxy.manager.plan(None, losing.as_ref());
+        let plan = proxy.manager.core.plan(None, losing.as_ref());
         return reply::ok_json(&plan.map_err(from_manager)?);
     };
     let (create, count) = (create.to_string(), request.count.unwrap_or(1));
     let plan = order(proxy, create.as_bytes(), query.clone(), |order| {
-        proxy.manager.plan(Some((order, count)), losing.as_ref())
+        proxy
+            .manager
+            .core
+            .plan(Some((order, count)), losing.as_ref())
     });
     reply::ok_json(&plan?)
 }
@@ -299,7 +308,7 @@ fn order<T>(
         paths_must_exist: false,
         query,
         version: ApiVersion::MAX,
-        caller: proxy.manager.as_caller(),
+        caller: proxy.manager.core.as_caller(),
         request: RequestId::from_bytes(clock::random_bytes()),
         is_repeated: false,
     };
@@ -308,7 +317,7 @@ fn order<T>(
 
 async fn add(proxy: &Proxy, body: &Bytes) -> Outcome {
     let (member, labels) = crate::admin::requests::new_node(body)?;
-    let added = proxy.manager.add_node(&member, labels).await;
+    let added = proxy.manager.nodes.add_node(&member, labels).await;
     let node = added.map_err(|error| join_error(&member.endpoint, error))?;
     let body = serde_json::to_vec(&node_of(proxy, node)?)
         .map_err(|error| ApiError::internal(error.to_string()))?;
@@ -318,7 +327,7 @@ async fn add(proxy: &Proxy, body: &Bytes) -> Outcome {
 async fn update(proxy: &Proxy, node: &str, body: &Bytes) -> Outcome {
     let change = crate::admin::requests::change(body)?;
     let node = find(proxy, node)?;
-    let updated = proxy.manager.update_node(node, change).await;
+    let updated = proxy.manager.nodes.update_node(node, change).await;
     updated.map_err(from_manager)?;
     reply::ok_json(&node_of(proxy, node)?)
 }
@@ -326,7 +335,10 @@ async fn update(proxy: &Proxy, node: &str, body: &Bytes) -> Outcome {
 async fn set_endpoint(proxy: &Proxy, reference: &str, body: &Bytes) -> Outcome {
     let (endpoint, address) = crate::admin::requests::endpoint(body)?;
     let node = find(proxy, reference)?;
-    let changed = proxy.manager.set_node_endpoint(node, &endpoint, address);
+    let changed = proxy
+        .manager
+        .nodes
+        .set_node_endpoint(node, &endpoint, address);
     changed
         .await
         .map_err(|error| endpoint_change_error(reference, &endpoint, error))?;
@@ -356,7 +368,7 @@ fn find(proxy: &Proxy, reference: &str) -> Result<NodeId, ApiError> {
 /// Finds a pending engine by endpoint or configured name, with the reason why it has not joined.
 fn joining(proxy: &Proxy, reference: &str) -> Option<(Endpoint, String)> {
     let is_match = |endpoint: &Endpoint| {
-        let name = proxy.manager.given_name(endpoint);
+        let name = proxy.manager.nodes.given_name(endpoint);
         endpoint.shown() == reference || name.is_some_and(|name| name.as_str() == reference)
     };
     let mut joining = proxy.fleet.joining().into_iter();
@@ -365,7 +377,7 @@ fn joining(proxy: &Proxy, reference: &str) -> Option<(Endpoint, String)> {
 
 /// Returns all nodes, sorted by name, then the engines that have not joined yet.
 fn list(proxy: &Proxy) -> Vec<Node> {
-    let health = |node: NodeId| Some(proxy.manager.health_of(&*proxy.fleet.host(&node)?));
+    let health = |node: NodeId| Some(proxy.manager.nodes.health_of(&*proxy.fleet.host(&node)?));
     let nodes = proxy
         .manager
         .view(|view| crate::admin::render::all(view, &health));
@@ -377,7 +389,7 @@ fn list(proxy: &Proxy) -> Vec<Node> {
 
 fn node_of(proxy: &Proxy, id: NodeId) -> Result<Node, ApiError> {
     let health = proxy.fleet.host(&id);
-    let health = health.map(|host| proxy.manager.health_of(&host));
+    let health = health.map(|host| proxy.manager.nodes.health_of(&host));
     let shown = |view: &View<'_>| {
         Some(crate::admin::render::one(
             view,

@@ -9,7 +9,8 @@ pub(super) fn render(view: &View<'_>, known: &Known) -> VolumeMove {
     let containers: Vec<_> = known.running.values().cloned().collect();
     let runs = |name: &&String| {
         let placement = view.cluster.placement_named(known.realm, name);
-        placement.is_none_or(|placement| !placement.is_meant_to_run() || view.has_begun(placement))
+        placement
+            .is_none_or(|placement| !placement.should_be_running() || view.has_begun(placement))
     };
     let waiting = containers.iter().filter(|name| !runs(name)).cloned();
     VolumeMove {
@@ -19,7 +20,7 @@ pub(super) fn render(view: &View<'_>, known: &Known) -> VolumeMove {
         to: view.node_name(known.to),
         state: match known.phase {
             VolumeMovePhase::Copying => VolumeMoveState::Copying,
-            VolumeMovePhase::GivenUp { .. } => VolumeMoveState::Returning,
+            VolumeMovePhase::Aborted { .. } => VolumeMoveState::Returning,
             VolumeMovePhase::Failed { .. } => VolumeMoveState::Failed,
             VolumeMovePhase::Moved => VolumeMoveState::Moved,
         },

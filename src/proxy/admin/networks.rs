@@ -1,6 +1,6 @@
 //! Connectivity checks for overlay networks.
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use futures_util::{StreamExt as _, stream};
 
 use crate::Proxy;
@@ -16,7 +16,7 @@ pub(super) async fn check_all(proxy: &Proxy) -> Outcome {
     networks.sort_by(|a, b| a.name.cmp(&b.name));
     let checks = networks.iter();
     let checks: Vec<_> = checks
-        .map(|network| proxy.manager.check_network(network))
+        .map(|network| proxy.manager.networks.check_network(network))
         .collect();
     let checks: Vec<_> = stream::iter(checks).buffered(CONCURRENCY).collect().await;
     reply::ok_json(&checks.into_iter().flatten().collect::<Vec<_>>())
@@ -27,7 +27,7 @@ pub(super) async fn check(proxy: &Proxy, reference: &str) -> Outcome {
     let network = proxy.manager.view(|view| view.network(reference));
     let network =
         network.ok_or_else(|| ApiError::not_found(format!("network {reference} not found")))?;
-    let check = proxy.manager.check_network(&network).await;
+    let check = proxy.manager.networks.check_network(&network).await;
     let check = check.ok_or_else(|| {
         ApiError::conflict(format!(
             "network {} is not an overlay network, so there is nothing to check: create one with `docker network \

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use flotilla_model::admin_api::{self, Kind, Node, State, Superseded};
 use flotilla_model::inventory::{self, Container, Health, Liveness};
 use flotilla_model::{Endpoint, NodeId, Realm};
@@ -64,7 +64,7 @@ pub(super) fn one(view: &View<'_>, node: &flotilla_model::Node, health: Option<H
             message,
             addr: node.address.clone(),
         },
-        endpoint: Endpoint::text_as_shown(&node.endpoint),
+        endpoint: Endpoint::display_text(&node.endpoint),
         // Reservations count where nothing has been observed since the manager started.
         containers: counts
             .containers

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use api_compat::error::ApiError;
-use api_compat::query::Query;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::query::Query;
 use flotilla_control::{Member, NodeChange};
-use flotilla_model::admin_api::{AddNode, AskPlan, SetEndpoint, UpdateNode};
+use flotilla_model::admin_api::{AddNode, PlanRequest, SetEndpoint, UpdateNode};
 use flotilla_model::policy_settings::set_policy;
 use flotilla_model::{Endpoint, NodeName, Policy};
 use flotilla_planner::scheduler::{SLOTS_LABELS, slots};
@@ -19,8 +19,8 @@ use serde_json::Value;
 const PLAN_MAX: u32 = 10_000;
 
 /// Parses a plan request.
-pub(super) fn plan(body: &[u8]) -> Result<AskPlan, ApiError> {
-    let request: AskPlan = read_json(body)?;
+pub(super) fn plan(body: &[u8]) -> Result<PlanRequest, ApiError> {
+    let request: PlanRequest = read_json(body)?;
     let count = request.count.unwrap_or(1);
     if !(1..=PLAN_MAX).contains(&count) {
         return Err(ApiError::bad_parameter(format!(
@@ -32,7 +32,7 @@ pub(super) fn plan(body: &[u8]) -> Result<AskPlan, ApiError> {
             "a plan needs Create, the body of a container create, or Lose, the name of a node; Count goes with Create",
         ));
     }
-    Ok(AskPlan {
+    Ok(PlanRequest {
         create: request.create.map(with_command),
         ..request
     })
@@ -151,7 +151,7 @@ fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), ApiError> {
                 "label {key} sets a node's container limit, and {value:?} is not a number"
             )));
         }
-        api_compat::labels::check_of_node(key, value)?;
+        api_compat::extensions::labels::check_of_node(key, value)?;
         if value.contains(char::is_control) {
             return Err(ApiError::bad_parameter(format!(
                 "the value of label {key} contains a control character"

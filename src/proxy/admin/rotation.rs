@@ -2,10 +2,10 @@
 //!
 //! **Invariant**: a request that is rejected changes nothing.
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use api_compat::swarm::file_spec::{FileSpec, Kind};
 use flotilla_model::Caller;
-use flotilla_model::admin_api::AskRotation;
+use flotilla_model::admin_api::RotationRequest;
 
 use crate::Proxy;
 use crate::forward::reply::{self, Outcome, from_manager};
@@ -17,7 +17,7 @@ pub(super) async fn rotate(
     proxy: &Proxy,
     kind: Kind,
     name: &str,
-    request: AskRotation,
+    request: RotationRequest,
     caller: &Caller,
 ) -> Outcome {
     let known = proxy.manager.cluster().file_named(kind, name).cloned();
@@ -25,7 +25,10 @@ pub(super) async fn rotate(
     let signal = request.signal.as_deref().map(read_signal).transpose()?;
     let spec = serde_json::json!({"Name": name, "Data": request.data});
     let data = FileSpec::parse(kind, &spec.to_string())?.data;
-    let rotated = proxy.manager.rotate_file(&known, data, signal, caller);
+    let rotated = proxy
+        .manager
+        .services
+        .rotate_file(&known, data, signal, caller);
     reply::ok_json(&rotated.await.map_err(from_manager)?)
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use flotilla_model::admin_api::Certificate;
 use flotilla_model::{ClientCertificate, Serial};
 use jiff::{SignedDuration, Timestamp};

@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use flotilla_control::VolumeMoveOrder;
-use flotilla_model::admin_api::{AskVolumeMove, VolumeMove, VolumeMoveState};
+use flotilla_model::admin_api::{VolumeMove, VolumeMoveRequest, VolumeMoveState};
 use flotilla_model::{Caller, Realm, VolumeMove as Known};
 use http::StatusCode;
 
@@ -20,7 +20,7 @@ use crate::forward::reply::{self, Outcome, from_manager};
 pub(super) async fn begin(
     proxy: &Proxy,
     volume: &str,
-    request: AskVolumeMove,
+    request: VolumeMoveRequest,
     caller: Caller,
 ) -> Outcome {
     let to = find(proxy, &request.node)?;
@@ -36,7 +36,7 @@ pub(super) async fn begin(
     }
     let order = VolumeMoveOrder { volume, from, to };
     if request.dry_run {
-        let departure = proxy.manager.plan_volume_move(&order).await;
+        let departure = proxy.manager.rescheduler.plan_volume_move(&order).await;
         let departure = departure.map_err(from_manager)?;
         let name = |node| proxy.manager.view(|view| view.node_name(node));
         return reply::ok_json(&VolumeMove {
@@ -54,7 +54,10 @@ pub(super) async fn begin(
             since: None,
         });
     }
-    let begun = proxy.manager.begin_volume_move(&order, false, &caller);
+    let begun = proxy
+        .manager
+        .rescheduler
+        .begin_volume_move(&order, false, &caller);
     begun.await.map_err(from_manager)?;
     show(proxy, &order.volume)
 }
@@ -63,7 +66,7 @@ pub(super) async fn begin(
 pub(super) fn show(proxy: &Proxy, volume: &str) -> Outcome {
     let known = latest(proxy, volume)?;
     let mut status = proxy.manager.view(|view| render(view, &known));
-    if let Some(copied) = proxy.manager.volume_copied(known.id) {
+    if let Some(copied) = proxy.manager.rescheduler.volume_move_progress(known.id) {
         status.copied_bytes = Some(copied.copied);
         status.checked_bytes = Some(copied.checked);
     }
@@ -73,7 +76,10 @@ pub(super) fn show(proxy: &Proxy, volume: &str) -> Outcome {
 /// Cancels a volume move.
 pub(super) async fn stop(proxy: &Proxy, volume: &str, caller: Caller) -> Outcome {
     let known = latest(proxy, volume)?;
-    let cancelled = proxy.manager.give_up_volume_move(known.id, &caller);
+    let cancelled = proxy
+        .manager
+        .rescheduler
+        .abort_volume_move(known.id, &caller);
     cancelled.await.map_err(from_manager)?;
     Ok(reply::status(StatusCode::NO_CONTENT))
 }

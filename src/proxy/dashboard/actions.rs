@@ -2,10 +2,10 @@
 //!
 //! **Invariant**: request paths contain only IDs, so a name cannot select a different operation.
 
-use api_compat::error::ApiError;
-use api_compat::image_ref::ImageRef;
-use api_compat::progress;
-use api_compat::query::Query;
+use api_compat::images::progress;
+use api_compat::images::reference::ImageRef;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::query::Query;
 use flotilla_dashboard::{Action, NewWorkload, link};
 use flotilla_model::admin_api;
 use flotilla_state::Refusal;

@@ -5,14 +5,14 @@
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
 
-use api_compat::query::Query;
+use api_compat::protocol::query::Query;
 use bytes::{Buf as _, Bytes};
 use flotilla_dashboard::Role;
 use flotilla_dashboard::files::{Content, Place};
 use flotilla_engine::EngineReply;
 use flotilla_model::ContainerId;
 use flotilla_runtime::clock;
-use flotilla_transport::{Body, read_whole};
+use flotilla_transport::{Body, collect_limited};
 use http::Method;
 use http_body_util::{BodyExt as _, Limited};
 use tokio::runtime::Handle;
@@ -58,7 +58,9 @@ async fn open(visitor: &Visitor, container: ContainerId, path: &str) -> Result<B
     if parts.status.is_success() {
         return Ok(body);
     }
-    let body = read_whole(body, ERROR_MAX_BYTES).await.unwrap_or_default();
+    let body = collect_limited(body, ERROR_MAX_BYTES)
+        .await
+        .unwrap_or_default();
     let (status, headers) = (parts.status, parts.headers);
     Err(EngineReply {
         status,

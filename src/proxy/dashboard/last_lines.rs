@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::stream::Decoder;
+use api_compat::protocol::stream::Decoder;
 use flotilla_model::ContainerId;
 use flotilla_model::inventory::Container;
 use http::Method;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use api_compat::query::Query;
+use api_compat::protocol::query::Query;
 use bytes::Bytes;
 use flotilla_dashboard::Role;
 use flotilla_runtime::clock;
@@ -111,7 +111,7 @@ impl<T: Clone> Cached<T> {
         let mut cached = self.0.lock().await;
         let (begun, changes) = (
             clock::instant(),
-            (proxy.manager.applied(), proxy.fleet.ring.follow().0),
+            (proxy.manager.core.applied(), proxy.fleet.ring.follow().0),
         );
         if let Some(cached) = cached
             .as_ref()

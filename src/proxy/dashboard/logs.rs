@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api_compat::error::ApiError;
-use api_compat::query::Query;
-use api_compat::task_logs::{Form, Line, Writer};
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::query::Query;
+use api_compat::swarm::task_logs::{Line, LogFormat, LogSource};
 use flotilla_dashboard::logs::{self, Lines, SHOWN, Source};
 use flotilla_engine::{EngineCall, Fleet};
 use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::{ContainerId, Service};
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::spawn_stream;
+use flotilla_runtime::spawn::spawn_detached;
 use futures_util::StreamExt as _;
 use futures_util::future::{AbortHandle, abortable};
 use parking_lot::Mutex;
@@ -135,7 +135,7 @@ fn open(proxy: &Arc<Proxy>, source: &Source, title: String) -> Result<Arc<Tail>,
     let tail = Arc::new(Tail::new(title));
     tails.insert(source.clone(), Arc::clone(&tail));
     let closing = close_when_unwatched(Arc::clone(proxy), source.clone(), Arc::clone(&tail));
-    spawn_stream(tracing::debug_span!("logs"), closing);
+    spawn_detached(tracing::debug_span!("logs"), closing);
     Ok(tail)
 }
 
@@ -181,7 +181,7 @@ impl Tail {
             loading: Arc::clone(&self.loading).try_read_owned().ok(),
         };
         let (reading, handle) = abortable(reader.run());
-        spawn_stream(tracing::debug_span!("log"), async {
+        spawn_detached(tracing::debug_span!("log"), async {
             reading.await.unwrap_or(())
         });
         Running(handle)
@@ -254,13 +254,13 @@ impl Reader {
 /// Returns a line as its container wrote it.
 fn text(line: &Line) -> Vec<u8> {
     let [node, service, task] = Default::default();
-    let bare = Form {
+    let bare = LogFormat {
         timestamps: false,
         details: false,
         framed: false,
     };
     line.write(
-        &Writer {
+        &LogSource {
             node,
             service,
             task,

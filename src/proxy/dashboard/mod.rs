@@ -23,12 +23,12 @@ mod visitor;
 
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::query::Query;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::query::Query;
 use bytes::Bytes;
 use flotilla_dashboard::{Action, Page, Role, assets};
 use flotilla_model::admin_api;
-use flotilla_runtime::spawn::to_its_end;
+use flotilla_runtime::spawn::run_to_completion;
 use flotilla_transport::{Body, full};
 use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION, REFERRER_POLICY,
@@ -123,7 +123,7 @@ async fn post(visitor: &Visitor, name: &str, form: Query) -> Outcome {
         return get(visitor, name, form).await;
     }
     // Run to completion, so that a created container is started even if the visitor disconnects.
-    let done = to_its_end(actions::perform(visitor.clone(), action, form.clone())).await;
+    let done = run_to_completion(actions::perform(visitor.clone(), action, form.clone())).await;
     match done.ok_or_else(|| ApiError::internal("internal error: see the manager's log"))? {
         Ok(next) => see_other(&next),
         Err(error) if action == Action::Create => {

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use flotilla_dashboard::waiting::Trouble;
+use api_compat::protocol::error::ApiError;
+use flotilla_dashboard::waiting::Problem;
 use flotilla_model::admin_api::Loss;
 use flotilla_model::{Node, NodeId, Service};
 use flotilla_planner::scheduler::Obstacle;
@@ -20,15 +20,15 @@ const PLANNED_MAX: usize = 50 * 1000;
 pub(super) type Losses = Cached<Option<Arc<[Loss]>>>;
 
 /// Returns all problems, starting with managers and nodes.
-pub(super) async fn all(proxy: &Proxy) -> Vec<Trouble> {
+pub(super) async fn all(proxy: &Proxy) -> Vec<Problem> {
     let mut all = of_managers(proxy);
     all.extend(of_nodes(proxy, |_| true).await);
     let joining = proxy.fleet.joining().into_iter();
     all.extend(joining.map(|(engine, why)| {
-        Trouble::new(&format!("{} has not joined yet", engine.shown()), &why)
+        Problem::new(&format!("{} has not joined yet", engine.shown()), &why)
     }));
-    let networks = proxy.manager.network_warnings().into_iter();
-    all.extend(networks.map(|why| Trouble::new(&why, "For details, run: flotilla network check")));
+    let networks = proxy.manager.networks.network_warnings().into_iter();
+    all.extend(networks.map(|why| Problem::new(&why, "For details, run: flotilla network check")));
     all.extend(
         proxy
             .manager
@@ -39,7 +39,7 @@ pub(super) async fn all(proxy: &Proxy) -> Vec<Trouble> {
     all
 }
 
-fn of_managers(proxy: &Proxy) -> Vec<Trouble> {
+fn of_managers(proxy: &Proxy) -> Vec<Problem> {
     let managers = proxy.settings.managers.iter().flat_map(|all| all.list());
     let unreachable = managers
         .filter(|one| !one.reachable)
@@ -47,7 +47,7 @@ fn of_managers(proxy: &Proxy) -> Vec<Trouble> {
     let advice = "Start it again. If it is permanently lost: flotilla manager rm";
     unreachable
         .map(|one| {
-            Trouble::new(
+            Problem::new(
                 &format!("manager {one} is unreachable"),
                 &format!("{advice} {one}"),
             )
@@ -56,7 +56,7 @@ fn of_managers(proxy: &Proxy) -> Vec<Trouble> {
 }
 
 /// Returns the problems of the down nodes that match the predicate.
-pub(super) async fn of_nodes(proxy: &Proxy, predicate: impl Fn(&Node) -> bool) -> Vec<Trouble> {
+pub(super) async fn of_nodes(proxy: &Proxy, predicate: impl Fn(&Node) -> bool) -> Vec<Problem> {
     let down: Vec<_> = proxy
         .manager
         .cluster()
@@ -67,20 +67,20 @@ pub(super) async fn of_nodes(proxy: &Proxy, predicate: impl Fn(&Node) -> bool) -
     let mut problems = Vec::new();
     for node in down {
         let delay = proxy.manager.view(|view| view.why_containers_stay(node.id));
-        problems.push(Trouble::of_node(
+        problems.push(Problem::of_node(
             &node,
             delay.as_deref(),
-            &*proxy.manager.waiting_for(node.id).await,
+            &*proxy.manager.rescheduler.waiting_for(node.id).await,
         ));
     }
     problems
 }
 
-pub(super) fn of_service(proxy: &Proxy, service: &Service) -> Option<Trouble> {
+pub(super) fn of_service(proxy: &Proxy, service: &Service) -> Option<Problem> {
     let obstacle = obstacle(proxy, service);
     proxy
         .manager
-        .view(|view| Trouble::of_service(view, service, obstacle.as_ref()))
+        .view(|view| Problem::of_service(view, service, obstacle.as_ref()))
 }
 
 /// Returns the reason why a service's tasks cannot be scheduled.
@@ -89,7 +89,7 @@ pub(super) fn obstacle(proxy: &Proxy, service: &Service) -> Option<Obstacle> {
     let waiting = cluster
         .tasks_of(service.id)
         .find(|task| task.is_waiting())?;
-    proxy.manager.task_obstacle(waiting)
+    proxy.manager.services.task_obstacle(waiting)
 }
 
 /// Predicts the effect of losing or draining a node.
@@ -98,9 +98,14 @@ pub(super) async fn loss(
     node: NodeId,
     because: MoveReason,
 ) -> Result<Loss, ApiError> {
-    let losing = proxy.manager.node_loss_plan(node, because).await;
+    let losing = proxy
+        .manager
+        .rescheduler
+        .node_loss_plan(node, because)
+        .await;
     let plan = proxy
         .manager
+        .core
         .plan(None, Some(&losing))
         .map_err(from_manager)?;
     Ok(plan.loss.unwrap_or_default())

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::query::Query;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::query::Query;
 use flotilla_dashboard::create::Form;
 use flotilla_dashboard::project::Project;
 use flotilla_dashboard::{NewWorkload, Page, Role, Search, history, lists};
@@ -92,7 +92,9 @@ fn used(visitor: &Visitor, node: NodeId) -> Option<Resources> {
 fn time_line(visitor: &Visitor, search: &Search) -> Page {
     let manager = &visitor.proxy.manager;
     history::page(
-        &manager.history(|entry| history::is_found(entry, search)),
+        &manager
+            .core
+            .history(|entry| history::is_found(entry, search)),
         search,
     )
 }
@@ -101,7 +103,9 @@ fn with_history(visitor: &Visitor, page: Page, subject: &Subject) -> Page {
     let manager = &visitor.proxy.manager;
     history::below(
         page,
-        &manager.history(|entry| entry.subjects.contains(subject)),
+        &manager
+            .core
+            .history(|entry| entry.subjects.contains(subject)),
     )
 }
 
@@ -119,7 +123,7 @@ pub(super) async fn create(visitor: &Visitor, fields: &Query, refusal: Option<&s
 async fn plan(visitor: &Visitor, form: &Form<'_>) -> Result<(NewWorkload, Plan), String> {
     let new = NewWorkload::read(form.fields, form.is_service)?;
     let mut create = new.container();
-    if visitor.proxy.manager.image(&new.image).is_none() {
+    if visitor.proxy.manager.core.image(&new.image).is_none() {
         // The image will be pulled, so it must not exclude any node.
         create["Image"] = "".into();
     }
@@ -164,7 +168,10 @@ async fn service(visitor: &Visitor, name: &str) -> Gathered {
     let page = manager.view(|view| {
         flotilla_dashboard::service::page(view, &service, obstacle.as_ref(), lines, visitor.role)
     });
-    let page = flotilla_dashboard::service::with_scaling(page, manager.explain_scaling(&service));
+    let page = flotilla_dashboard::service::with_scaling(
+        page,
+        manager.autoscaler.explain_scaling(&service),
+    );
     let subject = Subject::Service(service.name.clone());
     Ok(with_history(visitor, page, &subject))
 }
@@ -217,7 +224,9 @@ async fn container(visitor: &Visitor, name: &str) -> Gathered {
 fn last_move(visitor: &Visitor, container: &Container) -> Option<String> {
     let manager = &visitor.proxy.manager;
     let subject = Subject::container(&container.name(), container.is_task());
-    let entries = manager.history(|entry| entry.subjects.contains(&subject));
+    let entries = manager
+        .core
+        .history(|entry| entry.subjects.contains(&subject));
     history::last_move(&entries).filter(|_| manager.view(|view| view.is_up(container.host.id)))
 }
 

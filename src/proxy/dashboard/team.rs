@@ -8,15 +8,15 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use flotilla_dashboard::access::{
-    Dice, Gate, LINK_VALIDITY, Notice, Session, SignIn, Visitor, behind_proxy,
+    Gate, LINK_VALIDITY, LinkSecrets, Notice, Session, SignIn, Visitor, behind_proxy,
 };
-use flotilla_model::admin_api::{AskLink, Link};
+use flotilla_model::admin_api::{Link, LinkRequest};
 use flotilla_model::encryption::Seal;
 use flotilla_model::{Caller, Realm};
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::{Stopping, spawn_stream};
+use flotilla_runtime::spawn::{Stopping, spawn_detached};
 use flotilla_transport::certificates::BrowserServer;
 use flotilla_transport::{Body, full, keep_alive};
 use futures_util::StreamExt as _;
@@ -77,7 +77,7 @@ impl Team {
         file: &std::path::Path,
     ) -> Result<Self, flotilla_transport::certificates::ServerError> {
         Ok(Self {
-            tls: tls.only_for(file)?,
+            tls: tls.with_pinned_clients(file)?,
             admission: Admission::Proxy,
         })
     }
@@ -104,7 +104,7 @@ impl Team {
                     continue;
                 };
                 let (team, proxy) = (Arc::clone(&self), Arc::clone(&proxy));
-                spawn_stream(tracing::debug_span!("browser", %address), async move {
+                spawn_detached(tracing::debug_span!("browser", %address), async move {
                     let _permit = permit;
                     if let Err(error) = team.serve_connection(stream, &proxy).await {
                         tracing::debug!(%error, "browser connection failed");
@@ -158,7 +158,7 @@ impl Team {
 /// Creates a sign-in link for an API client.
 pub(crate) async fn link(proxy: &Proxy, mut body: Body, peer: Peer) -> Outcome {
     let body = read_body(&mut body, proxy.settings.max_body).await?;
-    let request: AskLink = serde_json::from_slice(&body)
+    let request: LinkRequest = serde_json::from_slice(&body)
         .map_err(|error| ApiError::bad_parameter(error.to_string()))?;
     let (gate, address) = gate(proxy)?;
     tracing::info!(by = %peer.caller, role = ?request.role, "dashboard link created");
@@ -167,7 +167,7 @@ pub(crate) async fn link(proxy: &Proxy, mut body: Body, peer: Peer) -> Outcome {
         role: request.role,
         certificate: peer.certificate,
     };
-    let entropy = Dice {
+    let entropy = LinkSecrets {
         token: clock::random_bytes(),
         path: clock::random_bytes(),
         nonce: clock::random_bytes(),

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use bytes::Bytes;
 use flotilla_dashboard::Role;
-use flotilla_transport::{Body, NotWhole, full, read_whole};
+use flotilla_transport::{Body, CollectError, collect_limited, full};
 use http::header::CONTENT_TYPE;
 use http::{Method, Request};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -98,13 +98,13 @@ pub(super) fn escaped(name: &str) -> String {
 }
 
 async fn buffer_body(body: Body) -> Result<Bytes, ApiError> {
-    read_whole(body, RESPONSE_MAX_BYTES)
+    collect_limited(body, RESPONSE_MAX_BYTES)
         .await
         .map_err(|error| match error {
-            NotWhole::TooLong => {
+            CollectError::TooLong => {
                 ApiError::too_large("the response is too large for a page: use the docker CLI")
             }
-            NotWhole::Broken(error) => {
+            CollectError::Broken(error) => {
                 ApiError::unavailable(format!("the response was interrupted: {error}"))
             }
         })

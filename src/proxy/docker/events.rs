@@ -9,13 +9,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::error::{ApiError, JSON_CONTENT_TYPE};
-use api_compat::event::Event;
-use api_compat::filters::Filters;
-use api_compat::timestamp;
-use api_compat::version::ApiVersion;
+use api_compat::go::timestamp;
+use api_compat::protocol::error::{ApiError, JSON_CONTENT_TYPE};
+use api_compat::protocol::filters::Filters;
+use api_compat::protocol::version::ApiVersion;
+use api_compat::system::event::Event;
 use bytes::{Bytes, BytesMut};
-use flotilla_engine::{Happened, Ring};
+use flotilla_engine::{EventLog, LoggedEvent};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
 use flotilla_transport::BoxError;
@@ -46,8 +46,8 @@ struct Selection {
 /// One client's stream.
 struct Subscriber {
     selection: Selection,
-    ring: Arc<Ring>,
-    past: VecDeque<Arc<Happened>>,
+    ring: Arc<EventLog>,
+    past: VecDeque<Arc<LoggedEvent>>,
     /// The next event's number, and the signal that there is one. `None` if only past events are wanted.
     live: Option<(u64, watch::Receiver<u64>)>,
     until: Option<Instant>,
@@ -77,7 +77,10 @@ pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     for name in builtin {
         filters.add("network", &name);
     }
-    proxy.manager.add_new_ids(&mut filters, "container");
+    proxy
+        .manager
+        .rescheduler
+        .add_new_ids(&mut filters, "container");
     let selection = Selection {
         filters,
         version: exchange.version,
@@ -117,13 +120,13 @@ pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
 /// Returns the events from `since` to `until`, by their engine's clock: clients resume by the times that the events
 /// carry.
 fn between(
-    all: Vec<Arc<Happened>>,
+    all: Vec<Arc<LoggedEvent>>,
     since: Option<Timestamp>,
     until: Option<Timestamp>,
-) -> VecDeque<Arc<Happened>> {
+) -> VecDeque<Arc<LoggedEvent>> {
     let nanos = |time: Timestamp| i64::try_from(time.as_nanosecond()).unwrap_or(i64::MAX);
     let (first, last) = (since.map_or(i64::MIN, nanos), until.map_or(i64::MAX, nanos));
-    let in_time = |entry: &Arc<Happened>| {
+    let in_time = |entry: &Arc<LoggedEvent>| {
         Event::parse(&entry.line).is_ok_and(|event| (first..=last).contains(&event.time_nanos))
     };
     all.into_iter().filter(in_time).collect()
@@ -174,7 +177,7 @@ async fn ends(until: Option<Instant>) {
 }
 
 impl Selection {
-    fn lines(&self, batch: &[Arc<Happened>]) -> Bytes {
+    fn lines(&self, batch: &[Arc<LoggedEvent>]) -> Bytes {
         let mut lines = BytesMut::new();
         for entry in batch {
             if self.wants(entry) {
@@ -184,7 +187,7 @@ impl Selection {
         lines.freeze()
     }
 
-    fn wants(&self, entry: &Happened) -> bool {
+    fn wants(&self, entry: &LoggedEvent) -> bool {
         if self.filters.is_empty() && self.version >= ApiVersion::new(1, 46) {
             return true;
         }

@@ -5,8 +5,8 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use api_compat::error::ApiError;
-use api_compat::route::Operation;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::NodeId;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -98,7 +98,7 @@ async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let content_type = exchange.headers().get(http::header::CONTENT_TYPE).cloned();
     let call = EngineCall::post(target, Some(body))
         .at(exchange.version)
-        .of_type(content_type);
+        .with_content_type(content_type);
     let response = host.call(call).await.map_err(from_engine)?;
     if response.status == StatusCode::CREATED
         && let Ok(created) = serde_json::from_slice::<Created>(&response.body)

@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use api_compat::filters::Filters;
-use api_compat::labels::project_in;
-use api_compat::route::Operation;
+use api_compat::extensions::labels::project_in;
+use api_compat::protocol::filters::Filters;
+use api_compat::protocol::route::Operation;
 use flotilla_planner::scheduler::Shared;
 use flotilla_planner::view::called;
 
@@ -78,7 +78,7 @@ pub(crate) fn record(proxy: &Proxy, exchange: &Exchange) {
     }
     if let Some(group) = &history.group {
         for shared in &history.shared {
-            proxy.manager.looked_for(group, shared.clone());
+            proxy.manager.core.record_lookup(group, shared.clone());
         }
     }
 }

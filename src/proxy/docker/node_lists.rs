@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use api_compat::json_view::View as Json;
+use api_compat::json::view::View as Json;
 use flotilla_model::NodeId;
 use flotilla_model::inventory::Node;
 use flotilla_planner::view::View;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use flotilla_engine::Host;
 use flotilla_model::NodeId;
 use flotilla_planner::view::ProjectHome;

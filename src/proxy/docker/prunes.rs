@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::filters::Filters;
-use api_compat::query::Query;
-use api_compat::version::ApiVersion;
+use api_compat::protocol::filters::Filters;
+use api_compat::protocol::query::Query;
+use api_compat::protocol::version::ApiVersion;
 use flotilla_engine::{EngineCall, Host};
 
 use crate::Proxy;

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api_compat::error::ApiError;
-use api_compat::filters::{self, Filters};
-use api_compat::json_view::View;
-use api_compat::route::Operation;
+use api_compat::json::view::View;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::filters::{self, Filters};
+use api_compat::protocol::route::Operation;
 use flotilla_engine::EngineCall;
 use http::StatusCode;
 

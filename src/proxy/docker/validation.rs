@@ -8,8 +8,8 @@
 
 use std::time::Duration;
 
-use api_compat::error::ApiError;
-use api_compat::route::Operation;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
 use flotilla_engine::EngineCall;
 use flotilla_model::ContainerId;
 use flotilla_runtime::clock;
@@ -82,7 +82,7 @@ pub(crate) async fn malformed(proxy: &Proxy, exchange: &mut Exchange) -> Option<
     };
     let call = call
         .at(exchange.version)
-        .of_type(exchange.headers().get(CONTENT_TYPE).cloned());
+        .with_content_type(exchange.headers().get(CONTENT_TYPE).cloned());
     let host = nodes::order_by_health(nodes::up(proxy))
         .into_iter()
         .next()?;

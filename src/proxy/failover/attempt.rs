@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: a client that sent a request once gets the response to a change applied once.
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use flotilla_control::Error;
 use flotilla_model::{Caller, RequestId};
 use flotilla_state::Refusal;

@@ -8,8 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::error::ApiError;
-use api_compat::route::Operation;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
 use bytes::Bytes;
 use flotilla_control::{Leader, as_forwarded};
 use flotilla_engine::{Change, Host};
@@ -56,7 +56,7 @@ fn new_request() -> RequestId {
 
 /// Executes a change on the leader, retrying if the leader changes.
 pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
-    if proxy.manager.is_alone() {
+    if proxy.manager.core.is_alone() {
         return proxy.handle(exchange).await;
     }
     if exchange.peer.is_manager() {
@@ -149,7 +149,10 @@ fn unbound_container(proxy: &Proxy, operation: Operation, name: &str) -> Option<
 async fn wait_for_binding(proxy: &Proxy, container: &Container) -> Result<bool, ApiError> {
     let manager = &proxy.manager;
     if let Some(request) = container.request
-        && !manager.until_bound(request, VISIBILITY_TIMEOUT).await
+        && !manager
+            .containers
+            .until_bound(request, VISIBILITY_TIMEOUT)
+            .await
     {
         return Err(ApiError::unavailable(format!(
             "container {} is still being created: try again",
@@ -162,13 +165,13 @@ async fn wait_for_binding(proxy: &Proxy, container: &Container) -> Result<bool, 
 /// Executes a change as the leader of several managers. A rejection commits nothing, so a quorum must confirm that it
 /// is not based on a deposed leader's stale state.
 async fn change_as_leader(proxy: &Proxy, exchange: Exchange) -> Outcome {
-    let leadership = proxy.manager.leadership();
+    let leadership = proxy.manager.core.leadership();
     let outcome = proxy.handle(exchange).await;
     if matches!(
         status_of(&outcome),
         StatusCode::FORBIDDEN | StatusCode::NOT_FOUND | StatusCode::CONFLICT
     ) {
-        let confirmed = proxy.manager.confirm_unchanged(&leadership).await;
+        let confirmed = proxy.manager.core.confirm_unchanged(&leadership).await;
         confirmed.map_err(reply::from_manager)?;
     }
     outcome
@@ -183,7 +186,7 @@ pub(crate) async fn forward_admin_request(
     is_repeated: &mut bool,
 ) -> Option<Outcome> {
     let is_own = request.method() == Method::GET && LOCAL_PATHS.contains(&request.uri().path());
-    if proxy.manager.is_alone() || peer.is_manager() || is_own || is_link_request(request) {
+    if proxy.manager.core.is_alone() || peer.is_manager() || is_own || is_link_request(request) {
         return None;
     }
     let body = read_body(request.body_mut(), proxy.settings.max_body).await;
@@ -263,7 +266,7 @@ async fn forward_to_leader(
     let target = request.uri().path_and_query()?.to_string();
     let manager = &proxy.manager;
     let reply = async {
-        let reply = manager.ask_manager(leader, &target, request).await;
+        let reply = manager.core.send_to_manager(leader, &target, request).await;
         let reply: Response<Incoming> = reply
             .inspect_err(|error| tracing::debug!(%error, "the leader did not respond"))
             .ok()?;
@@ -275,9 +278,9 @@ async fn forward_to_leader(
     let reply = tokio::select! {
         biased;
         reply = reply => reply?,
-        () = manager.until_not_led_by(Leader::Other(leader)) => return None,
+        () = manager.core.until_leader_changes(Leader::Other(leader)) => return None,
     };
-    manager.catch_up_with(&reply).await;
+    manager.core.catch_up_with(&reply).await;
     Some(reply)
 }
 
@@ -330,7 +333,7 @@ impl PendingEffect {
 }
 
 fn container_in(reply: &Response<Bytes>) -> Option<ContainerId> {
-    let body = api_compat::json_view::View::parse(reply.body()).ok()?;
+    let body = api_compat::json::view::View::parse(reply.body()).ok()?;
     body.text_of("Id").parse().ok()
 }
 
@@ -369,13 +372,13 @@ async fn wait_until_visible(proxy: &Proxy, container: ContainerId) {
 /// Handles a read. Catches up with the leader before returning 404, because the object may have just been created
 /// through another manager.
 pub(crate) async fn look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
-    if proxy.manager.is_alone() || !reads_state(exchange.route.operation) {
+    if proxy.manager.core.is_alone() || !reads_state(exchange.route.operation) {
         return proxy.handle(exchange).await;
     }
     let resend = exchange.with_body(Bytes::new());
     let outcome = proxy.handle(exchange).await;
     let is_missing = status_of(&outcome) == StatusCode::NOT_FOUND;
-    let caught_up = tokio::time::timeout(LOOKUP_TIMEOUT, proxy.manager.has_caught_up());
+    let caught_up = tokio::time::timeout(LOOKUP_TIMEOUT, proxy.manager.core.has_caught_up());
     match is_missing && caught_up.await == Ok(true) {
         true => proxy.handle(resend).await,
         false => outcome,
@@ -391,7 +394,7 @@ pub(crate) async fn look_up_container(proxy: &Proxy, exchange: Exchange) -> Outc
     let by_name = found.filter(|(_, container)| !is_id_of(container, exchange.name()));
     let retry = by_name.map(|found| (found, exchange.with_body(Bytes::new())));
     let outcome = find_and_look_up(proxy, exchange).await;
-    let is_missing = status_of(&outcome) == StatusCode::NOT_FOUND && !proxy.manager.is_alone();
+    let is_missing = status_of(&outcome) == StatusCode::NOT_FOUND && !proxy.manager.core.is_alone();
     match retry {
         Some(((_, found), resend)) if is_replaced(proxy, found.id, resend.name()) => {
             find_and_look_up(proxy, resend).await
@@ -424,7 +427,7 @@ async fn find_and_look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
 /// false if the leader is unreachable, or knows a container that this manager cannot observe.
 pub(crate) async fn confirm_container(proxy: &Proxy, name: &str, peer: &Peer) -> bool {
     proxy.until_container_listed(name).await;
-    if proxy.manager.refresh_named(name).await.is_err() {
+    if proxy.manager.containers.refresh_named(name).await.is_err() {
         return false;
     }
     let is_missing = |error: ApiError| error.status == StatusCode::NOT_FOUND;
@@ -433,7 +436,7 @@ pub(crate) async fn confirm_container(proxy: &Proxy, name: &str, peer: &Peer) ->
             || proxy.container(name).is_err_and(is_missing)
     };
     if is_unknown() {
-        proxy.manager.until_made_anew(name).await;
+        proxy.manager.rescheduler.until_recreated(name).await;
     }
     if name.is_empty() || peer.is_manager() || !is_unknown() {
         return true;
@@ -469,11 +472,11 @@ pub(crate) async fn confirm_container(proxy: &Proxy, name: &str, peer: &Peer) ->
 /// engines. Returns false on failure.
 pub(crate) async fn catch_up_on(proxy: &Proxy, name: &str) -> bool {
     let manager = &proxy.manager;
-    if manager.is_alone() {
+    if manager.core.is_alone() {
         return true;
     }
-    let caught_up = tokio::time::timeout(LOOKUP_TIMEOUT, manager.has_caught_up()).await;
-    caught_up == Ok(true) && manager.refresh_named(name).await.is_ok()
+    let caught_up = tokio::time::timeout(LOOKUP_TIMEOUT, manager.core.has_caught_up()).await;
+    caught_up == Ok(true) && manager.containers.refresh_named(name).await.is_ok()
 }
 
 /// Replaces an unconfirmed 404 with a 503.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use flotilla_control::Leader;
 use flotilla_runtime::clock;
 

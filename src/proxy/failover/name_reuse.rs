@@ -3,8 +3,8 @@
 //!
 //! **Invariant**: a first attempt is never rejected.
 
-use api_compat::error::ApiError;
-use api_compat::route::Operation;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
 use flotilla_model::Realm;
 use jiff::Timestamp;
 
@@ -25,7 +25,7 @@ impl ReuseGuard {
                 let cluster = proxy.manager.cluster();
                 cluster.volume(Realm::DEFAULT, name).map(|it| it.created)
             }
-            Operation::ImageRemove => proxy.manager.tag_before(name).map(|tag| tag.at),
+            Operation::ImageRemove => proxy.manager.images.tag_before(name).map(|tag| tag.at),
             _ => None,
         };
         if !exchange.attempt.is_repeated {

@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: the result depends only on the operation, not on the request or the cluster.
 
-use api_compat::route::Operation;
+use api_compat::protocol::route::Operation;
 
 /// Returns true for multi-step changes that must complete even if the client disconnects, so that no reservation leaks
 /// and no change is half recorded.

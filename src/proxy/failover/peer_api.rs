@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use flotilla_control::{
     APPLIED, COMMANDS_PATH, CONNECTIONS_PATH, HINTS_PATH, PORTS_PATH, REACHED_PATH, TRAFFIC_PATH,
     WAKE_PATH,
@@ -22,13 +22,13 @@ pub(crate) const CONTAINERS_PATH: &str = "/flotilla/v1/managers/containers/";
 
 async fn take_hint(proxy: &Proxy, body: &mut Body) -> Outcome {
     let body = read_body(body, proxy.settings.max_body).await?;
-    proxy.manager.take_hint(&body).map_err(from_manager)?;
+    proxy.manager.core.take_hint(&body).map_err(from_manager)?;
     Ok(reply::status(StatusCode::NO_CONTENT))
 }
 
 async fn release(proxy: &Proxy, body: &mut Body) -> Outcome {
     let body = read_body(body, proxy.settings.max_body).await?;
-    let released = proxy.manager.release_ports_for(&body).await;
+    let released = proxy.manager.containers.release_ports_for(&body).await;
     released.map_err(from_manager)?;
     Ok(reply::status(StatusCode::NO_CONTENT))
 }
@@ -42,7 +42,7 @@ pub(crate) async fn respond_to_manager(
     let outcome = match request.uri().path() {
         COMMANDS_PATH => commit(proxy, request.body_mut()).await,
         HINTS_PATH => take_hint(proxy, request.body_mut()).await,
-        TAKEN_PORTS_PATH => reply::ok_json(&proxy.entry.taken_ports()),
+        TAKEN_PORTS_PATH => reply::ok_json(&proxy.entry.occupied_ports()),
         PORTS_PATH => release(proxy, request.body_mut()).await,
         TRAFFIC_PATH => reply::ok_json(&proxy.entry.traffic()),
         path if path.starts_with(WAKE_PATH) => wake(proxy, path),
@@ -52,14 +52,14 @@ pub(crate) async fn respond_to_manager(
         _ => Ok(proxy.respond_to_client(request, peer).await),
     };
     let mut reply = outcome.unwrap_or_else(|error| reply::error(&error));
-    let applied = HeaderValue::from(proxy.manager.applied());
+    let applied = HeaderValue::from(proxy.manager.core.applied());
     reply.headers_mut().insert(APPLIED, applied);
     reply
 }
 
 async fn commit(proxy: &Proxy, body: &mut Body) -> Outcome {
     let body = read_body(body, proxy.settings.max_body).await?;
-    let outcome = proxy.manager.commit_passed_on(&body).await;
+    let outcome = proxy.manager.core.commit_forwarded(&body).await;
     reply::ok_json(&outcome.map_err(from_manager)?)
 }
 
@@ -69,7 +69,7 @@ fn has_connections(proxy: &Proxy, path: &str) -> Outcome {
     let id = id
         .parse()
         .map_err(|_| ApiError::bad_parameter(format!("invalid container ID: {id}")))?;
-    reply::ok_json(&proxy.manager.leads_clients_to(id))
+    reply::ok_json(&proxy.manager.services.routes_clients_to(id))
 }
 
 /// Wakes the service that the path names.
@@ -78,14 +78,14 @@ fn wake(proxy: &Proxy, path: &str) -> Outcome {
     let id = id
         .parse()
         .map_err(|_| ApiError::bad_parameter(format!("invalid service ID: {id}")))?;
-    proxy.manager.wake(id);
+    proxy.manager.autoscaler.wake(id);
     Ok(reply::status(StatusCode::NO_CONTENT))
 }
 
 /// Responds with the ID of the container in the path.
 async fn find_container(proxy: &Proxy, path: &str) -> Outcome {
     let name = path.strip_prefix(CONTAINERS_PATH).unwrap_or_default();
-    let refreshed = proxy.manager.refresh_named(name).await;
+    let refreshed = proxy.manager.containers.refresh_named(name).await;
     refreshed.map_err(from_manager)?;
     if proxy.container(name).is_err() && !crate::failover::leader::catch_up_on(proxy, name).await {
         return Err(ApiError::unavailable(
@@ -100,7 +100,7 @@ async fn find_container(proxy: &Proxy, path: &str) -> Outcome {
 fn is_reachable(proxy: &Proxy, path: &str) -> Reply {
     let node = path.strip_prefix(REACHED_PATH);
     let node = node.and_then(|node| node.parse().ok());
-    let is_reachable = node.is_some_and(|node| proxy.manager.reaches(node));
+    let is_reachable = node.is_some_and(|node| proxy.manager.nodes.reaches(node));
     reply::status(match is_reachable {
         true => StatusCode::NO_CONTENT,
         false => StatusCode::NOT_FOUND,

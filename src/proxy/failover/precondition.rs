@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use api_compat::error::ApiError;
-use api_compat::json_view::View as Json;
-use api_compat::route::Operation;
+use api_compat::json::view::View as Json;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
 use flotilla_control::Leader;
 use flotilla_model::{ContainerId, RequestId};
 use flotilla_transport::full;
@@ -103,8 +103,8 @@ impl Precondition {
         let manager = &proxy.manager;
         let caught_up = tokio::select! {
             biased;
-            () = manager.until_not_led_by(leader) => return false,
-            caught_up = tokio::time::timeout(LOOKUP_TIMEOUT, manager.has_caught_up()) => caught_up,
+            () = manager.core.until_leader_changes(leader) => return false,
+            caught_up = tokio::time::timeout(LOOKUP_TIMEOUT, manager.core.has_caught_up()) => caught_up,
         };
         if may_have_begun {
             return caught_up == Ok(true);
@@ -135,7 +135,7 @@ impl Precondition {
             while !is_renamed() {
                 tokio::time::sleep(INVENTORY_POLL_INTERVAL).await;
             }
-            proxy.manager.refresh_named(new).await
+            proxy.manager.containers.refresh_named(new).await
         };
         match tokio::time::timeout(OUTCOME_TIMEOUT, renamed).await {
             Ok(Ok(())) => Ok(reply::status(StatusCode::NO_CONTENT)),
@@ -201,7 +201,7 @@ impl Precondition {
         };
         self.container = Some(container.id);
         self.may_auto_remove = container.details.as_ref().is_none_or(|it| it.auto_remove);
-        self.request = proxy.manager.promised_for(&container);
+        self.request = proxy.manager.containers.create_request_of(&container);
         if operation == Operation::ContainerRename {
             self.version = self.current_version(proxy);
         }
@@ -291,7 +291,7 @@ impl Precondition {
             }
             (None, _) => outcome,
             (Some(status), Operation::ContainerRemove) if let Some(request) = self.request => {
-                let released = proxy.manager.wait_until_released(request).await;
+                let released = proxy.manager.containers.wait_until_released(request).await;
                 released.map_err(reply::from_manager)?;
                 Ok(reply::status(status))
             }

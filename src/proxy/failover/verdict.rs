@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: a change that was not applicable when the client sent it stays rejected.
 
-use api_compat::route::Operation;
+use api_compat::protocol::route::Operation;
 use http::StatusCode;
 
 /// A rejected retry, with the forwarding manager's knowledge of the object.

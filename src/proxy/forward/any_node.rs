@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 

@@ -1,13 +1,13 @@
 //! One request being handled: its content, its client and its API version.
 
-use api_compat::create::check_content_type;
-use api_compat::error::ApiError;
-use api_compat::query::Query;
-use api_compat::route::Match;
-use api_compat::version::ApiVersion;
+use api_compat::containers::create::check_content_type;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::query::Query;
+use api_compat::protocol::route::Match;
+use api_compat::protocol::version::ApiVersion;
 use bytes::Bytes;
 use flotilla_model::{Caller, ManagerId, Serial};
-use flotilla_transport::{Body, NotWhole, empty, full, read_whole};
+use flotilla_transport::{Body, CollectError, collect_limited, empty, full};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, Request};
 
@@ -131,12 +131,14 @@ impl Exchange {
 /// Takes and buffers a body of up to `max` bytes.
 pub(crate) async fn read_body(body: &mut Body, max: usize) -> Result<Bytes, ApiError> {
     let body = std::mem::replace(body, empty());
-    read_whole(body, max).await.map_err(|error| match error {
-        NotWhole::TooLong => ApiError::too_large(format!(
-            "the request body is larger than {max} bytes, this manager's limit (--max-body)"
-        )),
-        NotWhole::Broken(error) => {
-            ApiError::bad_parameter(format!("the request body was interrupted: {error}"))
-        }
-    })
+    collect_limited(body, max)
+        .await
+        .map_err(|error| match error {
+            CollectError::TooLong => ApiError::too_large(format!(
+                "the request body is larger than {max} bytes, this manager's limit (--max-body)"
+            )),
+            CollectError::Broken(error) => {
+                ApiError::bad_parameter(format!("the request body was interrupted: {error}"))
+            }
+        })
 }

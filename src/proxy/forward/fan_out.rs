@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::error::ApiError;
-use api_compat::event::Event;
-use api_compat::progress::{each_once, say_the_same};
-use flotilla_engine::{EngineCall, EngineReply, Error, Host, Ring};
+use api_compat::images::progress::{equal_ignoring_digits, group_by_message};
+use api_compat::protocol::error::ApiError;
+use api_compat::system::event::Event;
+use flotilla_engine::{EngineCall, EngineReply, Error, EventLog, Host};
 use flotilla_model::NO_NODES;
 use flotilla_model::inventory::NodeInfo;
 use flotilla_runtime::clock;
@@ -115,7 +115,7 @@ pub(crate) fn read<'a, T: serde::Deserialize<'a>>(
 fn merge_errors(failed: Vec<(Arc<Host>, ApiError)>, none_ok: bool, requests: usize) -> ApiError {
     let first = &failed[0].1;
     let is_like_first = |error: &ApiError| {
-        error.status == first.status && say_the_same(&error.message, &first.message)
+        error.status == first.status && equal_ignoring_digits(&error.message, &first.message)
     };
     if none_ok && failed.iter().all(|(_, error)| is_like_first(error)) {
         return first.clone();
@@ -133,7 +133,7 @@ fn merge_errors(failed: Vec<(Arc<Host>, ApiError)>, none_ok: bool, requests: usi
         message: format!(
             "{} of {requests} nodes failed: {}",
             failed.len(),
-            each_once(messages)
+            group_by_message(messages)
         ),
     }
 }
@@ -171,7 +171,7 @@ impl Missing {
     }
 
     /// Names the nodes that missed a change: in a header of `response`, and in one `partial` event for each.
-    pub(crate) fn report(&self, ring: &Ring, operation: &str, reply: &mut Reply) {
+    pub(crate) fn report(&self, ring: &EventLog, operation: &str, reply: &mut Reply) {
         self.mark(reply);
         let now = clock::now();
         for (node, reason) in &self.0 {

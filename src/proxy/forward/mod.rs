@@ -15,14 +15,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use api_compat::error::ApiError;
-use api_compat::filters::Filters;
-use api_compat::older_client::OlderClient;
-use api_compat::query::Query;
-use api_compat::route::Operation;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::filters::Filters;
+use api_compat::protocol::older_client::OlderClient;
+use api_compat::protocol::query::Query;
+use api_compat::protocol::route::Operation;
 use bytes::Bytes;
 use flotilla_engine::{EngineReply, Error, Host};
-use flotilla_transport::{BoxError, NotWhole, full, read_whole};
+use flotilla_transport::{BoxError, CollectError, collect_limited, full};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderValue, Request};
 use http_body::{Body as HttpBody, Frame, SizeHint};
@@ -101,10 +101,10 @@ async fn for_older_client(older: OlderClient, operation: Operation, mut reply: R
     }
     let (mut parts, body) = reply.into_parts();
     let parse_error = |why: &str| ApiError::internal(format!("the engine's response {why}"));
-    let body = read_whole(body, CHANGED_MAX_BYTES).await;
+    let body = collect_limited(body, CHANGED_MAX_BYTES).await;
     let body = body.map_err(|error| match error {
-        NotWhole::TooLong => parse_error("is too long"),
-        NotWhole::Broken(error) => parse_error(&format!("was interrupted: {error}")),
+        CollectError::TooLong => parse_error("is too long"),
+        CollectError::Broken(error) => parse_error(&format!("was interrupted: {error}")),
     })?;
     let body = older.reply(operation, &body);
     let body = body.map_err(|error| parse_error(&format!("cannot be read: {error}")))?;
@@ -129,7 +129,7 @@ async fn stream(
     let response = if length.is_some_and(|bytes| bytes <= SHORT_BYTES) {
         host.send(exchange.version, target, request).await
     } else {
-        host.send_long(exchange.version, target, request).await
+        host.send_large(exchange.version, target, request).await
     };
     let response = response.map_err(from_engine)?;
     let (mut parts, body) = response.into_parts();
@@ -144,11 +144,11 @@ const ERROR_MAX_BYTES: usize = 1 << 20;
 /// Reads an engine's streaming error response.
 pub(crate) async fn read_error(reply: Reply) -> Result<ApiError, ApiError> {
     let (parts, body) = reply.into_parts();
-    let body = read_whole(body, ERROR_MAX_BYTES)
+    let body = collect_limited(body, ERROR_MAX_BYTES)
         .await
         .map_err(|error| match error {
-            NotWhole::TooLong => ApiError::internal("the engine's error response is too large"),
-            NotWhole::Broken(error) => ApiError::internal(format!(
+            CollectError::TooLong => ApiError::internal("the engine's error response is too large"),
+            CollectError::Broken(error) => ApiError::internal(format!(
                 "the engine's error response was interrupted: {error}"
             )),
         })?;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use flotilla_engine::{Error, Host};
 use flotilla_model::NO_NODES;
 use flotilla_model::inventory::{Liveness, NodeInfo};

@@ -2,11 +2,11 @@
 //!
 //! **Invariant**: only this file turns Flotilla's errors into a status and a message. Nothing here awaits.
 
-use api_compat::error::{ApiError, JSON_CONTENT_TYPE, PLAIN_CONTENT_TYPE};
-use api_compat::headers::{Identity, RAW_STREAM, is_hop_by_hop};
-use api_compat::image_ref::Named;
-use api_compat::route::BAD_REQUEST_BODY;
-use api_compat::version::Unsupported;
+use api_compat::images::reference::Named;
+use api_compat::protocol::error::{ApiError, JSON_CONTENT_TYPE, PLAIN_CONTENT_TYPE};
+use api_compat::protocol::headers::{Identity, RAW_STREAM, is_hop_by_hop};
+use api_compat::protocol::route::BAD_REQUEST_BODY;
+use api_compat::protocol::version::Unsupported;
 use flotilla_model::{ContainerId, NameKind};
 use flotilla_planner::scheduler::Unplaceable;
 use flotilla_state::Refusal;
@@ -75,15 +75,15 @@ pub(crate) fn from_manager(error: flotilla_control::Error) -> ApiError {
         | flotilla_control::Error::NetworkUsedByService { .. } => {
             ApiError::bad_parameter(error.to_string())
         }
-        flotilla_control::Error::NetworkNotMade { status, .. } => ApiError {
+        flotilla_control::Error::NetworkCreateFailed { status, .. } => ApiError {
             status,
             message: error.to_string(),
         },
-        flotilla_control::Error::LostMakingNetwork { .. }
+        flotilla_control::Error::NodeLostCreatingNetwork { .. }
         | flotilla_control::Error::NameNotReleased { .. }
         | flotilla_control::Error::NetworkNotGone { .. }
         | flotilla_control::Error::NetworkMayBeInUse { .. }
-        | flotilla_control::Error::NotBrought { .. }
+        | flotilla_control::Error::ImageTransferFailed { .. }
         | flotilla_control::Error::Late(_) => ApiError::unavailable(error.to_string()),
         flotilla_control::Error::Refused(Refusal::NameTaken {
             kind: NameKind::Network,
@@ -118,7 +118,7 @@ pub(crate) fn from_manager(error: flotilla_control::Error) -> ApiError {
         flotilla_control::Error::Refused(refusal @ Refusal::OutOfSequence) => {
             ApiError::internal(refusal.to_string())
         }
-        flotilla_control::Error::NoRoomToGrow { .. }
+        flotilla_control::Error::NoCapacityForUpdate { .. }
         | flotilla_control::Error::Rescheduled { .. } => ApiError::conflict(error.to_string()),
         flotilla_control::Error::Refused(refusal) => ApiError::conflict(refusal.to_string()),
         flotilla_control::Error::Engine(error) => from_engine(error),
@@ -297,7 +297,7 @@ pub(crate) fn from_engine(error: flotilla_engine::Error) -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use api_compat::version::ApiVersion;
+    use api_compat::protocol::version::ApiVersion;
     use flotilla_model::NodeName;
 
     #[track_caller]
@@ -336,7 +336,7 @@ mod tests {
             node: node(),
             why: "no JSON".to_owned(),
         };
-        let expected = "node host1 gave an answer that cannot be read: no JSON";
+        let expected = "node host1 sent an invalid response: no JSON";
         check(invalid, 500, expected);
         let later = error(&ApiError::unavailable("later"));
         assert!(later.headers().contains_key(RETRY_AFTER));

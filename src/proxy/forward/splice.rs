@@ -5,10 +5,10 @@
 use std::io;
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use bytes::BytesMut;
 use flotilla_engine::Host;
-use flotilla_runtime::spawn::spawn_stream;
+use flotilla_runtime::spawn::spawn_detached;
 use flotilla_transport::empty;
 use http::header::UPGRADE;
 use http::{HeaderMap, Request, Response, StatusCode};
@@ -76,7 +76,7 @@ pub(crate) fn hijack_connection(
     }
     let engine_side = hyper::upgrade::on(&mut response);
     let host = Arc::clone(host);
-    spawn_stream(
+    spawn_detached(
         tracing::debug_span!("splice", node = %host.info.name),
         async move {
             let _guard = guard;

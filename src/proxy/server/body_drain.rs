@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_runtime::spawn::spawn_stream;
+use flotilla_runtime::spawn::spawn_detached;
 use flotilla_transport::{Body, BoxError};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt as _;
@@ -83,7 +83,7 @@ impl BodyDrain {
         };
         let Some(mut body) = left else { return };
         let cut_off = self.cut_off.clone();
-        spawn_stream(tracing::debug_span!("drain_body"), async move {
+        spawn_detached(tracing::debug_span!("drain_body"), async move {
             let ended = tokio::time::timeout(TIMEOUT, read(&mut body)).await;
             if ended != Ok(true) {
                 cut_off.note();

@@ -13,7 +13,7 @@
 
 use std::net::IpAddr;
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use http::HeaderMap;
 use http::header::{HOST, ORIGIN};
 

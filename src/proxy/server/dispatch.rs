@@ -3,12 +3,12 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::headers::Identity;
-use api_compat::route::{self, Lookup, Match, Operation};
-use api_compat::version::ApiVersion;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::headers::Identity;
+use api_compat::protocol::route::{self, Lookup, Match, Operation};
+use api_compat::protocol::version::ApiVersion;
 use flotilla_dashboard::Role;
-use flotilla_runtime::spawn::to_its_end;
+use flotilla_runtime::spawn::run_to_completion;
 use http::{Request, StatusCode};
 use hyper::body::Incoming;
 use tracing::Instrument as _;
@@ -169,7 +169,7 @@ impl Proxy {
                 let proxy = Arc::clone(self);
                 let handling = async move { leader::change(&proxy, exchange).await };
                 let broken = || Err(ApiError::internal("internal error: see the manager's log"));
-                to_its_end(handling).await.unwrap_or_else(broken)
+                run_to_completion(handling).await.unwrap_or_else(broken)
             } else if needs_container_lookup(operation) {
                 leader::look_up_container(self, exchange).await
             } else {

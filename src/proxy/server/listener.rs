@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use bytes::BytesMut;
 use flotilla_model::{Caller, ManagerId};
-use flotilla_runtime::fd_budget::{as_stranger, is_one_too_many};
-use flotilla_runtime::spawn::{Stopping, spawn_stream};
+use flotilla_runtime::fd_budget::{exceeds_client_budget, run_unauthenticated};
+use flotilla_runtime::spawn::{Stopping, spawn_detached};
 use flotilla_transport::{Connection, keep_alive};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -172,7 +172,7 @@ pub(crate) async fn serve_scoped(
                 }
                 let (proxy, stopping, guard) =
                     (Arc::clone(&proxy), stopping.clone(), proxy.open.enter());
-                spawn_stream(tracing::debug_span!("client", peer = %client), async move {
+                spawn_detached(tracing::debug_span!("client", peer = %client), async move {
                     let _guard = guard;
                     client.serve(is_over_limit, proxy, stopping).await;
                 });
@@ -219,7 +219,7 @@ pub fn serve_manager(
 pub(crate) fn connect_as(peer: Peer, proxy: Arc<Proxy>, stopping: Stopping) -> DuplexStream {
     let (client, server) = tokio::io::duplex(PIPE_BYTES);
     let serving = serve_connection(Box::new(server), peer, proxy, stopping);
-    spawn_stream(tracing::debug_span!("relayed client"), serving);
+    spawn_detached(tracing::debug_span!("relayed client"), serving);
     client
 }
 
@@ -248,7 +248,7 @@ impl Client {
                 let result = tokio::select! {
                     biased;
                     () = stopping.wait() => return,
-                    result = as_stranger(Box::pin(tls::handshake(stream, &proxy))) => result,
+                    result = run_unauthenticated(Box::pin(tls::handshake(stream, &proxy))) => result,
                 };
                 match result {
                     Ok(TlsPeer::Client(connection, peer)) => (connection, peer),
@@ -276,7 +276,7 @@ pub(crate) async fn reject_over_limit(connection: Connection, proxy: Arc<Proxy>)
     let identity = proxy.identity();
     let refusing = Box::pin(raw_hijack::reject_client(connection, &error, &identity));
     // A client that is evicted before sending its request gets no response.
-    let _ = as_stranger(refusing.map(Ok)).await;
+    let _ = run_unauthenticated(refusing.map(Ok)).await;
 }
 
 /// Returns the next client, and whether it exceeds the connection limit.
@@ -290,14 +290,14 @@ async fn accept(listener: &Listener, open: &Open) -> io::Result<(Client, bool)> 
                 .unwrap_or(u32::MAX);
             let identity = format!("local user {user}");
             let peer = Peer::new(Caller::local(), identity, Transport::Unix);
-            let is_over_limit = is_one_too_many(&stream, open.count());
+            let is_over_limit = exceeds_client_budget(&stream, open.count());
             return Ok((Client::Known(Box::new(stream), peer), is_over_limit));
         }
         Listener::Tcp(listener) | Listener::Tls(listener) => listener.accept().await?,
     };
     stream.set_nodelay(true)?;
     keep_alive(&stream)?;
-    let is_over_limit = is_one_too_many(&stream, open.count());
+    let is_over_limit = exceeds_client_budget(&stream, open.count());
     if matches!(listener, Listener::Tls(_)) {
         return Ok((Client::Tls(stream, address), is_over_limit));
     }

@@ -40,7 +40,7 @@ fn socket_directory(cluster_socket: &Path) -> PathBuf {
 
 /// Serves local containers and reports this machine's node to the cluster until the manager stops. `cluster_socket` is the path
 /// of the cluster's socket, if any.
-pub fn serve_own_node(
+pub fn serve_local_node(
     cluster_socket: Option<PathBuf>,
     proxy: Arc<Proxy>,
     stopping: Stopping,
@@ -109,15 +109,16 @@ async fn reconcile(
 ) -> Result<(), String> {
     // First, because it needs no leader, and again each time, because the engine may have started since.
     let permitted = directory.map_or(Ok(()), copy_permissions);
-    let here = proxy.entry.node_here().await;
+    let here = proxy.entry.find_local_node().await;
     let here = here.map_err(|Unresolved| "the name of a node cannot be resolved")?;
-    let reported = proxy.manager.report_own_node(here, directory).await;
+    let reported = proxy.manager.nodes.report_own_node(here, directory).await;
     reported.map_err(|error| error.to_string())?;
     let (Some(node), Some(directory), Some(at)) = (here, directory, *opened) else {
         return Ok(());
     };
     let replaced = proxy
         .manager
+        .services
         .replace_disconnected_tasks(node, directory, at);
     replaced.await.map_err(|error| error.to_string())?;
     if let Err(error) = permitted {

@@ -12,14 +12,16 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::filters::Filters;
-use api_compat::json_edit::{Edit, quote};
-use api_compat::json_view::{Malformed, View as Json};
-use api_compat::lines::Lines;
-use api_compat::route::Operation;
-use api_compat::version::{ApiVersion, split_version_prefix};
-use api_compat::{info, labels, network_create, network_overlay};
+use api_compat::extensions::labels;
+use api_compat::json::edit::{Edit, quote};
+use api_compat::json::view::{Malformed, View as Json};
+use api_compat::networks::{create as network_create, overlay as network_overlay};
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::filters::Filters;
+use api_compat::protocol::lines::Lines;
+use api_compat::protocol::route::Operation;
+use api_compat::protocol::version::{ApiVersion, split_version_prefix};
+use api_compat::system::info;
 use bytes::Bytes;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_planner::view::called;
@@ -55,7 +57,7 @@ pub(crate) async fn dispatch(
         O::Ping | O::PingHead => true,
         O::NetworkInspect | O::NetworkRemove | O::NetworkConnect | O::NetworkDisconnect => {
             let cluster = proxy.manager.cluster();
-            called(&cluster, exchange.name()).is_some_and(|network| network.crosses_hosts())
+            called(&cluster, exchange.name()).is_some_and(|network| network.is_overlay())
         }
         O::NetworkCreate => {
             let body = exchange.read_body().await?;
@@ -107,7 +109,9 @@ async fn amended(proxy: &Proxy, host: &Arc<Host>, target: String, exchange: Exch
         return Ok(reply::pass_through(engines));
     }
     let body = match exchange.route.operation {
-        Operation::Info => info::of_one(&engines.body, swarm::in_info(proxy).await.as_ref()),
+        Operation::Info => {
+            info::for_single_engine(&engines.body, swarm::in_info(proxy).await.as_ref())
+        }
         Operation::Version => with_supported_version(&engines.body),
         _ => {
             let overlays = match of_swarm_scope(&exchange)? {

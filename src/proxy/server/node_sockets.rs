@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use flotilla_engine::Host;
 use flotilla_model::{NodeId, NodeName};
-use flotilla_runtime::fd_budget::is_one_too_many;
-use flotilla_runtime::spawn::{Stopping, spawn_stream};
+use flotilla_runtime::fd_budget::exceeds_client_budget;
+use flotilla_runtime::spawn::{Stopping, spawn_detached};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -90,14 +90,14 @@ async fn serve_node(cluster_socket: &Path, proxy: &Arc<Proxy>, host: Arc<Host>) 
         };
         match accepted {
             // These connections are not counted, so the allowance for the first few clients does not apply.
-            Ok((client, _)) if is_one_too_many(&client, usize::MAX) => {
+            Ok((client, _)) if exceeds_client_budget(&client, usize::MAX) => {
                 let refusing = reject_over_limit(Box::new(client), Arc::clone(proxy));
-                spawn_stream(tracing::debug_span!("client"), refusing);
+                spawn_detached(tracing::debug_span!("client"), refusing);
                 tokio::time::sleep(OVERLOAD_DELAY).await;
             }
             Ok((client, _)) => {
                 let span = tracing::debug_span!("client", node = %host.info.name);
-                spawn_stream(
+                spawn_detached(
                     span,
                     splice_client(Arc::clone(proxy), Arc::clone(&host), client),
                 );

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use api_compat::error::ApiError;
-use api_compat::headers::{Identity, RAW_STREAM};
-use api_compat::route::Operation;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::headers::{Identity, RAW_STREAM};
+use api_compat::protocol::route::Operation;
 use bytes::Bytes;
 use http::Method;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};

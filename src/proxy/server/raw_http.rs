@@ -2,10 +2,10 @@
 //!
 //! **Invariant**: any unusual request is left to the HTTP server.
 
-use api_compat::error::{ApiError, JSON_CONTENT_TYPE};
-use api_compat::headers::Identity;
-use api_compat::route::{self, Lookup, Match, Operation};
-use api_compat::version::ApiVersion;
+use api_compat::protocol::error::{ApiError, JSON_CONTENT_TYPE};
+use api_compat::protocol::headers::Identity;
+use api_compat::protocol::route::{self, Lookup, Match, Operation};
+use api_compat::protocol::version::ApiVersion;
 use http::HeaderMap;
 
 use crate::server::cross_origin::{Sender, Transport};

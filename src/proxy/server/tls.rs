@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use flotilla_model::{Caller, ClientCertificate, ClientName, Serial};
-use flotilla_peers::{Managers, Purpose, Visit};
+use flotilla_peers::{InboundPeer, Managers, Purpose};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
 use flotilla_state::Cluster;
@@ -60,7 +60,7 @@ impl Admitted {
     }
 
     /// Closes the connections whose certificates are no longer valid.
-    fn end_revoked(&self, cluster: &Cluster) {
+    fn close_revoked_connections(&self, cluster: &Cluster) {
         for (serial, socket) in self.0.lock().values() {
             if !cluster.admits(*serial) {
                 // The connection may already be closed.
@@ -83,7 +83,10 @@ impl Drop for Entry {
 }
 
 /// Closes connections as their certificates are revoked, until the manager stops.
-pub fn end_revoked(proxy: Arc<Proxy>, mut stopping: Stopping) -> BoxFuture<'static, ()> {
+pub fn close_revoked_connections(
+    proxy: Arc<Proxy>,
+    mut stopping: Stopping,
+) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut changes = proxy.manager.watch();
         let mut seen = proxy.manager.cluster();
@@ -95,7 +98,7 @@ pub fn end_revoked(proxy: Arc<Proxy>, mut stopping: Stopping) -> BoxFuture<'stat
             }
             let now = proxy.manager.cluster();
             if now.certificates_differ(&seen) {
-                proxy.admitted.end_revoked(&now);
+                proxy.admitted.close_revoked_connections(&now);
             }
             seen = now;
         }
@@ -107,7 +110,7 @@ pub(crate) enum TlsPeer {
     /// A client.
     Client(Connection, Peer),
     /// Another manager, or one that is joining.
-    Manager(Arc<Managers>, Visit),
+    Manager(Arc<Managers>, InboundPeer),
 }
 
 /// Performs the handshake with a client or manager. An error explains the rejection.
@@ -157,7 +160,7 @@ pub(crate) async fn handshake(stream: TcpStream, proxy: &Proxy) -> io::Result<Tl
             Ok(name) => Caller::client(&name),
             Err(_) => Caller::client_at(address),
         };
-        let certificate = subject.serial.filter(|_| server.is_the_clusters());
+        let certificate = subject.serial.filter(|_| server.uses_cluster_ca());
         let entry = certificate.map(|serial| proxy.admitted.enter(serial, stream.get_ref().0));
         let connection = ClientStream {
             stream,

@@ -106,7 +106,7 @@ impl Stopping {
 
 /// Runs `work` in its own task, so that it completes even if the caller is cancelled, as when a client disconnects.
 /// Returns `None` if it panicked.
-pub async fn to_its_end<T: Send + 'static>(
+pub async fn run_to_completion<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> Option<T> {
     let (sender, mut output) = oneshot::channel();
@@ -117,7 +117,7 @@ pub async fn to_its_end<T: Send + 'static>(
 }
 
 /// Spawns a detached task for one connection or stream. The task must end when either side disconnects.
-pub fn spawn_stream(span: tracing::Span, task: impl Future<Output = ()> + Send + 'static) {
+pub fn spawn_detached(span: tracing::Span, task: impl Future<Output = ()> + Send + 'static) {
     drop(spawn(span, Box::pin(task)));
 }
 
@@ -127,7 +127,7 @@ pub struct Connections;
 
 impl<F: Future<Output: Send + 'static> + Send + 'static> hyper::rt::Executor<F> for Connections {
     fn execute(&self, connection: F) {
-        spawn_stream(tracing::Span::none(), connection.map(drop));
+        spawn_detached(tracing::Span::none(), connection.map(drop));
     }
 }
 
@@ -174,7 +174,7 @@ impl Process {
 
     /// Starts a task of the process.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        PROCESS.sync_scope(self.clone(), || spawn_stream(tracing::Span::none(), task));
+        PROCESS.sync_scope(self.clone(), || spawn_detached(tracing::Span::none(), task));
     }
 
     /// Aborts all tasks and returns once they have ended.
@@ -246,14 +246,14 @@ mod tests {
         process.spawn(async move {
             let (deeper, deepest) = (inner.clone(), inner.clone());
             tasks.spawn(tracing::Span::none(), async move {
-                spawn_stream(tracing::Span::none(), async move {
+                spawn_detached(tracing::Span::none(), async move {
                     let _kept = deepest;
                     std::future::pending::<()>().await;
                 });
                 let _kept = deeper;
                 std::future::pending::<()>().await;
             });
-            to_its_end(async move {
+            run_to_completion(async move {
                 let _kept = inner;
                 std::future::pending::<()>().await;
             })
@@ -276,7 +276,7 @@ mod tests {
     async fn process_records_panics() {
         let process = Process::new();
         let ended = process
-            .enter(to_its_end(async { panic!("of {}", "mine") }))
+            .enter(run_to_completion(async { panic!("of {}", "mine") }))
             .await;
         assert!(ended.is_none());
         assert_eq!(process.panics(), ["of mine"]);

@@ -64,7 +64,7 @@ mod tests {
     use std::collections::HashSet;
 
     use super::*;
-    use crate::spawn::to_its_end;
+    use crate::spawn::run_to_completion;
 
     #[tokio::test]
     async fn tasks_are_distributed_and_children_stay_on_their_thread() {
@@ -74,7 +74,7 @@ mod tests {
         for _ in 0..2 * cores {
             let sender = sender.clone();
             let task = async move {
-                let child = to_its_end(async { thread::current().id() }).await;
+                let child = run_to_completion(async { thread::current().id() }).await;
                 let _ = sender.send((thread::current().id(), child)).await;
             };
             workers.start(task).await;

@@ -109,7 +109,7 @@ fn any_command() -> impl Strategy<Value = Command> {
             Command::Move { because, moves: moves.collect(), volumes: None }
         }),
         2 => (id(), id(), 0u8..9).prop_map(|(request, again, recipe)| {
-            Command::AskAgain { request, again, recipe: BlobId::from_bytes([recipe; 32]) }
+            Command::RetryCreate { request, again, recipe: BlobId::from_bytes([recipe; 32]) }
         }),
         1 => id().prop_map(|request| Command::ConfirmMove { request }),
         3 => id().prop_map(|request| Command::CancelMove { request }),
@@ -151,7 +151,7 @@ fn any_command() -> impl Strategy<Value = Command> {
         }),
         1 => (0u8..3).prop_map(|number| {
             let id = request(100 + number);
-            Command::GiveUpVolumeMove { id, why: "it failed".to_owned() }
+            Command::AbortVolumeMove { id, why: "it failed".to_owned() }
         }),
         1 => (0u8..3).prop_map(|number| Command::EndVolumeMove { id: request(100 + number) }),
         2 => (0u8..3).prop_map(|number| Command::Move {

@@ -37,8 +37,8 @@ fn rotate(from: u8, to: u8, rolls: bool) -> Command {
     }
 }
 
-fn uses(number: u8) -> WantedService {
-    WantedService {
+fn uses(number: u8) -> DesiredService {
+    DesiredService {
         files: [file(number)].into(),
         ..wanted(&format!("\"{}\"", file(number)), 80)
     }

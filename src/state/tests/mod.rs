@@ -18,8 +18,8 @@ use std::collections::BTreeMap;
 
 use flotilla_model::generic::Counts;
 use flotilla_model::{
-    ApiRange, Availability, Caller, EngineFacts, Owner, Platform, Policy, PortClaim, PortOrigin,
-    Protocol, PublishedPort, RandomPorts, Realised, Residence, VolumeSpec,
+    ApiRange, Availability, Caller, EngineFacts, NetworkBinding, Owner, Platform, Policy,
+    PortClaim, PortOrigin, Protocol, PublishedPort, RandomPorts, VolumeLocation, VolumeSpec,
 };
 use jiff::Timestamp;
 use proptest::prelude::*;
@@ -104,7 +104,7 @@ fn add_node(number: u8) -> Command {
 }
 
 fn report(number: u8, capacity: Resources) -> Command {
-    let version = |minor| api_compat::version::ApiVersion::new(1, minor);
+    let version = |minor| api_compat::protocol::version::ApiVersion::new(1, minor);
     Command::ReportNode {
         node: node(number),
         engine: EngineFacts {
@@ -821,7 +821,7 @@ fn outcomes_survive_the_log() {
         let bytes = raft_store::Machine::apply(&mut cluster, 1, &envelope.encode());
         read_outcome(&bytes).expect("parses")
     };
-    assert_eq!(apply(add_node(1)), Err(Refusal::NotFounded));
+    assert_eq!(apply(add_node(1)), Err(Refusal::NotInitialised));
     assert_eq!(
         apply(init_cluster()),
         Ok(Change::Founded(ClusterId::from_bytes([9; 16])))

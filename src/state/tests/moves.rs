@@ -30,10 +30,10 @@ fn create_spec_is_stale_until_it_covers_the_latest_change() {
     let mut world = with_container(1, "web");
     let outdated = |world: &World| {
         let placement = world.cluster.placement(request(1)).expect("exists");
-        (placement.recipe_outdated, placement.recipe)
+        (placement.create_spec_outdated, placement.recipe)
     };
     let set = |outdated: u64, number: u8| {
-        Command::SetRecipe(NewRecipe {
+        Command::SetCreateSpec(NewCreateSpec {
             request: request(1),
             recipe: blob(number),
             outdated,
@@ -89,7 +89,7 @@ fn a_container_is_found_by_every_id_that_it_had() {
         for earlier in 1..number {
             let found = world
                 .cluster
-                .placement_that_had(&container(earlier).to_string());
+                .placement_by_past_id(&container(earlier).to_string());
             let found = found.map(|placement| placement.container);
             assert_eq!(
                 found,
@@ -123,7 +123,7 @@ fn a_rescheduled_placement_has_a_successor_until_that_is_removed() {
         volumes: None,
     });
     assert_eq!(successor(&world, 1), Some(request(2)));
-    world.ok(Command::AskAgain {
+    world.ok(Command::RetryCreate {
         request: request(2),
         again: request(3),
         recipe: blob(3),
@@ -140,7 +140,7 @@ fn a_rescheduled_placement_has_a_successor_until_that_is_removed() {
 #[test]
 fn retry_keeps_the_reservation_and_leaves_a_tombstone() {
     let mut world = with_container(1, "web");
-    let again = |request: RequestId, again: u8| Command::AskAgain {
+    let again = |request: RequestId, again: u8| Command::RetryCreate {
         request,
         again: self::request(again),
         recipe: blob(again),
@@ -192,7 +192,9 @@ fn retry_keeps_the_reservation_and_leaves_a_tombstone() {
         (Cause::Released, node(2))
     );
     bind(&mut world, 3);
-    let found = world.cluster.placement_that_had(&container(1).to_string());
+    let found = world
+        .cluster
+        .placement_by_past_id(&container(1).to_string());
     assert_eq!(
         found.and_then(|placement| placement.container),
         Some(container(3))
@@ -215,6 +217,6 @@ fn repeated_losses_count_as_flapping() {
     assert_eq!(lose_after(9), 2);
     assert_eq!(lose_after(9), 3);
     assert_eq!(lose_after(11), 1);
-    world.ok(Command::TrustNode { node: node(1) });
+    world.ok(Command::ResetNodeLosses { node: node(1) });
     assert_eq!(losses(&world), 0);
 }

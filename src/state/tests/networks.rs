@@ -68,7 +68,7 @@ fn first_container_binds_the_network() {
         let front = world.cluster.network(network(1)).expect("exists");
         front.realised.clone()
     };
-    assert_eq!(realised(&world), Realised::Unbound);
+    assert_eq!(realised(&world), NetworkBinding::Unbound);
     assert_eq!(
         world.refused(realise(1)),
         "network front is not bound to node host1"
@@ -76,7 +76,7 @@ fn first_container_binds_the_network() {
     world.ok(with(2, 2));
     assert_eq!(
         realised(&world),
-        Realised::On {
+        NetworkBinding::On {
             node: node(2),
             engine_id: None
         }

@@ -1,7 +1,7 @@
 //! Exclusive containers.
 
-use api_compat::restart_policy::RestartPolicy;
-use flotilla_model::IfLost;
+use api_compat::containers::restart_policy::RestartPolicy;
+use flotilla_model::RescheduleInfo;
 
 use super::*;
 
@@ -16,11 +16,11 @@ fn exclusive(number: u8, name: &str) -> World {
 
 fn with_policy(number: u8, name: &str, on: u8) -> Reservation {
     Reservation {
-        if_lost: IfLost {
+        if_lost: RescheduleInfo {
             restarts: true,
             was_started: true,
             exclusive: Some(RestartPolicy::Always),
-            ..IfLost::default()
+            ..RescheduleInfo::default()
         },
         ..reservation(number, name, on)
     }
@@ -104,7 +104,7 @@ fn a_container_holds_its_resources_while_it_waits_for_its_restart() {
         let placement = world.cluster.placement(request(1)).expect("exists");
         let restarts = placement.restarts;
         let waits = restarts.due.is_some();
-        (placement.is_meant_to_run(), waits, restarts.count)
+        (placement.should_be_running(), waits, restarts.count)
     };
     world.ok(step(1, RestartStep::Ended));
     assert_eq!(now(&world), (true, true, 1));
@@ -115,10 +115,10 @@ fn a_container_holds_its_resources_while_it_waits_for_its_restart() {
     assert_eq!(now(&world), (true, false, 1));
     world.ok(step(2, RestartStep::Stopped));
     let placement = world.cluster.placement(request(1)).expect("exists");
-    assert!(!placement.starts_again(1));
+    assert!(!placement.restarts_after(1));
     world.ok(exited(1, 2));
     assert_eq!(now(&world), (false, false, 0));
     world.ok(acquire_resources(1));
     let placement = world.cluster.placement(request(1)).expect("exists");
-    assert!(placement.starts_again(1));
+    assert!(placement.restarts_after(1));
 }

@@ -9,8 +9,8 @@ pub(super) fn service(number: u8) -> ServiceId {
     ServiceId::from_number(number.into())
 }
 
-pub(super) fn wanted(spec: &str, port: u16) -> WantedService {
-    WantedService {
+pub(super) fn wanted(spec: &str, port: u16) -> DesiredService {
+    DesiredService {
         scaling: None,
         spec: spec.to_owned(),
         ports: vec![ServicePort {
@@ -55,7 +55,7 @@ impl World {
 
     pub(super) fn steps(&mut self, steps: Vec<TaskStep>) {
         let known = self.cluster.service(service(1));
-        let made = known.map_or(0, |service| service.tasks_made);
+        let made = known.map_or(0, |service| service.tasks_created);
         let step = Command::StepTasks {
             service: service(1),
             made,
@@ -232,7 +232,7 @@ fn a_task_that_has_ended_holds_nothing() {
     world.ok(add(1, "web", 80));
     let task = world.add_bound_task(1);
     let placement = |world: &World| world.cluster.placement(request(1)).cloned();
-    assert!(placement(&world).is_some_and(|one| one.is_meant_to_run()));
+    assert!(placement(&world).is_some_and(|one| one.should_be_running()));
     let ended = || TaskStep::Ended {
         task,
         state: TaskState::Failed,
@@ -243,7 +243,7 @@ fn a_task_that_has_ended_holds_nothing() {
         is_observed: false,
     };
     world.steps(vec![ended()]);
-    assert!(placement(&world).is_some_and(|one| !one.holds_resources && !one.is_meant_to_run()));
+    assert!(placement(&world).is_some_and(|one| !one.holds_resources && !one.should_be_running()));
     // Observing the same exit again changes nothing.
     world.steps(vec![ended()]);
     // A lost node's containers are removed when it returns. Those that it created unnoticed are removed when they are
@@ -286,16 +286,16 @@ fn stopping_task_drains_its_connections() {
         let until = world.cluster.drains_until(task)?;
         Some(until.duration_since(task.desired_since).as_secs())
     };
-    assert!(world.cluster.takes_connections(container(1)));
-    let soon = world.cluster.first_answer_by(service(1));
+    assert!(world.cluster.accepts_connections(container(1)));
+    let soon = world.cluster.startup_deadline(service(1));
     assert_eq!(soon, Some(Timestamp::MAX));
     assert_eq!(seconds(&world), None);
     let desired = TaskState::Shutdown;
     world.steps(vec![TaskStep::Runs { task }]);
-    assert!(world.cluster.first_answer_by(service(1)) < soon);
+    assert!(world.cluster.startup_deadline(service(1)) < soon);
     world.steps(vec![TaskStep::Want { task, desired }]);
-    assert!(!world.cluster.takes_connections(container(1)));
-    assert_eq!(world.cluster.first_answer_by(service(1)), None);
+    assert!(!world.cluster.accepts_connections(container(1)));
+    assert_eq!(world.cluster.startup_deadline(service(1)), None);
     assert_eq!(seconds(&world), Some(20));
     world
         .update(ServiceChange::Settings(spec("5s")))
@@ -324,7 +324,7 @@ fn unhealthy_task_holds_resources_until_stopped() {
         }]);
         let placement = world.cluster.placement(request(1)).expect("exists");
         assert_eq!(placement.holds_resources, still_runs);
-        assert!(!placement.is_meant_to_run());
+        assert!(!placement.should_be_running());
     }
 }
 

@@ -78,7 +78,7 @@ fn a_volume_moves_with_its_containers_in_one_commit() {
     assert!(
         world
             .cluster
-            .former_copy_kept_until(node(1), "data")
+            .source_copy_kept_until(node(1), "data")
             .is_some()
     );
     assert!(world.cluster.waits_for_volumes(request(1)).is_none());
@@ -89,7 +89,7 @@ fn a_volume_moves_with_its_containers_in_one_commit() {
 fn aborted_move_keeps_the_source_node() {
     let mut world = moving();
     let (id, why) = (request(101), "no room".to_owned());
-    world.ok(Command::GiveUpVolumeMove { id, why });
+    world.ok(Command::AbortVolumeMove { id, why });
     assert_eq!(place(&world), Some(node(1)));
     assert!(world.cluster.waits_for_volumes(request(1)).is_some());
     let due: Vec<_> = world.cluster.deferred_volumes_on(node(2)).collect();

@@ -34,11 +34,11 @@ fn volumes_of(world: &World) -> Vec<String> {
             nodes.iter().map(label).collect::<Vec<_>>().join("+")
         };
         let place = match &volume.residence {
-            Residence::Unbound => "unbound".to_owned(),
-            Residence::On { node, made: true } => format!("on {}", label(node)),
-            Residence::On { node, made: false } => format!("reserved on {}", label(node)),
-            Residence::Shared { nodes } => format!("shared by [{}]", list(nodes)),
-            Residence::PerNode { nodes } => format!("one on each of [{}]", list(nodes)),
+            VolumeLocation::Unbound => "unbound".to_owned(),
+            VolumeLocation::On { node, made: true } => format!("on {}", label(node)),
+            VolumeLocation::On { node, made: false } => format!("reserved on {}", label(node)),
+            VolumeLocation::Shared { nodes } => format!("shared by [{}]", list(nodes)),
+            VolumeLocation::PerNode { nodes } => format!("one on each of [{}]", list(nodes)),
         };
         format!("{} {place}", volume.spec.name)
     });
@@ -270,7 +270,7 @@ fn a_kept_stray_is_recorded_if_its_name_is_free() {
         let record = world.cluster.volume(Realm::DEFAULT, "data");
         record.map(|record| record.residence.clone())
     };
-    let made = Residence::On {
+    let made = VolumeLocation::On {
         node: node(1),
         made: true,
     };

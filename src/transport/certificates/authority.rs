@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flotilla_model::encryption::Unsealable;
+use flotilla_model::encryption::DecryptionError;
 use flotilla_model::{ClientName, ClusterId, Serial};
 use jiff::Timestamp;
 use rcgen::{
@@ -32,7 +32,7 @@ pub enum Error {
     Request(rcgen::Error),
     /// The CA's key cannot be decrypted.
     #[error("the key of the cluster's certificate authority cannot be used: {0}")]
-    Sealed(Unsealable),
+    Sealed(DecryptionError),
     /// The CA's own key or certificate does not work.
     #[error("the cluster's certificate authority cannot sign: {0}")]
     Authority(#[from] rcgen::Error),

@@ -69,7 +69,7 @@ impl BrowserServer {
     }
 
     /// Admits only clients that have one of the certificates in this file.
-    pub fn only_for(self, file: &Path) -> Result<Self, Error> {
+    pub fn with_pinned_clients(self, file: &Path) -> Result<Self, Error> {
         let verifier = Arc::new(Pinned {
             known: certificates(file, &read(file)?)?,
             provider: provider(),

@@ -103,7 +103,7 @@ impl Server {
     }
 
     /// Returns true if clients need certificates of the cluster.
-    pub fn is_the_clusters(&self) -> bool {
+    pub fn uses_cluster_ca(&self) -> bool {
         matches!(self, Self::Cluster(_))
     }
 

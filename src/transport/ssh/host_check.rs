@@ -12,7 +12,7 @@ use tokio::sync::{Mutex, Semaphore};
 use crate::plain::TcpDial;
 use crate::ssh::master::{CONNECTIONS, Master};
 use crate::ssh::process::{Destination, Process, Purpose};
-use crate::{Dial as _, Knock};
+use crate::{Dial as _, HostProbe};
 
 /// The time after which `ssh_config` and the host's name are read again.
 const ROUTE_LIFETIME: Duration = Duration::from_secs(60);
@@ -37,11 +37,11 @@ impl SshHost {
     }
 
     /// Connects to the host, and closes the connection.
-    pub(super) async fn knock(&self) -> Knock {
+    pub(super) async fn probe_host(&self) -> HostProbe {
         match self.direct_route().await {
-            Some(tcp) => tcp.knock().await,
-            None if self.runs_a_command().await.is_some() => Knock::Accepted,
-            None => Knock::Silent,
+            Some(tcp) => tcp.probe_host().await,
+            None if self.runs_a_command().await.is_some() => HostProbe::Accepted,
+            None => HostProbe::Silent,
         }
     }
 

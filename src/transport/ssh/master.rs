@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use flotilla_model::SshTarget;
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::spawn_stream;
+use flotilla_runtime::spawn::spawn_detached;
 use raft_store::watch;
 use tempfile::TempDir;
 
@@ -100,7 +100,7 @@ impl Master {
         });
         masters.push(Arc::downgrade(&master));
         let span = tracing::debug_span!("ssh", host = target.host);
-        spawn_stream(span, log_in(Arc::clone(&master)));
+        spawn_detached(span, log_in(Arc::clone(&master)));
         master
     }
 
@@ -324,7 +324,7 @@ mod tests {
     // Nothing is awaited, so no `ssh` process starts.
     #[tokio::test]
     async fn a_probe_shares_a_login_that_requests_have_filled() {
-        use crate::{Dials as _, Transports};
+        use crate::{DialFactory as _, Transports};
         use flotilla_model::Endpoint;
 
         let endpoint: Endpoint = "ssh://full.invalid".parse().expect("an endpoint");

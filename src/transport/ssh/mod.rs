@@ -21,7 +21,7 @@ use tokio::process::{ChildStdin, ChildStdout};
 use crate::ssh::host_check::SshHost;
 use crate::ssh::master::{CONNECTIONS, CONNECTIONS_WITH_PROBE, Master};
 use crate::ssh::process::{Ended, Process, Purpose};
-use crate::{Connection, Dial, Dialling, Knocking};
+use crate::{Connection, Dial, Dialling, HostProbeFuture};
 
 /// How long to wait for a process to exit after EOF.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -49,9 +49,9 @@ impl SshDial {
 }
 
 impl Dial for SshDial {
-    fn knock(&self) -> Knocking {
+    fn probe_host(&self) -> HostProbeFuture {
         let host = Arc::clone(&self.host);
-        Box::pin(async move { host.knock().await })
+        Box::pin(async move { host.probe_host().await })
     }
 
     fn for_probes(&self) -> Option<Arc<dyn Dial>> {

@@ -82,7 +82,7 @@ fn digits(id: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checker::{Existing, Outcome, With};
+    use crate::checker::{CreateOptions, EngineContainer, Outcome};
 
     /// `history`: `tag it a`, `remove it`, `run web it`; `?` marks a missing response and `&` joins concurrent
     /// requests. `image`: the image of `web`.
@@ -108,9 +108,9 @@ mod tests {
                     _ => Action::Create {
                         name: Some(name),
                         auto_remove: false,
-                        with: With {
+                        with: CreateOptions {
                             image: words[2].clone(),
-                            ..With::default()
+                            ..CreateOptions::default()
                         },
                     },
                 };
@@ -126,11 +126,11 @@ mod tests {
                 });
             }
         }
-        let web = Existing {
+        let web = EngineContainer {
             id: "1".to_owned(),
             name: "web".to_owned(),
             image: image.to_owned(),
-            ..Existing::default()
+            ..EngineContainer::default()
         };
         let contents = Contents {
             node: "n1".to_owned(),

@@ -40,7 +40,7 @@ pub enum Action {
         /// True if the container is removed when it exits.
         auto_remove: bool,
         /// Its networks, volumes and image.
-        with: With,
+        with: CreateOptions,
     },
     /// Removes a container.
     Remove {
@@ -85,7 +85,7 @@ pub enum Action {
 
 /// The networks, volumes and image of a new container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct With {
+pub struct CreateOptions {
     /// The names of networks that it joins.
     pub networks: Vec<String>,
     /// The container whose network namespace it shares, as the client referenced it.
@@ -181,7 +181,7 @@ impl Operation {
 
 /// A placement of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Placed {
+pub struct PlacementRecord {
     /// Its request ID.
     pub request: String,
     /// The container's name.
@@ -200,7 +200,7 @@ pub struct Placed {
 
 /// A container of an engine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Existing {
+pub struct EngineContainer {
     /// Its full ID.
     pub id: String,
     /// Its name.
@@ -229,7 +229,7 @@ pub struct Contents {
     /// The node's name.
     pub node: String,
     /// All its containers.
-    pub containers: Vec<Existing>,
+    pub containers: Vec<EngineContainer>,
     /// Its networks, except the predefined ones.
     pub networks: Vec<networks::EngineNetwork>,
     /// Its volumes.
@@ -243,7 +243,11 @@ pub struct Contents {
 }
 
 /// Returns the violations of the container invariants.
-pub fn check(history: &[Operation], placements: &[Placed], engines: &[Contents]) -> Vec<String> {
+pub fn check(
+    history: &[Operation],
+    placements: &[PlacementRecord],
+    engines: &[Contents],
+) -> Vec<String> {
     let mut violations = contents(engines);
     violations.extend(check_placements(placements, engines));
     violations.extend(acknowledged(history, placements, engines));
@@ -269,7 +273,7 @@ pub fn contents(engines: &[Contents]) -> Vec<String> {
 }
 
 /// Returns every container with the name of its node.
-pub fn containers(engines: &[Contents]) -> impl Iterator<Item = (&String, &Existing)> {
+pub fn containers(engines: &[Contents]) -> impl Iterator<Item = (&String, &EngineContainer)> {
     engines.iter().flat_map(|engine| {
         engine
             .containers
@@ -279,7 +283,7 @@ pub fn containers(engines: &[Contents]) -> impl Iterator<Item = (&String, &Exist
 }
 
 /// Checks that placements and managed containers match one to one, and that their names are unique.
-fn check_placements(placements: &[Placed], engines: &[Contents]) -> Vec<String> {
+fn check_placements(placements: &[PlacementRecord], engines: &[Contents]) -> Vec<String> {
     let mut violations = Vec::new();
     let by_request: BTreeMap<_, _> = placements.iter().map(|p| (&p.request, p)).collect();
     let mut names = BTreeMap::new();
@@ -331,7 +335,7 @@ fn check_placements(placements: &[Placed], engines: &[Contents]) -> Vec<String> 
 }
 
 /// Checks that running containers hold their resources and exited ones hold none.
-pub fn check_held_resources(placements: &[Placed], engines: &[Contents]) -> Vec<String> {
+pub fn check_held_resources(placements: &[PlacementRecord], engines: &[Contents]) -> Vec<String> {
     let mut violations = Vec::new();
     for placed in placements {
         let mut all = containers(engines).map(|(_, container)| container);
@@ -351,7 +355,11 @@ pub fn check_held_resources(placements: &[Placed], engines: &[Contents]) -> Vec<
 }
 
 /// Checks that acknowledged creates and removals have taken effect.
-fn acknowledged(history: &[Operation], placements: &[Placed], engines: &[Contents]) -> Vec<String> {
+fn acknowledged(
+    history: &[Operation],
+    placements: &[PlacementRecord],
+    engines: &[Contents],
+) -> Vec<String> {
     let mut violations = Vec::new();
     let found = |id: &str| {
         containers(engines)
@@ -493,23 +501,26 @@ mod tests {
         let placed = |text: &str| {
             let (name, rest) = text.split_once('=').expect("name=");
             let (id, node) = rest.split_once('@').expect("@node");
-            Placed {
+            PlacementRecord {
                 request: format!("r{}", if id == "-" { name } else { id }),
                 name: name.to_owned(),
                 node: node.to_owned(),
                 container: (id != "-").then(|| id.to_owned()),
-                ..Placed::default()
+                ..PlacementRecord::default()
             }
         };
         let placements: Vec<_> = placements.split_whitespace().map(placed).collect();
-        let mut contents = BTreeMap::<String, Vec<Existing>>::new();
+        let mut contents = BTreeMap::<String, Vec<EngineContainer>>::new();
         for found in engines.split_whitespace().map(placed) {
-            contents.entry(found.node).or_default().push(Existing {
-                id: found.container.expect("an id"),
-                name: found.name,
-                request: Some(found.request),
-                ..Existing::default()
-            });
+            contents
+                .entry(found.node)
+                .or_default()
+                .push(EngineContainer {
+                    id: found.container.expect("an id"),
+                    name: found.name,
+                    request: Some(found.request),
+                    ..EngineContainer::default()
+                });
         }
         let engines: Vec<_> = contents
             .into_iter()
@@ -539,7 +550,7 @@ mod tests {
                 let action = Action::Create {
                     name: Some(name.to_owned()),
                     auto_remove: words[0] == "run",
-                    with: With::default(),
+                    with: CreateOptions::default(),
                 };
                 (action, Some(id.to_owned()))
             }
@@ -645,17 +656,17 @@ mod tests {
     #[test]
     fn exited_container_reserves_nothing() {
         let check = |holds: bool, is_up: bool, has_ended: bool, expected: &str| {
-            let placed = Placed {
+            let placed = PlacementRecord {
                 name: "web".to_owned(),
                 container: Some("1".to_owned()),
                 holds,
-                ..Placed::default()
+                ..PlacementRecord::default()
             };
-            let container = Existing {
+            let container = EngineContainer {
                 id: "1".to_owned(),
                 is_up,
                 has_ended,
-                ..Existing::default()
+                ..EngineContainer::default()
             };
             let contents = Contents {
                 containers: vec![container],

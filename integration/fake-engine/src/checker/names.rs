@@ -441,7 +441,7 @@ impl Response<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checker::With;
+    use crate::checker::CreateOptions;
 
     /// Parses `1-4 web=a`: from time 1 to 4, a client creates `web` and receives the ID `a`. `rm a` removes, `a>db`
     /// renames, `web:a` is a lookup at the only manager and `web~a` at one of several; `web:-` finds nothing. Suffixes:
@@ -470,7 +470,7 @@ mod tests {
             Action::Create {
                 name: Some(id(name)),
                 auto_remove: what.ends_with('*'),
-                with: With::default(),
+                with: CreateOptions::default(),
             }
         } else {
             let (name, found) = bare.split_once([':', '~']).expect("a look-up");

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Action, Contents, Operation, Outcome, Placed, containers, short};
+use super::{Action, Contents, Operation, Outcome, PlacementRecord, containers, short};
 
 /// A client's request about a network. Networks and containers are identified by their full IDs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub struct EngineNetwork {
 pub fn check(
     history: &[Operation],
     known: &[NetworkRecord],
-    placements: &[Placed],
+    placements: &[PlacementRecord],
     engines: &[Contents],
 ) -> Vec<String> {
     let mut violations = acknowledged(history, known, engines);
@@ -144,7 +144,11 @@ fn on_two_nodes(engines: &[Contents]) -> Vec<String> {
 
 /// Checks that each running container is in the networks of its create request and its placement, and in no other
 /// managed network.
-fn joined(history: &[Operation], placements: &[Placed], engines: &[Contents]) -> Vec<String> {
+fn joined(
+    history: &[Operation],
+    placements: &[PlacementRecord],
+    engines: &[Contents],
+) -> Vec<String> {
     let mut violations = Vec::new();
     for (_, container) in containers(engines).filter(|(_, container)| container.is_up) {
         let (id, name) = (&container.id, &container.name);
@@ -195,7 +199,7 @@ fn joined(history: &[Operation], placements: &[Placed], engines: &[Contents]) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checker::{Existing, With};
+    use crate::checker::{CreateOptions, EngineContainer};
 
     /// `history`: `create front=1`, `remove 1`, `run web front`, `leave web front`; `?` marks a missing response.
     /// `known`: `front=1@n1`, or `@-` if unbound. `engines`: `n1: front=1 web+1 db-1`, with `+` for a running member
@@ -222,9 +226,9 @@ mod tests {
                     (Action::Network(NetworkAction::Remove { network }), None)
                 }
                 "run" => {
-                    let with = With {
+                    let with = CreateOptions {
                         networks: vec![words[2].clone()],
-                        ..With::default()
+                        ..CreateOptions::default()
                     };
                     let name = Some(words[1].clone());
                     let action = Action::Create {
@@ -287,7 +291,7 @@ mod tests {
                         is_managed: true,
                         is_overlay: false,
                     };
-                    Existing {
+                    EngineContainer {
                         id: name.to_owned(),
                         name: name.to_owned(),
                         is_up: text.contains('+'),
@@ -295,7 +299,7 @@ mod tests {
                             .into_iter()
                             .filter(|n| !n.id.is_empty())
                             .collect(),
-                        ..Existing::default()
+                        ..EngineContainer::default()
                     }
                 });
                 Contents {
@@ -307,11 +311,11 @@ mod tests {
             });
         let placed = placements.split_whitespace().map(|text| {
             let (name, id) = text.split_once('+').expect("+");
-            Placed {
+            PlacementRecord {
                 name: name.to_owned(),
                 container: Some(name.to_owned()),
                 networks: vec![id.to_owned()],
-                ..Placed::default()
+                ..PlacementRecord::default()
             }
         });
         let (operations, contents, placed): (Vec<_>, Vec<_>, Vec<_>) =

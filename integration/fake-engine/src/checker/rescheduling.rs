@@ -67,7 +67,7 @@ fn should_run(history: &[Operation], id: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checker::{Existing, Outcome, With};
+    use crate::checker::{CreateOptions, EngineContainer, Outcome};
 
     /// `history`: `start`, `stop`, `remove`; `?` marks a missing response. `nodes`: where the container runs.
     #[track_caller]
@@ -76,9 +76,9 @@ mod tests {
         let create = Action::Create {
             name: None,
             auto_remove: false,
-            with: With {
+            with: CreateOptions {
                 restarts: true,
-                ..With::default()
+                ..CreateOptions::default()
             },
         };
         let mut operations = vec![Operation {
@@ -109,10 +109,10 @@ mod tests {
         }
         let engines = nodes.split_whitespace().map(|node| Contents {
             node: node.to_owned(),
-            containers: vec![Existing {
+            containers: vec![EngineContainer {
                 id: id.clone(),
                 is_up: true,
-                ..Existing::default()
+                ..EngineContainer::default()
             }],
             ..Contents::default()
         });
@@ -126,11 +126,11 @@ mod tests {
         let check = |exclusive: [bool; 2], up: [bool; 2], expected: usize| {
             let engine = |at: usize| Contents {
                 node: format!("n{at}"),
-                containers: vec![Existing {
+                containers: vec![EngineContainer {
                     id: "1".to_owned(),
                     is_exclusive: exclusive[at],
                     is_up: up[at],
-                    ..Existing::default()
+                    ..EngineContainer::default()
                 }],
                 ..Contents::default()
             };

@@ -150,7 +150,7 @@ fn is_unclear(create: &Operation, refused: &Operation) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checker::With;
+    use crate::checker::CreateOptions;
 
     /// Parses `1-4 a 6`: from time 1 to 4, a client creates `a` with 6 GiB. Other requests are `a rm` and `a start`.
     /// Suffixes: `?` no response, `!` insufficient memory.
@@ -174,9 +174,9 @@ mod tests {
             _ => Action::Create {
                 name: None,
                 auto_remove: false,
-                with: With {
+                with: CreateOptions {
                     memory_gib: number(3),
-                    ..With::default()
+                    ..CreateOptions::default()
                 },
             },
         };

@@ -205,7 +205,7 @@ fn acknowledged(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checker::{Existing, Outcome, With};
+    use crate::checker::{CreateOptions, EngineContainer, Outcome};
 
     /// `history`: `create data`, `remove data`, `run web data`; `?` marks a missing response, `5` a server error, and
     /// `&` joins concurrent requests. `known`: `data@n1`, `data@-`, with `?` if not created yet. `engines`: `n1: data
@@ -233,9 +233,9 @@ mod tests {
                     _ => Action::Create {
                         name: Some(words[1].to_owned()),
                         auto_remove: false,
-                        with: With {
+                        with: CreateOptions {
                             volumes: vec![name],
-                            ..With::default()
+                            ..CreateOptions::default()
                         },
                     },
                 };
@@ -273,11 +273,11 @@ mod tests {
                     rest.split(' ').partition(|text| !text.contains('+'));
                 let users = users.into_iter().map(|text| {
                     let (name, volume) = text.split_once('+').expect("+");
-                    Existing {
+                    EngineContainer {
                         name: name.to_owned(),
                         request: Some(name.to_owned()),
                         volumes: vec![volume.to_owned()],
-                        ..Existing::default()
+                        ..EngineContainer::default()
                     }
                 });
                 Contents {

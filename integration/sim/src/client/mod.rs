@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use fake_engine::checker::{Action, Outcome, With};
+use fake_engine::checker::{Action, CreateOptions, Outcome};
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
@@ -208,7 +208,7 @@ impl Client {
         let action = Action::Create {
             name: options.name.clone(),
             auto_remove: options.auto_remove,
-            with: With {
+            with: CreateOptions {
                 networks: options.joined().cloned().collect(),
                 needs: options
                     .networks

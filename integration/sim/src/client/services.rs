@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api_compat::labels::{EXCLUSIVE, SCHEDULE};
+use api_compat::extensions::labels::{EXCLUSIVE, SCHEDULE};
 use api_compat::swarm::service_spec::ServiceSpec;
 use fake_engine::checker::Action;
 use fake_engine::checker::services::{MARK, Service, ServiceAction, ServiceListing, Task};

@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fake_engine::checker::restarts::Cause;
-use fake_engine::{Asked, Engine, Identity, Said, unversioned};
+use fake_engine::{Engine, EngineRequest, Identity, ResponseBody, unversioned};
 use flotilla_model::Endpoint;
 use flotilla_runtime::spawn::Process;
-use flotilla_transport::{Connection, Dial, Dialling, Knock, Knocking};
+use flotilla_transport::{Connection, Dial, Dialling, HostProbe, HostProbeFuture};
 use http::header::{CONNECTION, UPGRADE};
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
@@ -28,7 +28,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use raft_store::sim::Dice;
+use raft_store::sim::SeededRng;
 use raft_store::watch;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::sync::oneshot;
@@ -119,7 +119,7 @@ struct State {
     wires: Vec<Handle>,
     rates: Rates,
     planned: VecDeque<Planned>,
-    rng: Dice,
+    rng: SeededRng,
 }
 
 /// A machine with an engine.
@@ -143,13 +143,13 @@ impl Host {
     pub(super) fn new(
         identity: Identity,
         managers: usize,
-        rng: Dice,
+        rng: SeededRng,
         steps: Arc<Steps>,
         world: Process,
     ) -> Self {
         let mut seeds = rng.clone();
         let link = |_| {
-            let rng = Dice::new(seeds.roll());
+            let rng = SeededRng::new(seeds.next_u64());
             Arc::new(Link::new(identity.name.clone(), rng, Arc::clone(&steps)))
         };
         Self {
@@ -379,26 +379,26 @@ impl Host {
     }
 
     /// Connects to the engine's port, or to sshd. The kernel replies, whether or not the engine hangs.
-    async fn knock(&self, manager: usize) -> Knock {
+    async fn probe_host(&self, manager: usize) -> HostProbe {
         if self.reach(self.link(manager)).await.is_err() {
-            return Knock::Silent;
+            return HostProbe::Silent;
         }
         let state = self.lock();
         match state.up || state.is_ssh {
-            true => Knock::Accepted,
-            false => Knock::Refused,
+            true => HostProbe::Accepted,
+            false => HostProbe::Refused,
         }
     }
 
     /// Connects to a published port. The kernel replies, whether or not the engine hangs.
-    pub(super) async fn knock_at_port(self: Arc<Self>, manager: usize, port: u16) -> Knock {
+    pub(super) async fn probe_host_port(self: Arc<Self>, manager: usize, port: u16) -> HostProbe {
         self.link(manager).handshake().await;
         if self.lock().cut {
             return std::future::pending().await;
         }
         match self.engine.publishes(port) {
-            true => Knock::Accepted,
-            false => Knock::Refused,
+            true => HostProbe::Accepted,
+            false => HostProbe::Refused,
         }
     }
 
@@ -426,7 +426,7 @@ impl Host {
                 let _ = host.serve_switch(TokioIo::new(stream), &id, run).await;
             }
         });
-        let body = Said::Whole(Bytes::new());
+        let body = ResponseBody::Whole(Bytes::new());
         let host = Arc::clone(self);
         let mut response = Response::new(FaultyBody {
             body,
@@ -485,7 +485,7 @@ impl Host {
         let Ok(body) = body.collect().await else {
             return std::future::pending().await;
         };
-        let buffered = Asked {
+        let buffered = EngineRequest {
             method: parts.method,
             path: parts.uri.path().to_owned(),
             query: parts.uri.query().unwrap_or_default().to_owned(),
@@ -520,10 +520,10 @@ impl Host {
 
     async fn execute(
         self: &Arc<Self>,
-        request: Asked,
+        request: EngineRequest,
         wire: &Handle,
         run: u64,
-    ) -> Option<Response<Said>> {
+    ) -> Option<Response<ResponseBody>> {
         let what = RequestKind::of(&request, &self.engine);
         self.while_hung().await;
         self.steps.take(format!("{} is asked to {what}", self.name));
@@ -577,7 +577,7 @@ impl Host {
     }
 
     /// Keeps a removal in progress for `until_done`. Returns immediately if another one is in progress.
-    async fn delay_removal(&self, request: &Asked, until_done: Duration) {
+    async fn delay_removal(&self, request: &EngineRequest, until_done: Duration) {
         let path = unversioned(&request.path);
         let reference = path.strip_prefix("/containers/").unwrap_or_default();
         if self.engine.begin_removal(reference) {
@@ -590,8 +590,8 @@ impl Host {
     fn after_request(
         self: &Arc<Self>,
         what: &RequestKind,
-        request: &Asked,
-        response: &Response<Said>,
+        request: &EngineRequest,
+        response: &Response<ResponseBody>,
     ) {
         let status = response.status();
         let text = format!("{}: {what} {}", self.name, status.as_u16());
@@ -599,7 +599,7 @@ impl Host {
             RequestKind::Change { .. } if status.is_success() => self.steps.print(text.clone()),
             RequestKind::Change { .. } | RequestKind::Read { .. } => {}
         }
-        if let Said::Whole(body) = response.body()
+        if let ResponseBody::Whole(body) = response.body()
             && status.as_u16() >= 400
         {
             let reason = String::from_utf8_lossy(body);
@@ -724,7 +724,7 @@ impl Host {
 
 /// A response body that injects event faults. Each streamed line is a step.
 struct FaultyBody {
-    body: Said,
+    body: ResponseBody,
     host: Arc<Host>,
     is_event_stream: bool,
     /// A delayed event, which also holds back all later ones.
@@ -748,7 +748,7 @@ impl Body for FaultyBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        if !matches!(self.body, Said::Stream(_)) {
+        if !matches!(self.body, ResponseBody::Stream(_)) {
             return Pin::new(&mut self.body).poll_frame(cx);
         }
         let frame = loop {
@@ -816,13 +816,13 @@ impl Dial for DialHost {
         })
     }
 
-    fn knock(&self) -> Knocking {
+    fn probe_host(&self) -> HostProbeFuture {
         let (host, manager, is_first) = (self.host.clone(), self.manager, self.is_first);
         Box::pin(async move {
             match host {
                 Some(host) if is_first && host.lock().is_renumbered => std::future::pending().await,
-                Some(host) => host.knock(manager).await,
-                None => Knock::Refused,
+                Some(host) => host.probe_host(manager).await,
+                None => HostProbe::Refused,
             }
         })
     }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use fake_engine::{Asked, Engine, unversioned};
+use fake_engine::{Engine, EngineRequest, unversioned};
 use http::Method;
 use serde_json::Value;
 
@@ -17,7 +17,7 @@ pub(super) enum RequestKind {
 }
 
 impl RequestKind {
-    pub(super) fn of(request: &Asked, engine: &Engine) -> Self {
+    pub(super) fn of(request: &EngineRequest, engine: &Engine) -> Self {
         let path = unversioned(&request.path);
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
         let in_query = |name: &str| {
@@ -76,7 +76,7 @@ impl RequestKind {
         matches!(self, Self::Change { verb, .. } if by_name.contains(&verb.as_str()))
     }
 
-    fn read(verb: &'static str, request: &Asked, path: &str) -> Self {
+    fn read(verb: &'static str, request: &EngineRequest, path: &str) -> Self {
         let text = format!("{} {path}", request.method);
         Self::Read { verb, text }
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use flotilla_runtime::clock;
 use futures_util::future::{LocalBoxFuture, join, join_all, join4, join5};
 use jiff::Timestamp;
-use raft_store::sim::Dice;
+use raft_store::sim::SeededRng;
 
 use self::steady::{LATENCY, Steady};
 use crate::client::{Client, ContainerOptions, Reply};
@@ -68,7 +68,7 @@ pub fn run(seed: u64, managers: usize) -> LocalBoxFuture<'static, Report> {
 
 async fn run_seed(seed: u64, managers: usize) -> Report {
     let _clock = clock::simulate(start_time(), seed);
-    let mut rng = Dice::new(seed.wrapping_mul(0x5851_F42D_4C95_7F2D));
+    let mut rng = SeededRng::new(seed.wrapping_mul(0x5851_F42D_4C95_7F2D));
     let has_overlay = seed % 8 == 5;
     let is_steady = seed % 8 == 7;
     let has_services = seed % 8 == 1 || is_steady;
@@ -96,7 +96,7 @@ async fn run_seed(seed: u64, managers: usize) -> Report {
         keep_replaced: [None, Some("20s"), Some("0s")]
             [usize::try_from(seed % 3).unwrap_or_default()],
     };
-    let mut network = Dice::new(!seed);
+    let mut network = SeededRng::new(!seed);
     if is_steady || seed_run.has_bad_network {
         let over_ssh = world.hosts.iter().filter(|_| network.below(3) == 0);
         over_ssh.for_each(|host| host.use_ssh());
@@ -172,7 +172,7 @@ struct SeedRun {
 }
 
 impl SeedRun {
-    async fn execute(&self, rng: &mut Dice, network: &mut Dice) {
+    async fn execute(&self, rng: &mut SeededRng, network: &mut SeededRng) {
         if self.has_overlay {
             self.enable_overlay().await;
         }
@@ -182,7 +182,7 @@ impl SeedRun {
         if self.is_steady {
             let steady = Steady {
                 client: self.client("operator"),
-                rng: Dice::new(rng.roll()),
+                rng: SeededRng::new(rng.next_u64()),
                 has_overlay: self.has_overlay,
             };
             steady.execute().await;
@@ -202,7 +202,7 @@ impl SeedRun {
     }
 
     /// Runs random clients concurrently with all kinds of fault.
-    async fn churn(&self, rng: &mut Dice) {
+    async fn churn(&self, rng: &mut SeededRng) {
         let rates = match self.focus {
             Some(focus) => focus.raise(rates(rng, false), rng),
             None => rates(rng, self.is_dense),
@@ -218,19 +218,19 @@ impl SeedRun {
                     name: format!("c{}", number + 1),
                     world: Arc::clone(&self.world),
                 };
-                let rng = Dice::new(rng.roll());
+                let rng = SeededRng::new(rng.next_u64());
                 User::new(client, rng, self.has_services, self.has_overlay).with_focus(self.focus)
             })
             .collect();
         let rounds = 1 + u64::from(self.is_dense) + u64::from(self.focus.is_some());
         let users = join_all(clients.into_iter().map(|user| user.run(rounds)));
-        let mut host_faults = Dice::new(rng.roll());
-        let mut extra_host_faults = Dice::new(rng.roll());
-        let mut manager_crashes = Dice::new(rng.roll());
-        let mut terms = Dice::new(rng.roll());
-        let mut cuts = Dice::new(rng.roll());
-        let mut operator = Dice::new(rng.roll());
-        let mut endpoints = Dice::new(rng.roll());
+        let mut host_faults = SeededRng::new(rng.next_u64());
+        let mut extra_host_faults = SeededRng::new(rng.next_u64());
+        let mut manager_crashes = SeededRng::new(rng.next_u64());
+        let mut terms = SeededRng::new(rng.next_u64());
+        let mut cuts = SeededRng::new(rng.next_u64());
+        let mut operator = SeededRng::new(rng.next_u64());
+        let mut endpoints = SeededRng::new(rng.next_u64());
         let faults = join5(
             join(
                 self.host_faults(&mut host_faults),
@@ -241,7 +241,7 @@ impl SeedRun {
             self.cuts(&mut cuts),
             join(self.drains(&mut operator), self.endpoints(&mut endpoints)),
         );
-        let mut members = Dice::new(rng.roll());
+        let mut members = SeededRng::new(rng.next_u64());
         join4(
             users,
             faults,
@@ -252,13 +252,13 @@ impl SeedRun {
     }
 
     /// Draws a number below `limit`. In a dense world it is in the upper half.
-    fn count(&self, rng: &mut Dice, limit: u64) -> u64 {
+    fn count(&self, rng: &mut SeededRng, limit: u64) -> u64 {
         let least = if self.is_dense { limit / 2 } else { 0 };
         least + rng.below(limit - least)
     }
 
     /// Like [`Self::count`], and three times as many if the fault is frequent in this world.
-    fn count_of(&self, fault: Frequent, rng: &mut Dice, limit: u64) -> u64 {
+    fn count_of(&self, fault: Frequent, rng: &mut SeededRng, limit: u64) -> u64 {
         self.count(rng, limit) * if self.is_frequent(fault) { 3 } else { 1 }
     }
 
@@ -267,17 +267,17 @@ impl SeedRun {
     }
 
     /// Waits for less than `limit` milliseconds before a fault. In a dense world it is half as long.
-    async fn pause(&self, rng: &mut Dice, limit: u64) {
+    async fn pause(&self, rng: &mut SeededRng, limit: u64) {
         let limit = if self.is_dense { limit / 2 } else { limit };
         tokio::time::sleep(millis(rng, limit)).await;
     }
 
     /// Injects cuts, packet loss or latency between one or all managers and one or all hosts.
-    async fn network_faults(&self, rng: &mut Dice) {
+    async fn network_faults(&self, rng: &mut SeededRng) {
         if !self.has_bad_network {
             return;
         }
-        fn one_or_all<T: Clone>(all: &[T], rng: &mut Dice) -> Vec<T> {
+        fn one_or_all<T: Clone>(all: &[T], rng: &mut SeededRng) -> Vec<T> {
             let at = usize::try_from(rng.below(2 * all.len() as u64)).unwrap_or_default();
             all.get(at..=at).unwrap_or(all).to_vec()
         }
@@ -300,16 +300,22 @@ impl SeedRun {
 
     /// Runs three clients that together request more memory than one node has, through different managers if there are
     /// several.
-    async fn contention(&self, rng: &mut Dice) {
+    async fn contention(&self, rng: &mut SeededRng) {
         if self.has_contention {
-            let contender =
-                |name| User::new(self.client(name), Dice::new(rng.roll()), false, false);
+            let contender = |name| {
+                User::new(
+                    self.client(name),
+                    SeededRng::new(rng.next_u64()),
+                    false,
+                    false,
+                )
+            };
             join_all(["r1", "r2", "r3"].map(contender).map(User::compete)).await;
         }
     }
 
     /// In a third of the seeds with several managers, replaces one while the others can keep a quorum.
-    async fn replacement(&self, rng: &mut Dice) {
+    async fn replacement(&self, rng: &mut SeededRng) {
         let managers = self.world.managers() as u64;
         if managers < 3 || rng.below(3) > 0 {
             return;
@@ -324,7 +330,7 @@ impl SeedRun {
     }
 
     /// In a third of the seeds, injects a second, concurrent series of host faults.
-    async fn extra_host_faults(&self, rng: &mut Dice) {
+    async fn extra_host_faults(&self, rng: &mut SeededRng) {
         if rng.below(3) == 0 || self.is_frequent(Frequent::HostFailures) {
             self.host_faults(rng).await;
         }
@@ -363,7 +369,7 @@ impl SeedRun {
     }
 
     /// Injects host and engine faults.
-    async fn host_faults(&self, rng: &mut Dice) {
+    async fn host_faults(&self, rng: &mut SeededRng) {
         for _ in 0..self.count(rng, 5) {
             self.pause(rng, 8000).await;
             let number = rng.below(self.world.hosts.len() as u64);
@@ -411,7 +417,7 @@ impl SeedRun {
     }
 
     /// Drains and reactivates nodes.
-    async fn drains(&self, rng: &mut Dice) {
+    async fn drains(&self, rng: &mut SeededRng) {
         let client = self.client("operator");
         for _ in 0..self.count(rng, 3) {
             self.pause(rng, 15_000).await;
@@ -431,7 +437,7 @@ impl SeedRun {
     }
 
     /// Changes node endpoints, in seeds with services or overlay networks.
-    async fn endpoints(&self, rng: &mut Dice) {
+    async fn endpoints(&self, rng: &mut SeededRng) {
         if !self.has_services && !self.has_overlay {
             return;
         }
@@ -458,7 +464,7 @@ impl SeedRun {
     }
 
     /// Injects new leadership terms, lost change notifications and a full disk.
-    async fn terms(&self, rng: &mut Dice) {
+    async fn terms(&self, rng: &mut SeededRng) {
         for _ in 0..self.count_of(Frequent::LeaderFaults, rng, 6) {
             self.pause(rng, 4000).await;
             match rng.below(5) {
@@ -477,7 +483,7 @@ impl SeedRun {
     }
 
     /// Injects message loss and one-way or two-way partitions between managers.
-    async fn cuts(&self, rng: &mut Dice) {
+    async fn cuts(&self, rng: &mut SeededRng) {
         let managers = self.world.managers() as u64;
         if managers < 2 {
             return;
@@ -485,7 +491,8 @@ impl SeedRun {
         self.world.peer_links.set_faults(rng.below(3) * 5);
         for _ in 0..self.count(rng, 4) {
             self.pause(rng, 8000).await;
-            let number = |rng: &mut Dice| usize::try_from(rng.below(managers)).unwrap_or_default();
+            let number =
+                |rng: &mut SeededRng| usize::try_from(rng.below(managers)).unwrap_or_default();
             let alone = self.world.member(number(rng));
             let kind = rng.below(3);
             for other in 0..self.world.managers() {
@@ -511,7 +518,7 @@ impl SeedRun {
     }
 
     /// Injects manager crashes, and occasionally a bit flip in the log.
-    async fn manager_crashes(&self, rng: &mut Dice) {
+    async fn manager_crashes(&self, rng: &mut SeededRng) {
         let flips = rng.below(25) == 0 && self.world.managers() == 1;
         for _ in 0..self.count_of(Frequent::ManagerCrashes, rng, 6) {
             self.pause(rng, 6000).await;
@@ -718,7 +725,7 @@ impl SeedRun {
 
 /// Draws the fault rates. A third of the ordinary seeds have no request faults, and a sixth have four times the usual
 /// rates.
-fn rates(rng: &mut Dice, is_dense: bool) -> Rates {
+fn rates(rng: &mut SeededRng, is_dense: bool) -> Rates {
     let times = match rng.below(6) {
         0 | 1 if is_dense => 2,
         0 | 1 => return Rates::default(),
@@ -735,6 +742,6 @@ fn rates(rng: &mut Dice, is_dense: bool) -> Rates {
     }
 }
 
-pub(super) fn millis(rng: &mut Dice, below: u64) -> Duration {
+pub(super) fn millis(rng: &mut SeededRng, below: u64) -> Duration {
     Duration::from_millis(rng.below(below))
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fake_engine::checker::restarts::{self, Instance, Verb};
-use raft_store::sim::Dice;
+use raft_store::sim::SeededRng;
 
 use super::{STARTUP_TIMEOUT, millis, serving};
 use crate::client::{Client, ContainerOptions, Reply, ServiceMode, ServiceOptions};
@@ -30,7 +30,7 @@ pub(super) const LATENCY: Duration = Duration::from_millis(300);
 /// Drives a seed with a steady workload.
 pub(super) struct Steady {
     pub(super) client: Client,
-    pub(super) rng: Dice,
+    pub(super) rng: SeededRng,
     /// The containers join an overlay network.
     pub(super) has_overlay: bool,
 }

@@ -6,9 +6,10 @@ pub(super) mod services;
 
 use std::sync::Arc;
 
-use api_compat::labels;
+use api_compat::extensions::labels;
 use fake_engine::checker::{
-    self, Action, Contents, Existing, Operation, Outcome, Placed, networks, overlay, volumes,
+    self, Action, Contents, EngineContainer, Operation, Outcome, PlacementRecord, networks,
+    overlay, volumes,
 };
 use fake_engine::{Attachment, Container, Engine, Network, Phase};
 use flotilla_state::{Cause, Cluster};
@@ -95,7 +96,7 @@ impl World {
 
     fn contents_of(&self, engine: &Engine, seen: &Cluster) -> Contents {
         let networks = engine.networks();
-        let existing = |container: Container| Existing {
+        let existing = |container: Container| EngineContainer {
             request: self.request(&container, seen),
             run: services::run(&container),
             is_up: container.phase.is_up(),
@@ -112,7 +113,8 @@ impl World {
                 .collect(),
             image: container.image_id,
             is_exclusive: container.labels.iter().any(|(name, value)| {
-                name == labels::EXCLUSIVE && api_compat::lenient::boolean(value) == Some(true)
+                name == labels::EXCLUSIVE
+                    && api_compat::extensions::values::boolean(value) == Some(true)
             }),
             id: self.checked_id(&container.id),
             name: container.name,
@@ -252,9 +254,9 @@ impl World {
     }
 
     /// Returns all placements.
-    pub(super) fn placements(&self) -> Vec<Placed> {
+    pub(super) fn placements(&self) -> Vec<PlacementRecord> {
         let seen = self.seen();
-        let placed = seen.placements().map(|placement| Placed {
+        let placed = seen.placements().map(|placement| PlacementRecord {
             request: placement.request.to_string(),
             name: placement.name.clone(),
             node: state_diff::node_name(&seen, placement.node),

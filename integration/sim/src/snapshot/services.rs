@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api_compat::labels;
+use api_compat::extensions::labels;
 use api_compat::swarm::service_spec::{ServiceSpec, UpdateOrder};
 use fake_engine::Container;
 use fake_engine::checker::services::{self, FreeCapacity, Run, Running, ServiceListing};
@@ -120,7 +120,7 @@ impl World {
             return false;
         };
         let node = now.task(service.id, id).and_then(|task| task.node);
-        let mut numbers = self.last_not_exclusive(service.id) + 1..=service.tasks_made;
+        let mut numbers = self.last_not_exclusive(service.id) + 1..=service.tasks_created;
         node.is_none_or(|node| now.node(node).is_some())
             && numbers.any(|number| TaskId::nth(service.id, number) == id)
     }
@@ -132,7 +132,7 @@ pub(crate) fn overlapping<'a>(
     now: &'a Cluster,
 ) -> impl Iterator<Item = (ServiceId, u64)> {
     let overlapping = changed(before, now).filter(|service| !is_stop_first_service(service));
-    overlapping.map(|service| (service.id, service.tasks_made))
+    overlapping.map(|service| (service.id, service.tasks_created))
 }
 
 /// Returns true if both the current and the previous spec stop a task before starting its successor.
@@ -153,7 +153,7 @@ pub(crate) fn not_exclusive<'a>(
 ) -> impl Iterator<Item = (ServiceId, u64)> {
     let services = changed(before, now);
     let shared = services.filter(|service| !service.spec.read().is_ok_and(|it| it.is_exclusive()));
-    shared.map(|service| (service.id, service.tasks_made))
+    shared.map(|service| (service.id, service.tasks_created))
 }
 
 /// Returns the services that differ from `before`. Parsing the specs of all others after each commit would be expensive.

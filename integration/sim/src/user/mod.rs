@@ -7,7 +7,7 @@ mod services;
 use std::time::Duration;
 
 use futures_util::future::join;
-use raft_store::sim::Dice;
+use raft_store::sim::SeededRng;
 
 use crate::client::{Client, ContainerOptions};
 use crate::focus::{self, Focus, Subject};
@@ -31,7 +31,7 @@ const CONTAINER_ACTIONS: u64 = 16;
 /// A generator of random operations.
 pub(super) struct User {
     client: Client,
-    rng: Dice,
+    rng: SeededRng,
     /// The IDs of this user's acknowledged containers.
     containers: Vec<String>,
     /// True if the user also works with services.
@@ -43,7 +43,12 @@ pub(super) struct User {
 }
 
 impl User {
-    pub(super) fn new(client: Client, rng: Dice, has_services: bool, has_networks: bool) -> Self {
+    pub(super) fn new(
+        client: Client,
+        rng: SeededRng,
+        has_services: bool,
+        has_networks: bool,
+    ) -> Self {
         Self {
             client,
             rng,

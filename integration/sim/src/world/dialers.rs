@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use flotilla_model::Endpoint;
-use flotilla_transport::{Dial, Dials, Knock, Knocking};
+use flotilla_transport::{Dial, DialFactory, HostProbe, HostProbeFuture};
 
 use crate::host::{DialHost, Host};
 use crate::steps::Incarnation;
@@ -27,11 +27,16 @@ impl HostDialers {
     }
 }
 
-impl Dials for HostDialers {
-    fn knock_at_port(&self, endpoint: &Endpoint, _: Option<IpAddr>, port: u16) -> Knocking {
+impl DialFactory for HostDialers {
+    fn probe_host_port(
+        &self,
+        endpoint: &Endpoint,
+        _: Option<IpAddr>,
+        port: u16,
+    ) -> HostProbeFuture {
         match self.host(endpoint) {
-            Some(host) => Box::pin(Arc::clone(host).knock_at_port(self.manager, port)),
-            None => Box::pin(std::future::ready(Knock::Refused)),
+            Some(host) => Box::pin(Arc::clone(host).probe_host_port(self.manager, port)),
+            None => Box::pin(std::future::ready(HostProbe::Refused)),
         }
     }
 

@@ -14,7 +14,7 @@ use fake_engine::checker::restarts::Instance;
 use fake_engine::{Identity, checker};
 use flotilla_control::{Leader, Manager, Member};
 use flotilla_engine::Fleet;
-use flotilla_ingress::{EntryPoint, Scope};
+use flotilla_ingress::{IngressServer, Scope};
 use flotilla_model::encryption::{KEY_BYTES, Seal};
 use flotilla_model::{ClusterId, ManagerId, Realm, ServiceId, Task};
 use flotilla_planner::overlay::SwitchImage;
@@ -25,7 +25,7 @@ use flotilla_runtime::clock;
 use flotilla_runtime::spawn::{Process, Tasks};
 use flotilla_state::Cluster;
 use flotilla_transport::Connection;
-use raft_store::sim::{Dice, SimulatedFile};
+use raft_store::sim::{SeededRng, SimulatedFile};
 use raft_store::{
     DurableDisk, Ended, Identity as LogIdentity, MemberId, OpenError, Options, Stepper, Store,
 };
@@ -140,7 +140,7 @@ pub(super) struct World {
     process: Process,
     machines: Vec<Machine>,
     pub(super) peer_links: PeerLinks,
-    rng: Mutex<Dice>,
+    rng: Mutex<SeededRng>,
     state: Mutex<State>,
 }
 
@@ -155,7 +155,7 @@ impl World {
     pub(super) fn new(config: WorldConfig) -> Arc<Self> {
         let steps = Arc::new(Steps::new());
         let process = Process::new();
-        let mut rng = Dice::new(config.seed);
+        let mut rng = SeededRng::new(config.seed);
         let host = |number| {
             let identity = Identity {
                 number,
@@ -164,7 +164,7 @@ impl World {
                 memory_bytes: MEMORY_GIB << 30,
                 gpus: 4,
             };
-            let rng = Dice::new(config.seed.wrapping_mul(31).wrapping_add(number + 1));
+            let rng = SeededRng::new(config.seed.wrapping_mul(31).wrapping_add(number + 1));
             Arc::new(Host::new(
                 identity,
                 config.managers,
@@ -176,7 +176,7 @@ impl World {
         let hosts = (0..config.engines).map(host).collect();
         let mut id = || {
             let mut bytes = [0; 16];
-            bytes.fill_with(|| rng.roll().to_le_bytes()[0] | 1);
+            bytes.fill_with(|| rng.next_u64().to_le_bytes()[0] | 1);
             bytes
         };
         let cluster = ClusterId::from_bytes(id());
@@ -430,7 +430,7 @@ impl World {
             address: None,
             assumed: false,
         });
-        let members = match manager.is_alone() {
+        let members = match manager.core.is_alone() {
             true => members.collect(),
             false => Vec::new(),
         };
@@ -445,11 +445,11 @@ impl World {
             advertise: None,
             pull_to: PullTo::default(),
             socket: None,
-            keeps_services: false,
+            services_always_on: false,
         };
         // Ingress is off because it would open real sockets.
         let (cluster, hosts) = (Arc::clone(&manager), Arc::clone(&fleet));
-        let entry = EntryPoint::new(Scope::Off, None, cluster, hosts, tasks.clone());
+        let entry = IngressServer::new(Scope::Off, None, cluster, hosts, tasks.clone());
         let proxy = Proxy::new(Arc::clone(&manager), Arc::clone(&fleet), entry, settings);
         let incarnation = Arc::clone(incarnation);
         lock(&machine.state).server = Some(Server {
@@ -461,7 +461,7 @@ impl World {
             tasks,
         });
         self.steps.print(format!("{} serves", self.name_of(number)));
-        Err(ManagerError::Failed(manager.failed().await))
+        Err(ManagerError::Failed(manager.core.failed().await))
     }
 
     fn open_disk(
@@ -591,7 +591,7 @@ impl World {
         let manager = self.with_leader(|server| Arc::clone(&server.manager));
         for violation in manager
             .into_iter()
-            .flat_map(|manager| manager.stale_nodes())
+            .flat_map(|manager| manager.core.stale_nodes())
         {
             self.steps.record_violation(violation);
         }
@@ -755,7 +755,7 @@ impl World {
         let mut state = lock(&self.machines[0].state);
         state.disk_is_full = is_full;
         if let Some(file) = &state.file {
-            file.set_room(is_full.then_some(0));
+            file.set_write_limit(is_full.then_some(0));
         }
     }
 

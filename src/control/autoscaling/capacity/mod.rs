@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use flotilla_model::{Caller, Service};
 use flotilla_planner::reconcile::scale::{Share, share};
-use flotilla_planner::scheduler::MoreReplicas;
+use flotilla_planner::scheduler::ScaleUpSimulation;
 use flotilla_planner::view::{Image, View};
 use flotilla_state::Cluster;
 
@@ -69,15 +69,15 @@ fn with_committed_replicas(
     nodes: &impl Observed,
     cluster: &Arc<Cluster>,
     caller: Caller,
-) -> MoreReplicas {
-    let mut pool = MoreReplicas::new(Arc::clone(cluster), caller);
+) -> ScaleUpSimulation {
+    let mut pool = ScaleUpSimulation::new(Arc::clone(cluster), caller);
     for (service, scaling) in cluster
         .services()
         .filter_map(|one| Some((one, one.spec.autoscaled()?)))
     {
         for _ in pool.placed(service.id).len() as u64..scaling.replicas {
             let image = nodes.image_of(service);
-            if !nodes.with_view(|view| pool.add_promised(view, service.id, image.as_deref())) {
+            if !nodes.with_view(|view| pool.add_committed(view, service.id, image.as_deref())) {
                 break;
             }
         }
@@ -87,10 +87,10 @@ fn with_committed_replicas(
 
 fn share_capacity(
     nodes: &impl Observed,
-    pool: &mut MoreReplicas,
+    pool: &mut ScaleUpSimulation,
     recommendations: Vec<&mut Recommendation>,
 ) {
-    let has_reserve = nodes.with_view(|view| pool.has_reserve(view));
+    let has_headroom = nodes.with_view(|view| pool.has_headroom(view));
     let shares = recommendations.iter().map(|recommendation| Share {
         granted: recommendation.replicas,
         wanted: recommendation.wanted,
@@ -104,18 +104,18 @@ fn share_capacity(
     });
     for (recommendation, share) in recommendations.into_iter().zip(shares) {
         recommendation.granted = share.granted;
-        recommendation.room = describe_limit(share, has_reserve);
+        recommendation.room = describe_limit(share, has_headroom);
     }
 }
 
-fn describe_limit(share: Share<String>, has_reserve: bool) -> Option<String> {
+fn describe_limit(share: Share<String>, has_headroom: bool) -> Option<String> {
     let Share {
         granted,
         wanted,
         obstacle,
     } = share;
     let short = obstacle.map(|why| format!("{granted} of {wanted} wanted: {why}"));
-    let limit = (!has_reserve).then(|| NO_RESERVE.to_owned());
+    let limit = (!has_headroom).then(|| NO_RESERVE.to_owned());
     limit
         .into_iter()
         .chain(short)

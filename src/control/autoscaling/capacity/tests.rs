@@ -9,7 +9,7 @@ use flotilla_model::{Attempts, RequestId, Resources, ServiceId, Slot, Task};
 use flotilla_planner::scheduler::{Random, Scheduler, Waiting};
 use flotilla_planner::view::testing::{World, image_of_tasks, node};
 use flotilla_state::{Command, TaskStep};
-use raft_store::sim::Dice;
+use raft_store::sim::SeededRng;
 
 use super::*;
 
@@ -44,13 +44,13 @@ struct Pool {
     world: World,
     sizes: Vec<Resources>,
     scheduler: Scheduler,
-    rng: Dice,
+    rng: SeededRng,
     was_refused: bool,
 }
 
 impl Pool {
     fn new(seed: u64) -> Self {
-        let mut rng = Dice::new(seed);
+        let mut rng = SeededRng::new(seed);
         let nodes = 0..2 + rng.below(3);
         let sizes: Vec<_> = nodes.map(|_| size(&mut rng, 3, 8)).collect();
         let mut world = World::swarm(&sizes);
@@ -106,7 +106,7 @@ impl Pool {
         });
         self.world.apply(Command::StepTasks {
             service,
-            made: recommendation.service.tasks_made,
+            made: recommendation.service.tasks_created,
             steps: steps.collect(),
         });
     }
@@ -119,14 +119,14 @@ impl Pool {
 
     fn place(&mut self, most: usize) {
         let mut all = self.waiting();
-        all.sort_by_cached_key(|_| self.rng.roll());
+        all.sort_by_cached_key(|_| self.rng.next_u64());
         all.iter().take(most).for_each(|one| self.place_one(one));
     }
 
     fn place_one(&mut self, waiting: &Waiting) {
-        let request = RequestId::from_bytes(u128::from(self.rng.roll()).to_le_bytes());
+        let request = RequestId::from_bytes(u128::from(self.rng.next_u64()).to_le_bytes());
         let random = Random {
-            number: self.rng.roll(),
+            number: self.rng.next_u64(),
             is_port_avoided: &|_, _| false,
         };
         let placed = self.world.view(|view| {
@@ -154,7 +154,7 @@ impl Pool {
     }
 }
 
-fn size(rng: &mut Dice, least: u64, most: u64) -> Resources {
+fn size(rng: &mut SeededRng, least: u64, most: u64) -> Resources {
     let [cpus, gib] = [(); 2].map(|()| least + rng.below(most - least + 1));
     Resources::new(cpus * 1_000_000_000, gib << 30)
 }

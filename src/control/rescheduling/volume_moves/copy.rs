@@ -73,7 +73,7 @@ async fn send(
     request.headers_mut().insert(CONTENT_TYPE, tar);
     // The archive includes the volume's root directory, to preserve its owner and mode.
     let target = format!("/containers/{}/archive?path=%2F", to.helper);
-    let reply = to.host.send_long(ApiVersion::MAX, &target, request).await;
+    let reply = to.host.send_large(ApiVersion::MAX, &target, request).await;
     if let Some(why) = broken.get() {
         return Err(format!("{}: {why}", from.host.info.name));
     }

@@ -8,12 +8,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api_compat::container_item::Head;
-use api_compat::filters::Filters;
-use api_compat::internal_objects::is_helper;
-use api_compat::json_view::View;
-use api_compat::labels;
-use api_compat::query::Query;
+use api_compat::containers::list_item::ItemFields;
+use api_compat::extensions::internal_objects::is_helper;
+use api_compat::extensions::labels;
+use api_compat::json::view::View;
+use api_compat::protocol::filters::Filters;
+use api_compat::protocol::query::Query;
 use bytes::Bytes;
 use flotilla_engine::{EngineCall, Error, Host};
 use flotilla_model::{ContainerId, RequestId};
@@ -71,12 +71,12 @@ pub(super) async fn remove_all(host: &Host, needed: &BTreeSet<String>) -> Result
     query.set("filters", &filters.to_json());
     let list = EngineCall::get(format!("/containers/json?{}", query.encode()));
     let listed = in_time(host, host.ask(list)).await?;
-    let invalid = |error: api_compat::json_view::Malformed| Error::InvalidResponse {
+    let invalid = |error: api_compat::json::view::Malformed| Error::InvalidResponse {
         node: host.info.name.clone(),
         why: error.to_string(),
     };
     for item in View::parse(&listed.body).map_err(invalid)?.elements() {
-        let head = Head::of(item);
+        let head = ItemFields::of(item);
         // Helpers of tasks have other IDs.
         let id = head.label(labels::HELPER);
         let is_left = id.is_some_and(|id| id.parse::<RequestId>().is_ok() && !needed.contains(id));

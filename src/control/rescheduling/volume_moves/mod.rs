@@ -52,7 +52,7 @@ const START_ROUNDS: usize = 5;
 
 /// The volume moves that this manager works on.
 #[derive(Debug, Default)]
-pub(crate) struct UnderWay(DashMap<RequestId, Arc<Progress>>);
+pub(crate) struct InProgress(DashMap<RequestId, Arc<Progress>>);
 
 /// The bytes that a volume move has copied, and those that it has checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -80,7 +80,9 @@ fn check_no_service(
     from: NodeId,
     volumes: &BTreeSet<String>,
 ) -> Result<(), Error> {
-    let mut there = cluster.placements_on(from).filter(|one| one.is_of_task());
+    let mut there = cluster
+        .placements_on(from)
+        .filter(|one| one.belongs_to_task());
     let used = there.find_map(|one| {
         let volume = one.volumes.iter().find(|name| volumes.contains(*name))?;
         Some((volume, &one.name))
@@ -208,7 +210,7 @@ impl Rescheduler {
     async fn transfer_images(&self, moving: &VolumeMove, to: &Arc<Host>) -> Result<(), Error> {
         let cluster = self.core.cluster();
         let there = cluster.placements_on(moving.from);
-        let leaving = there.filter(|placement| cluster.volumes_leave(placement).is_some());
+        let leaving = there.filter(|placement| cluster.open_volume_move_of(placement).is_some());
         for placement in leaving {
             let seen = placement.container;
             let seen = seen.and_then(|id| self.core.fleet.inventory.get(&id));
@@ -233,9 +235,9 @@ impl Rescheduler {
     }
 
     /// Aborts a volume move. Fails if the volumes have already moved.
-    pub async fn give_up_volume_move(&self, id: RequestId, caller: &Caller) -> Result<(), Error> {
+    pub async fn abort_volume_move(&self, id: RequestId, caller: &Caller) -> Result<(), Error> {
         let why = format!("{caller} has stopped it");
-        let command = Command::GiveUpVolumeMove { id, why };
+        let command = Command::AbortVolumeMove { id, why };
         self.core.commit_for(id, caller.clone(), command).await?;
         let cluster = self.core.cluster();
         match cluster.volume_move(id) {
@@ -247,7 +249,7 @@ impl Rescheduler {
     }
 
     /// Returns the progress of a volume move that this manager is running.
-    pub fn volume_copied(&self, id: RequestId) -> Option<Copied> {
+    pub fn volume_move_progress(&self, id: RequestId) -> Option<Copied> {
         let progress = self.volume_moves.0.get(&id)?;
         Some(Copied {
             copied: progress.copied.load(Ordering::Relaxed),
@@ -277,10 +279,7 @@ impl Rescheduler {
                     return false;
                 }
                 tracing::warn!(volumes = ?moving.volumes, why, "volume move aborted");
-                let aborted = self
-                    .core
-                    .commit(Command::GiveUpVolumeMove { id, why })
-                    .await;
+                let aborted = self.core.commit(Command::AbortVolumeMove { id, why }).await;
                 let is_committed = aborted.is_ok();
                 self.core.log_failure(aborted);
                 if !is_committed {
@@ -418,7 +417,7 @@ impl Rescheduler {
         to: &Arc<Host>,
     ) -> Result<(), String> {
         let cluster = self.core.cluster();
-        let _guard = self.volumes.volume_creation_turn(to.info.id).await;
+        let _guard = self.volumes.lock_for_creation(to.info.id).await;
         for name in &moving.volumes {
             let record = cluster.volume(moving.realm, name);
             let spec = record.map_or_else(|| VolumeSpec::plain(name), |record| record.spec.clone());
@@ -475,7 +474,8 @@ impl Rescheduler {
             let cluster = self.core.cluster();
             let mut there = cluster.placements_on(moving.from);
             there.any(|placement| {
-                cluster.volumes_leave(placement).is_some() && term.busy.contains(&placement.request)
+                cluster.open_volume_move_of(placement).is_some()
+                    && term.busy.contains(&placement.request)
             })
         };
         while is_changed() {
@@ -548,7 +548,7 @@ impl Rescheduler {
     /// Removes the helpers that no move needs any more.
     pub(crate) async fn remove_helpers(&self, host: &Host) -> bool {
         // An unmounted volume could be pruned. A prune first checks for containers that are being created.
-        let _guard = self.volumes.volume_removal_turn(host.info.id).await;
+        let _guard = self.volumes.lock_for_removal(host.info.id).await;
         let needed = self.moves_with_helpers(None);
         let removed = helper::remove_all(host, &needed).await;
         if let Err(error) = &removed {

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_compat::container_item::Head;
-use api_compat::json_view::View;
+use api_compat::containers::list_item::ItemFields;
+use api_compat::json::view::View;
 use flotilla_engine::{EngineCall, EngineReply, Host};
 
 use super::helper::in_time;
@@ -32,14 +32,14 @@ pub(super) fn running(users: &Users) -> Option<&str> {
 
 /// Asks an engine for the users of volumes.
 pub(super) async fn of(host: &Host, volumes: &BTreeSet<String>) -> Result<Users, String> {
-    let unreadable = |error: api_compat::json_view::Malformed| error.to_string();
+    let unreadable = |error: api_compat::json::view::Malformed| error.to_string();
     let listed = ask(host, "/containers/json?all=1").await?;
     let mut users = Users::new();
     for item in View::parse(&listed.body).map_err(unreadable)?.elements() {
-        let head = Head::of(item);
+        let head = ItemFields::of(item);
         let mut mounts = head.mounts.iter();
         let is_user = mounts.any(|mount| volumes.contains(&*mount.name));
-        if !is_user || api_compat::internal_objects::is_helper(item) {
+        if !is_user || api_compat::extensions::internal_objects::is_helper(item) {
             continue;
         }
         let seen = ask(host, &format!("/containers/{}/json", head.id)).await?;

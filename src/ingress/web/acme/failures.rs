@@ -85,7 +85,10 @@ impl Failure {
             return create_file(manager, Kind::Config, name, self.labels(), note).await;
         };
         let caller = Caller::local();
-        let labelled = manager.label_file(config.id, config.version, self.labels(), &caller);
+        let labelled =
+            manager
+                .services
+                .label_file(config.id, config.version, self.labels(), &caller);
         Ok(labelled.await?)
     }
 
@@ -117,7 +120,7 @@ impl Failure {
 
 /// Returns the warnings in `docker info`: one for each host whose latest order failed.
 pub fn certificate_failures(cluster: &Cluster) -> Vec<String> {
-    let configs = cluster.files_beginning(Kind::Config, "acme-");
+    let configs = cluster.files_by_prefix(Kind::Config, "acme-");
     let warning = |config: &ServiceFile| {
         let Failure {
             host,
@@ -141,11 +144,14 @@ pub fn certificate_failures(cluster: &Cluster) -> Vec<String> {
 /// Removes the records of all hosts but those that are due.
 pub(super) async fn remove_stale(manager: &Manager, due: &BTreeMap<AcmeHost, String>) {
     let current: BTreeSet<_> = due.keys().map(name).collect();
-    let configs = manager.cluster().files_beginning(Kind::Config, "acme-");
+    let configs = manager.cluster().files_by_prefix(Kind::Config, "acme-");
     for config in configs {
         if !current.contains(&config.name)
             && Failure::of_config(&config).is_some()
-            && let Err(error) = manager.remove_file(config.id, &Caller::local()).await
+            && let Err(error) = manager
+                .services
+                .remove_file(config.id, &Caller::local())
+                .await
         {
             tracing::debug!(config = %config.name, %error, "cannot remove a stale ACME failure record");
         }

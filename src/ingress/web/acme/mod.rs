@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use api_compat::labels;
-use api_compat::swarm::entry_spec::Tls;
+use api_compat::extensions::labels;
 use api_compat::swarm::file_spec::{FileSpec, Kind};
+use api_compat::swarm::ingress_spec::Tls;
 use flotilla_control::{Leader, Manager};
 use flotilla_model::{Caller, FileId, Protocol, RequestId, ServiceFile};
 use flotilla_runtime::clock;
@@ -140,7 +140,7 @@ impl Timers {
 
 /// Returns the secrets of a host or the account at one CA, oldest first.
 pub(super) fn secrets(cluster: &Cluster, directory: &str, subject: &str) -> Vec<Arc<ServiceFile>> {
-    let mut all = cluster.files_beginning(Kind::Secret, &prefix(directory, subject));
+    let mut all = cluster.files_by_prefix(Kind::Secret, &prefix(directory, subject));
     all.sort_by_key(|secret| secret.created_at);
     all
 }
@@ -253,7 +253,7 @@ async fn new_order(manager: &Manager, account: &Account, wanted: &AcmeHost) -> R
     let names = [Identifier::Dns(wanted.host.clone())];
     let current = certificate(&manager.cluster(), wanted);
     if let Some(secret) = current
-        && let Ok(pem) = manager.file_data(&secret).await
+        && let Ok(pem) = manager.services.file_data(&secret).await
         && let Some(replaced) = renewal::identifier(&pem)
     {
         match account
@@ -273,7 +273,7 @@ async fn account(manager: &Manager, directory: &str) -> Result<Account> {
     let builder = Account::builder()?;
     let known = secrets(&manager.cluster(), directory, ACCOUNT).pop();
     if let Some(secret) = known {
-        let data = manager.file_data(&secret).await?;
+        let data = manager.services.file_data(&secret).await?;
         return Ok(builder
             .from_credentials(serde_json::from_slice(&data)?)
             .await?);
@@ -339,7 +339,10 @@ async fn store(
     create_file(manager, Kind::Secret, name, labels, data).await?;
     for secret in before {
         // A secret that a service mounts stays until a later renewal.
-        let _ = manager.remove_file(secret.id, &Caller::local()).await;
+        let _ = manager
+            .services
+            .remove_file(secret.id, &Caller::local())
+            .await;
     }
     Ok(())
 }
@@ -359,6 +362,7 @@ async fn create_file(
     };
     let request = RequestId::from_bytes(clock::random_bytes());
     manager
+        .services
         .create_file(kind, spec, request, &Caller::local())
         .await?;
     Ok(())

@@ -44,7 +44,7 @@ pub(super) async fn poll(
     directory: &str,
     secret: &ServiceFile,
 ) -> Result<Duration> {
-    let pem = manager.file_data(secret).await?;
+    let pem = manager.services.file_data(secret).await?;
     let (identifier, validity) = identifier(&pem)
         .zip(validity(&pem))
         .context("the certificate cannot be parsed")?;
@@ -63,6 +63,7 @@ pub(super) async fn poll(
         labels.insert(RENEW.to_owned(), time);
         let caller = Caller::local();
         manager
+            .services
             .label_file(secret.id, secret.version, labels, &caller)
             .await?;
     }

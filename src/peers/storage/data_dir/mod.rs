@@ -51,12 +51,12 @@ pub struct Data {
 
 /// An exclusively locked data directory.
 #[derive(Debug)]
-pub struct Folder {
+pub struct DataDir {
     path: PathBuf,
     lock: Lock,
 }
 
-impl Folder {
+impl DataDir {
     /// Locks the directory. Creates it if there is none.
     pub fn lock(path: &Path) -> Result<Self, Error> {
         std::fs::create_dir_all(path).map_err(unusable(path))?;
@@ -136,11 +136,11 @@ impl Folder {
 impl Data {
     /// Opens the directory, or creates it. Blocks while it reads the log.
     pub fn open(path: &Path) -> Result<Self, Error> {
-        Self::open_in(Folder::lock(path)?)
+        Self::open_in(DataDir::lock(path)?)
     }
 
     /// Like [`Self::open`], with a directory that is already locked.
-    pub fn open_in(Folder { path, lock }: Folder) -> Result<Self, Error> {
+    pub fn open_in(DataDir { path, lock }: DataDir) -> Result<Self, Error> {
         let path = path.as_path();
         let cluster = cluster_id(path)?;
         let key = seal_key(path)?;
@@ -379,14 +379,14 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path();
         let (cluster, key) = (ClusterId::from_bytes([7; 16]), [8; KEY_BYTES]);
-        let join = |key| Folder::lock(path)?.join(cluster, key);
+        let join = |key| DataDir::lock(path)?.join(cluster, key);
         join(&key).expect("joins");
         let (_, member) = open_and_end(path).await;
-        let known = Folder::lock(path).and_then(|directory| directory.belongs_to());
+        let known = DataDir::lock(path).and_then(|directory| directory.belongs_to());
         assert_eq!(known.expect("there"), Some((cluster, key)));
         // After a crash before the last file was written, the join resumes with the same ID.
         std::fs::remove_file(path.join("cluster-id")).expect("removes");
-        let known = Folder::lock(path).and_then(|directory| directory.belongs_to());
+        let known = DataDir::lock(path).and_then(|directory| directory.belongs_to());
         assert_eq!(known.expect("readable"), None);
         join(&key).expect("joins again");
         assert_eq!(open_and_end(path).await, (cluster, member));

@@ -21,7 +21,7 @@ use raft_store::{DurableDisk, Machine as _, Seeding, Survivor};
 
 use crate::address_in;
 use crate::storage::backup::{self, Part, Reader};
-use crate::storage::data_dir::{self, Folder};
+use crate::storage::data_dir::{self, DataDir};
 
 pub use error::Error;
 
@@ -70,7 +70,7 @@ pub fn restore(file: &Path, data: &Path) -> Result<Contents, Error> {
     let contents = Contents::of(&cluster);
     cluster.begin_log_at(clock::now());
     let needed: BTreeSet<_> = cluster.blobs().map(|id| *id.as_bytes()).collect();
-    let directory = Folder::lock(data)?;
+    let directory = DataDir::lock(data)?;
     directory.restore(id, &key, |disk| {
         let member = disk.identity().member;
         let mut seeding = Seeding::new(disk, member);
@@ -120,7 +120,7 @@ fn read_state(mut backup: Reader<impl io::Read>) -> Result<Backup, backup::Error
 /// A surviving manager, and the peers that recovery would remove.
 #[derive(Debug)]
 pub struct Left {
-    directory: Folder,
+    directory: DataDir,
     /// Its ID.
     pub manager: ManagerId,
     /// The other managers, with their addresses.
@@ -136,7 +136,7 @@ pub fn look(data: &Path) -> Result<Left, Error> {
     if !DurableDisk::exists(data) {
         return Err(Error::NoLog(data.to_owned()));
     }
-    let directory = Folder::lock(data)?;
+    let directory = DataDir::lock(data)?;
     let (_, survivor) = read_log(data)?;
     let others = survivor.others().map(|(id, member)| {
         let id = ManagerId::from_bytes(id.0);
@@ -157,7 +157,7 @@ pub fn look(data: &Path) -> Result<Left, Error> {
 
 impl Left {
     /// Makes this the cluster's only manager. Returns the path of a copy of the previous log.
-    pub fn go_on_alone(self) -> Result<PathBuf, Error> {
+    pub fn force_new_cluster(self) -> Result<PathBuf, Error> {
         let data = self.directory.path();
         let failed = |cause| Error::Log {
             path: data.to_owned(),
@@ -167,7 +167,7 @@ impl Left {
         let copy = back_up_log(data, now).map_err(failed)?;
         let (mut disk, mut survivor) = read_log(data)?;
         survivor.machine.begin_log_at(now);
-        survivor.go_on_alone(&mut disk).map_err(failed)?;
+        survivor.force_new_cluster(&mut disk).map_err(failed)?;
         Ok(copy)
     }
 }
@@ -216,7 +216,7 @@ mod tests {
     use crate::storage::backup::Source;
     use crate::storage::data_dir::Data;
     use flotilla_model::generic::Counts;
-    use flotilla_model::{Caller, IfLost, NodeId, Owner, Policy, RequestId, Resources};
+    use flotilla_model::{Caller, NodeId, Owner, Policy, RequestId, RescheduleInfo, Resources};
     use flotilla_state::{Command, Envelope, Reservation, Settings};
 
     const CREATE_SPEC: BlobId = BlobId([5; 32]);
@@ -273,7 +273,7 @@ mod tests {
             new_volumes: Vec::new(),
             replaces: None,
             recipe: Some(flotilla_model::BlobId::from_bytes(CREATE_SPEC.0)),
-            if_lost: IfLost::default(),
+            if_lost: RescheduleInfo::default(),
         });
         let recipe = Blob {
             id: CREATE_SPEC,
@@ -357,7 +357,7 @@ mod tests {
         assert_eq!(left.others, [(id, Some("m2:2376".to_owned()))]);
         assert_eq!((left.manager, left.contents.containers), (member, 1));
         let before = std::fs::read(DurableDisk::path(path)).expect("reads");
-        let copy = left.go_on_alone().expect("goes on");
+        let copy = left.force_new_cluster().expect("goes on");
         assert_eq!(std::fs::read(copy).expect("reads"), before);
         let data = check_holds_all(path).await;
         data.store.shutdown().await;

@@ -83,7 +83,7 @@ fn assert_placements(cluster: &Cluster) {
     assert!(web.holds_resources && !placement(cluster, "stopped").holds_resources);
     assert_eq!(placement(cluster, "renamed").claim.memory_bytes, 24 * MIB);
     // Reading a create spec again is what makes a container movable.
-    assert!(web.lacks_recipe() && !placement(cluster, "drained").lacks_recipe());
+    assert!(web.lacks_create_spec() && !placement(cluster, "drained").lacks_create_spec());
 }
 
 fn assert_other_objects(cluster: &Cluster) {

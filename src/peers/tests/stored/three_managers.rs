@@ -20,7 +20,7 @@ async fn each_manager_has_everything() {
         let path = fixture.path().join(format!("manager-{number}"));
         let survivor = recovery::look(&path).expect("opens");
         assert_eq!(survivor.others.len(), 2);
-        survivor.go_on_alone().expect("recovers");
+        survivor.force_new_cluster().expect("recovers");
         assert_everything(&path, fixture.path()).await;
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use flotilla_model::{Division, Network, ServiceId};
+use flotilla_model::{Network, ServiceId, SubnetLayout};
 use flotilla_state::{Cluster, TaskStep};
 
 use super::{Plan, ServiceContext};
@@ -35,7 +35,7 @@ pub(super) fn assign(context: &ServiceContext<'_>, next: &mut Plan) {
 /// Returns the first free address at or after the hash of the service ID. A service that rejoins gets the same address,
 /// and a removed service's address, which clients may have cached, is not reused next.
 fn free_address(cluster: &Cluster, network: &Network, service: ServiceId) -> Option<Ipv4Addr> {
-    let block = Division::of(network.overlay.as_ref()?)?.services();
+    let block = SubnetLayout::of(network.overlay.as_ref()?)?.services();
     let first = u32::from(block.first()) + RESERVED_ADDRESSES;
     let count = u32::from(block.last()) - first + 1;
     let begin = hash_id(service) % count;

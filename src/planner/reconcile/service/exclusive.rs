@@ -3,7 +3,7 @@
 //! **Invariant**: no timeout counts as proof. Only the task's engine or an operator can confirm that it does not run.
 
 use super::ObservedTask;
-use crate::view::{Sight, View};
+use crate::view::{TaskObservation, View};
 
 /// Returns the tasks of a slot that should stop, and whose containers may run or may still be started by a delayed
 /// request.
@@ -18,13 +18,19 @@ pub(super) fn unconfirmed<'a>(
         let may_start = seen.task.exit_code.is_none() && last_run.is_none_or(|last| *at > last);
         !seen.is_live()
             && match seen.sight {
-                Sight::Made | Sight::Starting | Sight::Running | Sight::Unhealthy => true,
-                Sight::Unseen => seen.holds_resources || may_start,
-                Sight::Gone => {
+                TaskObservation::Made
+                | TaskObservation::Starting
+                | TaskObservation::Running
+                | TaskObservation::Unhealthy => true,
+                TaskObservation::Unseen => seen.holds_resources || may_start,
+                TaskObservation::Gone => {
                     last_run.is_none_or(|last| *at >= last)
                         && view.node_with_leftover(seen.task).is_some()
                 }
-                Sight::Unplaced | Sight::NotCreated | Sight::Ended(_) | Sight::Lost => false,
+                TaskObservation::Unplaced
+                | TaskObservation::NotCreated
+                | TaskObservation::Ended(_)
+                | TaskObservation::Lost => false,
             }
     });
     unconfirmed.map(|(_, seen)| seen)

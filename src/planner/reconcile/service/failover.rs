@@ -11,7 +11,7 @@ use flotilla_model::{Slot, Task};
 use flotilla_state::TaskStep;
 
 use super::{ObservedTask, Plan, ServiceContext, restarts};
-use crate::view::Sight;
+use crate::view::TaskObservation;
 
 /// Returns true if a task of a lost node is kept until its replacement is ready to start.
 pub(super) fn keeps(context: &ServiceContext<'_>, task: &Task) -> bool {
@@ -32,7 +32,9 @@ pub(super) fn keeps(context: &ServiceContext<'_>, task: &Task) -> bool {
 /// Returns true while a failover is undecided in the slot. No other stage starts or stops its tasks until then.
 pub(super) fn is_pending(tasks: &[ObservedTask<'_>]) -> bool {
     let mut live = tasks.iter().filter(|seen| seen.is_live());
-    live.any(|seen| seen.sight == Sight::Lost || standbys(tasks, seen.task).any(Task::is_live))
+    live.any(|seen| {
+        seen.sight == TaskObservation::Lost || standbys(tasks, seen.task).any(Task::is_live)
+    })
 }
 
 /// Takes the next step of each failover.
@@ -50,7 +52,7 @@ pub(super) fn advance(context: &ServiceContext<'_>, next: &mut Plan) {
 }
 
 fn is_lost(seen: &ObservedTask<'_>) -> bool {
-    seen.is_live() && seen.sight == Sight::Lost
+    seen.is_live() && seen.sight == TaskObservation::Lost
 }
 
 /// Returns the tasks that were added because the node of `original` was lost, and that were never allowed to start.
@@ -87,7 +89,7 @@ fn replace(
     } else if is_outdated && task.is_waiting() {
         next.want(task.id, TaskState::Shutdown);
     } else if successor.sight.is_up()
-        || (successor.sight == Sight::Made
+        || (successor.sight == TaskObservation::Made
             && task
                 .not_before
                 .is_none_or(|at| next.is_due(context.view, at)))
@@ -116,7 +118,7 @@ fn cancel_if_back(context: &ServiceContext<'_>, tasks: &[ObservedTask<'_>], next
     let is_back = |seen: &&ObservedTask<'_>| {
         let is_ready = |node| context.view.cluster.is_ready(node);
         seen.is_live()
-            && (seen.sight.is_up() || seen.sight == Sight::Made)
+            && (seen.sight.is_up() || seen.sight == TaskObservation::Made)
             && seen.task.node.is_some_and(is_ready)
     };
     for original in tasks.iter().filter(is_back) {

@@ -42,7 +42,7 @@ use flotilla_state::{Command, SAFE_MOVES, TaskStep};
 use jiff::Timestamp;
 
 use super::{Action, Job, Progress};
-use crate::view::{Sight, View};
+use crate::view::{TaskObservation, View};
 
 /// Maximum number of steps per command, which must fit in a log entry. The next pass produces the rest.
 const MAX_STEPS: usize = 5000;
@@ -51,9 +51,9 @@ const MAX_STEPS: usize = 5000;
 #[derive(Debug, Clone, Copy)]
 struct ObservedTask<'a> {
     task: &'a Task,
-    sight: Sight,
+    sight: TaskObservation,
     /// The last attempt to place it found no capacity.
-    lacks_room: bool,
+    lacks_capacity: bool,
     /// Its container has a reservation: it has not been seen to end.
     holds_resources: bool,
 }
@@ -67,7 +67,7 @@ impl ObservedTask<'_> {
     /// Returns true if the task has ended, but its container is unreachable and was not observed to stop. An unhealthy
     /// task ends before it is stopped.
     fn may_linger(&self) -> bool {
-        let is_unreachable = matches!(self.sight, Sight::Unseen | Sight::Lost);
+        let is_unreachable = matches!(self.sight, TaskObservation::Unseen | TaskObservation::Lost);
         self.task.has_ended() && self.holds_resources && is_unreachable
     }
 }
@@ -130,7 +130,7 @@ pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -
     let seen = tasks.iter().map(|task| ObservedTask {
         task,
         sight: view.sight(task),
-        lacks_room: (progress.lacks_room)(id, task.id),
+        lacks_capacity: (progress.lacks_capacity)(id, task.id),
         holds_resources: view
             .placement_of_task(task)
             .is_some_and(|placement| placement.holds_resources),
@@ -172,7 +172,7 @@ pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -
         removals.extend(termination::abandoned(view, &seen, &mut next));
     }
     if !next.steps.is_empty() {
-        let made = service.map_or(0, |service| service.tasks_made);
+        let made = service.map_or(0, |service| service.tasks_created);
         let steps = next.steps.into_iter().take(MAX_STEPS).collect();
         return vec![Action::Commit(Command::StepTasks {
             service: id,
@@ -189,7 +189,7 @@ pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -
             actions.push(Action::PlaceTasks(id, placed));
         }
     }
-    actions.extend(next.requeue_after.map(Action::LookAgain));
+    actions.extend(next.requeue_after.map(Action::Requeue));
     actions
 }
 
@@ -219,7 +219,10 @@ fn jobs(view: &View<'_>, seen: &[ObservedTask<'_>], unconfirmed: &BTreeSet<TaskI
         // Only its removal ensures that a delayed request does not start the container of an exclusive task.
         let must_go = seen.task.desired == TaskState::Remove || unconfirmed.contains(&seen.task.id);
         let is_over = seen.task.has_ended() && must_go;
-        let has_stopped = matches!(seen.sight, Sight::Made | Sight::Ended(_));
+        let has_stopped = matches!(
+            seen.sight,
+            TaskObservation::Made | TaskObservation::Ended(_)
+        );
         let job = if seen.sight.is_up() && !seen.is_live() {
             Job::StopTask
         } else if has_stopped && is_over {

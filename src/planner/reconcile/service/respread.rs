@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use api_compat::swarm::service_spec::Mode;
 use api_compat::swarm::task_state::TaskState;
-use flotilla_model::{Attempts, NodeId, Residence, Resources, Strategy, Task, TaskMove};
+use flotilla_model::{Attempts, NodeId, Resources, Strategy, Task, TaskMove, VolumeLocation};
 use flotilla_state::TaskStep;
 
 use super::{ObservedTask, Plan, ServiceContext, after};
 use crate::scheduler::Distribution;
-use crate::view::Sight;
+use crate::view::TaskObservation;
 
 /// How long a node must be ready before tasks return to it. Doubles with each further loss in a row.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
@@ -37,7 +37,7 @@ pub(super) fn cancel_failed(context: &ServiceContext<'_>, next: &mut Plan) {
         };
         let displaced = former.iter().rfind(|seen| seen.is_live());
         let is_needed_elsewhere =
-            task.is_waiting() && displaced.is_none_or(|seen| seen.sight == Sight::Lost);
+            task.is_waiting() && displaced.is_none_or(|seen| seen.sight == TaskObservation::Lost);
         let deadline = after(task.created_at, PLACEMENT_TIMEOUT);
         if is_needed_elsewhere || (displaced.is_some() && !accepts_tasks(context, target)) {
             next.step(TaskStep::Cancel { task: task.id });
@@ -55,7 +55,7 @@ pub(super) fn cancel_failed(context: &ServiceContext<'_>, next: &mut Plan) {
 /// Begins as many moves as the service's update policy allows.
 pub(super) fn begin(context: &ServiceContext<'_>, next: &mut Plan) {
     let update = context.service.update.as_ref();
-    let is_updating = update.is_some_and(|it| it.state.is_under_way() || it.state.is_paused());
+    let is_updating = update.is_some_and(|it| it.state.is_in_progress() || it.state.is_paused());
     if is_updating || !matches!(context.spec.mode, Mode::Replicated { .. }) {
         return;
     }
@@ -129,13 +129,13 @@ fn displaced_tasks<'a>(context: &ServiceContext<'a>, next: &mut Plan) -> Vec<Dis
 
 fn accepts_tasks(context: &ServiceContext<'_>, id: NodeId) -> bool {
     let node = context.view.cluster.node(id);
-    node.is_some_and(|node| node.is_ready() && node.takes_new_work() && context.fits(node))
+    node.is_some_and(|node| node.is_ready() && node.is_schedulable() && context.fits(node))
 }
 
 fn is_stable(context: &ServiceContext<'_>, id: NodeId, next: &mut Plan) -> bool {
     context.view.cluster.node(id).is_some_and(|node| {
         let stable_at = after(node.since, stable_after(node.losses));
-        next.is_due(context.view, stable_at) && context.view.is_in_sight(id)
+        next.is_due(context.view, stable_at) && context.view.is_observable(id)
     })
 }
 
@@ -149,7 +149,7 @@ fn is_steady(tasks: &[ObservedTask<'_>]) -> bool {
     let mut active = tasks
         .iter()
         .filter(|seen| !seen.task.has_ended() || seen.sight.is_up());
-    let runs = |seen: &ObservedTask<'_>| seen.is_live() && seen.sight == Sight::Running;
+    let runs = |seen: &ObservedTask<'_>| seen.is_live() && seen.sight == TaskObservation::Running;
     active.next().is_some_and(runs) && active.next().is_none()
 }
 
@@ -177,7 +177,7 @@ fn can_move(context: &ServiceContext<'_>, task: &Task) -> bool {
     let has_no_local_data = view.placement_of_task(task).is_some_and(|placement| {
         placement.volumes.iter().all(|name| {
             let volume = view.cluster.volume(placement.realm, name);
-            volume.is_some_and(|volume| matches!(volume.residence, Residence::Shared { .. }))
+            volume.is_some_and(|volume| matches!(volume.residence, VolumeLocation::Shared { .. }))
         })
     });
     is_last && has_no_local_data

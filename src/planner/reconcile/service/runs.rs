@@ -12,7 +12,7 @@ use flotilla_state::TaskStep;
 use jiff::Timestamp;
 
 use super::{ObservedTask, Plan, ServiceContext, slots};
-use crate::view::Sight;
+use crate::view::TaskObservation;
 
 /// Fills the slots of a service. A scheduled job's slots are filled only during a run.
 pub(super) fn fill_slots(context: &ServiceContext<'_>, next: &mut Plan) {
@@ -58,7 +58,10 @@ fn begin_or_skip(
         return;
     };
     // A task that a new leader has not seen yet may have ended long ago.
-    if live.iter().any(|seen| seen.sight != Sight::Unseen) {
+    if live
+        .iter()
+        .any(|seen| seen.sight != TaskObservation::Unseen)
+    {
         next.step(TaskStep::SkipRun { planned });
     } else if live.is_empty() {
         next.step(TaskStep::BeginRun { planned });

@@ -102,7 +102,7 @@ fn global(context: &ServiceContext<'_>, next: &mut Plan) {
         }
     }
     let nodes = context.view.cluster.nodes();
-    let ready = nodes.filter(|node| node.is_ready() && node.takes_new_work() && context.fits(node));
+    let ready = nodes.filter(|node| node.is_ready() && node.is_schedulable() && context.fits(node));
     for node in ready {
         let slot = Slot::OnNode(node.id);
         if !(context.spec.mode.is_job() && has_completed(context, slot)) {

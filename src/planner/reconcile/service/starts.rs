@@ -8,7 +8,7 @@ use api_compat::swarm::task_state::TaskState;
 use flotilla_model::TaskId;
 
 use super::{ObservedTask, Plan, ServiceContext, after, exclusive, failover, update};
-use crate::view::Sight;
+use crate::view::TaskObservation;
 
 /// How long an engine may take to stop a container, beyond the service's grace and drain periods. The next task then
 /// starts anyway.
@@ -25,7 +25,8 @@ pub(super) fn start_due(context: &ServiceContext<'_>, next: &mut Plan) {
         for (at, seen) in tasks.iter().enumerate().filter(|(_, seen)| seen.is_live()) {
             let task = seen.task;
             // Until its container exists, a move that spreads the service can be cancelled.
-            let is_tentative = task.respread_target().is_some() && seen.sight != Sight::Made;
+            let is_tentative =
+                task.respread_target().is_some() && seen.sight != TaskObservation::Made;
             if task.desired < context.goal()
                 && !is_tentative
                 && task
@@ -45,7 +46,7 @@ fn has_to_wait(context: &ServiceContext<'_>, former: &[ObservedTask<'_>]) -> boo
     let mut live = former.iter().filter(|seen| seen.is_live());
     // A new leader may have missed the event of a start that the state has recorded.
     let may_run = |seen: &ObservedTask<'_>| {
-        seen.sight.may_run() || (seen.sight == Sight::Made && seen.task.ran_at.is_some())
+        seen.sight.may_run() || (seen.sight == TaskObservation::Made && seen.task.ran_at.is_some())
     };
     live.any(may_run) && update::stops_first(context, former)
 }
@@ -90,7 +91,7 @@ fn is_clear(context: &ServiceContext<'_>, tasks: &[ObservedTask<'_>], next: &mut
     let grace = context.spec.task.container.stop_grace.unwrap_or_default() + context.spec.drain();
     let leaving = tasks.iter().filter(|seen| {
         // A container that is shown as created may have a start in progress, or one whose event was missed.
-        let is_unknown = matches!(seen.sight, Sight::Unseen | Sight::Made);
+        let is_unknown = matches!(seen.sight, TaskObservation::Unseen | TaskObservation::Made);
         let is_unsettled = !seen.task.has_ended() || seen.holds_resources;
         let may_run = seen.sight.is_up() || (is_unknown && is_unsettled);
         !seen.is_live() && (may_run || seen.may_linger())

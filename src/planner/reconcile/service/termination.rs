@@ -11,7 +11,7 @@ use flotilla_state::{SAFE_MOVES, TaskStep};
 
 use super::{ObservedTask, Plan, ServiceContext, after, failover, update};
 use crate::reconcile::Progress;
-use crate::view::{ExitCause, Sight, View};
+use crate::view::{ExitCause, TaskObservation, View};
 
 /// A task's final state, error and exit code.
 type Outcome = (TaskState, Option<String>, Option<i32>);
@@ -28,10 +28,13 @@ pub(super) fn detect(
         let is_busy = task
             .request
             .is_some_and(|request| (progress.is_busy)(request));
-        if seen.sight == Sight::Running && task.state < TaskState::Running && task.is_wanted() {
+        if seen.sight == TaskObservation::Running
+            && task.state < TaskState::Running
+            && task.is_wanted()
+        {
             next.step(TaskStep::Runs { task: task.id });
         }
-        let is_kept = seen.sight == Sight::Lost
+        let is_kept = seen.sight == TaskObservation::Lost
             && task.is_wanted()
             && context.is_some_and(|context| failover::keeps(context, task));
         let end = end(view, seen).filter(|_| !is_busy && !is_kept);
@@ -62,7 +65,7 @@ pub(super) fn detect(
 
 /// Returns true if the task's engine shows that its container has run. A node that returns is marked ready only later.
 fn is_observed(view: &View<'_>, seen: &ObservedTask<'_>) -> bool {
-    let has_run = seen.sight.is_up() || matches!(seen.sight, Sight::Ended(_));
+    let has_run = seen.sight.is_up() || matches!(seen.sight, TaskObservation::Ended(_));
     has_run && view.cluster.feature_level() >= SAFE_MOVES
 }
 
@@ -77,7 +80,7 @@ pub(super) fn abandoned(
     let mut abandoned = Vec::new();
     for seen in seen.iter().filter(is_kept).filter(|seen| seen.may_linger()) {
         let remaining = seen.task.node.and_then(|node| view.lost_in(node));
-        if seen.sight == Sight::Lost {
+        if seen.sight == TaskObservation::Lost {
             abandoned.extend(seen.task.request);
         } else if let Some(remaining) = remaining.filter(|remaining| !remaining.is_zero()) {
             next.requeue_in(remaining);
@@ -111,37 +114,44 @@ fn end(view: &View<'_>, seen: &ObservedTask<'_>) -> Option<Outcome> {
     let stopped = |code| Some((TaskState::Shutdown, None, code));
     let failed = |why: String, code| Some((TaskState::Failed, Some(why), code));
     match (seen.sight, task.is_wanted()) {
-        (Sight::Unplaced | Sight::NotCreated | Sight::Made | Sight::Gone | Sight::Lost, false) => {
-            stopped(None)
-        }
-        (Sight::Ended(code), false) => stopped(code),
+        (
+            TaskObservation::Unplaced
+            | TaskObservation::NotCreated
+            | TaskObservation::Made
+            | TaskObservation::Gone
+            | TaskObservation::Lost,
+            false,
+        ) => stopped(None),
+        (TaskObservation::Ended(code), false) => stopped(code),
         // Its container is removed once the node is back.
-        (Sight::Unseen, false) if is_abandoned() => stopped(None),
-        (Sight::Ended(Some(code)), true) => match view.exit_cause(view.container_of_task(task)?) {
-            ExitCause::Own if code == 0 => Some((TaskState::Complete, None, Some(0))),
-            ExitCause::Own => failed(format!("task: non-zero exit ({code})"), Some(code)),
-            ExitCause::EngineShutdown => {
-                let why = format!("the engine of node {} was restarted", node());
-                Some((TaskState::Shutdown, Some(why), Some(code)))
+        (TaskObservation::Unseen, false) if is_abandoned() => stopped(None),
+        (TaskObservation::Ended(Some(code)), true) => {
+            match view.exit_cause(view.container_of_task(task)?) {
+                ExitCause::Own if code == 0 => Some((TaskState::Complete, None, Some(0))),
+                ExitCause::Own => failed(format!("task: non-zero exit ({code})"), Some(code)),
+                ExitCause::EngineShutdown => {
+                    let why = format!("the engine of node {} was restarted", node());
+                    Some((TaskState::Shutdown, Some(why), Some(code)))
+                }
+                ExitCause::Unknown => None,
             }
-            ExitCause::Unknown => None,
-        },
-        (Sight::Ended(None), true) => {
+        }
+        (TaskObservation::Ended(None), true) => {
             failed(format!("node {} has lost its container", node()), None)
         }
-        (Sight::Unhealthy, true) => failed("unhealthy container".to_owned(), None),
-        (Sight::Gone, true) if has_left() => {
+        (TaskObservation::Unhealthy, true) => failed("unhealthy container".to_owned(), None),
+        (TaskObservation::Gone, true) if has_left() => {
             let why = "its node has left the cluster".to_owned();
             Some((TaskState::Orphaned, Some(why), None))
         }
-        (Sight::Gone, true) => failed("its container was removed".to_owned(), None),
-        (Sight::Lost, true) => {
+        (TaskObservation::Gone, true) => failed("its container was removed".to_owned(), None),
+        (TaskObservation::Lost, true) => {
             let why = format!("node {} is lost", node());
             Some((TaskState::Orphaned, Some(why), None))
         }
-        (Sight::Unplaced | Sight::NotCreated | Sight::Made, true)
-        | (Sight::Starting | Sight::Running | Sight::Unseen, _)
-        | (Sight::Unhealthy, false) => None,
+        (TaskObservation::Unplaced | TaskObservation::NotCreated | TaskObservation::Made, true)
+        | (TaskObservation::Starting | TaskObservation::Running | TaskObservation::Unseen, _)
+        | (TaskObservation::Unhealthy, false) => None,
     }
 }
 

@@ -13,7 +13,7 @@ use flotilla_model::{Placement, Slot, Task, Update, UpdateState};
 use flotilla_state::{Command, ServiceChange, TaskStep};
 
 use super::{ObservedTask, Plan, ServiceContext, after, failover, restarts, termination};
-use crate::view::Sight;
+use crate::view::TaskObservation;
 
 /// The delay before a task is stopped to free capacity for its successor. A new leader finds no capacity until the
 /// nodes have synced.
@@ -23,7 +23,7 @@ const EVICTION_DELAY: Duration = Duration::from_secs(2);
 pub(super) fn is_failed_by(context: &ServiceContext<'_>, task: &Task) -> bool {
     let update = context.service.update.as_ref();
     update.is_some_and(|update| {
-        update.state.is_under_way()
+        update.state.is_in_progress()
             && is_created_by(context, update, task)
             && task.is_wanted()
             && task.attempts.all == 0
@@ -41,7 +41,7 @@ pub(super) fn verdict(context: &ServiceContext<'_>) -> Option<Command> {
     let (service, config) = (context.service, context.update_config());
     let update = service.update.as_ref()?;
     let share = ratio(update.failures, update.slots);
-    if !update.state.is_under_way() || update.failures == 0 || share <= config.max_failure_ratio {
+    if !update.state.is_in_progress() || update.failures == 0 || share <= config.max_failure_ratio {
         return None;
     }
     let tasks = context.slots.values().flatten().map(|seen| seen.task);
@@ -74,7 +74,7 @@ pub(super) fn verdict(context: &ServiceContext<'_>) -> Option<Command> {
     };
     Some(Command::StepTasks {
         service: service.id,
-        made: service.tasks_made,
+        made: service.tasks_created,
         steps: vec![change],
     })
 }
@@ -118,7 +118,8 @@ pub(super) fn advance(context: &ServiceContext<'_>, next: &mut Plan) {
         if failover::is_pending(tasks) {
             let update = context.service.update.as_ref();
             let has_standby = tasks.iter().filter(|seen| seen.is_live()).count() > 1;
-            waiting += usize::from(has_standby && update.is_some_and(|it| it.state.is_under_way()));
+            waiting +=
+                usize::from(has_standby && update.is_some_and(|it| it.state.is_in_progress()));
             continue;
         }
         retire_former(context, tasks, &mut serving, next);
@@ -163,7 +164,12 @@ impl ServingSlots {
     fn of(context: &ServiceContext<'_>) -> Self {
         let is_starting = |seen: &ObservedTask<'_>| {
             let is_first = seen.task.attempts.all == 0;
-            seen.is_live() && is_first && matches!(seen.sight, Sight::Made | Sight::Starting)
+            seen.is_live()
+                && is_first
+                && matches!(
+                    seen.sight,
+                    TaskObservation::Made | TaskObservation::Starting
+                )
         };
         let slots = || context.slots.values();
         let mut idle = slots().filter(|tasks| !tasks.iter().any(serves));
@@ -186,7 +192,7 @@ impl ServingSlots {
 }
 
 fn serves(seen: &ObservedTask<'_>) -> bool {
-    seen.is_live() && seen.sight == Sight::Running
+    seen.is_live() && seen.sight == TaskObservation::Running
 }
 
 /// Stops the tasks whose successor is running, or is waiting only for them to stop.
@@ -199,7 +205,8 @@ fn retire_former(
     let newest = (0..tasks.len()).rev().find(|at| {
         let seen = &tasks[*at];
         seen.is_live()
-            && (seen.sight == Sight::Running || is_next(context, seen, &tasks[..*at], next))
+            && (seen.sight == TaskObservation::Running
+                || is_next(context, seen, &tasks[..*at], next))
     });
     let (former, successors) = tasks.split_at(newest.unwrap_or_default());
     let is_interrupted = former.iter().any(serves) && !successors.iter().any(serves);
@@ -222,9 +229,9 @@ fn is_next(
         return false;
     }
     let task = seen.task;
-    let due = match seen.sight == Sight::Made {
+    let due = match seen.sight == TaskObservation::Made {
         true => task.not_before,
-        false if seen.lacks_room && !is_moved(context, former) => task
+        false if seen.lacks_capacity && !is_moved(context, former) => task
             .not_before
             .max(Some(after(task.created_at, EVICTION_DELAY))),
         false => return false,
@@ -261,13 +268,13 @@ fn slot_action(
     }
     // The service was rolled back before this task ran.
     let keeps_running = |seen: &ObservedTask<'_>| {
-        seen.is_live() && seen.sight == Sight::Running && context.is_current(seen.task)
+        seen.is_live() && seen.sight == TaskObservation::Running && context.is_current(seen.task)
     };
     if !context.is_current(newest.task) && tasks.iter().any(keeps_running) {
         next.want(newest.task.id, TaskState::Shutdown);
         return SlotAction::Nothing;
     }
-    let is_silent = newest.sight == Sight::Unseen;
+    let is_silent = newest.sight == TaskObservation::Unseen;
     if !context.is_current(newest.task) {
         let has_chance = restarts::next_in(context, newest.task.slot, tasks).is_some();
         return match has_chance && !is_silent {
@@ -276,7 +283,7 @@ fn slot_action(
         };
     }
     let update = context.service.update.as_ref();
-    let update = update.filter(|update| update.state.is_under_way());
+    let update = update.filter(|update| update.state.is_in_progress());
     let is_first = newest.task.attempts.all == 0;
     if !update.is_some_and(|update| is_created_by(context, update, newest.task))
         || !is_first
@@ -310,7 +317,7 @@ fn is_node_ready(context: &ServiceContext<'_>, slot: Slot) -> bool {
 fn has_to_leave(context: &ServiceContext<'_>, seen: &ObservedTask<'_>) -> bool {
     let view = context.view;
     let can_move = |placement: &Arc<Placement>| {
-        context.unwanted.contains(&placement.node) && !view.needs_its_node(placement)
+        context.unwanted.contains(&placement.node) && !view.is_pinned_to_node(placement)
     };
     !context.unwanted.is_empty() && view.placement_of_task(seen.task).is_some_and(can_move)
 }
@@ -325,8 +332,8 @@ fn replace(context: &ServiceContext<'_>, slot: Slot, tasks: &[ObservedTask<'_>],
     let live: Vec<_> = tasks.iter().filter(|seen| seen.is_live()).collect();
     // Only a running task is worth keeping in the meantime.
     let kept = live.iter().rfind(|seen| {
-        seen.sight == Sight::Running
-            || (seen.sight == Sight::Unseen && seen.task.state == TaskState::Running)
+        seen.sight == TaskObservation::Running
+            || (seen.sight == TaskObservation::Unseen && seen.task.state == TaskState::Running)
     });
     let kept = kept.map(|seen| seen.task.id);
     if let TaskStep::Add {
@@ -350,7 +357,7 @@ fn replace(context: &ServiceContext<'_>, slot: Slot, tasks: &[ObservedTask<'_>],
 /// Ends the update once its last tasks have run for long enough.
 fn complete(context: &ServiceContext<'_>, next: &mut Plan) {
     let update = context.service.update.as_ref();
-    let Some(update) = update.filter(|update| update.state.is_under_way()) else {
+    let Some(update) = update.filter(|update| update.state.is_in_progress()) else {
         return;
     };
     let monitor = context.update_config().monitor;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::admin_api::{self, Plan};
-use flotilla_model::generic::Wishes;
+use flotilla_model::generic::GenericRequests;
 use flotilla_model::{NodeId, PublishedPort, Resources, VolumeKind};
 
 use super::report::to_report;
@@ -25,7 +25,7 @@ use crate::view::{Image, Joins, View};
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Added {
     claim: Resources,
-    generic: Wishes,
+    generic: GenericRequests,
     pub(crate) containers: u32,
     ports: Vec<TakenPort>,
 }
@@ -173,7 +173,7 @@ fn volumes_with_first(view: &View<'_>, order: &CreateOrder<'_>, first: &Chosen) 
 fn networks_with_first(view: &View<'_>, joins: &Joins, first: &Chosen) -> Vec<Pin> {
     let networks = joins.ids().into_iter();
     let networks = networks.filter_map(|id| view.cluster.network(id));
-    let unbound = networks.filter(|network| network.node().is_none() && !network.crosses_hosts());
+    let unbound = networks.filter(|network| network.node().is_none() && !network.is_overlay());
     let pins = unbound.map(|network| pin_with_first(&format!("network {}", network.name), first));
     pins.collect()
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use api_compat::ApiVersion;
-use flotilla_model::generic::Scarcity;
+use flotilla_model::generic::GenericShortfall;
 use flotilla_model::{NO_NODES, NodeName, Platform, PublishedPort, Shortfall};
 
 /// The reason why a container cannot be placed.
@@ -23,7 +23,7 @@ impl std::error::Error for Refusal {}
 
 impl Refusal {
     /// Returns true if a node of the requested platform is up, and a missing image is not the only obstacle.
-    pub fn is_for_lack_of_room(&self) -> bool {
+    pub fn is_for_lack_of_capacity(&self) -> bool {
         let Self::NoNodeFits(unfit) = self else {
             return false;
         };
@@ -140,7 +140,7 @@ pub enum Reason {
     /// The node has too little free CPU or memory.
     Lacks(Shortfall),
     /// The node has too little of a generic resource, or none.
-    Scarce(Scarcity),
+    Scarce(GenericShortfall),
     /// The node lacks the image.
     Image {
         /// The image.
@@ -157,7 +157,7 @@ impl Reason {
                 (one.kind, one.need, one.of) == (other.kind, other.need, other.of)
             }
             (Self::Scarce(one), Self::Scarce(other)) => {
-                let of = |scarcity: &Scarcity| scarcity.left.map(|left| left.of);
+                let of = |scarcity: &GenericShortfall| scarcity.left.map(|left| left.of);
                 (&one.name, one.need, of(one)) == (&other.name, other.need, of(other))
             }
             (Self::Port { port, .. }, Self::Port { port: other, .. }) => port == other,
@@ -295,7 +295,7 @@ fn write_group(f: &mut fmt::Formatter<'_>, group: &[&Incompatible]) -> fmt::Resu
         }
         Reason::Lacks(short) => write!(f, " {lack} {} ({short})", short.kind),
         Reason::Scarce(scarcity) if many => {
-            let Scarcity { name, need, left } = scarcity;
+            let GenericShortfall { name, need, left } = scarcity;
             match left {
                 Some(left) => write!(
                     f,

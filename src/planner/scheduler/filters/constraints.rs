@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use api_compat::constraint::{Constraint, Key};
+use api_compat::extensions::constraint::{Constraint, Key};
 
 use crate::scheduler::{Candidate, Reason, Request};
 

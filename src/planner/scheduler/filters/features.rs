@@ -1,7 +1,7 @@
 //! Features: an engine that is too old for a field of the request would silently ignore it, so it does not get the
 //! container.
 
-use api_compat::features::Feature;
+use api_compat::containers::features::Feature;
 
 use crate::scheduler::{Candidate, Reason, Request};
 

@@ -4,11 +4,11 @@
 use crate::scheduler::{Candidate, Reason};
 
 /// The labels of a node or its engine that limit its containers: Flotilla's and classic Swarm's.
-pub const SLOTS_LABELS: [&str; 2] = [api_compat::labels::SLOTS, "containerslots"];
+pub const SLOTS_LABELS: [&str; 2] = [api_compat::extensions::labels::SLOTS, "containerslots"];
 
 /// Reads the value of such a label. Returns `None` if it is not a number.
 pub fn slots(value: &str) -> Option<u32> {
-    api_compat::lenient::parse(value)
+    api_compat::extensions::values::parse(value)
 }
 
 pub(crate) fn passes(candidate: &Candidate) -> bool {

@@ -11,7 +11,9 @@ pub(crate) mod survival;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use flotilla_model::{NodeId, Placement, Realm, RequestId, Residence, Resources, SurviveNodeLoss};
+use flotilla_model::{
+    NodeId, Placement, Realm, RequestId, Resources, SurviveNodeLoss, VolumeLocation,
+};
 
 use super::{
     Choice, CreateOrder, Load, Random, Scheduler, Standby, Survival, Unplaceable, unschedulable,
@@ -215,7 +217,7 @@ impl View<'_> {
                 record.is_some_and(|record| {
                     matches!(
                         record.residence,
-                        Residence::Shared { .. } | Residence::PerNode { .. }
+                        VolumeLocation::Shared { .. } | VolumeLocation::PerNode { .. }
                     )
                 })
             });
@@ -253,7 +255,7 @@ impl<'a> FailoverHeadroom<'a> {
             let seen = view.inventory.node(node.id)?;
             Some(Standby {
                 node: node.id,
-                takes_work: seen.usage_known && seen.is_up() && node.takes_new_work(),
+                takes_work: seen.usage_known && seen.is_up() && node.is_schedulable(),
                 free: view.free(node.id),
                 stock: view.stock(node.id),
                 digest: Some(view.cluster.totals(node.id).digest),

@@ -10,7 +10,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_model::generic::{Stock, Wishes};
+use flotilla_model::generic::{GenericCapacity, GenericRequests};
 use flotilla_model::{NodeId, Resources};
 
 use crate::scheduler::{Candidate, Refusal, Request, Sources, passes, refuse};
@@ -21,7 +21,7 @@ pub struct Load {
     /// The CPU and memory.
     pub amount: Resources,
     /// The generic resources.
-    pub generic: Wishes,
+    pub generic: GenericRequests,
 }
 
 impl Load {
@@ -60,7 +60,7 @@ pub struct Standby {
     /// The free CPU and memory.
     pub free: Resources,
     /// The generic resources, and how much of them is in use.
-    pub stock: Stock,
+    pub stock: GenericCapacity,
     /// A digest that changes with the resources held on the node. `None` during a trial, so that no plan is kept.
     pub digest: Option<u64>,
 }
@@ -249,7 +249,7 @@ mod tests {
     }
 
     fn load((amount, gpus): (u64, Option<u32>)) -> Load {
-        let mut generic = Wishes::default();
+        let mut generic = GenericRequests::default();
         generic.add("gpu", Amount::Count(gpus.unwrap_or_default()));
         Load {
             amount: gib(amount),
@@ -272,7 +272,7 @@ mod tests {
                     node: id(number),
                     takes_work: true,
                     free: gib(free),
-                    stock: Stock::new(has.into_iter().collect(), Taken::default()),
+                    stock: GenericCapacity::new(has.into_iter().collect(), Taken::default()),
                     digest: Some(digest(&claims)),
                 };
                 (standby, claims)

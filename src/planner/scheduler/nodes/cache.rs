@@ -132,7 +132,7 @@ impl View<'_> {
                 inventory::Liveness::Ready | inventory::Liveness::Suspect => node.status.clone(),
             },
             suspect: liveness == inventory::Liveness::Suspect,
-            unsteady: node.is_unsteady(),
+            unsteady: node.is_flapping(),
             availability: node.availability,
             usage_known: seen.usage_known && !came_back,
             platform: engine.map(|engine| engine.platform.clone()),

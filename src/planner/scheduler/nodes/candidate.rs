@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_compat::ApiVersion;
-use flotilla_model::generic::Stock;
+use flotilla_model::generic::GenericCapacity;
 use flotilla_model::{
     Availability, NodeId, NodeName, NodeStatus, Platform, PublishedPort, Resources,
 };
@@ -37,7 +37,7 @@ pub struct Candidate {
     /// The CPU and memory that unmanaged containers use.
     pub unmanaged: Resources,
     /// The node's generic resources, and how much of them all its containers hold.
-    pub stock: Stock,
+    pub stock: GenericCapacity,
     /// The number of containers on the node.
     pub containers: u32,
     /// The largest number of containers that the node takes, if it has a limit.

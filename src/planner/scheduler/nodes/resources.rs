@@ -2,8 +2,8 @@
 //!
 //! **Invariant**: every check subtracts what unmanaged containers use.
 
-use api_compat::create::Create;
-use flotilla_model::generic::{self, Counts, Stock, Wishes};
+use api_compat::containers::create::Create;
+use flotilla_model::generic::{self, Counts, GenericCapacity, GenericRequests};
 use flotilla_model::{NodeId, NodeName, Placement, Resources, Shortfall};
 use flotilla_state::Refusal;
 
@@ -47,13 +47,13 @@ impl View<'_> {
     }
 
     /// Resolves a generic resource request to amounts on this node.
-    pub fn generic_claim(&self, requested: &Wishes, node: NodeId) -> Counts {
+    pub fn generic_claim(&self, requested: &GenericRequests, node: NodeId) -> Counts {
         let has = self.cluster.node(node).map(|node| node.generic());
         generic::on_node(requested, &has.unwrap_or_default())
     }
 
     /// Returns the node's generic resources, and how much of them is in use.
-    pub fn stock(&self, node: NodeId) -> Stock {
+    pub fn stock(&self, node: NodeId) -> GenericCapacity {
         let committed = self.cluster.stock(node);
         if committed.is_empty() {
             return committed;
@@ -62,7 +62,7 @@ impl View<'_> {
     }
 
     /// Returns the labels of a create that request resources which no node reports, so the cluster does not track them.
-    pub fn uncounted_labels(&self, wanted: &Create<'_>) -> Vec<String> {
+    pub fn untracked_labels(&self, wanted: &Create<'_>) -> Vec<String> {
         let counted = self.cluster.tracked_resources(wanted.generic.clone());
         let is_uncounted = |name| wanted.generic.has(name) && !counted.has(name);
         let labels = wanted.labels.iter().map(|(label, _)| label);

@@ -175,7 +175,7 @@ impl View<'_> {
         let nodes = self.cluster.nodes().filter(|node| {
             let seen = self.inventory.node(node.id);
             node.is_ready()
-                && node.takes_new_work()
+                && node.is_schedulable()
                 && node.capacity() != Resources::ZERO
                 && !node.maintained_until.is_some_and(is_maintained)
                 && seen.is_some_and(|seen| seen.is_up() && seen.usage_known)

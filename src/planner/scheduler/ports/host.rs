@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use api_compat::create::{Create, HostPort, NetworkMode, Wanted, exposed_ports};
-use api_compat::labels;
+use api_compat::containers::create::{Create, HostPort, NetworkMode, PortChoice, exposed_ports};
+use api_compat::extensions::labels;
 use flotilla_model::{
     NodeId, PortClaim, PortOrigin, Protocol, PublishedPort, RandomPorts, Strategy,
 };
@@ -130,7 +130,7 @@ impl View<'_> {
 }
 
 /// Returns the numbers that the cluster chose for an earlier container with the same request.
-pub fn numbers_kept(wanted: &Create<'_>, ports: &[PortClaim]) -> Vec<Number> {
+pub fn retained_port_numbers(wanted: &Create<'_>, ports: &[PortClaim]) -> Vec<Number> {
     let chosen = ports
         .iter()
         .filter(|claim| claim.origin == PortOrigin::Chosen);
@@ -169,7 +169,7 @@ pub(crate) fn port_claims(wanted: &Create<'_>) -> Vec<PortClaim> {
     let bindings = wanted.host_ports.iter();
     bindings
         .filter_map(|binding| {
-            let Wanted::Number(number) = binding.wanted else {
+            let PortChoice::Number(number) = binding.wanted else {
                 return None;
             };
             Some(PortClaim {
@@ -219,9 +219,9 @@ fn dynamic_ports<'a>(wanted: &'a Create<'_>) -> Vec<DynamicPort<'a>> {
     };
     let bound = wanted.host_ports.iter().filter_map(|binding| {
         let range = match binding.wanted {
-            Wanted::Number(_) => return None,
-            Wanted::Random => None,
-            Wanted::Range(first, last) => Some(RandomPorts { first, last }),
+            PortChoice::Number(_) => return None,
+            PortChoice::Random => None,
+            PortChoice::Range(first, last) => Some(RandomPorts { first, last }),
         };
         Some(DynamicPort {
             key: &binding.key,
@@ -280,7 +280,7 @@ pub(crate) fn waiting(mut ports: Vec<PortClaim>) -> Vec<PortClaim> {
 
 #[cfg(test)]
 mod tests {
-    use api_compat::create::Body;
+    use api_compat::containers::create::Body;
 
     use super::*;
 

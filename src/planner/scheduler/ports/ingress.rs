@@ -3,9 +3,9 @@
 //!
 //! **Invariant**: only replicas of the same service share a port.
 
-use api_compat::create::{Create, HostPort, Wanted};
-use api_compat::ingress::IngressPort;
-use api_compat::labels::is_service_group;
+use api_compat::containers::create::{Create, HostPort, PortChoice};
+use api_compat::extensions::ingress::IngressPort;
+use api_compat::extensions::labels::is_service_group;
 use flotilla_model::{NodeId, PortClaim, PortOrigin, Protocol, PublishedPort, RequestId};
 
 use super::host::{Number, address};
@@ -104,7 +104,7 @@ pub(crate) fn substitute_ports(
 }
 
 /// Returns the ingress ports of a container with substitute host ports. Empty if it has the requested ports.
-pub fn ports_at_managers(wanted: &Create<'_>, numbers: &[Number]) -> Vec<IngressPort> {
+pub fn shared_ingress_ports(wanted: &Create<'_>, numbers: &[Number]) -> Vec<IngressPort> {
     let has = |binding: &HostPort<'_>| {
         let mut numbers = numbers.iter();
         numbers.find(|number| number.key == binding.key && number.index == Some(binding.index))
@@ -114,8 +114,8 @@ pub fn ports_at_managers(wanted: &Create<'_>, numbers: &[Number]) -> Vec<Ingress
     }
     let ports = wanted.host_ports.iter().filter_map(|binding| {
         let published = match binding.wanted {
-            Wanted::Number(number) => number,
-            Wanted::Random | Wanted::Range(..) => has(binding)?.number,
+            PortChoice::Number(number) => number,
+            PortChoice::Random | PortChoice::Range(..) => has(binding)?.number,
         };
         Some(IngressPort {
             published,
@@ -132,8 +132,8 @@ fn fixed<'a>(wanted: &'a Create<'_>) -> impl Iterator<Item = (&'a HostPort<'a>, 
         .host_ports
         .iter()
         .filter_map(|binding| match binding.wanted {
-            Wanted::Number(number) => Some((binding, number)),
-            Wanted::Random | Wanted::Range(..) => None,
+            PortChoice::Number(number) => Some((binding, number)),
+            PortChoice::Random | PortChoice::Range(..) => None,
         })
 }
 
@@ -154,11 +154,11 @@ fn claim_of(number: u16, protocol: Protocol, ports: &mut [PortClaim]) -> Option<
 
 #[cfg(test)]
 mod tests {
-    use api_compat::create::Body;
-    use api_compat::ingress;
+    use api_compat::containers::create::Body;
+    use api_compat::extensions::ingress;
 
     use super::*;
-    use crate::scheduler::ports::host::{numbers_kept, port_claims};
+    use crate::scheduler::ports::host::{port_claims, retained_port_numbers};
     use crate::view::testing::{World, node};
     use flotilla_model::{Owner, Resources};
     use flotilla_state::{Command, Reservation};
@@ -212,10 +212,10 @@ mod tests {
             let replaced = replaced.map(request);
             let numbers = world
                 .view(|view| view.share_ports(&wanted, node(1), replaced, &mut ports, &random));
-            let at_managers = ingress::write(&ports_at_managers(&wanted, &numbers));
+            let at_managers = ingress::write(&shared_ingress_ports(&wanted, &numbers));
             assert_eq!(at_managers, expected, "{service} {bindings}");
             // A recreated container keeps its ports.
-            assert_eq!(numbers_kept(&wanted, &ports), numbers);
+            assert_eq!(retained_port_numbers(&wanted, &ports), numbers);
         };
         let port = r#"{"80/tcp":[{"HostPort":"8080"}]}"#;
         check("web", port, None, "8080:80/tcp");

@@ -96,7 +96,7 @@ fn why_it_stays(view: &View<'_>, plan: &NodeLossPlan, member: &Workload) -> Opti
         return Some(format!("the path {path} is on that node only"));
     }
     let why = match placement {
-        _ if placement.is_of_task() => "it belongs to a service, which has its own rules",
+        _ if placement.belongs_to_task() => "it belongs to a service, which has its own rules",
         _ if placement.if_lost.exclusive.is_some() => {
             "it must not run twice, so it would be interrupted"
         }

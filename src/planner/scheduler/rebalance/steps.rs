@@ -48,7 +48,7 @@ pub fn first_moves(
 }
 
 /// Converts a plan to its API form. Nothing moves until every node has been ready for `quiet_period`.
-pub fn shown_rebalance(
+pub fn rebalance_report(
     view: &View<'_>,
     planned: &Rebalancing,
     quiet_period: Duration,
@@ -73,7 +73,7 @@ pub fn shown_rebalance(
     });
     let mut nodes: Vec<_> = nodes.collect();
     nodes.sort_by(|one, other| one.node.cmp(&other.node));
-    let not_now = view.why_not_now(quiet_period);
+    let not_now = view.rebalance_blocker(quiet_period);
     admin_api::Rebalance {
         goal: goal(view.policy().strategy).to_owned(),
         wait_seconds: not_now.as_ref().and_then(|why| Some(why.wait?.as_secs())),
@@ -115,7 +115,7 @@ mod tests {
                 let is_busy = |one: &RequestId| busy.iter().any(|at| requests[*at] == *one);
                 let departures = first_moves(view, &mut planned, is_busy);
                 assert_eq!(departures.leaving.len(), planned.moves.len());
-                shown_rebalance(view, &planned, Duration::ZERO)
+                rebalance_report(view, &planned, Duration::ZERO)
             });
             let names = response.moves.iter().flat_map(|one| one.containers.clone());
             assert_eq!(names.collect::<Vec<_>>().join(" "), expected);

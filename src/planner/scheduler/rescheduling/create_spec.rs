@@ -4,10 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use api_compat::container_item::Head;
-use api_compat::create::Body;
-use api_compat::policies::Policies;
-use api_compat::{ApiVersion, json_view};
+use api_compat::ApiVersion;
+use api_compat::containers::create::Body;
+use api_compat::containers::list_item::ItemFields;
+use api_compat::extensions::policies::Policies;
+use api_compat::json::view as json_view;
 use flotilla_model::inventory::Container;
 
 use crate::view::View;
@@ -59,7 +60,7 @@ impl CreateSpec {
 pub(super) fn observed_spec(view: &View<'_>, container: &Container) -> Option<CreateSpec> {
     let mut item = Vec::new();
     container.render(&mut item, ApiVersion::MAX, "", "");
-    let head = Head::parse(&item)
+    let head = ItemFields::parse(&item)
         .ok()
         .filter(|head| !head.image_id.is_empty())?;
     let node = view.inventory.node(container.host.id);

@@ -4,8 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_compat::container_item::Head;
-use api_compat::{ApiVersion, labels};
+use api_compat::ApiVersion;
+use api_compat::containers::list_item::ItemFields;
+use api_compat::extensions::labels;
 use flotilla_model::NodeId;
 use flotilla_model::inventory::Container;
 
@@ -54,7 +55,7 @@ impl View<'_> {
             }
             leaves
         });
-        departures.waits_for_room |= departures.leaving.len() < groups;
+        departures.waits_for_capacity |= departures.leaving.len() < groups;
         departures
     }
 
@@ -74,12 +75,12 @@ impl View<'_> {
 fn min_available(container: &Container) -> u32 {
     let mut item = Vec::new();
     container.render(&mut item, ApiVersion::MAX, "", "");
-    let labels = Head::parse(&item)
+    let labels = ItemFields::parse(&item)
         .map(|head| head.labels)
         .unwrap_or_default();
     let requested = labels.iter().find(|(key, _)| key == labels::MIN_AVAILABLE);
     requested
-        .and_then(|(_, number)| api_compat::lenient::parse(number))
+        .and_then(|(_, number)| api_compat::extensions::values::parse(number))
         .unwrap_or(0)
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_compat::affinity::Affinity;
+use api_compat::extensions::affinity::Affinity;
 use flotilla_model::admin_api::Stranded;
 use flotilla_model::{NodeId, PublishedPort};
 use flotilla_state::MoveReason;

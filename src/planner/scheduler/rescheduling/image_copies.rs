@@ -25,10 +25,11 @@ enum Tie {
 impl View<'_> {
     /// Returns the images of running containers that may move, and of those that leave with them, by the names that the
     /// containers were created from. The IDs of those whose names now resolve to other images follow.
-    pub fn images_that_move(&self) -> Vec<String> {
+    pub fn reschedulable_images(&self) -> Vec<String> {
         let setting = self.policy().on_node_loss;
-        let is_replaceable =
-            |one: &Placement| one.moves(setting) || (one.is_of_task() && one.is_meant_to_run());
+        let is_replaceable = |one: &Placement| {
+            one.moves(setting) || (one.belongs_to_task() && one.should_be_running())
+        };
         let placements = self.cluster.placements().map(AsRef::as_ref);
         let (mut leaving, others): (Vec<_>, Vec<_>) =
             placements.partition(|one| is_replaceable(one));
@@ -41,7 +42,7 @@ impl View<'_> {
         let (mut names, mut originals) = (BTreeSet::new(), BTreeSet::new());
         while let Some(placement) = leaving.pop() {
             let image = self.seen(placement).and_then(Container::image);
-            originals.extend(image.clone().filter(|_| !placement.is_of_task()));
+            originals.extend(image.clone().filter(|_| !placement.belongs_to_task()));
             names.extend(image.map(|(name, _)| name));
             let ties = self.ties(placement).into_iter();
             leaving.extend(ties.filter_map(|tie| tied.remove(&tie)).flatten());
@@ -70,7 +71,7 @@ impl View<'_> {
 
     /// Returns the node that should get the second copy of an image, or `None` if none is needed, or no node can take
     /// it.
-    pub fn second_holder(&self, reference: &str, image: &Image) -> Option<NodeId> {
+    pub fn second_copy_target(&self, reference: &str, image: &Image) -> Option<NodeId> {
         let [holder] = &image.holders[..] else {
             return None;
         };
@@ -82,7 +83,7 @@ impl View<'_> {
         let takes_it = |node: &&Arc<Node>| {
             node.id != *holder
                 && node.is_ready()
-                && node.takes_new_work()
+                && node.is_schedulable()
                 && self.is_up(node.id)
                 && (!is_by_id || store(node.id) == store(*holder))
                 && platform(node.id).iter().eq(&needed)
@@ -149,7 +150,7 @@ mod tests {
             });
             world.inventory.put(seen.into());
         }
-        let images = world.view(|view| view.images_that_move());
+        let images = world.view(|view| view.reschedulable_images());
         assert_eq!(images.join(" "), expected, "{containers}");
     }
 }

@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use flotilla_model::admin_api::{Loss, Moved, Stranded};
 use flotilla_model::{NodeId, OnNodeLoss, Placement, RequestId};
-use flotilla_state::{MoveReason, why_not_twice};
+use flotilla_state::{MoveReason, exclusive_conflict_message};
 
 use super::explain::dry_run::{Added, AddedByNode};
 use super::{Chosen, Scheduler, Unplaceable, best_fit};
@@ -72,7 +72,7 @@ pub struct Departures {
     /// The others, with the reasons.
     pub held: Vec<Stranded>,
     /// Some containers are held temporarily, waiting for capacity, an image or another container.
-    pub waits_for_room: bool,
+    pub waits_for_capacity: bool,
 }
 
 /// The outcome for a group: its new node, or why it is held.
@@ -127,8 +127,8 @@ impl NodeLossPlan {
         let node = view.cluster.node(self.node)?;
         let can_be_stopped = self.because == MoveReason::Planned && view.is_up(self.node);
         let is_known = can_be_stopped || node.confirmed_lost;
-        let may_run = placement.must_be_gone() && !is_known;
-        may_run.then(|| why_not_twice("it", node.name.as_str()))
+        let may_run = placement.needs_fencing() && !is_known;
+        may_run.then(|| exclusive_conflict_message("it", node.name.as_str()))
     }
 
     /// Returns the default policy for containers with a restart policy.
@@ -160,13 +160,13 @@ impl Scheduler {
         let mut departures = Departures::default();
         for GroupOutcome { group, outcome } in outcomes {
             // Services replace their tasks themselves.
-            let is_of_task = |one: &Workload| {
+            let belongs_to_task = |one: &Workload| {
                 let placement = one
                     .placement
                     .and_then(|request| view.cluster.placement(request));
-                placement.is_some_and(|placement| placement.is_of_task())
+                placement.is_some_and(|placement| placement.belongs_to_task())
             };
-            if group.members.iter().any(is_of_task) {
+            if group.members.iter().any(belongs_to_task) {
                 continue;
             }
             let members = group.members.iter();
@@ -189,7 +189,7 @@ impl Scheduler {
                     departures.leaving.push(leaving.collect());
                 }
                 Err(why) => {
-                    departures.waits_for_room |= why.is_temporary;
+                    departures.waits_for_capacity |= why.is_temporary;
                     departures.held.extend(why.stranded);
                 }
             }
@@ -384,7 +384,7 @@ pub(super) fn leaving(view: &View<'_>, node: NodeId) -> impl Iterator<Item = Mov
     let removed = view.cluster.deferred_removals_on(node);
     removed.filter_map(move |tombstone| {
         let new = view.cluster.replacement_of(tombstone.container?)?;
-        let has_left = view.has_begun(new) || view.node_of_former(new).is_some();
+        let has_left = view.has_begun(new) || view.predecessor_node(new).is_some();
         let has_left = has_left && !view.is_up(node);
         (!has_left).then(|| Moved {
             container: new.name.clone(),
@@ -400,7 +400,7 @@ fn awaiting_fencing(view: &View<'_>, node: NodeId) -> Vec<Stranded> {
     let waiting = waiting.filter(|_| !view.is_up(node));
     let waiting = waiting.map(|new| Stranded {
         container: new.name.clone(),
-        why: why_not_twice("it", &view.node_name(node)),
+        why: exclusive_conflict_message("it", &view.node_name(node)),
         is_job: false,
     });
     waiting.collect()

@@ -4,13 +4,13 @@
 
 use std::collections::BTreeSet;
 
-use api_compat::affinity::{Affinity, Subject};
-use api_compat::labels;
+use api_compat::extensions::affinity::{Affinity, Subject};
+use api_compat::extensions::labels;
 use flotilla_model::admin_api::Stranded;
-use flotilla_model::generic::Wishes;
+use flotilla_model::generic::GenericRequests;
 use flotilla_model::{
-    ContainerId, IfLost, NetworkId, NodeId, OnNodeLoss, Placement, PortOrigin, PublishedPort,
-    Realm, RequestId, Resources,
+    ContainerId, NetworkId, NodeId, OnNodeLoss, Placement, PortOrigin, PublishedPort, Realm,
+    RequestId, RescheduleInfo, Resources,
 };
 use flotilla_state::MoveReason;
 
@@ -111,20 +111,20 @@ impl Scheduler {
         let has_label = |name: &str| spec.labels.iter().any(|(key, _)| key == name);
         let tie = match requested {
             // A hook's data is its service's, so the service's container decides for both.
-            _ if api_compat::compose::is_hook(has_label) => None,
+            _ if api_compat::containers::compose::is_hook(has_label) => None,
             // It would normally move without its data, but a volume move was in progress.
-            Some(OnNodeLoss::Move) => match view.cluster.volumes_leave(placement) {
+            Some(OnNodeLoss::Move) => match view.cluster.open_volume_move_of(placement) {
                 Some(_) if plan.because == MoveReason::Lost => data(),
                 _ => None,
             },
             Some(OnNodeLoss::Hold) | None => data(),
         };
         let waits = view.cluster.waits_for_volumes(placement.request).is_some();
-        let is_running = seen.map_or(placement.is_meant_to_run(), |seen| {
+        let is_running = seen.map_or(placement.should_be_running(), |seen| {
             let waits_for_restart = placement.restarts.due.is_some();
             // The node may have been lost before the start was observed.
-            let is_unobserved = placement.is_meant_to_run() && !view.is_in_sight(node);
-            let runs = seen.state.is_up() || (is_unobserved && !placement.is_of_task());
+            let is_unobserved = placement.should_be_running() && !view.is_observable(node);
+            let runs = seen.state.is_up() || (is_unobserved && !placement.belongs_to_task());
             placement.holds_resources && (runs || waits_for_restart || waits)
         });
         let volumes = volumes.unwrap_or_default();
@@ -150,8 +150,8 @@ impl Scheduler {
                 generic: match is_running {
                     true => view
                         .cluster
-                        .tracked_resources(Wishes::from(&placement.generic)),
-                    false => Wishes::default(),
+                        .tracked_resources(GenericRequests::from(&placement.generic)),
+                    false => GenericRequests::default(),
                 },
                 ports: match is_running {
                     true => [PortOrigin::Asked, PortOrigin::Waiting]
@@ -229,17 +229,17 @@ fn why_not_rescheduled(
     is_running: bool,
     setting: OnNodeLoss,
 ) -> Option<String> {
-    if placement.moves(setting) || (placement.is_of_task() && is_running) {
+    if placement.moves(setting) || (placement.belongs_to_task() && is_running) {
         return None;
     }
     let why = match placement.if_lost {
         _ if !is_running => "it does not run",
-        IfLost { asked: Some(_), .. } => "its label says hold",
-        IfLost { restarts: true, .. } if setting == OnNodeLoss::Hold => {
+        RescheduleInfo { asked: Some(_), .. } => "its label says hold",
+        RescheduleInfo { restarts: true, .. } if setting == OnNodeLoss::Hold => {
             "the setting on-node-loss says hold"
         }
         // It was started a moment ago.
-        IfLost { restarts: true, .. } => return None,
+        RescheduleInfo { restarts: true, .. } => return None,
         _ => "it has no restart policy",
     };
     Some(why.to_owned())
@@ -280,7 +280,7 @@ fn image_left_behind(
         });
     }
     // A service decides which image its next task gets.
-    let must_be_same = !placement.is_of_task() && !view.name_identifies_image(name);
+    let must_be_same = !placement.belongs_to_task() && !view.name_identifies_image(name);
     must_be_same.then(|| {
         let digits = id.trim_start_matches("sha256:");
         let short = digits.get(..12).unwrap_or(digits);
@@ -333,7 +333,7 @@ fn local_dependencies(
             None => view
                 .cluster
                 .placement_named(Realm::DEFAULT, reference)
-                .or_else(|| view.cluster.placement_that_had(reference)),
+                .or_else(|| view.cluster.placement_by_past_id(reference)),
         };
         let why = match (placement.filter(|placement| placement.node == node), seen) {
             (Some(placement), _) if placement.holds_resources => {
@@ -357,12 +357,9 @@ pub(crate) fn single_host_networks(
     view: &View<'_>,
     networks: impl IntoIterator<Item = NetworkId>,
 ) -> Vec<NetworkId> {
-    let crosses_hosts = |id| {
+    let is_overlay = |id| {
         let network = view.cluster.network(id);
-        network.is_some_and(|network| network.crosses_hosts())
+        network.is_some_and(|network| network.is_overlay())
     };
-    networks
-        .into_iter()
-        .filter(|id| !crosses_hosts(*id))
-        .collect()
+    networks.into_iter().filter(|id| !is_overlay(*id)).collect()
 }

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_compat::constraint::Key;
+use api_compat::extensions::constraint::Key;
 use api_compat::swarm::task_spec::Placement;
 use flotilla_model::NodeId;
 

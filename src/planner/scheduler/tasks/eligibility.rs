@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use api_compat::constraint::Constraint;
+use api_compat::extensions::constraint::Constraint;
 use api_compat::swarm::task_spec::{Placement, Platform as RequestedPlatform};
 use flotilla_model::{NodeId, Platform};
 

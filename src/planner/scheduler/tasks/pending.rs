@@ -6,17 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api_compat::ApiVersion;
-use api_compat::create::{Body, Create, Wanted};
-use api_compat::error::ApiError;
-use api_compat::features::Feature;
-use api_compat::policies::Policies;
-use api_compat::query::Query;
+use api_compat::containers::create::{Body, Create, PortChoice};
+use api_compat::containers::features::Feature;
+use api_compat::extensions::policies::Policies;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::query::Query;
 use api_compat::swarm::container_body::{NodeFacts, TaskContext, create_body};
 use api_compat::swarm::service_spec::{PortConfig, PublishMode, ServiceSpec};
 use api_compat::swarm::task_files;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{
-    Caller, IfLost, NodeId, RequestId, Service, ServiceId, Slot, Strategy, Task, TaskId,
+    Caller, NodeId, RequestId, RescheduleInfo, Service, ServiceId, Slot, Strategy, Task, TaskId,
 };
 use flotilla_state::{Cluster, Reservation};
 
@@ -77,8 +77,8 @@ impl Scheduler {
         };
         let named = (request, &*name);
         let attempts = view.managers_first(&waiting.spec, waiting.fuller_nodes(view));
-        let has_reserve = waiting.service.spec.autoscaled().is_some() && self.can_lose_any(view);
-        if has_reserve
+        let has_headroom = waiting.service.spec.autoscaled().is_some() && self.can_lose_any(view);
+        if has_headroom
             && let Some(choice) = self.place_safely(view, &order, image, &attempts, named, random)
         {
             return waiting.on_node(view, choice.reservation(view, &order, named, None));
@@ -86,7 +86,7 @@ impl Scheduler {
         let mut refused = Unplaceable::Conflict("the cluster has no nodes".to_owned());
         for excluded_nodes in attempts {
             match self.place_with_headroom(view, &order, image, &excluded_nodes, named, random) {
-                Ok(_) if has_reserve && waiting.preserves_headroom => {
+                Ok(_) if has_headroom && waiting.preserves_headroom => {
                     return Err(Unplaceable::Conflict(NEEDS_RESERVE.to_owned()));
                 }
                 Ok((choice, _)) => {
@@ -207,7 +207,7 @@ impl Waiting {
         };
         wanted
             .host_ports
-            .retain(|port| port.wanted != Wanted::Random || !is_ingress(port.private));
+            .retain(|port| port.wanted != PortChoice::Random || !is_ingress(port.private));
         wanted
     }
 
@@ -226,7 +226,7 @@ impl Waiting {
         reserved.volumes = volumes.map(|one| one.name.to_string()).collect();
         reserved.new_volumes = view.new_volumes(&parsed, reserved.node);
         reserved.owner = self.task.owner();
-        reserved.if_lost = IfLost::default();
+        reserved.if_lost = RescheduleInfo::default();
         Ok((reserved, body))
     }
 

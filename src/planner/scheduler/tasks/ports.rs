@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use api_compat::create::Create;
+use api_compat::containers::create::Create;
 use flotilla_model::{NodeId, PortOrigin, PublishedPort, Task};
 
 use crate::scheduler::Pin;

@@ -14,14 +14,14 @@ use crate::view::{Image, View};
 
 /// The cluster as it would be with more replicas. Its methods take only the observations from their view.
 #[derive(Debug)]
-pub struct MoreReplicas {
+pub struct ScaleUpSimulation {
     cluster: Arc<Cluster>,
     scheduler: Scheduler,
     caller: Caller,
     tried: u128,
 }
 
-impl MoreReplicas {
+impl ScaleUpSimulation {
     /// Starts a simulation from this state.
     pub fn new(cluster: Arc<Cluster>, caller: Caller) -> Self {
         Self {
@@ -33,7 +33,7 @@ impl MoreReplicas {
     }
 
     /// Returns true if the cluster could lose any one node.
-    pub fn has_reserve(&mut self, view: &View<'_>) -> bool {
+    pub fn has_headroom(&mut self, view: &View<'_>) -> bool {
         self.scheduler.can_lose_any(&with(view, &self.cluster))
     }
 
@@ -67,7 +67,7 @@ impl MoreReplicas {
     }
 
     /// Adds a replica that is already committed. Returns false if it fits nowhere.
-    pub fn add_promised(
+    pub fn add_committed(
         &mut self,
         view: &View<'_>,
         service: ServiceId,
@@ -82,7 +82,7 @@ impl MoreReplicas {
 
     fn endangered(&mut self, view: &View<'_>, next: &Arc<Cluster>) -> Option<NodeId> {
         let first = *self.scheduler.at_risk(&with(view, next)).first()?;
-        self.has_reserve(view).then_some(first)
+        self.has_headroom(view).then_some(first)
     }
 
     fn with_place(
@@ -109,7 +109,7 @@ impl MoreReplicas {
     fn with_task(&mut self, service: ServiceId) -> Option<(Arc<Cluster>, Waiting)> {
         self.tried += 1;
         let (made, placed) = (
-            self.cluster.service(service)?.tasks_made,
+            self.cluster.service(service)?.tasks_created,
             self.placed(service),
         );
         let steps = vec![TaskStep::Add {

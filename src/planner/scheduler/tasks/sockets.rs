@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use api_compat::constraint::Key;
+use api_compat::extensions::constraint::Key;
 use api_compat::swarm::service_spec::{Mode, ServiceSpec};
 use api_compat::swarm::task_spec::Placement;
 use flotilla_model::NodeId;
@@ -72,7 +72,7 @@ impl View<'_> {
         }
         let unfit = self.unfit_for(placement);
         let fit = self.cluster.nodes();
-        let fit = fit.filter(|node| node.takes_new_work() && !unfit.contains(&node.id));
+        let fit = fit.filter(|node| node.is_schedulable() && !unfit.contains(&node.id));
         let (managers, workers): (Vec<_>, Vec<_>) =
             fit.partition(|node| node.socket_directory().is_some());
         let which = tasks_on_workers(spec.mode, managers.len(), workers.len())?;

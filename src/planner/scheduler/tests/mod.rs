@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_compat::ApiVersion;
-use api_compat::constraint::Constraint;
-use api_compat::features::Feature;
-use flotilla_model::generic::{Amount, Stock, Taken, Wishes};
+use api_compat::containers::features::Feature;
+use api_compat::extensions::constraint::Constraint;
+use flotilla_model::generic::{Amount, GenericCapacity, GenericRequests, Taken};
 use flotilla_model::{
     Availability, NO_NODES, NodeStatus, Platform, Protocol, PublishedPort, Resources, Strategy,
 };
@@ -58,7 +58,7 @@ fn host(number: u8) -> Candidate {
         capacity: Resources::new(4_000_000_000, 8 * GIB),
         claimed: Resources::ZERO,
         unmanaged: Resources::ZERO,
-        stock: Stock::default(),
+        stock: GenericCapacity::default(),
         containers: 0,
         slots: None,
         newest_api: Some(ApiVersion::MAX),
@@ -243,8 +243,8 @@ fn each_filter_has_a_message() {
     );
 }
 
-fn with_gpus(number: u8, has: u64, taken: &Wishes) -> Candidate {
-    let mut stock = Stock::new([("gpu", has)].into_iter().collect(), Taken::default());
+fn with_gpus(number: u8, has: u64, taken: &GenericRequests) -> Candidate {
+    let mut stock = GenericCapacity::new([("gpu", has)].into_iter().collect(), Taken::default());
     stock.take(taken);
     Candidate {
         stock,
@@ -252,8 +252,8 @@ fn with_gpus(number: u8, has: u64, taken: &Wishes) -> Candidate {
     }
 }
 
-fn gpus(amount: Amount) -> Wishes {
-    let mut wishes = Wishes::default();
+fn gpus(amount: Amount) -> GenericRequests {
+    let mut wishes = GenericRequests::default();
     wishes.add("gpu", amount);
     wishes
 }
@@ -265,7 +265,7 @@ fn gpus_are_counted_and_refusals_have_the_numbers() {
         ..request()
     };
     let (two, all) = (asking(Amount::Count(2)), asking(Amount::All));
-    let none = Wishes::default();
+    let none = GenericRequests::default();
     let nodes = [
         with_gpus(1, 4, &gpus(Amount::Count(3))),
         host(2),

@@ -61,7 +61,7 @@ fn any_candidate() -> impl Generates<Value = Candidate> {
             let ((gpus, used), (slots, newest_api)) = (gpus, of_engine);
             let both = |amount| Resources::new(amount * 1_000_000_000, amount * GIB);
             let stated = gpus.map(|gpus| ("gpu", gpus)).into_iter().collect();
-            let mut stock = Stock::new(stated, Taken::default());
+            let mut stock = GenericCapacity::new(stated, Taken::default());
             stock.take(&self::gpus(Amount::Count(used)));
             Candidate {
                 stock,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use flotilla_model::generic::Counts;
 use flotilla_model::{
-    ApiRange, Caller, EngineFacts, IfLost, NetworkId, Owner, Policy, RequestId, VolumeSpec,
+    ApiRange, Caller, EngineFacts, NetworkId, Owner, Policy, RequestId, RescheduleInfo, VolumeSpec,
 };
 use flotilla_state::{Command, Envelope, MOVES, Move, MoveReason, NewVolume, Reservation};
 use jiff::{SignedDuration, Timestamp};
@@ -128,10 +128,10 @@ impl Fleet {
                 .collect(),
             replaces: None,
             recipe: None,
-            if_lost: IfLost {
+            if_lost: RescheduleInfo {
                 restarts: !has('-'),
                 was_started: true,
-                ..IfLost::default()
+                ..RescheduleInfo::default()
             },
         }));
     }

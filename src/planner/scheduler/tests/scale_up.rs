@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use flotilla_model::{Caller, Resources, ServiceId};
 
-use crate::scheduler::MoreReplicas;
+use crate::scheduler::ScaleUpSimulation;
 use crate::view::testing::{World, image_of_tasks};
 
 const CPU: u64 = 1_000_000_000;
@@ -31,8 +31,8 @@ fn check(cpus: &[u64], committed: u64, most: u64, words: &str) {
     let (mut world, image) = (World::swarm(&sizes.collect::<Vec<_>>()), image_of_tasks());
     world.adds_autoscaled(service, Resources::new(CPU, 0));
     world.view(|view| {
-        let mut pool = MoreReplicas::new(Arc::clone(view.cluster), Caller::local());
-        assert!((0..committed).all(|_| pool.add_promised(view, service, Some(&image))));
+        let mut pool = ScaleUpSimulation::new(Arc::clone(view.cluster), Caller::local());
+        assert!((0..committed).all(|_| pool.add_committed(view, service, Some(&image))));
         let why = (0..20)
             .find_map(|_| pool.add(view, service, Some(&image)).err())
             .unwrap();

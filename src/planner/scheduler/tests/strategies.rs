@@ -146,6 +146,6 @@ fn strategies_are_read_by_their_names() {
     let actual = "most".parse::<Strategy>().expect_err("none").to_string();
     assert_eq!(
         actual,
-        "`most` is no strategy: it is spread, binpack or random"
+        "`most` is not a valid strategy: use spread, binpack or random"
     );
 }

@@ -105,7 +105,7 @@ fn manual_scaling_holds_for_the_stabilisation_window() {
         let mut wanted = Vec::new();
         for tick in 0..=160 {
             if tick == 100 {
-                demand.overrule(TICK * tick, from, to);
+                demand.record_manual_change(TICK * tick, from, to);
             }
             demand.record(
                 TICK * tick,

@@ -10,14 +10,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use dashmap::{DashMap, Entry};
 use flotilla_control::Manager;
 use flotilla_engine::{Host, ListKind};
 use flotilla_model::inventory::Images;
 use flotilla_model::{Caller, NodeId};
 use flotilla_planner::view::moved;
-use flotilla_runtime::spawn::spawn_stream;
+use flotilla_runtime::spawn::spawn_detached;
 
 use crate::Proxy;
 use crate::forward::exchange::Exchange;
@@ -25,7 +25,7 @@ use crate::forward::nodes;
 use crate::server::listener::OpenGuard;
 
 /// Nodes whose engine has this label set to `false` do not build.
-const BUILDER_LABEL: &str = api_compat::labels::BUILDER;
+const BUILDER_LABEL: &str = api_compat::extensions::labels::BUILDER;
 
 /// The node of each client with open build connections.
 #[derive(Debug, Clone, Default)]
@@ -91,7 +91,7 @@ impl Builders {
             .map(|before| moved(&before, &now))
             .unwrap_or_default();
         for (tag, image) in moved {
-            if let Err(error) = manager.move_tag(&tag, &image, caller).await {
+            if let Err(error) = manager.images.move_tag(&tag, &image, caller).await {
                 tracing::warn!(tag, %error, "failed to commit a built tag");
             }
         }
@@ -105,7 +105,7 @@ pub(crate) async fn commit_tags(proxy: &Proxy) {
 
 /// Like [`commit_tags`], but skips the node that is about to build, which already has its own images.
 pub(crate) async fn commit_other_nodes_tags(proxy: &Proxy, host: &Host) {
-    host.first_lists().await;
+    host.wait_for_first_sync().await;
     proxy.builders.snapshot_images(host);
     commit_tags_except(proxy, Some(host.info.id)).await;
 }
@@ -127,7 +127,7 @@ async fn commit_tags_except(proxy: &Proxy, except: Option<NodeId>) {
     for node in nodes {
         match proxy.fleet.host(&node).filter(|host| host.is_up()) {
             Some(host) => {
-                let caller = proxy.manager.as_caller();
+                let caller = proxy.manager.core.as_caller();
                 let builders = &proxy.builders;
                 builders
                     .commit_tags_from(&host, &proxy.manager, &caller)
@@ -202,7 +202,7 @@ impl BuildConnection {
     fn commit_tags_in_background(&self) {
         let (builders, host) = (self.builders.clone(), Arc::clone(&self.host));
         let (manager, caller) = (Arc::clone(&self.manager), self.caller.clone());
-        spawn_stream(
+        spawn_detached(
             tracing::debug_span!("commit_tags", node = %host.info.name),
             async move {
                 builders.commit_tags_from(&host, &manager, &caller).await;
@@ -278,5 +278,5 @@ pub(crate) fn may_build(host: &Arc<Host>) -> bool {
     facts
         .labels
         .get(BUILDER_LABEL)
-        .is_none_or(|value| api_compat::lenient::boolean(value) != Some(false))
+        .is_none_or(|value| api_compat::extensions::values::boolean(value) != Some(false))
 }

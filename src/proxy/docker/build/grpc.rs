@@ -8,8 +8,8 @@
 
 use std::sync::Arc;
 
-use api_compat::json_view::View;
-use flotilla_runtime::spawn::{Connections, Stopping, spawn_stream};
+use api_compat::json::view::View;
+use flotilla_runtime::spawn::{Connections, Stopping, spawn_detached};
 use flotilla_transport::{BoxError, empty};
 use http::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
@@ -86,7 +86,7 @@ impl Relay {
         let proxy = Arc::clone(&self.proxy);
         let api = listener::connect_as(self.peer.clone(), proxy, self.stopping.clone());
         let (mut sender, connection) = http1::handshake(TokioIo::new(api)).await?;
-        spawn_stream(tracing::debug_span!("grpc upgrade"), async move {
+        spawn_detached(tracing::debug_span!("grpc upgrade"), async move {
             // The pending request reports the error.
             let _ = connection.with_upgrades().await;
         });
@@ -106,7 +106,7 @@ impl Relay {
             .max_header_list_size(HEADERS_MAX_BYTES)
             .handshake(upgraded)
             .await?;
-        spawn_stream(tracing::debug_span!("grpc"), async move {
+        spawn_detached(tracing::debug_span!("grpc"), async move {
             // The error reaches the calls that are in progress.
             let _ = connection.await;
         });

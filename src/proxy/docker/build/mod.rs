@@ -9,10 +9,10 @@ pub(crate) mod network;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::filters::{self, Filters};
-use api_compat::policies::check_build_arguments;
-use api_compat::route::Operation;
+use api_compat::extensions::policies::check_build_arguments;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::filters::{self, Filters};
+use api_compat::protocol::route::Operation;
 use bytes::Bytes;
 use flotilla_engine::{EngineCall, ListKind};
 use http::StatusCode;
@@ -58,7 +58,7 @@ async fn dial(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     loop {
         let host = Arc::clone(&connection.host);
         commit_other_nodes_tags(proxy, &host).await;
-        proxy.manager.untag_moved(&host).await;
+        proxy.manager.images.untag_moved(&host).await;
         // The client sends nothing before it is connected.
         let request = exchange.with_body(Bytes::new());
         let error = match splice::send(&host, &target, request).await {
@@ -89,7 +89,7 @@ async fn build(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let connection = assign(proxy, &exchange, network.node())?;
     let host = Arc::clone(&connection.host);
     commit_other_nodes_tags(proxy, &host).await;
-    proxy.manager.untag_moved(&host).await;
+    proxy.manager.images.untag_moved(&host).await;
     let lease = network.prepare(proxy, &host, &mut query).await?;
     let target = with_query(Operation::Build.target(&[]), &query.encode());
     let reply = forward_progress(&host, &target, exchange).await?;

@@ -7,9 +7,9 @@
 
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::query::Query;
-use flotilla_control::Lent;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::query::Query;
+use flotilla_control::NetworkLease;
 use flotilla_engine::Host;
 use flotilla_model::NetworkId;
 
@@ -72,7 +72,7 @@ impl BuildNetwork {
         proxy: &Proxy,
         host: &Arc<Host>,
         query: &mut Query,
-    ) -> Result<Option<Lent>, ApiError> {
+    ) -> Result<Option<NetworkLease>, ApiError> {
         match self {
             Self::Anywhere => Ok(None),
             Self::On(_, mode) => {
@@ -80,7 +80,7 @@ impl BuildNetwork {
                 Ok(None)
             }
             Self::Unbound(network) | Self::Bound(_, network) => {
-                let lease = proxy.manager.lend_network(network, host).await;
+                let lease = proxy.manager.networks.lease_network(network, host).await;
                 let lease = lease.map_err(from_manager)?;
                 query.set("networkmode", &lease.engine_id().to_string());
                 Ok(Some(lease))

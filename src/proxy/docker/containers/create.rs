@@ -2,15 +2,17 @@
 
 use std::borrow::Cow;
 
-use api_compat::create::{Body, check_name};
-use api_compat::error::ApiError;
-use api_compat::json_edit::{Edit, quote};
-use api_compat::json_view::View as Json;
-use api_compat::policies::Policies;
-use api_compat::requested::Requested;
-use api_compat::restart_policy::RestartPolicy;
-use api_compat::{features, internal_objects, label_warnings, labels, volume_labels};
-use flotilla_model::{MissingBind, NoStrategy, Strategy};
+use api_compat::containers::create::{Body, check_name};
+use api_compat::containers::features;
+use api_compat::containers::restart_policy::RestartPolicy;
+use api_compat::extensions::original_request::Requested;
+use api_compat::extensions::policies::Policies;
+use api_compat::extensions::{internal_objects, label_warnings, labels};
+use api_compat::json::edit::{Edit, quote};
+use api_compat::json::view::View as Json;
+use api_compat::protocol::error::ApiError;
+use api_compat::volumes::labels as volume_labels;
+use flotilla_model::{InvalidStrategy, MissingBind, Strategy};
 use flotilla_planner::scheduler::CreateOrder;
 use flotilla_transport::full;
 use http::header::CONTENT_LENGTH;
@@ -56,17 +58,17 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         proxy.fleet.until_listed().await;
     }
     if wanted.publish_all || wanted.network_mode.is_the_hosts() {
-        let exposed = proxy.manager.exposed_by(&wanted.image).await;
+        let exposed = proxy.manager.images.exposed_by(&wanted.image).await;
         wanted.exposed.extend(exposed.into_iter().map(Cow::Owned));
     }
     let mut labelled = wanted.labels.iter();
-    let project = labelled.find(|(label, _)| label == labels::GROUP);
+    let project = labelled.find(|(label, _)| label == labels::COMPOSE_PROJECT);
     projects::check_single_project(proxy, project.map(|(_, project)| &**project))?;
     let policies = Policies::take(&mut body)?;
     let strategy = strategy(&policies)?;
     let features = features::needed(body.edit().root(), exchange.version);
     // The engine looks up the image first: a missing image is an error that the client can act on.
-    if !name.is_empty() && proxy.manager.image(&wanted.image).is_some() {
+    if !name.is_empty() && proxy.manager.core.image(&wanted.image).is_some() {
         check_name(&name)?;
     }
     query.remove("name");
@@ -89,10 +91,15 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         request: exchange.attempt.request,
         is_repeated: exchange.attempt.is_repeated,
     };
-    let created = proxy.manager.create(order).await.map_err(from_manager)?;
+    let created = proxy
+        .manager
+        .containers
+        .create(order)
+        .await
+        .map_err(from_manager)?;
     let mut reply = reply::pass_through(created.reply.clone());
     let mut warnings: Vec<String> = created.warning.iter().cloned().collect();
-    let ineffective = proxy.manager.view(|view| view.uncounted_labels(&wanted));
+    let ineffective = proxy.manager.view(|view| view.untracked_labels(&wanted));
     warnings.extend(ineffective.iter().map(|label| {
         format!(
             "the label {label} reserves nothing, because no node declares that resource: declare it with `flotilla \
@@ -101,7 +108,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     }));
     warnings.extend(reserved.into_iter().map(label_warnings::reserved));
     warnings.extend(proxy.manager.view(|view| {
-        let node = view.inventory.node_called(created.node.as_str());
+        let node = view.inventory.node_by_reference(created.node.as_str());
         let image = node.and_then(|node| node.images.find(&wanted.image));
         let image = image.and_then(|image| Json::parse(image.with_cluster_labels()?).ok());
         label_warnings::of_container(&wanted, image)
@@ -127,7 +134,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
 /// Returns the strategy requested by a label.
 pub(crate) fn strategy(policies: &Policies) -> Result<Option<Strategy>, ApiError> {
     let requested = policies.strategy.as_deref().map(str::parse);
-    requested.transpose().map_err(|error: NoStrategy| {
+    requested.transpose().map_err(|error: InvalidStrategy| {
         ApiError::bad_parameter(format!("label com.flotilla.strategy: {error}"))
     })
 }

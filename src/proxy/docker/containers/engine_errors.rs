@@ -1,6 +1,6 @@
 //! Rewrites engine errors to use the client's container reference instead of the ID that the engine received.
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 
 /// Prefixes after which an engine echoes the reference (moby `daemon/delete.go`, `stop.go`, `restart.go`, `kill.go`,
 /// `attach.go`, `export.go`, `archive.go`). Elsewhere the engine writes the ID.

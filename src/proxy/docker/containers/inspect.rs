@@ -1,11 +1,11 @@
 //! `GET /containers/{id}/json`: the engine's response with the node added, or inventory data if the node is down.
 
-use api_compat::error::ApiError;
-use api_compat::inspect::{self, Node, ShownAs};
-use api_compat::json_edit::Edit;
-use api_compat::json_view::{Malformed, View as Json};
-use api_compat::network_members::with_aliases;
-use api_compat::restart_policy;
+use api_compat::containers::inspect::{self, Node, RenderOptions};
+use api_compat::containers::restart_policy;
+use api_compat::json::edit::Edit;
+use api_compat::json::view::{Malformed, View as Json};
+use api_compat::networks::members::with_aliases;
+use api_compat::protocol::error::ApiError;
 use flotilla_engine::{EngineCall, EngineReply};
 use flotilla_model::inventory::Container;
 use http::header::CONTENT_LENGTH;
@@ -42,7 +42,7 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
         Err(error) if host.is_up() => return Err(from_engine(error)),
         Err(error) => {
             missing.note(&host, &error);
-            let waiting = proxy.manager.waiting_for(host.info.id).await;
+            let waiting = proxy.manager.rescheduler.waiting_for(host.info.id).await;
             let why = match waiting.get(&container.name()) {
                 Some(why) => format!("{error}; the container waits for it: {why}"),
                 None => error.to_string(),
@@ -64,7 +64,7 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let tag = &host.info;
     let labels: Vec<_> = labels(proxy, &host).into_iter().collect();
     let origin = tag.origin();
-    let options = ShownAs {
+    let options = RenderOptions {
         node: Node {
             id: origin.id,
             ip: origin.ip,
@@ -78,14 +78,14 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
         prefix_name: tag.prefix_names,
         network_id: &|id| {
             tag.networks
-                .our_id(id)
+                .cluster_id_of(id)
                 .map(|cluster_id| cluster_id.to_string())
         },
     };
     let parse_error = |error: Malformed| ApiError::internal(error.to_string());
     let mut body = inspect::edit(&response.body, &options).map_err(parse_error)?;
-    if let Some(policy) = proxy.manager.restart_policy(&container) {
-        body = restart_policy::shown_in(&body, policy).map_err(parse_error)?;
+    if let Some(policy) = proxy.manager.containers.restart_policy(&container) {
+        body = restart_policy::set_in_inspect(&body, policy).map_err(parse_error)?;
     }
     let cluster = proxy.manager.cluster();
     let aliases = cluster.connected_aliases(container.id);

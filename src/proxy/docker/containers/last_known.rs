@@ -1,8 +1,8 @@
 //! Inspects a container whose engine is unreachable.
 
-use api_compat::error::{ApiError, JSON_CONTENT_TYPE};
-use api_compat::last_known::LastKnown;
-use api_compat::version::ApiVersion;
+use api_compat::containers::last_known::LastKnown;
+use api_compat::protocol::error::{ApiError, JSON_CONTENT_TYPE};
+use api_compat::protocol::version::ApiVersion;
 use flotilla_engine::EngineReply;
 use flotilla_model::inventory::Container;
 use http::header::CONTENT_TYPE;

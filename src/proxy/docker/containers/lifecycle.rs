@@ -6,12 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::claim::Claim;
-use api_compat::create::check_name;
-use api_compat::error::ApiError;
-use api_compat::json_view::View as Json;
-use api_compat::route::Operation;
-use api_compat::{labels, restart_policy};
+use api_compat::containers::create::check_name;
+use api_compat::containers::resources::ResourceRequest;
+use api_compat::containers::restart_policy;
+use api_compat::extensions::labels;
+use api_compat::json::view::View as Json;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
 use bytes::Bytes;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::inventory::{Container, RunState};
@@ -56,12 +57,15 @@ pub(super) async fn change(proxy: &Proxy, exchange: Exchange) -> Outcome {
         return unlink(proxy, exchange).await;
     }
     if operation == Operation::ContainerRemove
-        && let Some((host, placement)) = proxy.manager.last_known(exchange.name())
+        && let Some((host, placement)) = proxy.manager.core.last_known(exchange.name())
         && !host.is_up()
         && exchange.query()?.bool("force")
     {
         let caller = &exchange.peer.caller;
-        let removed = proxy.manager.remove_last_known(&host, &placement, caller);
+        let removed = proxy
+            .manager
+            .containers
+            .remove_last_known(&host, &placement, caller);
         removed.await.map_err(from_manager)?;
         return Ok(reply::status(StatusCode::NO_CONTENT));
     }
@@ -83,12 +87,27 @@ pub(super) async fn change(proxy: &Proxy, exchange: Exchange) -> Outcome {
     };
     if is_stop(operation, &signal) && host.is_up() {
         // A volume move has already stopped the container and will restart it.
-        let stays = proxy.manager.expect_volumes_stay(&container);
+        let stays = proxy
+            .manager
+            .containers
+            .check_volumes_not_moving(&container);
         stays.map_err(from_manager)?;
         let caller = &exchange.peer.caller;
         let recorded = match operation == Operation::ContainerStop || is_sigkill(&signal) {
-            true => proxy.manager.begin_stop(&container, caller).await,
-            false => proxy.manager.stays_stopped(&container, caller).await,
+            true => {
+                proxy
+                    .manager
+                    .containers
+                    .begin_stop(&container, caller)
+                    .await
+            }
+            false => {
+                proxy
+                    .manager
+                    .containers
+                    .keep_stopped(&container, caller)
+                    .await
+            }
         };
         recorded.map_err(from_manager)?;
     }
@@ -117,7 +136,11 @@ async fn stop(
     host: Arc<Host>,
     container: Arc<Container>,
 ) -> Outcome {
-    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
+    let changing = proxy
+        .manager
+        .containers
+        .changing(&container)
+        .map_err(from_manager)?;
     let is_kill = exchange.route.operation == Operation::ContainerKill;
     let (at, stopped) = (Arc::clone(&host), Arc::clone(&container));
     // The event `stop` may come before `die`, and only `die` changes the container's state.
@@ -130,11 +153,11 @@ async fn stop(
                 .wait_until_observed(inventory, &host, &container)
                 .await;
         }
-        let recorded = proxy.manager.record_stop(&changing).await;
+        let recorded = proxy.manager.containers.record_stop(&changing).await;
         let recorded = recorded.map_err(|error| not_recorded(&container, "stopped", error));
         outcome = recorded.and(outcome);
     }
-    proxy.manager.changed_by_us(changing).await;
+    proxy.manager.containers.finish_change(changing).await;
     outcome
 }
 
@@ -166,9 +189,17 @@ async fn start(
     container: Arc<Container>,
     last: &'static str,
 ) -> Outcome {
-    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
+    let changing = proxy
+        .manager
+        .containers
+        .changing(&container)
+        .map_err(from_manager)?;
     let caller = exchange.peer.caller.clone();
-    let reserved = proxy.manager.claim_for_start(&container, &caller).await;
+    let reserved = proxy
+        .manager
+        .containers
+        .reserve_for_start(&container, &caller)
+        .await;
     let outcome = match reserved {
         Ok(_starting) => {
             // The engine is about to bind the container's ports, so the managers must release them.
@@ -178,7 +209,11 @@ async fn start(
                 .and_then(|request| cluster.placement(request));
             if let Some(placement) = placement {
                 let ports = &placement.ports;
-                proxy.manager.release_ports(host.info.id, ports).await;
+                proxy
+                    .manager
+                    .containers
+                    .release_ports(host.info.id, ports)
+                    .await;
             }
             let is_repeated = exchange.attempt.is_repeated;
             let exchange = without_cancellation(exchange);
@@ -196,7 +231,11 @@ async fn start(
                         StatusCode::SERVICE_UNAVAILABLE | StatusCode::MISDIRECTED_REQUEST
                     );
                     if !is_undecided {
-                        let stays = proxy.manager.stays_stopped(&container, &caller).await;
+                        let stays = proxy
+                            .manager
+                            .containers
+                            .keep_stopped(&container, &caller)
+                            .await;
                         stays.map_err(from_manager)?;
                     }
                     let is_alone = proxy.fleet.only().is_some();
@@ -207,9 +246,9 @@ async fn start(
                 Ok(reply) => {
                     let recording = async {
                         if needs_confirmation(proxy, &host, &container, last) {
-                            proxy.manager.confirm_term(&changing).await?;
+                            proxy.manager.containers.confirm_term(&changing).await?;
                         }
-                        proxy.manager.record_start(&changing).await
+                        proxy.manager.containers.record_start(&changing).await
                     };
                     let recorded = recording.await.map(|()| reply);
                     recorded.map_err(|error| not_recorded(&container, "started", error))
@@ -218,7 +257,7 @@ async fn start(
         }
         Err(error) => Err(from_manager(error)),
     };
-    proxy.manager.changed_by_us(changing).await;
+    proxy.manager.containers.finish_change(changing).await;
     outcome.map_err(|error| explain_volume_error(proxy, &host, &container, error))
 }
 
@@ -239,7 +278,9 @@ fn explain_volume_error(
     container: &Container,
     error: ApiError,
 ) -> ApiError {
-    if error.status != StatusCode::SERVICE_UNAVAILABLE || container.label(labels::GROUP).is_none() {
+    if error.status != StatusCode::SERVICE_UNAVAILABLE
+        || container.label(labels::COMPOSE_PROJECT).is_none()
+    {
         return error;
     }
     let cluster = proxy.manager.cluster();
@@ -279,7 +320,11 @@ async fn finish(
     container: Arc<Container>,
     last: Option<&'static str>,
 ) -> Outcome {
-    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
+    let changing = proxy
+        .manager
+        .containers
+        .changing(&container)
+        .map_err(from_manager)?;
     let change = host.change(container.id).await;
     let reply = forward_to(&host, exchange, &container).await;
     // An earlier leader may have started or stopped the container, unseen by this one.
@@ -291,7 +336,7 @@ async fn finish(
         _ => change.finish(None).await,
     }
     proxy.entry.follows(&container).await;
-    proxy.manager.changed_by_us(changing).await;
+    proxy.manager.containers.finish_change(changing).await;
     reply
 }
 
@@ -304,6 +349,7 @@ async fn remove(
     let caller = exchange.peer.caller.clone();
     proxy
         .manager
+        .rescheduler
         .check_no_move_needs(&container)
         .await
         .map_err(from_manager)?;
@@ -314,11 +360,15 @@ async fn remove(
     // Without a binding, a new term would create such a container again while it is being removed.
     let cluster = proxy.manager.cluster();
     let placement = container.request.and_then(|id| cluster.placement(id));
-    if !container.volumes.is_empty() || placement.is_some_and(|it| it.is_made_by_cluster()) {
-        let bound = proxy.manager.ensure_bound(&container).await;
+    if !container.volumes.is_empty() || placement.is_some_and(|it| it.is_created_by_cluster()) {
+        let bound = proxy.manager.containers.ensure_bound(&container).await;
         bound.map_err(from_manager)?;
     }
-    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
+    let changing = proxy
+        .manager
+        .containers
+        .changing(&container)
+        .map_err(from_manager)?;
     let change = host.change(container.id).await;
     let reply = match exchange.attempt.is_repeated {
         true => finish_removal(&host, exchange, &container).await,
@@ -332,6 +382,7 @@ async fn remove(
         change.removed().await;
         proxy
             .manager
+            .containers
             .removed(&container, &caller)
             .await
             .map_err(from_manager)?;
@@ -339,7 +390,7 @@ async fn remove(
         return reply;
     }
     change.finish(None).await;
-    proxy.manager.changed_by_us(changing).await;
+    proxy.manager.containers.finish_change(changing).await;
     if can_wait && reply.is_err() && !host.is_up() {
         // The node was lost during the removal. The outcome is unknown until it returns.
         let deferred = remove_later(proxy, &host, &container, &caller).await;
@@ -360,7 +411,7 @@ async fn finish_removal(host: &Arc<Host>, exchange: Exchange, container: &Contai
     loop {
         match forward_to(host, exchange.with_body(Bytes::new()), container).await {
             Err(error)
-                if flotilla_control::is_at_it(error.status, &error.message)
+                if flotilla_control::is_removal_in_progress(error.status, &error.message)
                     && clock::instant() < deadline =>
             {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -377,7 +428,11 @@ async fn remove_later(
     container: &Container,
     caller: &Caller,
 ) -> Outcome {
-    let deferred = proxy.manager.remove_later(host, container, caller).await;
+    let deferred = proxy
+        .manager
+        .containers
+        .remove_later(host, container, caller)
+        .await;
     deferred.map_err(from_manager)?;
     proxy.fleet.hide_lost(&container.id);
     Ok(reply::status(StatusCode::NO_CONTENT))
@@ -401,15 +456,20 @@ async fn rename(
         return Err(ApiError::bad_parameter(SAME_NAME));
     }
     let caller = exchange.peer.caller.clone();
-    let bound = proxy.manager.ensure_bound(&container).await;
+    let bound = proxy.manager.containers.ensure_bound(&container).await;
     bound.map_err(from_manager)?;
     // The engine reports invalid names itself.
     let is_valid = check_name(&new_name).is_ok();
     let needs_reservation = is_valid && !is_own;
-    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
+    let changing = proxy
+        .manager
+        .containers
+        .changing(&container)
+        .map_err(from_manager)?;
     if needs_reservation {
         proxy
             .manager
+            .containers
             .begin_rename(&container, &new_name, &caller)
             .await
             .map_err(|error| {
@@ -433,13 +493,19 @@ async fn rename(
     let is_gone = matches!(&reply, Err(error) if error.status == StatusCode::NOT_FOUND)
         && proxy.fleet.inventory.get(&container.id).is_none();
     let ended = match is_valid {
-        true if is_gone => proxy.manager.removed(&container, &caller).await,
-        true => proxy.manager.end_rename(&container, &caller).await,
+        true if is_gone => proxy.manager.containers.removed(&container, &caller).await,
+        true => {
+            proxy
+                .manager
+                .containers
+                .end_rename(&container, &caller)
+                .await
+        }
         false => Ok(()),
     };
     let ended = ended.and_then(|()| changing.expect_same_term());
     let is_taken = is_reserved_for_another(&proxy.manager.cluster(), &container, &new_name);
-    proxy.manager.changed_by_us(changing).await;
+    proxy.manager.containers.finish_change(changing).await;
     let now = proxy.fleet.inventory.get(&container.id);
     let is_as_before = now.is_some_and(|now| now.names == container.names);
     match reply {
@@ -474,9 +540,13 @@ async fn update(
 ) -> Outcome {
     let body = exchange.read_body().await?;
     // Keeps observations from before the engine's response from undoing the new reservation.
-    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
+    let changing = proxy
+        .manager
+        .containers
+        .changing(&container)
+        .map_err(from_manager)?;
     // The cluster restarts exclusive containers, so the engine's restart policy must not change.
-    let taken = proxy.manager.restart_policy(&container);
+    let taken = proxy.manager.containers.restart_policy(&container);
     let taken = taken.and_then(|_| restart_policy::take(&body).ok());
     let (body, policy) = match taken {
         Some((rest, policy)) => {
@@ -491,16 +561,21 @@ async fn update(
     if let (Ok(_), Some(policy)) = (&reply, policy) {
         let manager = &proxy.manager;
         let changed = manager
+            .containers
             .set_restart_policy(&container, policy, &caller)
             .await;
         reply = changed.map_err(from_manager).and(reply);
     }
     if reply.is_ok() {
-        let confirmed = proxy.manager.confirm_term(&changing).await;
+        let confirmed = proxy.manager.containers.confirm_term(&changing).await;
         reply = confirmed.map_err(from_manager).and(reply);
     }
-    proxy.manager.changed_by_us(changing).await;
-    proxy.manager.until_recipe_follows(&container).await;
+    proxy.manager.containers.finish_change(changing).await;
+    proxy
+        .manager
+        .containers
+        .until_create_spec_refreshed(&container)
+        .await;
     reply
 }
 
@@ -517,7 +592,8 @@ async fn reserve_and_update(
         let claim = proxy.manager.cluster().policy().claim(requested);
         proxy
             .manager
-            .claim_for_update(container, claim, &caller)
+            .containers
+            .reserve_for_update(container, claim, &caller)
             .await
             .map_err(from_manager)?;
     }
@@ -529,7 +605,8 @@ async fn reserve_and_update(
     {
         proxy
             .manager
-            .claims_as_before(container, before, &caller)
+            .containers
+            .restore_reservation(container, before, &caller)
             .await;
     }
     reply
@@ -547,6 +624,6 @@ async fn resources_after_update(
     let inspect = EngineCall::get(format!("/containers/{}/json", container.id));
     let known = host.ask(inspect).await.ok()?.body;
     let config = Json::parse(&known).ok()?.get("HostConfig")?;
-    let claim = Claim::of_update(update, config);
+    let claim = ResourceRequest::of_update(update, config);
     Some(Resources::new(claim.cpu_nanos, claim.memory_bytes))
 }

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::container_item::Order;
-use api_compat::error::ApiError;
-use api_compat::list_filter::{ListQuery, Resolved};
-use api_compat::version::ApiVersion;
+use api_compat::containers::list_filter::{ListQuery, Resolved};
+use api_compat::containers::list_item::Order;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::version::ApiVersion;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::inventory::{Container, superseded, tag_name};
 use flotilla_model::{ContainerId, NodeId};
@@ -35,7 +35,10 @@ const SIZE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     proxy.fleet.until_listed().await;
     let mut query = ListQuery::parse(&exchange.query()?)?;
-    proxy.manager.add_new_ids(query.filters_mut(), "id");
+    proxy
+        .manager
+        .rescheduler
+        .add_new_ids(query.filters_mut(), "id");
     let project = query.compose_project();
     projects::check_single_project(proxy, project)?;
     if query.ancestors().next().is_some() {
@@ -114,7 +117,7 @@ impl TagCache {
             let Some(tag) = tag_name(&name) else {
                 return false;
             };
-            self.0.insert(name.clone(), proxy.manager.image(&tag));
+            self.0.insert(name.clone(), proxy.manager.core.image(&tag));
         }
         let resolved = self.0.get(&*name).and_then(Option::as_ref);
         if resolved.is_some_and(|image| image.ids.iter().any(|resolved| **resolved == *id)) {
@@ -142,9 +145,9 @@ async fn context(proxy: &Proxy, down: &BTreeMap<NodeId, Arc<Host>>) -> ListConte
     let last_seen = last_seen.collect();
     let mut waiting = BTreeMap::new();
     for node in down.keys() {
-        waiting.insert(*node, proxy.manager.waiting_for(*node).await);
+        waiting.insert(*node, proxy.manager.rescheduler.waiting_for(*node).await);
     }
-    let moving = proxy.manager.being_moved();
+    let moving = proxy.manager.nodes.being_moved();
     ListContext::new(now, last_seen, waiting, moving)
 }
 
@@ -254,7 +257,7 @@ fn image_of_its_node(proxy: &Proxy, container: &Container) -> Option<String> {
     let own = proxy
         .manager
         .view(|view| view.own_image(&name, &host.observed()))?;
-    let resolved = proxy.manager.image(&name)?;
+    let resolved = proxy.manager.core.image(&name)?;
     (own == *id && resolved.id != own).then(|| resolved.id.clone())
 }
 

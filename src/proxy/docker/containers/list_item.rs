@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: the rest of the item is unchanged.
 
-use api_compat::labels;
+use api_compat::extensions::labels;
 use serde::Deserialize;
 
 /// Replaces the image in the item's Compose label. Compose would otherwise see a mismatch with the cluster's image and

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use flotilla_engine::Host;
 use flotilla_model::inventory::{Container, Found};
 use flotilla_model::{Placement, Realm};
@@ -12,7 +12,7 @@ use flotilla_state::Cluster;
 use http::StatusCode;
 
 use crate::Proxy;
-use crate::forward::reply::{self};
+use crate::forward::reply;
 
 impl Proxy {
     /// Resolves a reference to a container and its node.
@@ -65,14 +65,15 @@ impl Proxy {
         };
         let found = found.filter(|it| !is_former_id(it) && !is_former_name(it));
         let by_alias = || self.fleet.inventory.read().find_by_alias(reference);
-        let rescheduled = || self.manager.made_anew(reference);
+        let rescheduled = || self.manager.rescheduler.find_rescheduled(reference);
         let has_new_id = || self.fleet.inventory.get(&rescheduled()?.container?);
         let Some(container) = found.or_else(has_new_id).or_else(by_alias) else {
-            if let Some((host, _)) = self.manager.last_known(reference) {
+            if let Some((host, _)) = self.manager.core.last_known(reference) {
                 host.ready().map_err(reply::from_engine)?;
                 return Err(not_listed_yet(host.info.name.as_str()));
             }
-            let not_connected = |view: &View<'_>| view.node_not_met(reference).map(not_listed_yet);
+            let not_connected =
+                |view: &View<'_>| view.unobserved_node(reference).map(not_listed_yet);
             if let Some(not_connected) = self.manager.view(not_connected) {
                 return Err(not_connected);
             }
@@ -85,7 +86,7 @@ impl Proxy {
             // for the whole outage.
             let unlisted =
                 |view: &View<'_>| view.node_with_unknown_ids(reference).map(not_listed_yet);
-            if self.manager.is_alone()
+            if self.manager.core.is_alone()
                 && let Some(unlisted) = self.manager.view(unlisted)
             {
                 return Err(unlisted);
@@ -103,7 +104,7 @@ impl Proxy {
     /// Waits for the nodes' initial container lists if the container is unknown or only has a reservation.
     pub(crate) async fn until_container_listed(&self, reference: &str) {
         let is_reserved = || {
-            let last_known = self.manager.last_known(reference);
+            let last_known = self.manager.core.last_known(reference);
             last_known.is_some_and(|(host, it)| host.is_up() && it.container.is_none())
         };
         let found = self.container(reference);
@@ -119,15 +120,15 @@ impl Proxy {
         reference: &str,
     ) -> Result<(Arc<Host>, Arc<Container>), ApiError> {
         self.until_container_listed(reference).await;
-        let refreshed = self.manager.refresh_named(reference).await;
+        let refreshed = self.manager.containers.refresh_named(reference).await;
         refreshed.map_err(reply::from_manager)?;
         let found = self.current_container(reference).await?;
-        let confirmed = self.manager.confirm_move_of(&found.1).await;
+        let confirmed = self.manager.cleanup.confirm_move_of(&found.1).await;
         if confirmed.map_err(reply::from_manager)? {
             return Ok(found);
         }
         let found = self.current_container(reference).await?;
-        let confirmed = self.manager.confirm_move_of(&found.1).await;
+        let confirmed = self.manager.cleanup.confirm_move_of(&found.1).await;
         confirmed.map_err(reply::from_manager)?;
         Ok(found)
     }
@@ -139,7 +140,10 @@ impl Proxy {
             unchecked_replacement(&self.manager.cluster(), &container).cloned()
         };
         if let Some(placement) = unchecked() {
-            self.manager.until_made_anew(&placement.name).await;
+            self.manager
+                .rescheduler
+                .until_recreated(&placement.name)
+                .await;
         }
         unchecked().map_or(Ok(()), |it| Err(self.rescheduling_error(&it)))
     }
@@ -165,7 +169,7 @@ impl Proxy {
         let Some(new) = replacement() else {
             return Ok(None);
         };
-        manager.until_made_anew(&new.name).await;
+        manager.rescheduler.until_recreated(&new.name).await;
         match replacement().and_then(|new| new.container) {
             Some(id) => self.container(&id.to_string()).map(Some),
             // The move was cancelled meanwhile.
@@ -175,7 +179,7 @@ impl Proxy {
     }
 
     fn rescheduling_error(&self, placement: &Placement) -> ApiError {
-        match self.manager.check_former_gone(placement.request) {
+        match self.manager.containers.check_former_gone(placement.request) {
             Err(error) => reply::from_manager(error),
             Ok(()) => ApiError::unavailable(format!(
                 "container {} is being rescheduled to another node: try again in a moment",

@@ -18,8 +18,8 @@ mod wait;
 
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::route::Operation;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
 use flotilla_engine::{Host, ListKind};
 use flotilla_model::inventory::Container;
 use http::{Method, StatusCode};
@@ -63,7 +63,10 @@ pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         // Writes to a volume that is being copied would be lost.
         O::ContainerExtract => {
             let (host, container) = proxy.container(exchange.name())?;
-            let stays = proxy.manager.expect_volumes_stay(&container);
+            let stays = proxy
+                .manager
+                .containers
+                .check_volumes_not_moving(&container);
             stays.map_err(reply::from_manager)?;
             forward_to(&host, exchange, &container).await
         }
@@ -91,7 +94,11 @@ async fn forward_to(host: &Arc<Host>, exchange: Exchange, container: &Container)
         return Ok(reply);
     }
     let mut error = read_error(reply).await?;
-    error.message = host.info.networks.in_our_words(&error.message).into_owned();
+    error.message = host
+        .info
+        .networks
+        .translate_ids(&error.message)
+        .into_owned();
     Err(with_client_reference(error, &id, &reference))
 }
 

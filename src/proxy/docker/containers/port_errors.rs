@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: the engine's message is only appended to.
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use flotilla_model::PublishedPort;
 use flotilla_model::inventory::Container;
 use flotilla_planner::view::View;
@@ -23,7 +23,7 @@ pub(super) fn explain_port_error(
     if !is_port_conflict(&error.message) {
         return error;
     }
-    let conflicts = view.ports_in_the_way(container);
+    let conflicts = view.host_port_conflicts(container);
     if !conflicts.is_empty() {
         let conflicts = conflicts.join(", ");
         error.message = format!("{} (on node {node} port {conflicts})", error.message);

@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::filters::{self, Filters};
-use api_compat::route::Operation;
-use api_compat::timestamp;
+use api_compat::go::timestamp;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::filters::{self, Filters};
+use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, EngineReply, Error, Host};
 use flotilla_model::NodeId;
 use flotilla_model::inventory::Container;
@@ -80,7 +80,7 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     for (host, response) in responses {
         let pruned: Pruned = fan_out::read(&host, &response.body)?;
         for id in pruned.containers_deleted.unwrap_or_default() {
-            proxy.manager.observed_removal(&id).await;
+            proxy.manager.containers.observed_removal(&id).await;
             // A switch that has just stopped may have been pruned. It will be recreated.
             if switches.iter().all(|it| id.parse().ok() != Some(it.id)) {
                 total.containers_deleted.get_or_insert_default().push(id);
@@ -96,7 +96,7 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
 /// Returns the nodes that have containers of an overlay network and no switch for it.
 fn nodes_without_their_switch(proxy: &Proxy) -> BTreeSet<NodeId> {
     proxy.manager.view(|view| {
-        let overlays = view.cluster.networks().filter(|it| it.crosses_hosts());
+        let overlays = view.cluster.networks().filter(|it| it.is_overlay());
         let without = overlays.flat_map(|network| {
             let nodes = view.cluster.network_nodes(network.id);
             nodes.filter(|node| view.inventory.switches.of(*node, network.id).is_none())

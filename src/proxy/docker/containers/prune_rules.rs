@@ -8,11 +8,11 @@
 
 use std::collections::BTreeMap;
 
-use api_compat::filters::Filters;
-use api_compat::internal_objects::is_switch;
-use api_compat::labels;
-use api_compat::query::Query;
-use api_compat::route::Operation;
+use api_compat::extensions::internal_objects::is_switch;
+use api_compat::extensions::labels;
+use api_compat::protocol::filters::Filters;
+use api_compat::protocol::query::Query;
+use api_compat::protocol::route::Operation;
 use flotilla_model::{NodeId, RequestId};
 use flotilla_state::Cluster;
 use jiff::Timestamp;
@@ -58,7 +58,7 @@ impl Stopped {
         let placement = request.and_then(|request: RequestId| cluster.placement(request));
         let mut names = self.names.iter().flatten();
         names.any(|name| is_switch(name, |label| self.label(label).is_some()))
-            || placement.is_some_and(|placement| placement.must_be_gone())
+            || placement.is_some_and(|placement| placement.needs_fencing())
     }
 
     /// Returns the bytes that its removal frees.
@@ -74,7 +74,7 @@ impl Stopped {
 /// Returns true if the node may have containers that the cluster will restart.
 pub(super) fn needs_manual_prune(cluster: &Cluster, node: NodeId) -> bool {
     let mut placements = cluster.placements_on(node);
-    placements.any(|placement| placement.must_be_gone())
+    placements.any(|placement| placement.needs_fencing())
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Classifies signals by whether they are intended to stop a container.
 
-use api_compat::route::Operation;
+use api_compat::protocol::route::Operation;
 
 /// Returns true if the request should stop the container and suppress automatic restarts.
 pub(super) fn is_stop(operation: Operation, signal: &str) -> bool {

@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api_compat::container_item::Head;
-use api_compat::list_filter::{Facts, ListQuery, Resolved};
-use api_compat::version::ApiVersion;
-use flotilla_control::{BeingMoved, Waiting};
+use api_compat::containers::list_filter::{Facts, ListQuery, Resolved};
+use api_compat::containers::list_item::ItemFields;
+use api_compat::protocol::version::ApiVersion;
+use flotilla_control::{MovingContainer, Waiting};
 use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, NodeId};
 use jiff::Timestamp;
@@ -22,7 +22,7 @@ pub(super) struct ListContext {
     /// Why containers wait for the nodes that are down.
     waiting: BTreeMap<NodeId, Waiting>,
     /// The containers being rescheduled.
-    moving: BTreeMap<ContainerId, BeingMoved>,
+    moving: BTreeMap<ContainerId, MovingContainer>,
 }
 
 impl ListContext {
@@ -31,7 +31,7 @@ impl ListContext {
         now: Timestamp,
         down: BTreeMap<NodeId, Timestamp>,
         waiting: BTreeMap<NodeId, Waiting>,
-        moving: Vec<BeingMoved>,
+        moving: Vec<MovingContainer>,
     ) -> Self {
         let status = |last_seen| {
             let age = now.duration_since(last_seen).as_secs().max(0);
@@ -99,7 +99,7 @@ impl ListContext {
     ) -> bool {
         scratch.clear();
         self.render(container, scratch, ApiVersion::MAX);
-        let Ok(head) = Head::parse(scratch) else {
+        let Ok(head) = ItemFields::parse(scratch) else {
             return false;
         };
         let node_id = container.host.id.to_string();
@@ -134,7 +134,7 @@ mod tests {
     fn status_on_a_lost_node_includes_the_wait_reason() {
         let second = |number| Timestamp::from_second(number).expect("a time");
         let why = BTreeMap::from([("web".to_owned(), "it has data there".to_owned())]);
-        let moved = |name, to| BeingMoved {
+        let moved = |name, to| MovingContainer {
             container: container(name, 1, "running"),
             to: node(to),
         };

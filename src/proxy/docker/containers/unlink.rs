@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::json_view::View;
-use api_compat::route::Operation;
+use api_compat::json::view::View;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::ContainerId;
 

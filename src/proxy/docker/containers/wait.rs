@@ -47,7 +47,7 @@ pub(super) async fn wait(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let frames = stream::once(async move {
         let code = body.collect().await?.to_bytes();
         end.wait_until_observed(&inventory, &host, &container).await;
-        manager.wait_until_reconciled(container.id).await;
+        manager.core.wait_until_reconciled(container.id).await;
         Ok(Frame::data(code))
     });
     Ok(Reply::from_parts(

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use api_compat::distribution::{Described, of_image};
-use api_compat::image_ref::ImageRef;
-use api_compat::json_view::View;
-use api_compat::route::Operation;
+use api_compat::images::distribution::{DistributionInspect, of_image};
+use api_compat::images::reference::ImageRef;
+use api_compat::json::view::View;
+use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_planner::view::Image;
 use http::StatusCode;
@@ -47,10 +47,10 @@ pub(crate) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
 }
 
 /// Describes the image's manifest, as a node that has the image reports it.
-async fn describe_locally(proxy: &Proxy, name: &str) -> Option<Described> {
+async fn describe_locally(proxy: &Proxy, name: &str) -> Option<DistributionInspect> {
     let name = ImageRef::parse(name).ok()?.or_latest();
     let reference = name.familiar();
-    let image = proxy.manager.image(&reference)?;
+    let image = proxy.manager.core.image(&reference)?;
     let known_digests = registry_digests(proxy, &image, &name);
     for host in nodes::order_by_health(nodes::up(proxy)) {
         let images = host.images();
@@ -97,7 +97,7 @@ fn registry_digests(proxy: &Proxy, image: &Image, name: &ImageRef) -> Vec<String
     known_digests
 }
 
-async fn described_on(host: &Host, id: &str) -> Option<Described> {
+async fn described_on(host: &Host, id: &str) -> Option<DistributionInspect> {
     let path = Operation::ImageInspect.target(&[id]);
     let result = host.ask(EngineCall::get(format!("{path}?manifests=1")));
     let response = result.await.ok()?;

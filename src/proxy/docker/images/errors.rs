@@ -2,8 +2,8 @@
 //!
 //! **Invariant**: an image that exists only on a down node is never reported as missing.
 
-use api_compat::error::ApiError;
-use api_compat::image_ref::ImageRef;
+use api_compat::images::reference::ImageRef;
+use api_compat::protocol::error::ApiError;
 use flotilla_model::NodeId;
 use flotilla_planner::view::View;
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::error::ApiError;
-use api_compat::image_inspect::built_nanos;
-use api_compat::image_list::{self, Built, ImageQuery, Resolved, Row, Source};
-use api_compat::route::Operation;
+use api_compat::images::inspect::built_nanos;
+use api_compat::images::list::{self as image_list, BuildTime, ImageQuery, Resolved, Row, Source};
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_runtime::clock;
 use futures_util::future::join_all;
@@ -92,7 +92,7 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
 async fn built<'a>(
     proxy: &Proxy,
     references: impl Iterator<Item = &'a str>,
-) -> Result<Vec<Built>, ApiError> {
+) -> Result<Vec<BuildTime>, ApiError> {
     let mut all = Vec::new();
     for reference in references {
         let found = resolution::resolve(proxy, reference);

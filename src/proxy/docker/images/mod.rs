@@ -29,9 +29,9 @@ pub(crate) use unlisted::discover;
 
 use std::collections::BTreeSet;
 
-use api_compat::error::ApiError;
-use api_compat::json_edit::{Edit, quote};
-use api_compat::route::Operation;
+use api_compat::json::edit::{Edit, quote};
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
 use flotilla_engine::EngineCall;
 use flotilla_transport::full;
 use http::HeaderValue;

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use api_compat::filters::{self, Filters};
-use api_compat::json_view::View;
-use api_compat::route::Operation;
+use api_compat::json::view::View;
+use api_compat::protocol::filters::{self, Filters};
+use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, EngineReply, Error, Host};
 use flotilla_model::Caller;
 use flotilla_model::inventory::Images;
@@ -30,7 +30,12 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let wanted = Filters::parse(query.text("filters"))?;
     wanted.validate(filters::IMAGE_PRUNE)?;
     let (hosts, call) = prunes::prepare(proxy, "/images/prune", &query, &wanted, exchange.version);
-    join_all(hosts.iter().map(|host| proxy.manager.untag_moved(host))).await;
+    join_all(
+        hosts
+            .iter()
+            .map(|host| proxy.manager.images.untag_moved(host)),
+    )
+    .await;
     let needs_manual_prune = |host: &Arc<Host>| {
         let node = host.observed();
         host.is_up()

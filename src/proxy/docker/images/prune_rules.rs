@@ -6,9 +6,9 @@
 //! **Invariant**: an image that any container uses or mounts stays on its nodes, even if the container is stopped or
 //! its node is down.
 
-use api_compat::filters::Filters;
-use api_compat::query::Query;
-use api_compat::route::Operation;
+use api_compat::protocol::filters::Filters;
+use api_compat::protocol::query::Query;
+use api_compat::protocol::route::Operation;
 use flotilla_model::inventory::Node;
 use flotilla_planner::view::View;
 use flotilla_state::ImageIds;

@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use api_compat::json_view::View;
-use api_compat::route::Operation;
+use api_compat::json::view::View;
+use api_compat::protocol::route::Operation;
 use bytes::{Bytes, BytesMut};
 use flotilla_engine::Host;
 use flotilla_transport::{Body, BoxError, empty, full};
@@ -48,7 +48,7 @@ pub(super) async fn push(proxy: &Proxy, exchange: Exchange) -> Outcome {
     };
     let has_all = |host: &&Arc<Host>| {
         let mut all = images.iter();
-        all.all(|(tag, image)| image.is_meant_on(&host.images(), tag))
+        all.all(|(tag, image)| image.resolves_on(&host.images(), tag))
     };
     let holders = proxy.fleet.hosts_of(&first.holders);
     let whole = holders.iter().find(has_all);
@@ -62,7 +62,7 @@ pub(super) async fn push(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
     let mut queue = VecDeque::new();
     for (tag, image) in &images {
-        let has_image = |host: &&Arc<Host>| image.is_meant_on(&host.images(), tag);
+        let has_image = |host: &&Arc<Host>| image.resolves_on(&host.images(), tag);
         let holders = proxy.fleet.hosts_of(&image.holders);
         let host = holders.iter().find(has_image);
         let (Some(host), Some((_, tag))) = (host, tag.rsplit_once(':')) else {

@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-use api_compat::image_ref::ImageRef;
-use api_compat::json_view::View;
-use api_compat::query::Query;
-use api_compat::route::Operation;
-use api_compat::version::ApiVersion;
+use api_compat::images::reference::ImageRef;
+use api_compat::json::view::View;
+use api_compat::protocol::query::Query;
+use api_compat::protocol::route::Operation;
+use api_compat::protocol::version::ApiVersion;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::Platform;
 use flotilla_transport::empty;

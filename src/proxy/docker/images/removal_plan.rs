@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use flotilla_model::inventory::{Node, tag_name};
 use flotilla_model::{NodeId, Realm};
 use flotilla_planner::view::View;
@@ -68,7 +68,10 @@ impl Removal {
         let everywhere = known_on(&all, name);
         let (reference, mut targets) = if everywhere.is_empty() {
             let (node, rest) = name.split_once('/')?;
-            (rest, known_on(&[view.inventory.node_called(node)?], rest))
+            (
+                rest,
+                known_on(&[view.inventory.node_by_reference(node)?], rest),
+            )
         } else {
             (name, everywhere)
         };

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::error::ApiError;
-use api_compat::route::Operation;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, Error, Host};
 use flotilla_model::{Caller, NodeId};
 use flotilla_state::ImageRemoval;
@@ -131,7 +131,9 @@ async fn defer(
 ) -> Result<Missing, ApiError> {
     for (name, nodes) in deferred(lost) {
         let manager = &proxy.manager;
-        let deferred = manager.defer_image_removal(name, nodes, removal, caller);
+        let deferred = manager
+            .images
+            .defer_image_removal(name, nodes, removal, caller);
         deferred.await.map_err(from_manager)?;
     }
     let mut missing = Missing::default();
@@ -149,6 +151,6 @@ pub(super) async fn forget(
     caller: &Caller,
 ) -> Result<(), ApiError> {
     let tags = records.iter().filter_map(|record| record.untagged.clone());
-    let dropped = proxy.manager.drop_tags(tags.collect(), caller).await;
+    let dropped = proxy.manager.images.drop_tags(tags.collect(), caller).await;
     dropped.map_err(from_manager)
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use api_compat::image_ref::Named;
+use api_compat::images::reference::Named;
 use flotilla_model::inventory::Image;
 
 use crate::Proxy;

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use flotilla_engine::Host;
 use flotilla_model::Caller;
 use flotilla_model::inventory::tag_name;
@@ -21,7 +21,7 @@ use crate::forward::reply::{Outcome, from_engine, from_manager};
 /// has it.
 pub(crate) fn resolve(proxy: &Proxy, reference: &str) -> Option<Arc<Image>> {
     let own = || proxy.manager.view(|view| view.image_of_node(reference));
-    let found = proxy.manager.image(reference);
+    let found = proxy.manager.core.image(reference);
     found.or_else(|| own().map(Arc::new))
 }
 
@@ -33,7 +33,7 @@ pub(super) fn choose_holder(
 ) -> Option<(Arc<Host>, String)> {
     let (node, name) = proxy
         .manager
-        .view(|view| view.ask_about(image, reference))?;
+        .view(|view| view.query_target(image, reference))?;
     Some((proxy.fleet.host(&node)?, name))
 }
 
@@ -88,6 +88,6 @@ pub(crate) async fn commit_tag(
     let Some(image) = tag_name(name).and_then(|tag| images.named(&tag)) else {
         return Ok(());
     };
-    let pointed = proxy.manager.move_tag(name, &image.id, caller).await;
+    let pointed = proxy.manager.images.move_tag(name, &image.id, caller).await;
     pointed.map_err(from_manager)
 }

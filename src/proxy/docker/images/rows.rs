@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::image_list::{ImageQuery, Known, Resolved, Row};
-use api_compat::json_view::View as Json;
-use api_compat::query::Query;
-use api_compat::route::Operation;
-use api_compat::version::ApiVersion;
+use api_compat::images::list::{ImageQuery, Resolved, Row, TagIndex};
+use api_compat::json::view::View as Json;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::query::Query;
+use api_compat::protocol::route::Operation;
+use api_compat::protocol::version::ApiVersion;
 use flotilla_engine::EngineReply;
 use flotilla_model::inventory::Images;
 use flotilla_planner::view::View;
@@ -51,9 +51,9 @@ pub(super) fn unfiltered(query: &Query) -> String {
 }
 
 /// Returns the cluster's tags and the IDs that denote the same image.
-pub(super) fn known<'a>(cluster: &'a Cluster, ids: &'a ImageIds) -> Known<'a> {
+pub(super) fn known<'a>(cluster: &'a Cluster, ids: &'a ImageIds) -> TagIndex<'a> {
     let tags = cluster.tags();
-    Known {
+    TagIndex {
         tags: tags
             .map(|tag| (&*tag.name, ids.shown(&tag.image)))
             .collect(),
@@ -95,15 +95,15 @@ fn containers(view: &View<'_>, row: &Row<'_>, ids: &ImageIds) -> i64 {
     let nodes = view.inventory.nodes();
     let holders = nodes.filter(|node| row.nodes.contains(&node.info.name.as_str()));
     let counts = holders.flat_map(|node| {
-        let made_from = |id| view.inventory.made_from(&node.info.id, id);
-        ids.all(&row.id).map(made_from)
+        let image_use_count = |id| view.inventory.image_use_count(&node.info.id, id);
+        ids.all(&row.id).map(image_use_count)
     });
     i64::try_from(counts.sum::<usize>()).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]
 mod tests {
-    use api_compat::image_list::{Source, merge};
+    use api_compat::images::list::{Source, merge};
     use jiff::Timestamp;
 
     use super::*;

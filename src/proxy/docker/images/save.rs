@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::query::Query;
-use api_compat::route::Operation;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::query::Query;
+use api_compat::protocol::route::Operation;
 use bytes::Bytes;
 use flotilla_engine::Host;
 use flotilla_model::{Caller, NodeId};
@@ -54,7 +54,7 @@ pub(super) async fn save(proxy: &Proxy, exchange: Exchange) -> Outcome {
         };
         let has_all = |host: &&Arc<Host>| {
             let mut all = found.iter();
-            all.all(|(name, image)| image.is_meant_on(&host.images(), name))
+            all.all(|(name, image)| image.resolves_on(&host.images(), name))
         };
         let (host, target) = match proxy.fleet.hosts_of(&first.holders).iter().find(has_all) {
             Some(host) if names == requested => (Arc::clone(host), original_target.clone()),
@@ -157,7 +157,7 @@ async fn begin(host: &Arc<Host>, target: &str, request: Exchange) -> Outcome {
 /// Returns the node that has most of the images.
 fn best_holder(proxy: &Proxy, found: &[(&String, Image)]) -> Option<Arc<Host>> {
     let count = |host: &Arc<Host>| {
-        let has = |(name, image): &&(&String, Image)| image.is_meant_on(&host.images(), name);
+        let has = |(name, image): &&(&String, Image)| image.resolves_on(&host.images(), name);
         found.iter().filter(has).count()
     };
     let holders = found.iter();
@@ -175,11 +175,11 @@ async fn gather(
     let mut names = Vec::new();
     for (name, image) in found {
         let known_as = match image.id_on(&host.images()) {
-            _ if image.is_meant_on(&host.images(), name) => None,
+            _ if image.resolves_on(&host.images(), name) => None,
             // The ID suffices if no tag would have to be moved for the name.
             Some(id) if image.tag.is_none() => Some(id),
             _ => {
-                let transferred = proxy.manager.ensure_image(name, host, caller).await;
+                let transferred = proxy.manager.images.ensure_image(name, host, caller).await;
                 transferred.map_err(from_manager)?
             }
         };

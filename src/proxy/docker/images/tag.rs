@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::route::Operation;
+use api_compat::protocol::route::Operation;
 use flotilla_engine::EngineCall;
 use flotilla_planner::view::Image;
 use http::StatusCode;
@@ -30,8 +30,12 @@ pub(super) async fn tag(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let query = exchange.query()?;
     let name = joined(query.text("repo"), query.text("tag"));
     let caller = exchange.peer.caller.clone();
-    let moved = proxy.manager.begin_tag_move(&name);
-    let pointed = proxy.manager.point_tag_at(&name, &found, &caller).await;
+    let moved = proxy.manager.images.begin_tag_move(&name);
+    let pointed = proxy
+        .manager
+        .images
+        .point_tag_at(&name, &found, &caller)
+        .await;
     pointed.map_err(from_manager)?;
     let outcome = tag_on_holders(proxy, &found, &reference, exchange).await;
     // If no engine has moved the tag, neither may the record.
@@ -41,10 +45,11 @@ pub(super) async fn tag(proxy: &Proxy, exchange: Exchange) -> Outcome {
     {
         let restored = proxy
             .manager
+            .images
             .undo_tag_move(&name, &found.id, moved, &caller);
         restored.await.map_err(from_manager)?;
     } else {
-        proxy.manager.untag_former(&name, moved.before).await;
+        proxy.manager.images.untag_former(&name, moved.before).await;
     }
     outcome
 }

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::error::{ApiError, JSON_CONTENT_TYPE};
-use api_compat::json_edit::quote;
-use api_compat::progress::{self, Merger};
-use api_compat::route::Operation;
-use api_compat::version::ApiVersion;
+use api_compat::images::progress::{self, Merger};
+use api_compat::json::edit::quote;
+use api_compat::protocol::error::{ApiError, JSON_CONTENT_TYPE};
+use api_compat::protocol::route::Operation;
+use api_compat::protocol::version::ApiVersion;
 use bytes::{Bytes, BytesMut};
 use flotilla_control::Manager;
 use flotilla_engine::{EngineReply, Error, Host, ListKind};
@@ -20,7 +20,7 @@ use flotilla_model::{Availability, Caller, Platform, RequestId};
 use flotilla_planner::scheduler::{self, Receiver};
 use flotilla_planner::view::moved;
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::spawn_stream;
+use flotilla_runtime::spawn::spawn_detached;
 use flotilla_transport::{Body, BoxError, empty};
 use futures_util::future::join_all;
 use futures_util::stream;
@@ -182,7 +182,7 @@ pub(super) async fn load(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
     let tag_commit = TagCommit::new(proxy, &hosts, &exchange, String::new());
     let archive = exchange.request.into_body();
-    spawn_stream(tracing::debug_span!("load"), broadcast(archive, sinks));
+    spawn_detached(tracing::debug_span!("load"), broadcast(archive, sinks));
     on_all(proxy, hosts, works, merger, skipped, tag_commit).await
 }
 
@@ -290,13 +290,14 @@ impl TagCommit {
         });
         tags.extend(named.iter().map(|(tag, id)| (tag, id)));
         for (tag, image) in tags {
-            let mut pointed = self.manager.move_tag(tag, image, &self.caller).await;
+            let mut pointed = self.manager.images.move_tag(tag, image, &self.caller).await;
             // One archive brings the same image to all nodes. A pulled image is recognised by its digest instead.
             if self.name.is_empty() && self.is_mixed() && pointed.is_ok() {
                 let ids = moves.iter().filter_map(|moved| moved.get(tag).cloned());
                 let ids: Vec<_> = ids.collect();
                 pointed = self
                     .manager
+                    .images
                     .add_alternate_ids(tag, &ids, &self.caller)
                     .await;
             }
@@ -385,7 +386,7 @@ impl ArchiveSink {
         let Self { parts, abort } = self;
         // If the task has ended, it has reported the reason itself.
         let _ = abort.send(why.to_owned());
-        spawn_stream(tracing::debug_span!("aborted_load"), async move {
+        spawn_detached(tracing::debug_span!("aborted_load"), async move {
             let _ = tokio::time::timeout(STALL_TIMEOUT, parts.closed()).await;
         });
     }
@@ -483,7 +484,7 @@ async fn on_all(
             reports: reports.clone(),
         };
         let span = tracing::debug_span!("image_transfer", node = %host.info.name);
-        spawn_stream(span, worker.run(work));
+        spawn_detached(span, worker.run(work));
     }
     drop(reports);
     let mut refused = Vec::new();
@@ -671,7 +672,7 @@ impl Worker {
             buffer.extend_from_slice(&part);
             while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
                 let line = buffer.split_to(end + 1).freeze();
-                if follows && !progress::is_of_a_layer_or_an_error(&line) {
+                if follows && !progress::is_layer_or_error(&line) {
                     continue;
                 }
                 // The send fails if the client has disconnected. The whole task then ends.

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use api_compat::image_inspect::identity;
-use api_compat::image_ref::is_id_prefix;
-use api_compat::route::Operation;
+use api_compat::images::inspect::identity;
+use api_compat::images::reference::is_id_prefix;
+use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, ListKind};
 use futures_util::future::join_all;
 
@@ -18,14 +18,14 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Looks up an unknown reference on the engines if it may be an ID, and records the nodes that have the image.
 pub(crate) async fn discover(proxy: &Proxy, reference: &str) {
-    let resolved = proxy.manager.image(reference);
-    if resolved.is_none_or(|image| proxy.manager.is_substitute(reference, &image)) {
+    let resolved = proxy.manager.core.image(reference);
+    if resolved.is_none_or(|image| proxy.manager.images.is_substitute(reference, &image)) {
         proxy.fleet.until_listed().await;
     }
-    if !proxy.manager.is_alone() && proxy.manager.view(|view| view.is_tag_ahead(reference)) {
+    if !proxy.manager.core.is_alone() && proxy.manager.view(|view| view.is_tag_ahead(reference)) {
         list_again(proxy).await;
     }
-    if !is_id_prefix(reference) || proxy.manager.image(reference).is_some() {
+    if !is_id_prefix(reference) || proxy.manager.core.image(reference).is_some() {
         return;
     }
     let call = EngineCall::get(Operation::ImageInspect.target(&[reference]));
@@ -35,7 +35,7 @@ pub(crate) async fn discover(proxy: &Proxy, reference: &str) {
             .ok()
             .filter(|response| response.status.is_success());
         if let Some((id, created)) = response.and_then(|response| identity(&response.body)) {
-            host.note_unlisted(id, created);
+            host.cache_unlisted_image(id, created);
         }
     }
 }

@@ -3,10 +3,10 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::network_members::{Change, Member, with_ids};
-use api_compat::route::Operation;
-use api_compat::version::ApiVersion;
+use api_compat::networks::members::{Change, Member, with_ids};
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
+use api_compat::protocol::version::ApiVersion;
 use bytes::Bytes;
 use flotilla_engine::{EngineCall, EngineReply, Host};
 use flotilla_model::inventory::Container;
@@ -97,7 +97,7 @@ pub(crate) fn membership_of(proxy: &Proxy, exchange: &Exchange, body: &[u8]) -> 
 
 pub(super) async fn connect_or_disconnect(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let request = EndpointRequest::read(exchange).await?;
-    let unseen = proxy.manager.last_known(&request.container);
+    let unseen = proxy.manager.core.last_known(&request.container);
     if let Some((host, placement)) =
         unseen.filter(|(host, _)| request.is_forced_disconnect() && !host.is_up())
     {
@@ -111,7 +111,7 @@ pub(super) async fn connect_or_disconnect(proxy: &Proxy, exchange: Exchange) -> 
         }
         Err(error) => return Err(error),
     };
-    let bound = proxy.manager.ensure_bound(&container).await;
+    let bound = proxy.manager.containers.ensure_bound(&container).await;
     bound.map_err(from_manager)?;
     let placement = || {
         let manager = &proxy.manager;
@@ -124,14 +124,22 @@ pub(super) async fn connect_or_disconnect(proxy: &Proxy, exchange: Exchange) -> 
         let is_of_cluster = placement().is_some();
         return Err(membership::disconnect_error(down(&host), is_of_cluster));
     }
-    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
+    let changing = proxy
+        .manager
+        .containers
+        .changing(&container)
+        .map_err(from_manager)?;
     let mut outcome = change(proxy, &request, &host, &container).await;
     if status_of(&outcome).is_success() {
-        let confirmed = proxy.manager.confirm_term(&changing).await;
+        let confirmed = proxy.manager.containers.confirm_term(&changing).await;
         outcome = confirmed.map_err(from_manager).and(outcome);
     }
-    proxy.manager.changed_by_us(changing).await;
-    proxy.manager.until_recipe_follows(&container).await;
+    proxy.manager.containers.finish_change(changing).await;
+    proxy
+        .manager
+        .containers
+        .until_create_spec_refreshed(&container)
+        .await;
     if request.is_forced_disconnect() && outcome.is_err() && !host.is_up() {
         // The node was lost during the request. The outcome is unknown until it returns.
         return defer_disconnect(proxy, &request, &host, placement()).await;
@@ -162,14 +170,19 @@ async fn change(
     let joining = match &managed {
         Some(network) if request.is_connect() => {
             let why = request.address.and_then(|address| {
-                manager.view(|view| view.why_not_at(network, address, container))
+                manager.view(|view| view.address_conflict(network, address, container))
             });
             if let Some(why) = why {
                 return Err(ApiError::conflict(why));
             }
             let aliases = request.aliases.clone();
-            let joining =
-                manager.join_network(network.id, host, container, aliases, &request.caller);
+            let joining = manager.networks.join_network(
+                network.id,
+                host,
+                container,
+                aliases,
+                &request.caller,
+            );
             let cannot = |error| membership::connect_error(error, &container.name(), &network.name);
             Some(joining.await.map_err(cannot)?)
         }
@@ -191,19 +204,25 @@ async fn change(
         // Placements record only the cluster's networks.
         let leaves =
             (!request.is_connect()).then(|| request.network.chars().take(MAX_NAME).collect());
-        let outdated = manager.outdate_recipe(container, leaves, &request.caller);
+        let outdated =
+            manager
+                .containers
+                .invalidate_create_spec(container, leaves, &request.caller);
         outdated.await.map_err(from_manager)?;
     }
     let response = send(request, host, container, &network).await?;
     if response.status.is_success() {
-        manager.until_names_follow(container).await;
+        manager.networks.until_dns_updated(container).await;
     }
     let Some(managed) = &managed else {
         return Ok(reply::pass_through(response));
     };
     if request.is_connect()
         && response.status.is_success()
-        && manager.failed_redirects(managed.id).contains(&container.id)
+        && manager
+            .networks
+            .failed_redirects(managed.id)
+            .contains(&container.id)
     {
         let warning = membership::warning(container, managed);
         return reply::ok_json(&serde_json::json!({"Warnings": [warning]}));
@@ -279,7 +298,9 @@ async fn defer_disconnect(
     let left = manager
         .view(|view| membership::deferred_disconnect(view, &request.network, placement, down));
     let (placement, network) = left?;
-    let later = manager.leave_network_later(network, &placement, &request.caller);
+    let later = manager
+        .networks
+        .leave_network_later(network, &placement, &request.caller);
     later.await.map_err(from_manager)?;
     Ok(reply::status(StatusCode::OK))
 }

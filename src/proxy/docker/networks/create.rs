@@ -1,9 +1,9 @@
 //! `POST /networks/create`.
 
-use api_compat::labels;
-use api_compat::network_create::Create;
-use api_compat::network_overlay::{from_swarm_scope, names_overlay_driver};
-use api_compat::route::Operation;
+use api_compat::extensions::labels;
+use api_compat::networks::create::Create;
+use api_compat::networks::overlay::{from_swarm_scope, names_overlay_driver};
+use api_compat::protocol::route::Operation;
 use flotilla_engine::ListKind;
 use http::StatusCode;
 
@@ -36,10 +36,10 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let warning = rewritten.as_ref().map_or("", |_| SWARM_SCOPE_WARNING);
     let body = rewritten.map_or(body, Into::into);
     // An engine would refuse any overlay network because it is not in a swarm, and hide the real error.
-    let crosses_hosts = names_overlay_driver(&body)
+    let is_overlay = names_overlay_driver(&body)
         || Create::read(&body)
-            .is_ok_and(|create| manager.view(|view| driver::crosses_hosts(view, &create, &body)));
-    if let Some(host) = alone.filter(|_| !crosses_hosts) {
+            .is_ok_and(|create| manager.view(|view| driver::is_overlay(view, &create, &body)));
+    if let Some(host) = alone.filter(|_| !is_overlay) {
         let exchange = exchange.with_body(body);
         let target = with_query(Operation::NetworkCreate.target(&[]), exchange.raw_query());
         let reply = forward(&host, &target, exchange).await?;
@@ -52,12 +52,14 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         return Err(nodes::no_node_error(proxy));
     }
     let create = Create::read(&body)?;
-    let managers = manager.manager_addresses();
-    let place = manager.view(|view| new_network::place(view, &managers, &create, crosses_hosts))?;
-    projects::check_single_project(proxy, create.label(labels::GROUP))?;
+    let managers = manager.core.manager_addresses();
+    let place = manager.view(|view| new_network::place(view, &managers, &create, is_overlay))?;
+    projects::check_single_project(proxy, create.label(labels::COMPOSE_PROJECT))?;
     let new = manager.view(|view| new_network::record(view, &create, place, &body))?;
     let request = exchange.attempt.request;
-    let created = manager.create_network(new, request, &exchange.peer.caller);
+    let created = manager
+        .networks
+        .create_network(new, request, &exchange.peer.caller);
     let id = created.await.map_err(from_manager)?;
     let created = format!("{{\"Id\":\"{id}\",\"Warning\":\"{warning}\"}}\n");
     Ok(reply::json(StatusCode::CREATED, created))

@@ -8,23 +8,23 @@
 //!
 //! **Invariant**: the cluster's default never causes a network to be rejected that a plain engine would create.
 
-use api_compat::network_create::Create;
-use api_compat::network_overlay::{DRIVER, has_bridge_options};
+use api_compat::networks::create::Create;
+use api_compat::networks::overlay::{DRIVER, has_bridge_options};
 use flotilla_model::NetworkDriver;
-use flotilla_planner::view::{View, WantedOverlay};
+use flotilla_planner::view::{OverlayRequest, View};
 
 use super::overlay::wanted;
 
 /// Prefix length of the smallest subnet that becomes an overlay network by default.
 const MAX_DEFAULT_PREFIX: u8 = 20;
 
-pub(super) fn crosses_hosts(view: &View<'_>, create: &Create<'_>, body: &[u8]) -> bool {
+pub(super) fn is_overlay(view: &View<'_>, create: &Create<'_>, body: &[u8]) -> bool {
     if !create.driver.is_empty() {
         return create.driver == DRIVER;
     }
     let is_default = view.policy().default_network_driver == NetworkDriver::Overlay;
     // Smaller subnets leave each node too few addresses compared with a plain bridge.
-    let is_large_enough = |wanted: WantedOverlay| {
+    let is_large_enough = |wanted: OverlayRequest| {
         let subnet = wanted.subnet;
         subnet.is_none_or(|subnet| subnet.bits() <= MAX_DEFAULT_PREFIX)
     };
@@ -36,7 +36,7 @@ pub(super) fn crosses_hosts(view: &View<'_>, create: &Create<'_>, body: &[u8]) -
 
 fn names_node(view: &View<'_>, create: &Create<'_>) -> bool {
     let node = create.name.split_once('/').map(|(node, _)| node);
-    node.is_some_and(|node| view.inventory.node_called(node).is_some())
+    node.is_some_and(|node| view.inventory.node_by_reference(node).is_some())
 }
 
 #[cfg(test)]
@@ -51,7 +51,7 @@ mod tests {
     fn uses_overlay(world: &World, body: &Value) -> bool {
         let body = body.to_string();
         let create = Create::read(body.as_bytes()).expect("a create");
-        world.view(|view| crosses_hosts(view, &create, body.as_bytes()))
+        world.view(|view| is_overlay(view, &create, body.as_bytes()))
     }
 
     #[test]

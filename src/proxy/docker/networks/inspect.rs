@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use api_compat::error::ApiError;
-use api_compat::json_view::View;
-use api_compat::network_create::with_our_id;
-use api_compat::network_list::{is_builtin, merge_builtin};
+use api_compat::json::view::View;
+use api_compat::networks::create::with_cluster_id;
+use api_compat::networks::list::{is_builtin, merge_builtin};
+use api_compat::protocol::error::ApiError;
 use flotilla_engine::EngineCall;
 use http::StatusCode;
 
@@ -26,7 +26,7 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
         .manager
         .view(|view| find_for_inspect(view, &reference));
     let places = match resolved? {
-        ResolvedNetwork::Cluster(network) if network.crosses_hosts() => {
+        ResolvedNetwork::Cluster(network) if network.is_overlay() => {
             return overlay::inspect(proxy, exchange, &network).await;
         }
         ResolvedNetwork::Cluster(network) => {
@@ -69,7 +69,7 @@ async fn inspect_managed(
         let response = response.map_err(from_engine)?;
         if response.status.is_success() {
             let view = View::parse(&response.body).map_err(parse_error)?;
-            let json = with_our_id(view, network.id).map_err(parse_error)?;
+            let json = with_cluster_id(view, network.id).map_err(parse_error)?;
             return Ok(reply::json(StatusCode::OK, json));
         }
         if response.status != StatusCode::NOT_FOUND {

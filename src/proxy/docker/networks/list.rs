@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use api_compat::network_list::NetworkQuery;
-use api_compat::version::ApiVersion;
+use api_compat::networks::list::NetworkQuery;
+use api_compat::protocol::version::ApiVersion;
 use flotilla_engine::EngineCall;
 use http::StatusCode;
 

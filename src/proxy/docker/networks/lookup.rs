@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::labels::GROUP;
-use api_compat::network_list::{self, Found, Network};
+use api_compat::extensions::labels::COMPOSE_PROJECT;
+use api_compat::networks::list::{self as network_list, Found, Network};
+use api_compat::protocol::error::ApiError;
 use flotilla_model::NetworkId;
 use flotilla_model::inventory::NodeInfo;
 use flotilla_planner::view::{View, called};
@@ -81,7 +81,7 @@ pub(crate) fn find_for_service(view: &View<'_>, reference: &str) -> Result<Strin
         )))
     };
     match find(view, reference)? {
-        ResolvedNetwork::Cluster(network) if network.crosses_hosts() => Ok(network.id.to_string()),
+        ResolvedNetwork::Cluster(network) if network.is_overlay() => Ok(network.id.to_string()),
         ResolvedNetwork::Cluster(network) => of_one_host(&network.name),
         ResolvedNetwork::Engines(places) => match places.first().map(|place| &*place.name) {
             Some(name @ ("bridge" | "host" | "none")) => Ok(name.to_owned()),
@@ -96,19 +96,19 @@ pub(super) fn find_for_inspect(
     reference: &str,
 ) -> Result<ResolvedNetwork, ApiError> {
     find(view, reference).or_else(|error| {
-        let its_own = with_its_project(view, reference).ok_or(error)?;
+        let its_own = holder_by_project(view, reference).ok_or(error)?;
         Ok(ResolvedNetwork::Engines(vec![its_own]))
     })
 }
 
 /// Finds a network whose name exists on several nodes by its Compose project: the one on the project's node.
-fn with_its_project(view: &View<'_>, name: &str) -> Option<Place> {
+fn holder_by_project(view: &View<'_>, name: &str) -> Option<Place> {
     let gathered = gather(view);
     let all = networks(view.settings.cluster, &gathered, &[]);
     let named = || all.iter().filter(|network| network.name == name);
     let project = |network: &Network<'_>| {
         let labels = network.labels()?;
-        Some(labels.get(GROUP)?.str()?.into_owned())
+        Some(labels.get(COMPOSE_PROJECT)?.str()?.into_owned())
     };
     let projects: BTreeSet<_> = named().map(project).collect();
     let project = projects.first().filter(|_| projects.len() == 1)?.as_ref()?;

@@ -6,8 +6,8 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use api_compat::ApiVersion;
-use api_compat::error::ApiError;
-use api_compat::network_list::{self, Found};
+use api_compat::networks::list::{self as network_list, Found};
+use api_compat::protocol::error::ApiError;
 use flotilla_model::inventory::{Container, NodeInfo};
 use flotilla_model::{Network, NetworkId, Placement};
 use flotilla_planner::view::View;

@@ -20,7 +20,7 @@ mod services;
 
 use std::sync::Arc;
 
-use api_compat::route::Operation;
+use api_compat::protocol::route::Operation;
 use flotilla_engine::Host;
 use http::StatusCode;
 

@@ -5,9 +5,9 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::labels;
-use api_compat::network_create::{Create, check_name, knows_driver};
+use api_compat::extensions::labels;
+use api_compat::networks::create::{Create, check_name, knows_driver};
+use api_compat::protocol::error::ApiError;
 use flotilla_control::NewNetwork;
 use flotilla_model::NodeId;
 use flotilla_model::inventory::Node;
@@ -21,7 +21,7 @@ use super::rows::{gather, networks};
 pub(super) struct Place<'a> {
     node: Option<NodeId>,
     name: &'a str,
-    crosses_hosts: bool,
+    is_overlay: bool,
 }
 
 /// Splits `node/name`. Rejects a network that no node could create.
@@ -29,12 +29,12 @@ pub(super) fn place<'a>(
     view: &View<'_>,
     managers: &[Ipv4Addr],
     create: &'a Create<'_>,
-    crosses_hosts: bool,
+    is_overlay: bool,
 ) -> Result<Place<'a>, ApiError> {
     let pinned = create
         .name
         .split_once('/')
-        .and_then(|(node, name)| Some((view.inventory.node_called(node)?, name)));
+        .and_then(|(node, name)| Some((view.inventory.node_by_reference(node)?, name)));
     let (node, name) = match pinned {
         Some((node, name)) => (Some(node), name),
         None => (None, &*create.name),
@@ -42,7 +42,7 @@ pub(super) fn place<'a>(
     check_name(name)?;
     check_supported(create)?;
     check_subnet(view, managers, create)?;
-    if !crosses_hosts {
+    if !is_overlay {
         check_driver(view, create, node)?;
     } else if node.is_some() {
         return Err(ApiError::bad_parameter(format!(
@@ -53,7 +53,7 @@ pub(super) fn place<'a>(
     Ok(Place {
         node,
         name,
-        crosses_hosts,
+        is_overlay,
     })
 }
 
@@ -67,7 +67,7 @@ pub(super) fn record(
     let Place {
         node,
         name,
-        crosses_hosts,
+        is_overlay,
     } = place;
     let gathered = gather(view);
     let unmanaged = networks(view.settings.cluster, &gathered, &[]);
@@ -77,11 +77,11 @@ pub(super) fn record(
     }
     let spec = String::from_utf8(body.to_vec())
         .map_err(|error| ApiError::bad_parameter(format!("invalid JSON: {error}")))?;
-    let overlay = crosses_hosts.then(|| overlay::wanted(body));
+    let overlay = is_overlay.then(|| overlay::wanted(body));
     Ok(NewNetwork {
         name: name.to_owned(),
         spec,
-        group: create.label(labels::GROUP).map(str::to_owned),
+        group: create.label(labels::COMPOSE_PROJECT).map(str::to_owned),
         node,
         overlay: overlay.transpose()?,
     })
@@ -176,8 +176,8 @@ mod tests {
             let body = body.to_string();
             let actual = world.view(|view| {
                 let create = Create::read(body.as_bytes())?;
-                let crosses_hosts = driver::crosses_hosts(view, &create, body.as_bytes());
-                let place = place(view, &[], &create, crosses_hosts)?;
+                let is_overlay = driver::is_overlay(view, &create, body.as_bytes());
+                let place = place(view, &[], &create, is_overlay)?;
                 record(view, &create, place, body.as_bytes())
             });
             let actual = match actual {
@@ -219,7 +219,7 @@ mod tests {
         );
         check(
             json!({"Name": "a", "Driver": "overlay", "Options": {"encrypted": "true"}}),
-            "501 a network that crosses hosts is not encrypted",
+            "501 an overlay network is not encrypted",
         );
         check(
             json!({"Name": "a", "ConfigOnly": true}),

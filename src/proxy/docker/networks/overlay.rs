@@ -4,13 +4,13 @@
 
 use std::time::Duration;
 
-use api_compat::error::ApiError;
-use api_compat::json_edit::quote;
-use api_compat::json_view::View as Json;
-use api_compat::network_overlay::{AskedAddresses, shown_crossing};
+use api_compat::json::edit::quote;
+use api_compat::json::view::View as Json;
+use api_compat::networks::overlay::{RequestedAddresses, render as render_overlay};
+use api_compat::protocol::error::ApiError;
 use flotilla_engine::EngineCall;
-use flotilla_model::{Division, Indivisible, Network, NodeId};
-use flotilla_planner::view::{DEFAULT_MTU, WantedOverlay};
+use flotilla_model::{Network, NodeId, SubnetLayout, SubnetLayoutError};
+use flotilla_planner::view::{DEFAULT_MTU, OverlayRequest};
 use http::StatusCode;
 
 use super::lookup::not_found;
@@ -25,14 +25,15 @@ use crate::forward::reply::{self, Outcome};
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Parses and validates the address options of a create request.
-pub(super) fn wanted(body: &[u8]) -> Result<WantedOverlay, ApiError> {
-    let AskedAddresses { subnet, range, mtu } = AskedAddresses::read(body)?;
+pub(super) fn wanted(body: &[u8]) -> Result<OverlayRequest, ApiError> {
+    let RequestedAddresses { subnet, range, mtu } = RequestedAddresses::read(body)?;
     let parsed = |text: Option<String>| text.map(|text| text.parse()).transpose();
-    let bad =
-        |error: flotilla_switch::subnet::BadSubnet| ApiError::bad_parameter(error.to_string());
+    let bad = |error: flotilla_switch_protocol::subnet::BadSubnet| {
+        ApiError::bad_parameter(error.to_string())
+    };
     let subnet = parsed(subnet).map_err(bad)?;
     let range = parsed(range).map_err(bad)?;
-    let wanted = WantedOverlay {
+    let wanted = OverlayRequest {
         subnet,
         range,
         mtu: mtu.unwrap_or(DEFAULT_MTU),
@@ -44,8 +45,8 @@ pub(super) fn wanted(body: &[u8]) -> Result<WantedOverlay, ApiError> {
             None => Ok(wanted),
         };
     };
-    let too_small = |error: Indivisible| ApiError::bad_parameter(error.to_string());
-    Division::new(subnet, range).map_err(too_small)?;
+    let too_small = |error: SubnetLayoutError| ApiError::bad_parameter(error.to_string());
+    SubnetLayout::new(subnet, range).map_err(too_small)?;
     Ok(wanted)
 }
 
@@ -54,7 +55,7 @@ pub(super) fn listed(network: &Network, members: &[String]) -> Result<Vec<u8>, A
     let subnet = network.overlay.as_ref().map(|overlay| overlay.subnet);
     let subnet = subnet.map(|subnet| subnet.to_string()).unwrap_or_default();
     let (spec, name) = (network.spec.as_bytes(), &network.name);
-    shown_crossing(spec, name, network.id, network.created, subnet, members)
+    render_overlay(spec, name, network.id, network.created, subnet, members)
         .map(String::into_bytes)
         .map_err(|error| parse_error(network, &error))
 }
@@ -136,7 +137,10 @@ mod tests {
             r#"{"Subnet":"10.1.0.0/28"}"#,
             "10.1.0.0/28 has too few addresses",
         );
-        check(r#"{"Subnet":"fd00::/64"}"#, "`fd00::/64` is no IPv4 subnet");
+        check(
+            r#"{"Subnet":"fd00::/64"}"#,
+            "`fd00::/64` is not an IPv4 subnet",
+        );
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! `POST /networks/prune`.
 
-use api_compat::error::ApiError;
-use api_compat::filters::{self, Filters};
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::filters::{self, Filters};
 use flotilla_engine::ListKind;
 use flotilla_model::Caller;
 use serde::{Deserialize, Serialize};
@@ -70,7 +70,7 @@ async fn prune_managed(
     let manager = &proxy.manager;
     for network in manager.view(|view| prune_rules::unused(view, wanted))? {
         // The removal fails if a container or a service has joined meanwhile.
-        let removed = manager.remove_network(network.id, caller).await;
+        let removed = manager.networks.remove_network(network.id, caller).await;
         pruned.extend(removed.is_ok().then(|| network.name.clone()));
     }
     Ok(pruned)

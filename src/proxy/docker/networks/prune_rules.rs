@@ -4,10 +4,11 @@
 
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::filters::Filters;
-use api_compat::network_create::Create;
-use api_compat::{labels, timestamp};
+use api_compat::extensions::labels;
+use api_compat::go::timestamp;
+use api_compat::networks::create::Create;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::filters::Filters;
 use flotilla_model::Network;
 use flotilla_model::inventory::NodeInfo;
 use flotilla_planner::view::View;

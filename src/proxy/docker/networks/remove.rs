@@ -1,6 +1,6 @@
 //! `DELETE /networks/{id}`.
 
-use api_compat::route::Operation;
+use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, ListKind};
 use http::StatusCode;
 
@@ -17,7 +17,7 @@ pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
         ResolvedNetwork::Cluster(network) => {
             swarm::until_tasks_have_left(proxy, &network).await?;
             let caller = &exchange.peer.caller;
-            let removed = proxy.manager.remove_network(network.id, caller);
+            let removed = proxy.manager.networks.remove_network(network.id, caller);
             removed.await.map_err(from_manager)?;
             return Ok(reply::status(StatusCode::NO_CONTENT));
         }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::json_view::{Malformed, View as Json};
-use api_compat::labels::project_in;
-use api_compat::network_create::{shown, with_our_id};
-use api_compat::network_list::{self, Network, NetworkQuery};
-use flotilla_model::inventory::OwnNetwork;
+use api_compat::extensions::labels::project_in;
+use api_compat::json::view::{Malformed, View as Json};
+use api_compat::networks::create::{render_pending as shown, with_cluster_id};
+use api_compat::networks::list::{self as network_list, Network, NetworkQuery};
+use api_compat::protocol::error::ApiError;
+use flotilla_model::inventory::ClusterNetwork;
 use flotilla_model::{ClusterId, NetworkId};
 use flotilla_planner::view::View;
 
@@ -91,7 +91,7 @@ pub(super) fn managed(
         .collect();
     let all = view.cluster.networks();
     all.map(|network| {
-        if network.crosses_hosts() {
+        if network.is_overlay() {
             return Ok(ManagedNetwork {
                 network: Arc::clone(network),
                 json: overlay::listed(network, &[])?,
@@ -102,7 +102,7 @@ pub(super) fn managed(
             .iter()
             .filter_map(|reported| reported.get(&network.id));
         let (node, json) = match found.next() {
-            Some((node, json)) => (*node, with_our_id(*json, network.id)),
+            Some((node, json)) => (*node, with_cluster_id(*json, network.id)),
             None => (usize::MAX, render_record(network).map(String::into_bytes)),
         };
         Ok(ManagedNetwork {
@@ -120,7 +120,7 @@ fn listed_by_engines<'a>(
     list: &'a NodeLists,
 ) -> BTreeMap<NetworkId, (usize, Json<'a>)> {
     let all = list.views().filter_map(|(node, json)| {
-        let own = OwnNetwork::read(json, view.settings.cluster)?;
+        let own = ClusterNetwork::read(json, view.settings.cluster)?;
         let network = view.cluster.network(own.id)?;
         let is_there = view.is_network_on(network, list.nodes[node].info.id);
         is_there.then_some((own.id, (node, json)))
@@ -146,7 +146,7 @@ pub(super) fn networks<'a>(
 ) -> Vec<Network<'a>> {
     let unmanaged = gathered
         .views()
-        .filter(|(_, json)| OwnNetwork::read(*json, cluster).is_none())
+        .filter(|(_, json)| ClusterNetwork::read(*json, cluster).is_none())
         .map(|(node, json)| Network::of(json, node));
     let managed = managed.iter().filter_map(|network| {
         let json = Json::parse(&network.json).ok()?;
@@ -157,7 +157,7 @@ pub(super) fn networks<'a>(
 
 #[cfg(test)]
 mod tests {
-    use api_compat::query::Query;
+    use api_compat::protocol::query::Query;
     use serde_json::json;
 
     use super::*;

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use api_compat::json_edit::Edit;
-use api_compat::json_view::{Malformed, View as Json};
+use api_compat::json::edit::Edit;
+use api_compat::json::view::{Malformed, View as Json};
 use flotilla_model::inventory::Container;
 use flotilla_model::{Network, NetworkId, Service, Task};
 use flotilla_planner::view::{View, address_in};
@@ -77,7 +77,7 @@ fn tasks(
     let rendered = |task: &Task| {
         let container = view.container_of_task(task)?;
         let host = container.host.address.as_deref();
-        view.takes_connections(container).then_some(())?;
+        view.accepts_connections(container).then_some(())?;
         Some(TaskInfo {
             name: container.name(),
             endpoint: endpoint(container).unwrap_or_default(),

@@ -9,11 +9,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::query::Query;
-use api_compat::route::Operation;
-use api_compat::stream::{Decoder, Stream};
-use api_compat::task_logs::Line;
-use api_compat::version::ApiVersion;
+use api_compat::protocol::query::Query;
+use api_compat::protocol::route::Operation;
+use api_compat::protocol::stream::{Decoder, Stream};
+use api_compat::protocol::version::ApiVersion;
+use api_compat::swarm::task_logs::Line;
 use flotilla_engine::{Fleet, Host};
 use flotilla_model::ContainerId;
 use flotilla_runtime::clock;
@@ -130,7 +130,7 @@ impl ContainerLog {
             Ok(reply) => {
                 let body = Limited::new(reply.into_body(), ERROR_BYTES).collect().await;
                 let body = body.map(|body| body.to_bytes()).unwrap_or_default();
-                let why = api_compat::json_view::View::parse(&body);
+                let why = api_compat::json::view::View::parse(&body);
                 let why = why.map(|why| why.text_of("message").into_owned());
                 self.notice(&host, &format!("no log: {}", why.unwrap_or_default()));
                 self.state = State::Ended;

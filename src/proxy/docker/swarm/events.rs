@@ -14,7 +14,7 @@ use super::state_diff::{events, network_events, overlays};
 use crate::Proxy;
 
 /// Publishes swarm events until the manager stops.
-pub fn follow_services(proxy: Arc<Proxy>, mut stopping: Stopping) -> BoxFuture<'static, ()> {
+pub fn publish_swarm_events(proxy: Arc<Proxy>, mut stopping: Stopping) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut changes = proxy.manager.watch();
         let mut before = proxy.manager.cluster();
@@ -34,7 +34,7 @@ pub fn follow_services(proxy: Arc<Proxy>, mut stopping: Stopping) -> BoxFuture<'
             }
             for event in of_networks.into_iter().chain(events(&before, &now)) {
                 let nanos = i64::try_from(event.at.as_nanosecond()).unwrap_or_default();
-                ring.push_of_cluster(nanos, event.line(nanos).into());
+                ring.push_cluster_event(nanos, event.line(nanos).into());
             }
             before = now;
         }

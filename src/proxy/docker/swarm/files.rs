@@ -4,14 +4,14 @@
 
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::filters::{self, Filters};
-use api_compat::route::Operation;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::filters::{self, Filters};
+use api_compat::protocol::route::Operation;
 use api_compat::swarm::container_spec::FileReference;
 use api_compat::swarm::file_spec::{FileSpec, Kind};
 use api_compat::swarm::filter::{Object, Objects};
+use api_compat::swarm::responses::{self, Meta};
 use api_compat::swarm::service_spec::ServiceSpec;
-use api_compat::swarm::show::{self, Meta};
 use flotilla_model::ServiceFile;
 use flotilla_state::Cluster;
 use http::StatusCode;
@@ -85,7 +85,11 @@ async fn list(proxy: &Proxy, exchange: Exchange, kind: Kind) -> Outcome {
 async fn create(proxy: &Proxy, mut exchange: Exchange, kind: Kind) -> Outcome {
     let spec = FileSpec::parse(kind, &body_of(&mut exchange).await?)?;
     let (request, caller) = (exchange.attempt.request, &exchange.peer.caller);
-    let created = proxy.manager.create_file(kind, spec, request, caller).await;
+    let created = proxy
+        .manager
+        .services
+        .create_file(kind, spec, request, caller)
+        .await;
     let id = created.map_err(from_manager)?;
     let body = serde_json::json!({ "ID": id }).to_string();
     Ok(reply::json(StatusCode::CREATED, body))
@@ -97,12 +101,13 @@ async fn update(proxy: &Proxy, mut exchange: Exchange, kind: Kind) -> Outcome {
         version.map_err(|_| ApiError::bad_parameter(format!("invalid {kind} version")))?;
     let body = body_of(&mut exchange).await?;
     let known = named(&proxy.manager.cluster(), kind, exchange.name())?;
-    let data = proxy.manager.file_data(&known).await;
+    let data = proxy.manager.services.file_data(&known).await;
     let spec = spec_of(&known, data.map_err(from_manager)?);
     let labels = spec.labels_of_update(kind, &body)?;
     let caller = &exchange.peer.caller;
     let updated = proxy
         .manager
+        .services
         .label_file(known.id, version, labels.clone(), caller);
     let updated = updated.await;
     let cluster = proxy.manager.cluster();
@@ -116,7 +121,10 @@ async fn update(proxy: &Proxy, mut exchange: Exchange, kind: Kind) -> Outcome {
 
 async fn remove(proxy: &Proxy, exchange: Exchange, kind: Kind) -> Outcome {
     let known = named(&proxy.manager.cluster(), kind, exchange.name())?;
-    let removed = proxy.manager.remove_file(known.id, &exchange.peer.caller);
+    let removed = proxy
+        .manager
+        .services
+        .remove_file(known.id, &exchange.peer.caller);
     removed.await.map_err(from_manager)?;
     Ok(reply::status(StatusCode::NO_CONTENT))
 }
@@ -151,11 +159,11 @@ async fn render(proxy: &Proxy, known: &ServiceFile) -> Result<String, ApiError> 
     let data = match known.kind {
         Kind::Secret => Vec::new(),
         Kind::Config => {
-            let data = proxy.manager.file_data(known).await;
+            let data = proxy.manager.services.file_data(known).await;
             data.map_err(from_manager)?
         }
     };
-    Ok(show::json(&show::File {
+    Ok(responses::json(&responses::File {
         meta: Meta {
             id: &known.id.to_string(),
             version: known.version,

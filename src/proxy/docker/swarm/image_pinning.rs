@@ -5,11 +5,11 @@
 //! **Invariant**: if the registry is unreachable, the service is accepted with a warning.
 
 use api_compat::ApiVersion;
-use api_compat::error::ApiError;
-use api_compat::image_ref::ImageRef;
-use api_compat::query::Query;
-use api_compat::swarm::kept;
+use api_compat::images::reference::ImageRef;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::query::Query;
 use api_compat::swarm::service_spec::ServiceSpec;
+use api_compat::swarm::stored_spec;
 use http::HeaderValue;
 
 use crate::Proxy;
@@ -36,8 +36,8 @@ pub(super) async fn pinned(
     match in_registry(proxy, &query, ApiVersion::MAX, auth).await {
         Some(known) => {
             let pinned = format!("{}@{}", name.familiar(), known.digest);
-            Ok((kept::with_image(&text, &pinned)?, None))
+            Ok((stored_spec::with_image(&text, &pinned)?, None))
         }
-        None => Ok((text, Some(kept::digest_warning(&image)))),
+        None => Ok((text, Some(stored_spec::digest_warning(&image)))),
     }
 }

@@ -1,10 +1,10 @@
 //! `/swarm…`: switches services on and off, and describes the cluster as a swarm.
 
-use api_compat::error::ApiError;
-use api_compat::info;
-use api_compat::route::Operation;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
 use api_compat::swarm::requests;
-use api_compat::swarm::show::{self, JoinTokens, Meta, TlsInfo};
+use api_compat::swarm::responses::{self, JoinTokens, Meta, TlsInfo};
+use api_compat::system::info;
 use flotilla_model::Caller;
 use flotilla_model::policy_settings::set_policy;
 use http::StatusCode;
@@ -66,6 +66,7 @@ async fn init(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     }
     let begun = proxy
         .manager
+        .services
         .init_swarm(request.spec, &exchange.peer.caller);
     begun.await.map_err(from_manager)?;
     let all = nodes::entries(proxy);
@@ -78,12 +79,15 @@ async fn set_overlay_pool(proxy: &Proxy, pool: &str, caller: &Caller) -> Result<
     let mut policy = before;
     set_policy(&mut policy, "overlay-pool", pool)
         .map_err(|why| ApiError::bad_parameter(format!("--default-addr-pool: {why}")))?;
-    let changed = proxy.manager.set_policy(before, policy, caller.clone());
+    let changed = proxy
+        .manager
+        .core
+        .set_policy(before, policy, caller.clone());
     changed.await.map_err(from_manager)
 }
 
 async fn leave(proxy: &Proxy, exchange: Exchange) -> Outcome {
-    if proxy.settings.keeps_services {
+    if proxy.settings.services_always_on {
         return Ok(refused(
             "services are permanently enabled on this cluster: its managers were started with `--services=on`. Remove \
              the services one by one, or start the managers without it first",
@@ -96,7 +100,10 @@ async fn leave(proxy: &Proxy, exchange: Exchange) -> Outcome {
              removed; its nodes, containers and volumes stay. Use `--force` to do so.",
         ));
     }
-    let left = proxy.manager.leave_swarm(force, &exchange.peer.caller);
+    let left = proxy
+        .manager
+        .services
+        .leave_swarm(force, &exchange.peer.caller);
     left.await.map_err(from_manager)?;
     Ok(reply::status(StatusCode::OK))
 }
@@ -118,6 +125,7 @@ async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let spec = requests::update(&String::from_utf8_lossy(&body))?;
     let updated = proxy
         .manager
+        .services
         .update_swarm(version, spec.clone(), &exchange.peer.caller)
         .await;
     let cluster = proxy.manager.cluster();
@@ -132,7 +140,7 @@ fn render(proxy: &Proxy, tokens: Option<JoinTokens<'_>>) -> Option<String> {
     let cluster = proxy.manager.cluster();
     let swarm = cluster.swarm()?;
     let pool = cluster.policy().overlay_pool;
-    Some(show::json(&show::Swarm {
+    Some(responses::json(&responses::Swarm {
         meta: Meta {
             id: &proxy.manager.cluster_id().to_string(),
             version: swarm.version,

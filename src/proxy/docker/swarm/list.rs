@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::filters::{self, Filters};
-use api_compat::route::Operation;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::filters::{self, Filters};
+use api_compat::protocol::route::Operation;
 use api_compat::swarm::filter;
 use api_compat::swarm::service_spec::ServiceSpec;
 use flotilla_model::{NodeId, Service, ServiceId, Slot, Task};
@@ -54,7 +54,7 @@ impl Waiting {
     fn of<'a>(proxy: &Proxy, tasks: impl Iterator<Item = &'a Arc<Task>>) -> Self {
         let mut reasons = BTreeMap::new();
         for task in tasks.filter(|task| task.is_waiting()) {
-            let why = || proxy.manager.why_task_waits(task);
+            let why = || proxy.manager.services.why_task_waits(task);
             let key = (task.service, task.spec_version, task.node);
             reasons.entry(key).or_insert_with(why);
         }
@@ -188,7 +188,7 @@ fn matching(view: &View<'_>, filters: &Filters) -> Result<Vec<Arc<Task>>, ApiErr
             labels,
             service: &task.service.to_string(),
             node: node.as_deref(),
-            desired: view.shown_desired(task),
+            desired: view.displayed_desired_state(task),
             // The CLI uses this filter to detect that an update is complete.
             is_up_to_date: service.is_some_and(|one| one.spec.version == task.spec_version)
                 && !view.is_spared(task),

@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use api_compat::task_logs::Line;
+use api_compat::swarm::task_logs::Line;
 use futures_util::stream::BoxStream;
 use tokio::time::{Instant, Sleep};
 
@@ -137,7 +137,7 @@ impl<W: Clone> Merged<W> {
 
 #[cfg(test)]
 mod tests {
-    use api_compat::stream::Stream as Output;
+    use api_compat::protocol::stream::Stream as Output;
     use futures_util::{StreamExt as _, stream};
 
     use super::*;

@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::error::ApiError;
-use api_compat::headers::{MULTIPLEXED_STREAM, RAW_STREAM};
-use api_compat::json_view;
-use api_compat::query::Query;
-use api_compat::route::Operation;
-use api_compat::task_logs::{Form, Line, Writer};
-use api_compat::version::ApiVersion;
+use api_compat::json::view as json_view;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::headers::{MULTIPLEXED_STREAM, RAW_STREAM};
+use api_compat::protocol::query::Query;
+use api_compat::protocol::route::Operation;
+use api_compat::protocol::version::ApiVersion;
+use api_compat::swarm::task_logs::{Line, LogFormat, LogSource};
 use bytes::Bytes;
 use flotilla_control::Manager;
 use flotilla_engine::Fleet;
@@ -57,7 +57,7 @@ struct Logs {
     manager: Arc<Manager>,
     fleet: Arc<Fleet>,
     known: BTreeSet<ContainerId>,
-    merged: Merged<Writer>,
+    merged: Merged<LogSource>,
     /// The time of the next poll.
     next_poll: Instant,
     stopping: Stopping,
@@ -72,7 +72,7 @@ pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
         ));
     }
     let (selection, has_terminal) = proxy.manager.view(|view| find(view, &exchange))?;
-    let form = Form {
+    let form = LogFormat {
         timestamps: query.bool("timestamps"),
         details: query.bool("details"),
         framed: !has_terminal,
@@ -154,7 +154,7 @@ fn for_engines(query: &Query) -> Query {
 
 impl Logs {
     /// Returns the next line and its writer, or `None` when the stream is over.
-    async fn next(&mut self) -> Option<(Writer, Line)> {
+    async fn next(&mut self) -> Option<(LogSource, Line)> {
         if !self.follows {
             return self.merged.next().await;
         }
@@ -205,12 +205,12 @@ impl Logs {
     }
 
     /// Returns the containers that have a log.
-    fn started(&self, view: &View<'_>) -> Vec<(ContainerId, Writer)> {
+    fn started(&self, view: &View<'_>) -> Vec<(ContainerId, LogSource)> {
         let is_wanted = |task: &&Arc<Task>| self.selection.task.is_none_or(|only| only == task.id);
         let tasks = view.cluster.tasks_of(self.selection.service);
         let started = tasks.filter(is_wanted).filter_map(|task| {
             let container = view.container_of_task(task)?;
-            let writer = Writer {
+            let writer = LogSource {
                 node: container.host.id.to_string(),
                 service: task.service.to_string(),
                 task: task.id.to_string(),

@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: an ID or name matches at most one object, so no object hides another.
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 
 /// An object that can be looked up.
 pub(super) trait Named {

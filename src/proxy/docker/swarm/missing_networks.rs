@@ -5,8 +5,8 @@
 //!
 //! **Invariant**: tasks never fall back to the default bridge network without the client asking for it.
 
-use api_compat::error::ApiError;
-use api_compat::swarm::kept;
+use api_compat::protocol::error::ApiError;
+use api_compat::swarm::stored_spec;
 use flotilla_model::Service;
 use flotilla_state::Cluster;
 
@@ -16,7 +16,7 @@ pub(super) fn repair(
     service: &Service,
     text: String,
 ) -> Result<(String, Vec<String>), ApiError> {
-    let requested = kept::networks(&text);
+    let requested = stored_spec::networks(&text);
     let missing = cluster.missing_networks(&service.spec).into_iter();
     let missing = missing.map(|id| id.to_string());
     let missing: Vec<_> = missing.filter(|id| requested.contains(id)).collect();
@@ -33,7 +33,7 @@ pub(super) fn repair(
     }
     let warning = |id| format!("network {id} no longer exists and was removed from the service");
     let warnings = missing.iter().map(warning).collect();
-    Ok((kept::without_networks(&text, &missing)?, warnings))
+    Ok((stored_spec::without_networks(&text, &missing)?, warnings))
 }
 
 #[cfg(test)]
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
     use flotilla_model::{JoinedNetwork, ServiceId};
     use flotilla_planner::view::testing::{World, network};
-    use flotilla_state::{Command, FEATURE_LEVEL, WantedService};
+    use flotilla_state::{Command, DesiredService, FEATURE_LEVEL};
 
     fn spec(targets: &[&str]) -> String {
         let networks: Vec<_> = targets.iter().map(|it| json!({"Target": it})).collect();
@@ -65,7 +65,7 @@ mod tests {
         world.apply(Command::AddService {
             service: id,
             name: "web".to_owned(),
-            wanted: WantedService {
+            wanted: DesiredService {
                 spec: spec(&[&gone]),
                 ports: Vec::new(),
                 registry_auth: None,
@@ -81,7 +81,7 @@ mod tests {
         let update = |targets: &[&str]| repair(&world.cluster, service, spec(targets));
 
         let (text, warnings) = update(&[&gone, "front"]).expect("repaired");
-        assert_eq!(kept::networks(&text), ["front"]);
+        assert_eq!(stored_spec::networks(&text), ["front"]);
         assert!(warnings[0].contains(&gone), "{warnings:?}");
         assert_eq!(update(&[]), Ok((spec(&[]), Vec::new())));
         let refused = update(&[&gone]).expect_err("no replacement");

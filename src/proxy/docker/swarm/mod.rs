@@ -22,8 +22,8 @@ mod render;
 mod services;
 mod state_diff;
 
-use api_compat::error::ApiError;
-use api_compat::route::Operation;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
 use api_compat::swarm::file_spec::Kind;
 use http::StatusCode;
 
@@ -37,7 +37,7 @@ pub(crate) use crate::docker::swarm::list_cache::ListCache;
 pub(crate) use crate::docker::swarm::network_removal::until_tasks_have_left;
 pub(crate) use crate::docker::swarm::services::Rollback;
 pub(crate) use container_log::ContainerLog;
-pub use events::follow_services;
+pub use events::publish_swarm_events;
 
 /// Handles requests for the swarm and its objects.
 pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {

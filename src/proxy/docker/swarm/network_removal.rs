@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use flotilla_model::{Network, Owner, Placement};
 use flotilla_planner::view::View;
 
@@ -22,7 +22,7 @@ pub(crate) async fn until_tasks_have_left(
     proxy: &Proxy,
     network: &Network,
 ) -> Result<(), ApiError> {
-    let unused = proxy.manager.check_no_service_uses(network.id);
+    let unused = proxy.manager.networks.check_no_service_uses(network.id);
     unused.map_err(from_manager)?;
     let mut changes = proxy.manager.watch();
     let left = async {
@@ -47,7 +47,7 @@ fn is_being_left(view: &View<'_>, network: &Network) -> bool {
         }
         Owner::Plain => false,
     };
-    let mut users = view.promised_in(network.id);
+    let mut users = view.placements_in_network(network.id);
     users.retain(|placement| placement.holds_resources);
     !users.is_empty() && users.iter().all(|placement| is_leaving(placement))
 }

@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::filters::{self, Filters};
-use api_compat::json_view;
-use api_compat::route::Operation;
+use api_compat::json::view as json_view;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::filters::{self, Filters};
+use api_compat::protocol::route::Operation;
 use api_compat::swarm::filter;
 use api_compat::swarm::requests::NodeUpdate;
-use api_compat::swarm::show::{self, Availability, GenericResource, Meta, NodeState, Role};
+use api_compat::swarm::responses::{self, Availability, GenericResource, Meta, NodeState, Role};
 use flotilla_control::NodeChange;
 use flotilla_engine::Host;
 use flotilla_model::NodeId;
@@ -191,7 +191,7 @@ async fn update(proxy: &Proxy, mut exchange: Exchange, entry: Entry) -> Outcome 
         add_labels: wanted.labels,
         ..NodeChange::default()
     };
-    let updated = proxy.manager.update_node(node.id, change).await;
+    let updated = proxy.manager.nodes.update_node(node.id, change).await;
     updated.map_err(from_manager)?;
     Ok(reply::status(StatusCode::OK))
 }
@@ -210,7 +210,7 @@ async fn remove(proxy: &Proxy, exchange: Exchange, entry: Entry) -> Outcome {
             entry.id
         )));
     }
-    let removed = proxy.manager.remove_node(node.id, force).await;
+    let removed = proxy.manager.nodes.remove_node(node.id, force).await;
     removed.map_err(from_manager)?;
     Ok(reply::status(StatusCode::OK))
 }
@@ -287,9 +287,9 @@ impl Entry {
         }
     }
 
-    fn manager_status(&self) -> Option<show::ManagerStatus<'_>> {
+    fn manager_status(&self) -> Option<responses::ManagerStatus<'_>> {
         let manager = self.manager.as_ref()?;
-        Some(show::ManagerStatus {
+        Some(responses::ManagerStatus {
             leader: manager.role == flotilla_peers::Role::Leader,
             reachability: manager.reachable,
             address: manager.address.as_deref().unwrap_or_default(),
@@ -301,14 +301,14 @@ impl Entry {
         let info = json_view::View::parse(&facts.info).ok();
         let architecture = info.map(|info| info.text_of("Architecture").into_owned());
         let generic = node.generic();
-        show::json(&show::Node {
+        responses::json(&responses::Node {
             meta: Meta {
                 id: &self.id,
                 version: self.version(),
                 created_at: self.since,
                 updated_at: self.since,
             },
-            spec: show::NodeSpec {
+            spec: responses::NodeSpec {
                 name: "",
                 labels: &node.labels,
                 role: self.role(),
@@ -318,7 +318,7 @@ impl Entry {
                     flotilla_model::Availability::Drain => Availability::Drain,
                 },
             },
-            description: show::NodeDescription {
+            description: responses::NodeDescription {
                 hostname: &self.name,
                 architecture: architecture.as_deref().unwrap_or_default(),
                 os: &facts.os,
@@ -332,7 +332,7 @@ impl Entry {
                 engine_labels: &facts.labels,
                 plugins: Vec::new(),
             },
-            status: show::NodeStatus {
+            status: responses::NodeStatus {
                 state: match health.liveness {
                     Liveness::Down => NodeState::Down,
                     Liveness::Ready | Liveness::Suspect => NodeState::Ready,
@@ -347,20 +347,20 @@ impl Entry {
     fn manager_json(&self) -> String {
         let none = BTreeMap::new();
         let is_reachable = self.manager.as_ref().is_some_and(|it| it.reachable);
-        show::json(&show::Node {
+        responses::json(&responses::Node {
             meta: Meta {
                 id: &self.id,
                 version: self.version(),
                 created_at: self.since,
                 updated_at: self.since,
             },
-            spec: show::NodeSpec {
+            spec: responses::NodeSpec {
                 name: "",
                 labels: &none,
                 role: Role::Manager,
                 availability: Availability::Drain,
             },
-            description: show::NodeDescription {
+            description: responses::NodeDescription {
                 hostname: &self.name,
                 architecture: std::env::consts::ARCH,
                 os: std::env::consts::OS,
@@ -371,7 +371,7 @@ impl Entry {
                 engine_labels: &none,
                 plugins: Vec::new(),
             },
-            status: show::NodeStatus {
+            status: responses::NodeStatus {
                 state: match is_reachable {
                     true => NodeState::Ready,
                     false => NodeState::Down,

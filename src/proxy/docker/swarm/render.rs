@@ -4,13 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use api_compat::container_item::Head;
-use api_compat::json_view;
+use api_compat::containers::list_item::ItemFields;
+use api_compat::json::view as json_view;
+use api_compat::protocol::version::ApiVersion;
 use api_compat::swarm::normalize;
+use api_compat::swarm::responses::{self, Attachment, Endpoint, Meta};
 use api_compat::swarm::service_spec::{Mode, PortConfig, PublishMode, ServiceSpec};
-use api_compat::swarm::show::{self, Attachment, Endpoint, Meta};
 use api_compat::swarm::task_state::TaskState;
-use api_compat::version::ApiVersion;
 use flotilla_model::inventory::Container;
 use flotilla_model::{NetworkId, Service, ServiceId, Slot, Task, UpdateState};
 use flotilla_planner::view::View;
@@ -35,7 +35,7 @@ fn service_with_spec(view: &View<'_>, service: &Service, spec: &str, with_status
     let read = service.spec.read().ok();
     let ports = ports(service, read.as_ref());
     let is_job = is_job(&service.spec.text);
-    show::json(&show::Service {
+    responses::json(&responses::Service {
         meta: Meta {
             id: &service.id.to_string(),
             version: service.version,
@@ -49,17 +49,20 @@ fn service_with_spec(view: &View<'_>, service: &Service, spec: &str, with_status
             ports: &ports,
             virtual_ips: virtual_ips(view, service),
         },
-        update_status: service.update.as_ref().map(|update| show::UpdateStatus {
-            state: update_state(update.state),
-            started_at: Some(update.started_at),
-            completed_at: update.completed_at,
-            message: &update.message,
-        }),
+        update_status: service
+            .update
+            .as_ref()
+            .map(|update| responses::UpdateStatus {
+                state: update_state(update.state),
+                started_at: Some(update.started_at),
+                completed_at: update.completed_at,
+                message: &update.message,
+            }),
         service_status: with_status.then(|| status(view, service, read.as_ref())),
         job_status: service
             .job_began
             .filter(|_| is_job)
-            .map(|began| show::JobStatus {
+            .map(|began| responses::JobStatus {
                 job_iteration: service.job_iteration,
                 last_execution: began,
             }),
@@ -67,9 +70,9 @@ fn service_with_spec(view: &View<'_>, service: &Service, spec: &str, with_status
 }
 
 /// Returns the service's virtual IP in each of its networks.
-fn virtual_ips(view: &View<'_>, service: &Service) -> Vec<show::VirtualIp> {
+fn virtual_ips(view: &View<'_>, service: &Service) -> Vec<responses::VirtualIp> {
     let addresses = service.addresses.iter();
-    let shown = addresses.map(|(network, address)| show::VirtualIp {
+    let shown = addresses.map(|(network, address)| responses::VirtualIp {
         network: network.to_string(),
         address: with_prefix(view, *network, &address.to_string()),
     });
@@ -95,25 +98,29 @@ fn with_prefix(view: &View<'_>, network: NetworkId, address: &str) -> String {
     format!("{address}/{bits}")
 }
 
-fn update_state(state: UpdateState) -> show::UpdateState {
+fn update_state(state: UpdateState) -> responses::UpdateState {
     match state {
-        UpdateState::Updating => show::UpdateState::Updating,
-        UpdateState::Paused => show::UpdateState::Paused,
-        UpdateState::Completed => show::UpdateState::Completed,
-        UpdateState::RollbackStarted => show::UpdateState::RollbackStarted,
-        UpdateState::RollbackPaused => show::UpdateState::RollbackPaused,
-        UpdateState::RollbackCompleted => show::UpdateState::RollbackCompleted,
+        UpdateState::Updating => responses::UpdateState::Updating,
+        UpdateState::Paused => responses::UpdateState::Paused,
+        UpdateState::Completed => responses::UpdateState::Completed,
+        UpdateState::RollbackStarted => responses::UpdateState::RollbackStarted,
+        UpdateState::RollbackPaused => responses::UpdateState::RollbackPaused,
+        UpdateState::RollbackCompleted => responses::UpdateState::RollbackCompleted,
     }
 }
 
-fn status(view: &View<'_>, service: &Service, spec: Option<&ServiceSpec>) -> show::ServiceStatus {
+fn status(
+    view: &View<'_>,
+    service: &Service,
+    spec: Option<&ServiceSpec>,
+) -> responses::ServiceStatus {
     let desired = match spec.map(|spec| spec.mode) {
         Some(Mode::Replicated { replicas }) => Some(replicas),
         Some(Mode::ReplicatedJob { max_concurrent, .. }) => Some(max_concurrent),
         Some(Mode::Global | Mode::GlobalJob) | None => None,
     };
     let status = view.service_status(service, desired);
-    show::ServiceStatus {
+    responses::ServiceStatus {
         running_tasks: status.running,
         desired_tasks: status.desired,
         completed_tasks: status.completed,
@@ -140,7 +147,7 @@ pub(super) fn task(
     pending_reason: Option<&str>,
     specs: &mut TaskSpecs,
 ) -> String {
-    let shown = view.shown_task(task);
+    let shown = view.displayed_task(task);
     let error = shown.error.or_else(|| pending_reason.map(str::to_owned));
     let error = error.or_else(|| view.why_pending(task));
     let container = view.container_of_task(task);
@@ -155,7 +162,7 @@ pub(super) fn task(
     let is_job = is_job(spec);
     let normalized = specs.entry((task.service, task.spec_version));
     let normalized = normalized.or_insert_with(|| normalize::task_spec(spec));
-    show::Task {
+    responses::Task {
         meta: Meta {
             id: &task.id.to_string(),
             version: task.version,
@@ -173,19 +180,19 @@ pub(super) fn task(
             Slot::OnNode(_) => None,
         },
         node: node.as_deref(),
-        status: show::TaskStatus {
+        status: responses::TaskStatus {
             at: task.state_since,
             state: shown.state,
             message: &shown.message,
             error: error.as_deref(),
-            container: container_id.as_deref().map(|id| show::TaskContainer {
+            container: container_id.as_deref().map(|id| responses::TaskContainer {
                 id,
                 pid: 0,
                 exit_code: task.exit_code.unwrap_or_default().into(),
             }),
             ports: &ports,
         },
-        desired: view.shown_desired(task),
+        desired: view.displayed_desired_state(task),
         networks: networks
             .iter()
             .map(|(network, address)| Attachment {
@@ -211,7 +218,7 @@ fn host_ports(spec: &str, container: &Container) -> Vec<PortConfig> {
     }
     let mut item = Vec::new();
     container.render(&mut item, ApiVersion::MAX, "", "");
-    let open = Head::parse(&item).map_or_else(|_| Vec::new(), |head| head.ports);
+    let open = ItemFields::parse(&item).map_or_else(|_| Vec::new(), |head| head.ports);
     let ports = requested.filter_map(|requested| {
         let mut open = open.iter().filter(|port| port.public != 0);
         let open = open.find(|port| {

@@ -1,8 +1,8 @@
 //! Creates, changes and removes services.
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use api_compat::swarm::service_spec::{PortConfig, PublishMode, ServiceSpec};
-use api_compat::swarm::{kept, normalize};
+use api_compat::swarm::{normalize, stored_spec};
 use flotilla_control::ServiceOrder;
 use flotilla_model::ServiceId;
 use flotilla_planner::view::View;
@@ -30,6 +30,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let (auth, request) = (registry_auth(&exchange), exchange.attempt.request);
     let created = proxy
         .manager
+        .services
         .create_service(spec, auth, request, &exchange.peer.caller);
     let id = created.await.map_err(from_manager)?;
     let warnings = warnings(proxy, id, not_pinned.into_iter().collect()).await;
@@ -69,6 +70,7 @@ pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let (request, caller) = (exchange.attempt.request, &exchange.peer.caller);
     let updated = proxy
         .manager
+        .services
         .update_service(id, version, order, request, caller);
     let updated = updated.await;
     let service = proxy.manager.cluster().service(id).cloned();
@@ -122,9 +124,12 @@ async fn warnings(proxy: &Proxy, id: ServiceId, mut warnings: Vec<String>) -> Ve
     let service = proxy.manager.cluster().service(id).cloned();
     if let Some(service) = service {
         warnings.extend(proxy.entry.service_warnings(&service).await);
-        warnings.extend(proxy.manager.socket_warning(&service));
+        warnings.extend(proxy.manager.services.socket_warning(&service));
         let spec = service.spec.read();
-        warnings.extend(spec.iter().flat_map(api_compat::label_warnings::of_service));
+        warnings.extend(
+            spec.iter()
+                .flat_map(api_compat::extensions::label_warnings::of_service),
+        );
     }
     warnings
 }
@@ -132,7 +137,10 @@ async fn warnings(proxy: &Proxy, id: ServiceId, mut warnings: Vec<String>) -> Ve
 /// `DELETE /services/{id}`.
 pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let id = id_of(proxy, &exchange)?;
-    let removed = proxy.manager.remove_service(id, &exchange.peer.caller);
+    let removed = proxy
+        .manager
+        .services
+        .remove_service(id, &exchange.peer.caller);
     removed.await.map_err(from_manager)?;
     Ok(reply::status(StatusCode::OK))
 }
@@ -169,7 +177,7 @@ async fn changed_spec_in(
 fn with_network_ids(proxy: &Proxy, text: &str) -> Result<String, ApiError> {
     proxy
         .manager
-        .view(|view| kept::with_network_ids(text, |network| find_for_service(view, network)))
+        .view(|view| stored_spec::with_network_ids(text, |network| find_for_service(view, network)))
 }
 
 /// Parses the spec in the body. Rejects ports that the ingress cannot serve.
@@ -195,7 +203,7 @@ async fn spec_in(proxy: &Proxy, exchange: &mut Exchange) -> Result<String, ApiEr
         )));
     }
     check_references(&proxy.manager.cluster(), &spec)?;
-    let text = kept::for_version(&text, exchange.version)?;
+    let text = stored_spec::for_version(&text, exchange.version)?;
     normalize::check(&text)?;
     Ok(text)
 }

@@ -71,14 +71,14 @@ fn node_event(old: Known<'_, Node>, new: Known<'_, Node>, at: Timestamp) -> Opti
 }
 
 pub(super) fn overlays(cluster: &Cluster) -> impl Iterator<Item = &Arc<Network>> {
-    cluster.networks().filter(|network| network.crosses_hosts())
+    cluster.networks().filter(|network| network.is_overlay())
 }
 
 /// Returns the overlay network events between two states.
 pub(super) fn network_events(before: &Cluster, now: &Cluster) -> Vec<Event> {
     let changed = move || {
         now.networks_changed_since(before)
-            .filter(|one| one.crosses_hosts())
+            .filter(|one| one.is_overlay())
     };
     let gone = changed().filter(|one| now.network(one.id).is_none());
     let gone = gone.map(|network| of_network(network, "destroy", now.now()));

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use api_compat::info::{NodeDetails, NodeRow, Pool};
-use api_compat::timestamp::rfc3339_nano;
+use api_compat::go::timestamp::rfc3339_nano;
+use api_compat::system::info::{ClusterInfo, NodeDetails, NodeRow};
 use flotilla_model::inventory::{Health, Liveness, Node};
 use flotilla_model::{Availability, Endpoint, NodeName};
 use flotilla_peers::Known;
@@ -16,10 +16,15 @@ use jiff::Timestamp;
 use super::versions::PRODUCT_VERSION;
 
 /// Creates the cluster-wide rows.
-pub(super) fn begin(cluster: &Cluster, nodes: usize, joining: usize, now: Timestamp) -> Pool {
+pub(super) fn begin(
+    cluster: &Cluster,
+    nodes: usize,
+    joining: usize,
+    now: Timestamp,
+) -> ClusterInfo {
     let plural = if nodes == 1 { "" } else { "s" };
     let row = |key: &str, value: String| (key.to_owned(), value);
-    Pool {
+    ClusterInfo {
         id: cluster.id().map(|id| id.to_string()).unwrap_or_default(),
         operating_system: format!("{PRODUCT_VERSION} ({nodes} node{plural})"),
         system_time: rfc3339_nano(now),
@@ -27,12 +32,12 @@ pub(super) fn begin(cluster: &Cluster, nodes: usize, joining: usize, now: Timest
             row("Strategy", cluster.policy().strategy.to_string()),
             row("Nodes", (nodes + joining).to_string()),
         ],
-        ..Pool::default()
+        ..ClusterInfo::default()
     }
 }
 
 /// Adds the manager count, the leader, and a warning for each unreachable manager.
-pub(super) fn add_managers(pool: &mut Pool, managers: &[Known]) {
+pub(super) fn add_managers(pool: &mut ClusterInfo, managers: &[Known]) {
     if managers.len() < 2 {
         return;
     }
@@ -61,7 +66,7 @@ pub(super) fn add_managers(pool: &mut Pool, managers: &[Known]) {
 
 /// Adds a node. `health` is newer than that in `seen`.
 pub(super) fn add_node(
-    pool: &mut Pool,
+    pool: &mut ClusterInfo,
     view: &View<'_>,
     seen: &Node,
     health: &Health,
@@ -159,7 +164,7 @@ fn status(
 }
 
 /// Adds an engine that has not joined yet.
-pub(super) fn add_joining(pool: &mut Pool, endpoint: &Endpoint, reason: &str) {
+pub(super) fn add_joining(pool: &mut ClusterInfo, endpoint: &Endpoint, reason: &str) {
     let endpoint = endpoint.shown();
     pool.warnings.push(format!(
         "WARNING: the engine at {endpoint} has not joined yet: {reason}"
@@ -175,7 +180,7 @@ pub(super) fn add_joining(pool: &mut Pool, endpoint: &Endpoint, reason: &str) {
 
 #[cfg(test)]
 mod tests {
-    use api_compat::labels;
+    use api_compat::extensions::labels;
 
     use super::*;
     use flotilla_model::Resources;
@@ -183,8 +188,8 @@ mod tests {
     use flotilla_state::Command;
 
     /// Adds node 1 of the cluster to an empty response.
-    fn info(world: &World) -> Pool {
-        let mut pool = Pool::default();
+    fn info(world: &World) -> ClusterInfo {
+        let mut pool = ClusterInfo::default();
         let now = Timestamp::from_second(7).expect("a time");
         let seen = world.inventory.node(node(1)).expect("exists");
         world.view(|view| add_node(&mut pool, view, seen, &seen.health, now));
@@ -235,7 +240,7 @@ mod tests {
             facts.capacity = Resources::new(4_000_000_000, 5);
             seen.facts = facts.into();
         });
-        let sums = |pool: &Pool| (pool.cpus, pool.memory_bytes, pool.warnings.len());
+        let sums = |pool: &ClusterInfo| (pool.cpus, pool.memory_bytes, pool.warnings.len());
         assert_eq!(sums(&info(&world)), (4, 5, 0));
         world.loses(1);
         assert_eq!(sums(&info(&world)), (0, 0, 1));

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use api_compat::disk_usage::{self, Usage};
-use api_compat::error::ApiError;
-use api_compat::headers::Identity;
-use api_compat::info::{self, Pool};
-use api_compat::json_view::{Malformed, View as Json};
-use api_compat::route::Operation;
-use api_compat::version::ApiVersion;
+use api_compat::json::view::{Malformed, View as Json};
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::headers::Identity;
+use api_compat::protocol::route::Operation;
+use api_compat::protocol::version::ApiVersion;
+use api_compat::system::disk_usage::{self, Usage};
+use api_compat::system::info::{self, ClusterInfo};
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::NO_NODES;
 use flotilla_model::inventory::{Container, Liveness};
@@ -129,8 +129,9 @@ async fn version(proxy: &Proxy, client: ApiVersion) -> Outcome {
 fn flotilla_component(proxy: &Proxy) -> String {
     let hosts = proxy.fleet.hosts();
     let manager = &proxy.manager;
-    let is_ready =
-        |host: &&Arc<Host>| host.health().liveness == Liveness::Ready && manager.takes_work(host);
+    let is_ready = |host: &&Arc<Host>| {
+        host.health().liveness == Liveness::Ready && manager.containers.takes_work(host)
+    };
     let ready = hosts.values().filter(is_ready).count();
     versions::component(hosts.len(), ready, proxy.fleet.joining().len())
 }
@@ -158,7 +159,7 @@ async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer, is_cli: boo
         let body = info::with_warnings(&body, &certificates).map_err(invalid_response)?;
         return Ok(reply::json(
             StatusCode::OK,
-            info::of_one(&body, swarm.as_ref()).map_err(invalid_response)?,
+            info::for_single_engine(&body, swarm.as_ref()).map_err(invalid_response)?,
         ));
     }
     let hosts = proxy.fleet.by_name();
@@ -174,16 +175,16 @@ async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer, is_cli: boo
     pool.swarm = swarm;
     pool.warnings.extend(tls::expiry_warning(proxy, peer));
     pool.warnings.extend(certificates);
-    let networks = proxy.manager.network_warnings().into_iter();
+    let networks = proxy.manager.networks.network_warnings().into_iter();
     pool.warnings.extend(
         networks.map(|why| format!("WARNING: {why} (`flotilla network check` says what to do)")),
     );
-    let advice = proxy.manager.rebalance_advice().await;
+    let advice = proxy.manager.rescheduler.rebalance_advice().await;
     pool.warnings.extend(advice.map(|why| {
         format!("WARNING: {why}: `flotilla rebalance` evens that out (--dry-run shows how)")
     }));
     for host in proxy.fleet.lost().values() {
-        let waiting = proxy.manager.waiting_for(host.info.id).await;
+        let waiting = proxy.manager.rescheduler.waiting_for(host.info.id).await;
         if !waiting.is_empty() {
             pool.warnings.push(format!(
                 "WARNING: containers wait for node {}: {}",
@@ -212,11 +213,11 @@ fn by_reason(waiting: &BTreeMap<String, String>) -> String {
     groups.collect::<Vec<_>>().join("; ")
 }
 
-fn pool(proxy: &Proxy, hosts: &[Arc<Host>]) -> Pool {
+fn pool(proxy: &Proxy, hosts: &[Arc<Host>]) -> ClusterInfo {
     let joining = proxy.fleet.joining();
     let now = clock::now();
     let mut images = BTreeSet::new();
-    let mut pool = Pool {
+    let mut pool = ClusterInfo {
         name: proxy.settings.cluster_name.clone(),
         server_version: identity(proxy).engine_version,
         ..cluster_info::begin(&proxy.manager.cluster(), hosts.len(), joining.len(), now)
@@ -225,7 +226,7 @@ fn pool(proxy: &Proxy, hosts: &[Arc<Host>]) -> Pool {
     let managers = managers.map_or_else(Vec::new, |all| all.list());
     cluster_info::add_managers(&mut pool, &managers);
     for host in hosts {
-        let (seen, health) = (host.observed(), proxy.manager.health_of(host));
+        let (seen, health) = (host.observed(), proxy.manager.nodes.health_of(host));
         images.extend(seen.images.all().iter().map(|image| image.id.clone()));
         let add = |view: &View<'_>| cluster_info::add_node(&mut pool, view, &seen, &health, now);
         proxy.manager.view(add);

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api_compat::headers::Identity;
-use api_compat::json_edit::{Edit, quote};
-use api_compat::json_view::Malformed;
-use api_compat::version::ApiVersion;
+use api_compat::json::edit::{Edit, quote};
+use api_compat::json::view::Malformed;
+use api_compat::protocol::headers::Identity;
+use api_compat::protocol::version::ApiVersion;
 use flotilla_model::inventory::Facts;
 
 /// Flotilla's name and version, shown beside the engine's.

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::labels::GROUP;
-use api_compat::route::Operation;
-use api_compat::volume_create::VolumeCreate;
-use api_compat::volume_labels;
+use api_compat::extensions::labels::COMPOSE_PROJECT;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
+use api_compat::volumes::create::VolumeCreate;
+use api_compat::volumes::labels as volume_labels;
 use bytes::Bytes;
 use flotilla_engine::{EngineReply, Host, ListKind};
 use flotilla_model::{Caller, NodeId, VolumeSpec};
@@ -41,11 +41,14 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let wanted = VolumeCreate::parse(&body)?;
     check_supported(&wanted)?;
     let labels = wanted.labels.as_ref();
-    let project = labels.and_then(|labels| labels.get(GROUP));
+    let project = labels.and_then(|labels| labels.get(COMPOSE_PROJECT));
     projects::check_single_project(proxy, project.map(String::as_str))?;
     let manager = &proxy.manager;
     let caller = &exchange.peer.caller;
-    let resolved = manager.resolve_missing_volume(&wanted.name, caller).await;
+    let resolved = manager
+        .volumes
+        .resolve_missing_volume(&wanted.name, caller)
+        .await;
     check_created(&wanted.name, resolved)?;
     let decide = || manager.view(|view| new_volume(view, wanted.clone(), generated_name()));
     let mut new = decide()?;
@@ -60,7 +63,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         NewVolume::CreateOn(node, spec) => create_on_node(proxy, spec, node, caller).await?,
         NewVolume::Record(spec, holder) => {
             let name = spec.name.clone();
-            let added = manager.add_volume(spec, holder, caller).await;
+            let added = manager.volumes.add_volume(spec, holder, caller).await;
             added.map_err(|error| create_error(&name, error))?;
             name
         }
@@ -80,7 +83,7 @@ async fn create_on_single_node(
 ) -> Outcome {
     let name = VolumeCreate::parse(&body).map(|wanted| wanted.name);
     let target = with_query(Operation::VolumeCreate.target(&[]), exchange.raw_query());
-    let _permit = proxy.manager.volume_creation_turn(host.info.id).await;
+    let _permit = proxy.manager.volumes.lock_for_creation(host.info.id).await;
     let reply = forward(host, &target, exchange.with_body(body)).await?;
     if reply.status().is_success() {
         host.reread(ListKind::Volumes).await;
@@ -98,7 +101,10 @@ async fn record(proxy: &Proxy, host: &Host, name: &str, caller: &Caller) -> Resu
         // The node was lost before it listed the volume, or the volume was removed directly on the engine.
         return host.ready().map_err(from_engine);
     };
-    let added = proxy.manager.add_volume(spec, Some(host.info.id), caller);
+    let added = proxy
+        .manager
+        .volumes
+        .add_volume(spec, Some(host.info.id), caller);
     added.await.map_err(|error| create_error(name, error))
 }
 
@@ -117,7 +123,13 @@ async fn create_on_node(
 ) -> Result<String, ApiError> {
     let name = spec.name.clone();
     let created = match proxy.fleet.host(&node) {
-        Some(host) => proxy.manager.add_volume_on(spec, &host, caller).await,
+        Some(host) => {
+            proxy
+                .manager
+                .volumes
+                .add_volume_on(spec, &host, caller)
+                .await
+        }
         None => Err(flotilla_control::Error::Refused(Refusal::NoSuchNode {
             node,
         })),

@@ -5,13 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::json_edit::quote;
-use api_compat::json_view::{Malformed, View as Json};
-use api_compat::labels::project_in;
-use api_compat::volume_list::{Volume as Listed, VolumeQuery};
+use api_compat::extensions::labels::project_in;
+use api_compat::json::edit::quote;
+use api_compat::json::view::{Malformed, View as Json};
+use api_compat::protocol::error::ApiError;
+use api_compat::volumes::list::{Volume as Listed, VolumeQuery};
 use flotilla_model::inventory::NodeInfo;
-use flotilla_model::{NodeId, Realm, Residence, Volume, VolumeKind};
+use flotilla_model::{NodeId, Realm, Volume, VolumeKind, VolumeLocation};
 use flotilla_state::Cluster;
 
 use super::records::rendered;
@@ -166,10 +166,10 @@ impl Listing<'_> {
         let index = |id| self.cached.nodes.iter().position(|node| node.info.id == id);
         let places = self.cluster.volumes().map(|volume| {
             let place = match &volume.residence {
-                Residence::Unbound => Place::Unbound,
-                Residence::On { node, .. } => Place::On(index(*node)),
-                Residence::Shared { .. } => Place::Shared,
-                Residence::PerNode { .. } => Place::PerNode,
+                VolumeLocation::Unbound => Place::Unbound,
+                VolumeLocation::On { node, .. } => Place::On(index(*node)),
+                VolumeLocation::Shared { .. } => Place::Shared,
+                VolumeLocation::PerNode { .. } => Place::PerNode,
             };
             (volume.spec.name.as_str(), place)
         });
@@ -236,7 +236,7 @@ fn matches_dangling(
 
 #[cfg(test)]
 mod tests {
-    use api_compat::query::Query;
+    use api_compat::protocol::query::Query;
     use serde_json::json;
 
     use super::*;

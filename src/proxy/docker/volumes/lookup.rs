@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
+use api_compat::protocol::error::ApiError;
 use flotilla_model::inventory::Node;
-use flotilla_model::{NodeId, Realm, Residence, Volume, VolumeKind};
+use flotilla_model::{NodeId, Realm, Volume, VolumeKind, VolumeLocation};
 use flotilla_planner::view::View;
 
 /// The volume that a reference names.
@@ -36,7 +36,8 @@ impl Found {
 
     /// Returns true if all its nodes have the same volume, not different ones of one name.
     pub(super) fn is_one_volume(&self) -> bool {
-        let is_recorded = |record: &Arc<Volume>| !matches!(record.residence, Residence::Unbound);
+        let is_recorded =
+            |record: &Arc<Volume>| !matches!(record.residence, VolumeLocation::Unbound);
         self.nodes.len() < 2 || self.record.as_ref().is_some_and(is_recorded)
     }
 
@@ -54,13 +55,13 @@ impl Found {
     ) -> Result<Option<NodeId>, Ambiguous> {
         let residence = self.record.as_ref().map(|record| &record.residence);
         let one = match (residence, self.nodes.as_slice()) {
-            (Some(Residence::PerNode { .. }), _) if !self.in_part => None,
-            (Some(Residence::Shared { .. }), nodes) => nodes.iter().find(|node| node.is_up()),
+            (Some(VolumeLocation::PerNode { .. }), _) if !self.in_part => None,
+            (Some(VolumeLocation::Shared { .. }), nodes) => nodes.iter().find(|node| node.is_up()),
             (_, [one]) => Some(one),
             (_, []) => None,
             (_, several) => {
                 let several: Vec<_> = several.iter().collect();
-                let its_own = view.with_its_project(&self.name, &several);
+                let its_own = view.holder_by_project(&self.name, &several);
                 Some(its_own.ok_or_else(|| self.is_ambiguous(reference))?)
             }
         };
@@ -156,7 +157,7 @@ fn on_node(view: &View<'_>, node: &str, name: &str) -> Found {
         });
         by_record || view.has_volume(id, name)
     };
-    let node = view.inventory.node_called(node).filter(is_there);
+    let node = view.inventory.node_by_reference(node).filter(is_there);
     let record = record.filter(|record| {
         node.is_some_and(|node| {
             let (id, bound) = (node.info.id, record.residence.bound());
@@ -164,7 +165,7 @@ fn on_node(view: &View<'_>, node: &str, name: &str) -> Found {
         })
     });
     let residence = record.as_ref().map(|record| &record.residence);
-    let in_part = !matches!(residence, Some(Residence::On { .. }));
+    let in_part = !matches!(residence, Some(VolumeLocation::On { .. }));
     Found {
         record,
         nodes: node.cloned().into_iter().collect(),

@@ -14,11 +14,11 @@ mod rows;
 
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::labels::project_in;
-use api_compat::route::Operation;
-use api_compat::version::ApiVersion;
-use api_compat::volume_list::VolumeQuery;
+use api_compat::extensions::labels::project_in;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
+use api_compat::protocol::version::ApiVersion;
+use api_compat::volumes::list::VolumeQuery;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::NodeId;
 use flotilla_model::inventory::Volumes;

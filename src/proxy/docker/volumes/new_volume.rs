@@ -2,8 +2,8 @@
 //!
 //! **Invariant**: as on an engine, creating an existing volume returns that volume.
 
-use api_compat::error::ApiError;
-use api_compat::volume_create::{
+use api_compat::protocol::error::ApiError;
+use api_compat::volumes::create::{
     ANONYMOUS_LABEL, VolumeCreate, check_local_name, check_local_options, unknown_driver,
 };
 use flotilla_model::inventory::Node;
@@ -29,7 +29,7 @@ pub(super) fn new_volume(
 ) -> Result<NewVolume, ApiError> {
     let named = wanted.name.split_once('/');
     let named = named.and_then(|(node, name)| {
-        let node = view.inventory.node_called(node)?;
+        let node = view.inventory.node_by_reference(node)?;
         Some((node, name.to_owned()))
     });
     let (node, name) = match named {

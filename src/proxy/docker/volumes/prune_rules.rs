@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use api_compat::error::ApiError;
-use api_compat::filters::Filters;
-use api_compat::volume_create::ANONYMOUS_LABEL;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::filters::Filters;
+use api_compat::volumes::create::ANONYMOUS_LABEL;
 use flotilla_model::{LOCAL_DRIVER, Volume, VolumeSpec};
 use flotilla_planner::view::View;
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use api_compat::error::ApiError;
-use flotilla_model::{Residence, Volume};
+use api_compat::protocol::error::ApiError;
+use flotilla_model::{Volume, VolumeLocation};
 use flotilla_state::Cluster;
 use serde::Serialize;
 
@@ -52,8 +52,10 @@ fn rendered_with(volume: &Volume, usage: Option<Usage>) -> Result<Vec<u8>, ApiEr
         usage_data: Option<Usage>,
     }
     let scope = match volume.residence {
-        Residence::On { .. } => "local",
-        Residence::Unbound | Residence::Shared { .. } | Residence::PerNode { .. } => "global",
+        VolumeLocation::On { .. } => "local",
+        VolumeLocation::Unbound
+        | VolumeLocation::Shared { .. }
+        | VolumeLocation::PerNode { .. } => "global",
     };
     let shown = VolumeJson {
         created_at: volume.created.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use api_compat::error::ApiError;
-use api_compat::filters::{self, Filters};
-use api_compat::route::Operation;
-use api_compat::version::ApiVersion;
-use flotilla_control::{VolumeRemoval, VolumeRemovalOrder};
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::filters::{self, Filters};
+use api_compat::protocol::route::Operation;
+use api_compat::protocol::version::ApiVersion;
+use flotilla_control::{VolumeRemoval, VolumeRemovalRequest};
 use flotilla_engine::{EngineCall, Host, ListKind};
 use flotilla_model::Caller;
 use futures_util::future::join_all;
@@ -40,7 +40,7 @@ pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let path = Operation::VolumeRemove.target(&[&found.name]);
     let target = with_query(path, exchange.raw_query());
     let is_gone_if_missing = found.record.is_some() || forced;
-    let order = VolumeRemovalOrder {
+    let order = VolumeRemovalRequest {
         name: &found.name,
         hosts,
         in_part: found.in_part,
@@ -48,7 +48,7 @@ pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
         force: forced,
     };
     let caller = &exchange.peer.caller;
-    let removed = proxy.manager.remove_volume(order, caller).await;
+    let removed = proxy.manager.volumes.remove_volume(order, caller).await;
     match removed.map_err(from_manager)? {
         VolumeRemoval::Done => Ok(reply::status(StatusCode::NO_CONTENT)),
         VolumeRemoval::Missing if is_gone_if_missing => Ok(reply::status(StatusCode::NO_CONTENT)),
@@ -74,7 +74,7 @@ struct Pruned {
 /// Fails while a container with volumes is being recreated, because they appear unused until it exists.
 fn check_no_recreation(proxy: &Proxy) -> Result<(), ApiError> {
     let cluster = proxy.manager.cluster();
-    let mut recreating = cluster.being_made();
+    let mut recreating = cluster.being_rescheduled();
     match recreating.find(|placement| !placement.volumes.is_empty()) {
         Some(placement) => Err(ApiError::conflict(format!(
             "container {} is being recreated, and its volumes appear unused until then: prune afterwards",
@@ -112,7 +112,7 @@ pub(super) async fn prune_all(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let mut names: Vec<_> = gone.into_iter().flatten().collect();
     let manager = &proxy.manager;
     let unused = manager.view(|view| unused_records(view, &wanted))?;
-    names.extend(manager.prune_records(unused, caller).await);
+    names.extend(manager.volumes.prune_records(unused, caller).await);
     total.volumes_deleted = Some(names);
     let mut reply = ok_json(&total)?;
     missing.report(&proxy.fleet.ring, "volume prune", &mut reply);
@@ -126,9 +126,9 @@ async fn prune_one(
     call: &EngineCall,
     caller: &Caller,
 ) -> (Parts, Vec<String>) {
-    let _permit = proxy.manager.volume_removal_turn(host.info.id).await;
+    let _permit = proxy.manager.volumes.lock_for_removal(host.info.id).await;
     let cluster = proxy.manager.cluster();
-    let mut recreating = cluster.being_made();
+    let mut recreating = cluster.being_rescheduled();
     if recreating.any(|placement| placement.node == host.info.id && !placement.volumes.is_empty()) {
         return (Parts(Vec::new()), Vec::new());
     }
@@ -143,7 +143,11 @@ async fn prune_one(
         let names = pruned.volumes_deleted.unwrap_or_default();
         if response.status.is_success() && !names.is_empty() {
             host.reread(ListKind::Volumes).await;
-            gone = proxy.manager.volumes_pruned(&host, &names, caller).await;
+            gone = proxy
+                .manager
+                .volumes
+                .volumes_pruned(&host, &names, caller)
+                .await;
         }
     }
     (parts, gone)

@@ -10,7 +10,7 @@ use api_compat::swarm::service_spec::{Mode, PortConfig, PublishMode, ServiceSpec
 use api_compat::swarm::task_spec::{RestartCondition, RestartPolicy};
 use api_compat::swarm::task_state::TaskState;
 
-use super::{Action, Contents, Existing, Operation, Outcome, containers};
+use super::{Action, Contents, EngineContainer, Operation, Outcome, containers};
 
 /// The label by which a client identifies each spec that it submits.
 pub const MARK: &str = "mark";
@@ -519,7 +519,8 @@ impl ServiceCheck<'_> {
     /// Returns a violation if a slot's running containers do not match its tasks.
     fn containers_in(&self, tasks: &[&Task]) -> Option<String> {
         let up = |task: &Task| {
-            let is_its = |one: &Existing| one.run.as_ref().is_some_and(|run| run.task == task.id);
+            let is_its =
+                |one: &EngineContainer| one.run.as_ref().is_some_and(|run| run.task == task.id);
             containers(self.engines)
                 .filter(|(_, one)| one.is_up && is_its(one))
                 .count()

@@ -34,11 +34,11 @@ fn listed(spec: &serde_json::Value, update: &str, tasks: &str) -> (ServiceListin
             started: 0,
             starts: 1,
         };
-        containers.push(Existing {
+        containers.push(EngineContainer {
             name: format!("api.{slot}.{id}"),
             is_up: state == TaskState::Running && !text.ends_with('!'),
             run: Some(run),
-            ..Existing::default()
+            ..EngineContainer::default()
         });
         Task {
             id,

@@ -10,10 +10,10 @@ use flotilla_model::inventory::{
     Container, Details, Facts, Health, Inventory, Liveness, Node as SeenNode, NodeInfo,
 };
 use flotilla_model::{
-    Availability, BlobId, Caller, ClusterId, ContainerId, IfLost, NetworkId, Overlay, Owner,
-    Policy, RequestId, Resources, UpdateState,
+    Availability, BlobId, Caller, ClusterId, ContainerId, NetworkId, Overlay, Owner, Policy,
+    RequestId, RescheduleInfo, Resources, UpdateState,
 };
-use flotilla_state::{Cluster, DeferredJob, Envelope, Reservation, WantedService, audit};
+use flotilla_state::{Cluster, DeferredJob, DesiredService, Envelope, Reservation, audit};
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -162,7 +162,7 @@ impl World {
         let progress = Progress {
             is_busy: &|_| false,
             was_tried: &|_, _| false,
-            lacks_room: &|_, task| self.unschedulable.contains(&task),
+            lacks_capacity: &|_, task| self.unschedulable.contains(&task),
             in_use: &BTreeSet::new(),
             stale_tags: &BTreeSet::new(),
         };
@@ -170,7 +170,7 @@ impl World {
             let mut keys = all_keys(view).into_iter();
             let act = |key| {
                 let mut actions = reconcile(view, &progress, key);
-                actions.retain(|action| !matches!(action, Action::LookAgain(_)));
+                actions.retain(|action| !matches!(action, Action::Requeue(_)));
                 (!actions.is_empty()).then_some(actions)
             };
             keys.find_map(act).unwrap_or_default()
@@ -210,7 +210,7 @@ impl World {
                 self.unschedulable = left;
                 return has_progressed;
             }
-            Action::Run(_, Job::MakeAnew(request)) => self.make(request),
+            Action::Run(_, Job::Recreate(request)) => self.make(request),
             Action::Run(_, Job::Start(id)) => {
                 let request = self.cluster.placement_of(id).expect("exists").request;
                 let (state, status) = match self.image_of(request).as_str() {
@@ -237,10 +237,10 @@ impl World {
             }
             Action::Run(_, job) => panic!("{job:?}"),
             Action::MarkUnmanaged(_)
-            | Action::ShowAgain(_)
-            | Action::ReadRecipe(_)
-            | Action::MoveAway(..)
-            | Action::LookAgain(_) => panic!("unexpected action"),
+            | Action::Reclassify(_)
+            | Action::FetchCreateSpec(_)
+            | Action::Evacuate(..)
+            | Action::Requeue(_) => panic!("unexpected action"),
         }
         true
     }
@@ -307,7 +307,7 @@ impl World {
             new_volumes: Vec::new(),
             replaces: None,
             recipe: Some(BlobId::from_bytes([1; 32])),
-            if_lost: IfLost::default(),
+            if_lost: RescheduleInfo::default(),
         }));
         true
     }
@@ -351,7 +351,7 @@ impl World {
             let node = last
                 .node
                 .map_or("-".to_owned(), |node| format!("n{}", node.as_bytes()[0]));
-            let state = self.view(|view| view.shown_task(last).state);
+            let state = self.view(|view| view.displayed_task(last).state);
             Some(format!("{slot}@{node} {state}"))
         });
         shown.collect::<Vec<_>>().join(", ")
@@ -392,7 +392,7 @@ impl World {
     }
 }
 
-type ServiceChangeOf = fn(WantedService) -> flotilla_state::ServiceChange;
+type ServiceChangeOf = fn(DesiredService) -> flotilla_state::ServiceChange;
 const SETTINGS: ServiceChangeOf = flotilla_state::ServiceChange::Settings;
 const TASKS: ServiceChangeOf = flotilla_state::ServiceChange::Tasks;
 const JOB_RUN: ServiceChangeOf = flotilla_state::ServiceChange::JobRun;
@@ -405,7 +405,7 @@ fn container(request: RequestId) -> ContainerId {
 
 /// Returns a spec from words: `3 image`, `global image`, `job 2 5 image`, followed by JSON for the service, and for its
 /// template.
-fn wanted(words: &str) -> WantedService {
+fn wanted(words: &str) -> DesiredService {
     let (words, more) = words.split_once(" + ").unwrap_or((words, "{}"));
     let mut spec: serde_json::Value = serde_json::from_str(more).expect(more);
     let words: Vec<_> = words.split(' ').collect();
@@ -419,7 +419,7 @@ fn wanted(words: &str) -> WantedService {
     };
     spec["Name"] = json!("web");
     spec["TaskTemplate"]["ContainerSpec"] = json!({"Image": words[words.len() - 1]});
-    WantedService {
+    DesiredService {
         scaling: None,
         spec: spec.to_string(),
         ports: Vec::new(),
@@ -559,7 +559,7 @@ fn tasks_restart_according_to_their_policy() {
         let more = format!(r#"{{"TaskTemplate":{{"RestartPolicy":{policy}}}}}"#);
         world.create(&format!("1 {image} + {more}"));
         world.pass(seconds);
-        let made = world.cluster.service(web()).expect("exists").tasks_made;
+        let made = world.cluster.service(web()).expect("exists").tasks_created;
         assert_eq!(made, expected as u64, "{policy} {image}");
         let kept = world.cluster.tasks_of(web()).count();
         assert!(kept <= 6, "{kept} tasks are kept");
@@ -594,7 +594,10 @@ fn restart_policy_applies_without_task_history() {
     world.create(r#"1 crashes + {"TaskTemplate":{"RestartPolicy":{"Condition":"none"}}}"#);
     world.pass(20);
     assert_eq!(world.shown(), "1@n1 failed");
-    assert_eq!(world.cluster.service(web()).expect("exists").tasks_made, 1);
+    assert_eq!(
+        world.cluster.service(web()).expect("exists").tasks_created,
+        1
+    );
     world.change(TASKS, "1 it");
     world.pass(20);
     assert_eq!(world.shown(), "1@n1 running");
@@ -606,7 +609,7 @@ fn crash_loop_backs_off() {
     let mut world = World::new(1);
     world.create(r#"1 crashes + {"TaskTemplate":{"RestartPolicy":{"Delay":1000000000}}}"#);
     world.pass(600);
-    let made = world.cluster.service(web()).expect("exists").tasks_made;
+    let made = world.cluster.service(web()).expect("exists").tasks_created;
     assert!((15..=25).contains(&made), "{made}");
 }
 

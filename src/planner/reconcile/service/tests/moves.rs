@@ -14,8 +14,8 @@ impl World {
         self.happens(Event::Availability(number, true), &mut 0, &mut "");
     }
 
-    fn tasks_made(&self) -> u64 {
-        self.cluster.service(web()).expect("exists").tasks_made
+    fn tasks_created(&self) -> u64 {
+        self.cluster.service(web()).expect("exists").tasks_created
     }
 
     fn task(&self, number: u64) -> Arc<Task> {
@@ -78,8 +78,8 @@ fn an_exclusive_task_waits_until_its_node_is_confirmed_lost() {
         world.pass(200);
         let running = world.inventory.containers().filter(|one| one.state.is_up());
         assert_eq!(running.count(), 1, "{at}: {}", world.shown());
-        let newest = world.task(world.tasks_made());
-        let why = world.view(|view| view.shown_task(&newest).error);
+        let newest = world.task(world.tasks_created());
+        let why = world.view(|view| view.displayed_task(&newest).error);
         assert!(
             why.is_some_and(|why| why.contains("confirm-lost n1")),
             "{at}"
@@ -132,7 +132,7 @@ fn a_job_that_completed_on_a_lost_node_is_not_repeated() {
 #[test]
 fn a_task_that_gets_no_replacement_outlasts_the_loss() {
     let world = after_a_loss(r#"3 it + {"TaskTemplate":{"RestartPolicy":{"Condition":"none"}}}"#);
-    assert_eq!((world.counts(), world.tasks_made()), (vec![1, 1, 1], 3));
+    assert_eq!((world.counts(), world.tasks_created()), (vec![1, 1, 1], 3));
 }
 
 #[test]
@@ -146,13 +146,13 @@ fn displaced_tasks_return_within_the_update_policy() {
     world.pass(1);
     assert_eq!(world.counts(), [2, 2, 2]);
     world.pass(120);
-    assert_eq!((world.tasks_made(), world.most_at_once), (10, 1));
+    assert_eq!((world.tasks_created(), world.most_at_once), (10, 1));
     assert!(
         [1, 2, 4, 5]
             .into_iter()
             .all(|number| world.task(number).is_live())
     );
-    let message = world.view(|view| view.shown_task(&world.task(10)).message);
+    let message = world.view(|view| view.displayed_task(&world.task(10)).message);
     assert!(message.contains("spread the service"), "{message}");
 }
 
@@ -176,7 +176,7 @@ fn a_displaced_task_stays_if_the_service_is_spread_already() {
         world.set_up(1, false);
         world.set_up(1, true);
         world.pass(70);
-        assert_eq!(world.tasks_made(), created, "{spec}");
+        assert_eq!(world.tasks_created(), created, "{spec}");
         assert!(world.cluster.tasks().all(|task| task.home().is_none()));
     }
 }
@@ -188,7 +188,7 @@ fn a_return_that_cannot_be_placed_is_abandoned() {
     world.pass(100);
     world.capacity = 9;
     world.pass(100);
-    assert_eq!((world.counts(), world.tasks_made()), (vec![2, 1, 0], 5));
+    assert_eq!((world.counts(), world.tasks_created()), (vec![2, 1, 0], 5));
     assert!(world.task(4).is_live());
 }
 
