@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
@@ -23,6 +23,12 @@ fn simulate<T>(world: impl Future<Output = T>) -> T {
         .start_paused(true)
         .build();
     runtime.expect("a runtime").block_on(world)
+}
+
+/// Runs `work` in one thread per core, and waits for all of them.
+fn on_all_cores(work: impl Fn() + Sync) {
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(&work))));
 }
 
 fn number(variable: &str) -> Option<u64> {
@@ -119,8 +125,7 @@ fn try_seeds(managers: usize, usual: u64) {
             }
         }
     };
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
+    on_all_cores(work);
     println!("{seeds} seeds, {crashes:?} crashes, {refusals:?} logs refused");
     let effects = effects.into_inner().expect("not poisoned");
     println!("seeds in which each fault took effect: {effects:?}");
@@ -180,14 +185,21 @@ fn play_all(directory: &str) {
         files.retain(|file| file.to_string_lossy().contains(&part));
         assert!(!files.is_empty(), "no script has `{part}` in its name");
     }
-    let wrong = files.iter().filter_map(|file| {
+    let play = |file: &PathBuf| {
         let script = std::fs::read_to_string(file).expect("a script");
         match simulate(flotilla_sim::play(&script)) {
             Ok(played) => expect(file, &played),
             Err(why) => Some(format!("{}: {why}", file.display())),
         }
+    };
+    let (next, wrong) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    on_all_cores(|| {
+        while let Some(file) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
+            let mismatch = play(file);
+            wrong.lock().expect("not poisoned").extend(mismatch);
+        }
     });
-    let wrong: Vec<_> = wrong.collect();
+    let wrong = wrong.into_inner().expect("not poisoned");
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
