@@ -223,7 +223,7 @@ fn file_errors_name_the_location_and_cause() {
     );
     let strategy = problem("strategy = \"most\"");
     assert!(
-        strategy.contains("it is spread, binpack or random"),
+        strategy.contains("use spread, binpack or random"),
         "{strategy}"
     );
     let overcommit = problem("overcommit = \"much\"");
@@ -308,7 +308,7 @@ fn invalid_values_are_explained() {
     check(
         "--engine ssh://-h",
         "--engine: `ssh://-h` is not an engine's address: the host must begin with a letter or \
-         digit and go on with these and ._-",
+         digit and contain only these and ._-",
     );
     check(
         "--engine a=tcp://h:1 --engine a=tcp://i:1",
