@@ -75,7 +75,7 @@ fn cases() -> Vec<Case> {
             connectivity::logs_and_events,
         ),
         case("updates_lose_no_connection", updates::lose_no_connection),
-        case("replicas_follow_the_load", scaling::follows_the_load).long(),
+        case("replicas_follow_the_load", scaling::follows_the_load),
         case(
             "replicas_follow_open_connections",
             scaling::follows_connections,
@@ -86,8 +86,7 @@ fn cases() -> Vec<Case> {
         case(
             "http_mode_loses_no_request_in_an_update",
             web::lose_no_request,
-        )
-        .long(),
+        ),
         case(
             "https_has_the_certificate_of_a_secret",
             https::from_a_secret,
@@ -168,7 +167,7 @@ fn cases() -> Vec<Case> {
             "a_node_keeps_its_work_at_a_new_endpoint",
             node_changes::new_endpoint,
         ),
-        case("a_task_stays_with_its_volume", lost_node::volumes).long(),
+        case("a_task_stays_with_its_volume", lost_node::volumes),
         case("logs_continue_when_a_node_is_lost", lost_node::logs).long(),
         case(
             "tasks_are_scheduled_by_reservations_not_limits",
@@ -183,8 +182,7 @@ fn cases() -> Vec<Case> {
         case(
             "a_failed_update_rolls_back_automatically",
             supervision::rollback,
-        )
-        .long(),
+        ),
         case(
             "the_label_sets_the_connection_drain_period",
             supervision::drain,
