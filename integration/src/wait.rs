@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 
 const PAUSE: Duration = Duration::from_millis(25);
+const MAX_PAUSE: Duration = Duration::from_millis(400);
 
 /// Calls `probe` until it returns a value. An error means "not yet" and is reported when time is up.
 pub fn until<T>(
@@ -13,8 +14,10 @@ pub fn until<T>(
     limit: Duration,
     mut probe: impl FnMut() -> Result<Option<T>>,
 ) -> Result<T> {
-    let deadline = Instant::now() + limit;
+    let started = Instant::now();
+    let deadline = started + limit;
     loop {
+        let probed = Instant::now();
         let last = match probe() {
             Ok(Some(found)) => return Ok(found),
             Ok(None) => None,
@@ -28,7 +31,8 @@ pub fn until<T>(
                 None => bail!("waited {limit:?} in vain for {what}"),
             }
         }
-        thread::sleep(PAUSE);
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        thread::sleep(pause(started.elapsed(), probed.elapsed()).min(remaining));
     }
 }
 
@@ -39,4 +43,15 @@ pub fn until_true(
     mut probe: impl FnMut() -> Result<bool>,
 ) -> Result<()> {
     until(what, limit, || Ok(probe()?.then_some(())))
+}
+
+/// Returns the pause before the next probe.
+///
+/// A probe that starts the docker CLI keeps most of a core busy at the shortest pause. Where cases share the machine,
+/// long waits therefore poll less often. Benchmarks do not set `LAB_SLOTS`, and keep the full resolution.
+fn pause(waited: Duration, probe: Duration) -> Duration {
+    match std::env::var_os("LAB_SLOTS") {
+        Some(_) => (waited / 12).min(probe * 4).clamp(PAUSE, MAX_PAUSE),
+        None => PAUSE,
+    }
 }
