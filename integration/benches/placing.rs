@@ -37,28 +37,28 @@ fn measure(table: &mut Table) -> Result<()> {
 fn speed(table: &mut Table) -> Result<()> {
     table.part(
         "placements a second, 5,000 nodes",
-        ["containers", "with wishes", "each"],
+        ["containers", "with rules", "each"],
     );
     for containers in [1_000, 10_000, 100_000] {
         let plain = per_second(containers, false, 4_000)?;
         table.at_least("spread", &containers.to_string(), "no", plain, 10_000.0);
     }
-    let wishes = per_second(100_000, true, 2_000)?;
+    let rules = per_second(100_000, true, 2_000)?;
     table.at_least(
         "spread, constraints and anti-affinity",
         "100000",
         "yes",
-        wishes,
+        rules,
         1_000.0,
     );
     Ok(())
 }
 
-fn per_second(containers: usize, wishes: bool, placements: usize) -> Result<f64> {
+fn per_second(containers: usize, rules: bool, placements: usize) -> Result<f64> {
     let mut random = Random(7);
     let mut ledger = filled(5_000, containers, &mut random);
     let requests: Vec<_> = (0..placements)
-        .map(|_| request(&mut random, wishes))
+        .map(|_| request(&mut random, rules))
         .collect();
     let started = Instant::now();
     let mut placed = Vec::with_capacity(placements);
@@ -74,7 +74,7 @@ fn per_second(containers: usize, wishes: bool, placements: usize) -> Result<f64>
 /// The duration of one decision at 1,000 nodes.
 fn latency(table: &mut Table) -> Result<()> {
     table.part("one decision, 1,000 nodes (ms)", ["p50", "p99", "p99"]);
-    for (what, wishes) in [
+    for (what, rules) in [
         ("spread", false),
         ("spread, constraints and anti-affinity", true),
     ] {
@@ -82,7 +82,7 @@ fn latency(table: &mut Table) -> Result<()> {
         let mut ledger = filled(1_000, 20_000, &mut random);
         let mut took = Vec::new();
         for _ in 0..5_000 {
-            let request = request(&mut random, wishes);
+            let request = request(&mut random, rules);
             let started = Instant::now();
             let chosen = ledger.place(&request, "it").context("a node fits")?;
             took.push(started.elapsed().as_secs_f64() * 1000.0);
@@ -353,13 +353,13 @@ fn plain() -> Request {
     }
 }
 
-/// Returns a small request. With `wishes`, it has two hard placement rules and a soft one.
-fn request(random: &mut Random, wishes: bool) -> Request {
+/// Returns a small request. With `rules`, it has two hard placement rules and a soft one.
+fn request(random: &mut Random, rules: bool) -> Request {
     let mut request = Request {
         claim: claim(random),
         ..plain()
     };
-    if wishes {
+    if rules {
         let zone = format!("zone==z{}", random.below(5));
         let texts = [zone.as_str(), "disk==ssd", "rack!=~r7"];
         let read = texts.map(|text| Constraint::parse(text).expect("a constraint"));

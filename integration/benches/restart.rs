@@ -43,7 +43,7 @@ fn measure(table: &mut Table) -> Result<()> {
     runtime.block_on(fill(dir.path(), 0))?;
     runtime.block_on(fill(empty.path(), 1))?;
     table.part(
-        "until the promises are read",
+        "until the state is loaded",
         ["none", "100,000", "seconds"],
     );
     let few = runtime.block_on(open(empty.path(), 0))?;

@@ -166,11 +166,11 @@ fn refusals(lab: &Lab) -> Result<()> {
 
 fn constraints(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    let goes_to = |wishes: &str, node: &str| {
-        pool.ok(&format!("run -d --name=it {wishes} busybox sleep 600"))?;
+    let goes_to = |rules: &str, node: &str| {
+        pool.ok(&format!("run -d --name=it {rules} busybox sleep 600"))?;
         let found = pool.node_of("it")?;
         pool.ok("rm -f it")?;
-        ensure!(found == node, "{wishes}: it is on {found}");
+        ensure!(found == node, "{rules}: it is on {found}");
         Ok(())
     };
     goes_to("-e constraint:disk==ssd -e constraint:zone==a", "host1")?;
@@ -334,7 +334,7 @@ fn unmanaged_gpus(lab: &Lab) -> Result<()> {
     host.docker(&[
         "run",
         "-d",
-        "--name=stranger",
+        "--name=unmanaged",
         "--device=lab.example/gpu=0",
         "--device=lab.example/gpu=1",
         "busybox",
@@ -342,15 +342,15 @@ fn unmanaged_gpus(lab: &Lab) -> Result<()> {
         "600",
     ])?;
     let table = || pool.flotilla("node ls")?.ok();
-    wait::until_true("the stranger is counted", WAIT_TIMEOUT, || {
+    wait::until_true("the unmanaged container is counted", WAIT_TIMEOUT, || {
         Ok(table()?.contains("gpu 2 / 2"))
     })?;
     pool.assert_error(
         "create --gpus 1 -e constraint:node==host1 busybox true",
         "host1 lacks gpu (need 1, 0 free of 2)",
     )?;
-    host.docker(&["stop", "-t", "0", "stranger"])?;
-    wait::until_true("the stranger has ended", WAIT_TIMEOUT, || {
+    host.docker(&["stop", "-t", "0", "unmanaged"])?;
+    wait::until_true("the unmanaged container has ended", WAIT_TIMEOUT, || {
         Ok(table()?.contains("gpu 0 / 2"))
     })?;
     pool.ok("create --gpus all -e constraint:node==host1 busybox true")
@@ -475,7 +475,7 @@ fn host_networks(lab: &Lab) -> Result<()> {
         host.docker(&[
             "run",
             "-d",
-            "--name=stranger",
+            "--name=unmanaged",
             "--network=host",
             "--expose=7171",
             "busybox",
@@ -494,7 +494,7 @@ fn host_networks(lab: &Lab) -> Result<()> {
         Ok(node? == "host3")
     };
     wait::until_true(
-        "strangers are known by what they expose",
+        "unmanaged containers are known by what they expose",
         WAIT_TIMEOUT,
         goes,
     )?;

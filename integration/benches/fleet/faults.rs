@@ -100,7 +100,7 @@ pub(crate) fn leader(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
         1.5,
     );
     table.at_most(
-        "  engines read anew",
+        "  engines reread",
         "",
         "",
         read.iter().sum::<u64>() as f64,

@@ -681,7 +681,7 @@ fn by_old_compose(lab: &Lab) -> Result<()> {
     let first = project.containers()?;
     let node = project.node()?;
     ok("up -d")?;
-    ensure!(project.containers()? == first, "made anew by a second up");
+    ensure!(project.containers()? == first, "recreated by a second up");
     ok("exec -T web ping -c 1 -W 5 db")?;
     contains(&ok("run --rm db echo hi")?, "hi")?;
     ok("up -d --scale web=3")?;

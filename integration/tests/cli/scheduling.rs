@@ -592,7 +592,7 @@ fn reserved(lab: &Lab) -> Result<()> {
     host.docker(&[
         "run",
         "-d",
-        "--name=stranger",
+        "--name=unmanaged",
         "-m",
         "100m",
         "busybox",
@@ -600,7 +600,7 @@ fn reserved(lab: &Lab) -> Result<()> {
         "600",
     ])?;
     let started = || Ok(pool.run("start a1")?.code != 0);
-    integration::wait::until_true("the stranger is counted", crate::WAIT_TIMEOUT, || {
+    integration::wait::until_true("the unmanaged container is counted", crate::WAIT_TIMEOUT, || {
         pool.ok("stop -t 0 a1")?;
         started()
     })?;
@@ -608,8 +608,8 @@ fn reserved(lab: &Lab) -> Result<()> {
         "start a1",
         &format!("node {node} lacks memory (need 140MiB, 60MiB free of 300MiB)"),
     )?;
-    host.docker(&["rm", "-f", "stranger"])?;
-    integration::wait::until_true("the stranger is gone", crate::WAIT_TIMEOUT, || {
+    host.docker(&["rm", "-f", "unmanaged"])?;
+    integration::wait::until_true("the unmanaged container is gone", crate::WAIT_TIMEOUT, || {
         Ok(!started()?)
     })
 }

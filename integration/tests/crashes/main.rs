@@ -402,7 +402,7 @@ fn damaged_log(lab: &Lab) -> Result<()> {
     let copies: Vec<_> = (0..whole.len() - 6)
         .filter(|at| whole[*at..].starts_with(b"\"kept\""))
         .collect();
-    ensure!(!copies.is_empty(), "the promise is not in the log");
+    ensure!(!copies.is_empty(), "the reservation is not in the log");
     for at in copies {
         flipped[at + 1] ^= 1;
     }

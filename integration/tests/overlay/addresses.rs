@@ -123,7 +123,7 @@ pub(crate) fn by_default(lab: &Lab) -> Result<()> {
         again.code == 0 && !again.stderr.contains("reat"),
         "{again:?}"
     );
-    ensure!(project.containers()? == containers, "they were made anew");
+    ensure!(project.containers()? == containers, "they were recreated");
     pool.ok("network create local")?;
     pool.assert_output(&format!("{driver}local"), "bridge local")?;
     project.ok("down -t 0")?;
