@@ -3,8 +3,11 @@
 use api_compat::protocol::error::{ApiError, JSON_CONTENT_TYPE};
 use api_compat::protocol::version::ApiVersion;
 use bytes::Bytes;
+use flotilla_model::NodeName;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
+
+use crate::Error;
 
 /// A request whose body and response fit in memory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -91,6 +94,18 @@ impl EngineReply {
             headers: HeaderMap::from_iter([(CONTENT_TYPE, json)]),
             body: error.json_body().into(),
         }
+    }
+
+    /// Turns any status other than 2xx into an error with the engine's message.
+    pub fn error_for_status(self, node: &NodeName) -> Result<Self, Error> {
+        if self.status.is_success() {
+            return Ok(self);
+        }
+        Err(Error::Refused {
+            node: node.clone(),
+            status: self.status,
+            message: self.message(),
+        })
     }
 
     /// Returns the `message` of an error response, or the whole body if it is not in Docker's error format.

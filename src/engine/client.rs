@@ -144,7 +144,7 @@ impl Client {
         self.request(&self.calls, request).await
     }
 
-    /// Sends a version or ping request without a version prefix, which every engine accepts.
+    /// Sends a request with a short response, without adding a version prefix to `target`.
     pub async fn call_unversioned(
         &self,
         target: &str,
@@ -275,15 +275,7 @@ impl Client {
 
     /// Like [`Self::call`], but any status other than 2xx is an error with the engine's message.
     pub async fn ask(&self, call: EngineCall) -> Result<EngineReply, Error> {
-        let reply = self.call(call).await?;
-        if reply.status.is_success() {
-            return Ok(reply);
-        }
-        Err(Error::Refused {
-            node: self.node.clone(),
-            status: reply.status,
-            message: reply.message(),
-        })
+        self.call(call).await?.error_for_status(&self.node)
     }
 
     /// Sends a request that may be upgraded (attach, exec, BuildKit) on a dedicated connection.

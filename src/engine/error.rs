@@ -64,7 +64,12 @@ impl Error {
 
     /// Returns true if the engine has no such object.
     pub fn is_not_found(&self) -> bool {
-        matches!(self, Self::Refused { status, .. } if *status == StatusCode::NOT_FOUND)
+        self.has_status(StatusCode::NOT_FOUND)
+    }
+
+    /// Returns true if the engine responded with this status.
+    pub fn has_status(&self, expected: StatusCode) -> bool {
+        matches!(self, Self::Refused { status, .. } if *status == expected)
     }
 
     /// Returns true if the engine's machine refused the connection: the engine is gone, not slow.

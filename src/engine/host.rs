@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use api_compat::protocol::version::ApiVersion;
 use arc_swap::{ArcSwap, ArcSwapOption};
-use bollard::Docker;
 use flotilla_model::inventory::{
     Details, Evidence, Facts, FoundImages, Health, Images, Liveness, Look, Networks, Node,
     NodeInfo, Volumes,
@@ -31,7 +30,6 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::shared_inventory::SharedInventory;
 use crate::size_retry::call_with_size_retry;
-use crate::typed_client::{from_bollard, typed};
 
 /// How long after a node was added requests still wait for its initial sync.
 const INITIAL_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
@@ -433,55 +431,37 @@ impl Host {
 
     /// Performs a call, see `Client::call`.
     pub fn call(&self, call: EngineCall) -> BoxFuture<'_, Result<EngineReply, Error>> {
-        Box::pin(async move {
-            self.ready()?;
-            let kind = if call.method.is_safe() {
-                "read"
-            } else {
-                "change"
-            };
-            let started_at = clock::instant();
-            tokio::select! {
-                biased;
-                reply = call_with_size_retry(call, |call| self.client.call(call)) => {
-                    self.probe_on_failure(reply).inspect(|_| self.metrics.observe(kind, started_at))
-                }
-                lost = self.lost() => Err(lost),
-            }
-        })
+        let kind = if call.method.is_safe() {
+            "read"
+        } else {
+            "change"
+        };
+        let reply = call_with_size_retry(call, |call| self.client.call(call));
+        Box::pin(self.measured(kind, Box::pin(reply)))
+    }
+
+    /// Runs a request unless the node is or goes down, and records its duration if the engine responds.
+    pub(super) async fn measured<T>(
+        &self,
+        kind: &'static str,
+        request: BoxFuture<'_, Result<T, Error>>,
+    ) -> Result<T, Error> {
+        self.ready()?;
+        let started_at = clock::instant();
+        let result = tokio::select! {
+            biased;
+            result = request => self.probe_on_failure(result),
+            lost = self.lost() => Err(lost),
+        };
+        if matches!(result, Ok(_) | Err(Error::Refused { .. })) {
+            self.metrics.observe(kind, started_at);
+        }
+        result
     }
 
     /// Like [`Self::call`], but any status other than 2xx is an error with the engine's message.
     pub async fn ask(&self, call: EngineCall) -> Result<EngineReply, Error> {
-        let reply = self.call(call).await?;
-        if reply.status.is_success() {
-            return Ok(reply);
-        }
-        Err(Error::Refused {
-            node: self.info.name.clone(),
-            status: reply.status,
-            message: reply.message(),
-        })
-    }
-
-    /// Returns a typed client for the manager's own requests. Run them with [`Self::answer`].
-    pub fn docker(&self) -> Docker {
-        typed(&self.client)
-    }
-
-    /// Runs a request of [`Self::docker`] with a timeout. An error status becomes an error with the engine's message.
-    pub async fn answer<T>(
-        &self,
-        timeout: Duration,
-        request: impl Future<Output = Result<T, bollard::errors::Error>>,
-    ) -> Result<T, Error> {
-        self.ready()?;
-        tokio::select! {
-            biased;
-            answer = request => self.probe_on_failure(answer.map_err(|error| from_bollard(&self.client, error))),
-            lost = self.lost() => Err(lost),
-            () = tokio::time::sleep(timeout) => Err(self.timeout_error(timeout)),
-        }
+        self.call(call).await?.error_for_status(&self.info.name)
     }
 
     /// Sends a request unchanged, see `Client::send`.

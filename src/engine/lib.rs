@@ -1,6 +1,6 @@
 //! The manager's side of Docker engines: requests, events, observed state and health.
 //!
-//! A [`Fleet`] has one [`Host`] per node. Each host has a raw [`Client`] for proxied requests, a typed client for the
+//! A [`Fleet`] has one [`Host`] per node. Each host has a raw [`Client`] for proxied requests, typed methods for the
 //! manager's own, a watcher that keeps the [`SharedInventory`] current, and a health probe. Connections come from
 //! `flotilla-transport`.
 //!
@@ -20,6 +20,7 @@ mod health;
 mod host;
 mod image_reads;
 mod metrics;
+mod operations;
 mod reads;
 mod refresh_queue;
 mod shared_inventory;
@@ -39,5 +40,6 @@ pub use error::Error;
 pub use fleet::{Absence, Fleet};
 pub use host::{Change, Creation, Host, ImageChange, ListKind, engine_mismatch_message};
 pub use metrics::{RequestMetrics, duration_histogram};
+pub use operations::{Removal, StartOutcome, is_removal_in_progress};
 pub use shared_inventory::SharedInventory;
 pub use usage::Used;

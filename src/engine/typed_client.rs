@@ -27,17 +27,23 @@ pub(super) fn typed(client: &Arc<Client>) -> Docker {
                 .path_and_query()
                 .map_or_else(|| "/".to_owned(), |target| target.as_str().to_owned());
             let request = request.map(|body| body.map_err(Into::into).boxed_unsync());
-            let sent = match target.as_str() {
+            let target = match target.as_str() {
                 // Version negotiation must not depend on a version.
-                "/version" => client.call_unversioned(&target, request).await,
-                _ => client.send(ApiVersion::MAX, &target, request).await,
+                "/version" => target,
+                _ => client.versioned(request.method(), ApiVersion::MAX, &target),
             };
-            sent.map_err(|error| bollard::errors::Error::IOError {
-                err: match error {
-                    Error::Unreachable { source, .. } => source,
-                    other => std::io::Error::other(other.to_string()),
-                },
-            })
+            match client.call_unversioned(&target, request).await {
+                // bollard would report this as success, but callers must know that no event follows.
+                Ok(response) if response.status() == http::StatusCode::NOT_MODIFIED => {
+                    Err(bollard::errors::Error::DockerResponseServerError {
+                        status_code: response.status().as_u16(),
+                        message: String::new(),
+                    })
+                }
+                Ok(response) => Ok(response),
+                Err(Error::Unreachable { source, .. }) => Err(source.into()),
+                Err(other) => Err(std::io::Error::other(other.to_string()).into()),
+            }
         }
     };
     Docker::connect_with_custom_transport(

@@ -1,9 +1,7 @@
 //! Checks whether a container still exists on its engine.
 
-use flotilla_engine::EngineCall;
 use flotilla_model::{ContainerId, NodeId};
 use flotilla_state::Command;
-use http::StatusCode;
 
 use super::Cleanup;
 use crate::containers::name_conflicts::INSPECT_TIMEOUT;
@@ -35,9 +33,9 @@ impl Cleanup {
                 Presence::Gone
             };
         };
-        let call = EngineCall::get(format!("/containers/{container}/json"));
-        match tokio::time::timeout(INSPECT_TIMEOUT, host.call(call)).await {
-            Ok(Ok(reply)) if reply.status == StatusCode::NOT_FOUND => {
+        let inspect = host.inspect_container(&container);
+        match host.within(INSPECT_TIMEOUT, inspect).await {
+            Err(error) if error.is_not_found() => {
                 self.core.fleet.inventory.remove(&container);
                 let request = self
                     .core
@@ -52,8 +50,8 @@ impl Cleanup {
                 }
                 Presence::Gone
             }
-            Ok(Ok(reply)) if reply.status.is_success() => Presence::Present,
-            _ => Presence::Unknown,
+            Ok(_) => Presence::Present,
+            Err(_) => Presence::Unknown,
         }
     }
 }

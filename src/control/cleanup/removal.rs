@@ -1,23 +1,28 @@
 //! Removes containers that no longer belong to the cluster.
 
-use flotilla_engine::Host;
+use flotilla_engine::{Host, Removal};
 use flotilla_model::{ContainerId, RequestId};
 use flotilla_planner::reconcile::is_removed_unbound;
 use flotilla_state::{Cause, DeferredJob, Tombstone};
 
 use super::Cleanup;
-use crate::engine_calls::{REMOVAL_TIMEOUT, remove, stop};
+use crate::engine_calls::{REMOVAL_TIMEOUT, stop};
+use crate::job_error::JobError;
 
 impl Cleanup {
-    /// Runs a deferred container removal and commits its completion. Returns true if it is done.
-    pub(crate) async fn complete_deferred_removal(&self, host: &Host, request: RequestId) -> bool {
+    /// Runs a deferred container removal and commits its completion.
+    pub(crate) async fn complete_deferred_removal(
+        &self,
+        host: &Host,
+        request: RequestId,
+    ) -> Result<(), JobError> {
         let job = DeferredJob::RemoveContainer { request };
-        self.remove_deferred(host, request).await
-            && self.core.finish_deferred(host.info.id, job).await
+        self.remove_deferred(host, request).await?;
+        self.core.finish_deferred(host.info.id, job).await
     }
 
     /// Removes a container whose removal was deferred because its node was down, or keeps it if it was replaced.
-    async fn remove_deferred(&self, host: &Host, request: RequestId) -> bool {
+    async fn remove_deferred(&self, host: &Host, request: RequestId) -> Result<(), JobError> {
         let mut cluster = self.core.cluster();
         // An original must not be stopped as long as its move can be cancelled.
         if let Some(new) = cluster
@@ -27,7 +32,7 @@ impl Cleanup {
             let is_confirmed = matches!(self.confirm_move(new).await, Ok(true));
             cluster = self.core.cluster();
             if !is_confirmed || cluster.unconfirmed_replacement(request).is_some() {
-                return false;
+                return Err(JobError::Pending("the move is not confirmed"));
             }
         }
         let tombstone = cluster.tombstone(request);
@@ -37,7 +42,8 @@ impl Cleanup {
             let expected = self.core.term().log.expected();
             // A container whose move was cancelled may be moved again before this job is reported as done.
             let is_restored = cluster.placement(request).is_some();
-            return !is_restored && !expected.tombstone(request).is_some_and(is_due);
+            let is_obsolete = !is_restored && !expected.tombstone(request).is_some_and(is_due);
+            return JobError::pending_unless(is_obsolete, "the removal is not committed");
         };
         match tombstone.container.or_else(|| self.find_unbound(tombstone)) {
             Some(container) => {
@@ -54,7 +60,7 @@ impl Cleanup {
                 }
                 self.remove_container(host, container, true).await
             }
-            None => true,
+            None => Ok(()),
         }
     }
 
@@ -71,19 +77,15 @@ impl Cleanup {
         host: &Host,
         container: ContainerId,
         force: bool,
-    ) -> bool {
-        let node = &host.info.name;
-        let removal = remove(host, container, force);
-        match host.within(REMOVAL_TIMEOUT, removal).await {
-            Err(error) => {
-                tracing::warn!(%container, %node, %error, "a removal failed");
-                false
-            }
-            Ok(()) => {
-                tracing::info!(%container, %node, "an obsolete container was removed");
-                self.core.fleet.inventory.remove(&container);
-                true
-            }
-        }
+    ) -> Result<(), JobError> {
+        let removal = match force {
+            true => Removal::Force,
+            false => Removal::IfStopped,
+        };
+        host.within(REMOVAL_TIMEOUT, host.remove_container(&container, removal))
+            .await?;
+        tracing::info!(%container, node = %host.info.name, "an obsolete container was removed");
+        self.core.fleet.inventory.remove(&container);
+        Ok(())
     }
 }

@@ -13,18 +13,15 @@
 use std::time::Duration;
 
 use api_compat::json::view::View as Json;
-use api_compat::protocol::route::Operation;
-use bytes::Bytes;
-use flotilla_engine::{EngineCall, Host};
+use flotilla_engine::Host;
 use flotilla_model::inventory::{Container, superseded};
 use flotilla_model::{ContainerId, Realm, RequestId};
 use flotilla_state::{Command, Refusal};
-use http::StatusCode;
-use serde_json::json;
 
 use super::Cleanup;
 use crate::Error;
 use crate::engine_calls::{STOP_TIMEOUT, stop};
+use crate::job_error::JobError;
 
 /// Timeout for one request that does not wait for the container's process.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -67,17 +64,17 @@ impl Cleanup {
     }
 
     /// Stops and renames a container that was called `name` and has been replaced. One that cannot be kept is removed. `is_graceful`
-    /// gives it its stop timeout. Returns false if another attempt is needed.
+    /// gives it its stop timeout.
     pub(super) async fn retire_replaced(
         &self,
         host: &Host,
         id: ContainerId,
         name: &str,
         is_graceful: bool,
-    ) -> bool {
+    ) -> Result<(), JobError> {
         let seen = match inspect(host, id).await {
             Ok(seen) => seen,
-            Err(error) => return self.is_gone_after(host, id, &error),
+            Err(error) => return self.forget_if_gone(id, error),
         };
         if !seen.can_be_kept {
             if is_graceful {
@@ -87,17 +84,21 @@ impl Cleanup {
         }
         if seen.name != name && superseded::name_without_suffix(&seen.name).is_some() {
             host.change(id).await.finish(None).await;
-            return true;
+            return Ok(());
         }
         match disable(host, id, &seen, is_graceful).await {
             Ok(()) => self.rename_superseded(host, id, name).await,
-            Err(error) => self.is_gone_after(host, id, &error),
+            Err(error) => self.forget_if_gone(id, error),
         }
     }
 
     /// Removes an expired retained container, drops the record of a missing one, or disconnects it from networks that
-    /// it has since joined. Returns false if another attempt is needed.
-    pub(crate) async fn check_replaced(&self, host: &Host, request: RequestId) -> bool {
+    /// it has since joined.
+    pub(crate) async fn check_replaced(
+        &self,
+        host: &Host,
+        request: RequestId,
+    ) -> Result<(), JobError> {
         let node = host.info.id;
         let Some(id) = self
             .core
@@ -105,35 +106,31 @@ impl Cleanup {
             .replaced(node, request)
             .map(|it| it.container)
         else {
-            return true;
+            return Ok(());
         };
         let inspected = inspect(host, id).await;
         // A user may have taken the container over meanwhile.
         let cluster = self.core.term().log.expected();
         let Some(record) = cluster.replaced(node, request) else {
-            return true;
+            return Ok(());
         };
         let has_expired = self.core.view(|view| view.expires_in(record)) == Some(Duration::ZERO);
-        let is_over = match inspected {
-            Err(error) => self.is_gone_after(host, id, &error),
+        match inspected {
+            Err(error) => self.forget_if_gone(id, error)?,
             // It was renamed on its engine.
-            Ok(seen) if has_expired && superseded::name_without_suffix(&seen.name).is_none() => {
-                true
-            }
-            Ok(_) if has_expired => self.remove_container(host, id, false).await,
+            Ok(seen) if has_expired && superseded::name_without_suffix(&seen.name).is_none() => {}
+            Ok(_) if has_expired => self.remove_container(host, id, false).await?,
             Ok(seen) => {
                 let change = host.change(id).await;
                 let disconnected = disconnect(host, id, &seen.networks).await;
                 change.finish(None).await;
-                return disconnected.is_ok();
+                return Ok(disconnected?);
             }
-        };
-        is_over
-            && self
-                .core
-                .commit(Command::ForgetReplaced { node, request })
-                .await
-                .is_ok()
+        }
+        self.core
+            .commit(Command::ForgetReplaced { node, request })
+            .await?;
+        Ok(())
     }
 
     /// Exempts a kept container from removal. Call it before a client starts or renames the container.
@@ -151,33 +148,36 @@ impl Cleanup {
         Ok(())
     }
 
-    /// Removes the retained containers that mount a volume that is being removed. Returns false if any remains.
-    pub(crate) async fn remove_kept_users(&self, host: &Host, volume: &str) -> bool {
-        let mut are_gone = true;
+    /// Removes the retained containers that mount a volume that is being removed. Tries all, and returns the first error.
+    pub(crate) async fn remove_kept_users(
+        &self,
+        host: &Host,
+        volume: &str,
+    ) -> Result<(), JobError> {
+        let mut result = Ok(());
         for user in self.core.view(|view| view.kept_users(host.info.id, volume)) {
-            are_gone &= self.remove_container(host, user.id, true).await;
+            result = result.and(self.remove_container(host, user.id, true).await);
         }
-        are_gone
+        result
     }
 
-    /// Returns true if an engine's error means that the container is gone. Logs any other.
-    fn is_gone_after(&self, host: &Host, id: ContainerId, error: &flotilla_engine::Error) -> bool {
-        if error.is_not_found() {
-            self.core.fleet.inventory.remove(&id);
-        } else {
-            tracing::warn!(container = %id, node = %host.info.name, %error, "request for a replaced container failed");
+    /// Drops a container from the inventory if the error means that it is gone. Returns any other error.
+    fn forget_if_gone(
+        &self,
+        id: ContainerId,
+        error: flotilla_engine::Error,
+    ) -> Result<(), JobError> {
+        if !error.is_not_found() {
+            return Err(error.into());
         }
-        error.is_not_found()
+        self.core.fleet.inventory.remove(&id);
+        Ok(())
     }
 }
 
 async fn inspect(host: &Host, id: ContainerId) -> Result<Inspected, flotilla_engine::Error> {
-    let call = EngineCall::get(format!("/containers/{id}/json"));
-    let body = host.within(TIMEOUT, host.ask(call)).await?.body;
-    let root = Json::parse(&body).map_err(|error| flotilla_engine::Error::InvalidResponse {
-        node: host.info.name.clone(),
-        why: error.to_string(),
-    })?;
+    let body = host.within(TIMEOUT, host.inspect_container(&id)).await?;
+    let root = Json::parse(&body).map_err(|why| host.client.invalid_response(why))?;
     let status = root.at(&["State", "Status"]).and_then(|it| it.str());
     let auto_remove = root
         .at(&["HostConfig", "AutoRemove"])
@@ -206,20 +206,13 @@ async fn disable(
     seen: &Inspected,
     is_graceful: bool,
 ) -> Result<(), flotilla_engine::Error> {
-    let (query, timeout) = match is_graceful {
-        true => ("", STOP_TIMEOUT),
-        false => ("?t=0", TIMEOUT),
+    let (seconds, timeout) = match is_graceful {
+        true => (None, STOP_TIMEOUT),
+        false => (Some(0), TIMEOUT),
     };
-    let call = EngineCall::post(format!("/containers/{id}/stop{query}"), None);
-    match host.within(timeout, host.ask(call)).await {
-        Ok(_) => {}
-        Err(flotilla_engine::Error::Refused { status, .. })
-            if status == StatusCode::NOT_MODIFIED => {}
-        Err(error) => return Err(error),
-    }
-    let policy = Bytes::from_static(br#"{"RestartPolicy":{"Name":"no"}}"#);
-    let call = EngineCall::post(format!("/containers/{id}/update"), Some(policy));
-    host.within(TIMEOUT, host.ask(call)).await?;
+    host.within(timeout, host.stop_container(&id, seconds))
+        .await?;
+    host.within(TIMEOUT, host.disable_restarts(&id)).await?;
     disconnect(host, id, &seen.networks).await
 }
 
@@ -229,14 +222,8 @@ async fn disconnect(
     networks: &[String],
 ) -> Result<(), flotilla_engine::Error> {
     for network in networks {
-        let body = json!({ "Container": id, "Force": true }).to_string();
-        let target = Operation::NetworkDisconnect.target(&[network.as_str()]);
-        let call = EngineCall::post(target, Some(body.into()));
-        match host.within(TIMEOUT, host.ask(call)).await {
-            // The network is gone, which says nothing about the container.
-            Err(error) if !error.is_not_found() => return Err(error),
-            _ => {}
-        }
+        host.within(TIMEOUT, host.disconnect_network(network, &id))
+            .await?;
     }
     Ok(())
 }

@@ -18,15 +18,15 @@
 
 use std::time::Duration;
 
-use api_compat::ApiVersion;
 use api_compat::json::view::View;
-use flotilla_engine::{EngineCall, EngineReply, Host};
+use flotilla_engine::Host;
 use flotilla_model::ContainerId;
 use flotilla_model::inventory::superseded;
 use http::StatusCode;
 
 use super::Cleanup;
 use crate::engine_calls::rename;
+use crate::job_error::JobError;
 
 /// Timeout for one stop. For a container that takes longer, the stop is repeated.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,20 +34,28 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_NAME_ATTEMPTS: usize = 100;
 
 impl Cleanup {
-    /// Renames a superseded container to the first free `.superseded` name. Returns false if another attempt is needed.
-    pub(crate) async fn name_superseded(&self, host: &Host, id: ContainerId) -> bool {
+    /// Renames a superseded container to the first free `.superseded` name.
+    pub(crate) async fn name_superseded(
+        &self,
+        host: &Host,
+        id: ContainerId,
+    ) -> Result<(), JobError> {
         // The container may have been renamed since it was listed.
         let container = self.core.fleet.inventory.get(&id);
         let superseded = container.as_ref().and_then(|one| one.superseded.as_ref());
         let Some(superseded) = superseded.filter(|superseded| !superseded.is_renamed) else {
-            return true;
+            return Ok(());
         };
         self.rename_superseded(host, id, &superseded.name).await
     }
 
     /// Renames a container that was called `name` to the first superseded name that no other container of the cluster has.
-    /// Returns false if another attempt is needed.
-    pub(super) async fn rename_superseded(&self, host: &Host, id: ContainerId, name: &str) -> bool {
+    pub(super) async fn rename_superseded(
+        &self,
+        host: &Host,
+        id: ContainerId,
+        name: &str,
+    ) -> Result<(), JobError> {
         let is_free = |new_name: &String| {
             let holders = self.core.fleet.inventory.named(new_name);
             holders.iter().all(|holder| holder.id == id)
@@ -60,55 +68,43 @@ impl Cleanup {
                         container = name, node = %host.info.name, new_name,
                         "a superseded container is stopped and kept under another name"
                     );
-                    return true;
+                    return Ok(());
                 }
                 // The container is gone.
-                Err(error) if error.is_not_found() => return true,
-                Err(flotilla_engine::Error::Refused { status, .. })
-                    if status == StatusCode::CONFLICT => {}
-                Err(error) => {
-                    tracing::warn!(container = %id, node = %host.info.name, %error, "a superseded container was not renamed");
-                    return false;
-                }
+                Err(error) if error.is_not_found() => return Ok(()),
+                Err(error) if error.has_status(StatusCode::CONFLICT) => {}
+                Err(error) => return Err(error.into()),
             }
         }
-        false
+        Err(JobError::Pending("no name is free"))
     }
 
     /// Stops a superseded container. An engine removes a container with `--rm` and its data when it stops, so such a
-    /// container is paused. Returns false if another attempt is needed.
-    pub(crate) async fn stop_superseded(&self, host: &Host, id: ContainerId) -> bool {
+    /// container is paused.
+    pub(crate) async fn stop_superseded(
+        &self,
+        host: &Host,
+        id: ContainerId,
+    ) -> Result<(), JobError> {
         let stop = async {
-            let inspect = EngineCall::get(format!("/containers/{id}/json"));
-            let known = host.ask(inspect).await?.body;
+            let known = host.inspect_container(&id).await?;
             let config = View::parse(&known).ok();
             let is_removed =
                 config.and_then(|known| known.at(&["HostConfig", "AutoRemove"])?.bool());
-            let (verb, last) = match is_removed {
-                Some(true) => ("pause", "pause"),
-                _ => ("stop", "die"),
-            };
             let change = host.change(id).await;
-            let call = EngineCall::post(format!("/containers/{id}/{verb}"), None);
-            let stopped = host.call(call.at(ApiVersion::MAX)).await;
-            let is_stopped = |reply: &EngineReply| reply.status.is_success();
-            let has_event = stopped.as_ref().is_ok_and(is_stopped);
+            let (stopped, last) = match is_removed {
+                Some(true) => (host.pause_container(&id).await.map(|()| true), "pause"),
+                _ => (host.stop_container(&id, None).await, "die"),
+            };
+            let has_event = matches!(stopped, Ok(true));
             change.finish(has_event.then_some(last)).await;
-            stopped
+            match stopped {
+                Err(error) if !error.is_not_found() => Err(error.into()),
+                // The container may have exited or disappeared by itself.
+                _ => Ok(()),
+            }
         };
-        match host.within(STOP_TIMEOUT, stop).await {
-            // The container may have exited or disappeared by itself.
-            Ok(reply) if !reply.status.is_client_error() && !reply.status.is_server_error() => true,
-            Ok(reply) if reply.status == StatusCode::NOT_FOUND => true,
-            Ok(reply) => {
-                tracing::warn!(container = %id, node = %host.info.name, message = reply.message(), "a superseded container was not stopped");
-                false
-            }
-            Err(error) => {
-                tracing::warn!(container = %id, %error, "a superseded container was not stopped");
-                false
-            }
-        }
+        host.within(STOP_TIMEOUT, stop).await
     }
 
     /// Records whether a client has started a superseded container to inspect its data.

@@ -10,9 +10,8 @@
 
 use std::borrow::Cow;
 
-use api_compat::ApiVersion;
 use bytes::Bytes;
-use flotilla_engine::{EngineCall, EngineReply};
+use flotilla_engine::{EngineReply, Host};
 use flotilla_model::NodeName;
 use http::StatusCode;
 
@@ -21,10 +20,12 @@ use crate::Error;
 /// An engine's message for a missing path.
 const MISSING: &str = "bind source path does not exist";
 
-/// Builds the request that probes a node for these paths.
-pub(crate) fn path_probe(paths: &[Cow<'_, str>]) -> EngineCall {
-    let body = Bytes::from(body(paths));
-    EngineCall::post("/containers/create", Some(body)).at(ApiVersion::MAX)
+/// Probes a node for these paths. [`check_path_probe`] interprets the response.
+pub(crate) async fn path_probe(
+    host: &Host,
+    paths: &[Cow<'_, str>],
+) -> Result<EngineReply, flotilla_engine::Error> {
+    host.create_container(None, Bytes::from(body(paths))).await
 }
 
 /// Fails if the probe's response reports a missing path. Any other error recurs when the real container is created.

@@ -34,6 +34,7 @@ use crate::containers::engine_create::{
 };
 use crate::containers::resumed_create::{OUTCOME_TIMEOUT, id_of_attempt};
 use crate::containers::{bind_paths, name_generator};
+use crate::job_error::log_if_failed;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 
@@ -293,7 +294,7 @@ impl Containers {
     ) -> Result<EngineReply, Error> {
         let paths = &order.wanted.host_paths;
         if order.paths_must_exist && !paths.is_empty() {
-            let response = host.within(PATHS_TIMEOUT, host.call(bind_paths::path_probe(paths)));
+            let response = host.within(PATHS_TIMEOUT, bind_paths::path_probe(host, paths));
             bind_paths::check_path_probe(&response.await?, &host.info.name)?;
         }
         if choice.foreign.is_some() {
@@ -473,7 +474,9 @@ impl Containers {
     ) -> Result<(), Error> {
         tracing::warn!(node = %host.info.name, %container, "a container has an outdated image; recreating it");
         self.release(request, caller).await?;
-        if self.cleanup.remove_container(host, container, false).await {
+        let removed = self.cleanup.remove_container(host, container, false).await;
+        log_if_failed(host, &removed);
+        if removed.is_ok() {
             return Ok(());
         }
         let why = "it created the container from an outdated image: try again";

@@ -18,6 +18,7 @@ use raft_store::ProposeError;
 use super::Containers;
 use crate::Error;
 use crate::containers::capacity;
+use crate::job_error::log_if_failed;
 use crate::leader::in_progress::Mark;
 use crate::leader::log::{COMMIT_TIMEOUT, Proposal};
 use crate::leader::term::Busy;
@@ -490,7 +491,7 @@ impl Containers {
             return;
         };
         if let Some(host) = self.core.fleet.host(&former.host.id) {
-            self.cleanup.remove_container(&host, id, true).await;
+            log_if_failed(&host, &self.cleanup.remove_container(&host, id, true).await);
         }
         self.core.fleet.hide_lost(&id);
     }

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use api_compat::json::view::View as Json;
-use flotilla_engine::{EngineCall, Host};
+use flotilla_engine::Host;
 use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, NodeId, Placement, Realm, RequestId};
 use flotilla_runtime::clock;
@@ -153,10 +153,10 @@ impl Containers {
         let Some(host) = self.core.fleet.host(&reserved.node) else {
             return Ok(None);
         };
-        let call = EngineCall::get(format!("/containers/{}/json", reserved.name));
-        match host.within(INSPECT_TIMEOUT, host.ask(call)).await {
-            Ok(reply) => {
-                let body = Json::parse(&reply.body).ok();
+        let inspect = host.inspect_container(&reserved.name);
+        match host.within(INSPECT_TIMEOUT, inspect).await {
+            Ok(body) => {
+                let body = Json::parse(&body).ok();
                 Ok(body.and_then(|body| body.text_of("Id").parse().ok()))
             }
             Err(error) if error.is_not_found() => Ok(None),

@@ -5,45 +5,37 @@ use flotilla_model::{Caller, ContainerId};
 
 use super::Containers;
 use crate::engine_calls::{rename, stop};
+use crate::job_error::JobError;
 
 impl Containers {
     /// Gives a container its reserved name back. Another container has the new name, and the client was told that the
     /// rename had failed.
-    pub(crate) async fn revert_rename(&self, host: &Host, id: ContainerId) -> bool {
+    pub(crate) async fn revert_rename(&self, host: &Host, id: ContainerId) -> Result<(), JobError> {
         let cluster = self.core.cluster();
         let Some(placement) = cluster.placement_of(id) else {
-            return true;
+            return Ok(());
         };
         let name = &placement.name;
         tracing::warn!(container = %id, node = %host.info.name, name, "undoing a rename: another container has the new name");
-        match rename(host, id, name).await {
-            Ok(()) => true,
-            Err(error) => {
-                tracing::warn!(container = %id, node = %host.info.name, %error, "a rename was not undone");
-                false
-            }
-        }
+        Ok(rename(host, id, name).await?)
     }
 
     /// Stops a container that runs in a stale network or with the port of a replacement. Its start would have been refused.
-    /// Returns false if another attempt is needed.
-    pub(crate) async fn revert_start(&self, host: &Host, id: ContainerId) -> bool {
+    pub(crate) async fn revert_start(&self, host: &Host, id: ContainerId) -> Result<(), JobError> {
         let is_due = || {
             let container = self.core.fleet.inventory.get(&id);
             container.filter(|it| self.core.view(|view| view.must_revert_start(it)))
         };
         // The removal may not be committed yet.
         let Some(container) = is_due() else {
-            return false;
+            return Err(JobError::Pending("the removal is not committed"));
         };
         let caller = Caller::manager(self.core.me);
-        if self.keep_stopped(&container, &caller).await.is_err() {
-            return false;
-        }
+        self.keep_stopped(&container, &caller).await?;
         tracing::warn!(container = %id, node = %host.info.name, "stopping a container that was started in a network that is not available on its node, or with a reserved port");
         let change = host.change(id).await;
         stop(host, id).await;
         change.finish(None).await;
-        is_due().is_none()
+        JobError::pending_unless(is_due().is_none(), "the container is still running")
     }
 }

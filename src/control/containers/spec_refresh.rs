@@ -13,7 +13,6 @@ use api_compat::extensions::dns_names;
 use api_compat::extensions::policies::Policies;
 use api_compat::json::view::Malformed;
 use api_compat::networks::members::with_aliases;
-use flotilla_engine::EngineCall;
 use flotilla_model::inventory::Container;
 use flotilla_model::{BlobId, Caller, Key, RequestId};
 use flotilla_planner::scheduler::reschedule_info_of;
@@ -144,8 +143,9 @@ impl Containers {
         if term.busy.contains(&request) {
             return Ok(());
         }
-        let call = EngineCall::get(format!("/containers/{container}/json"));
-        let response = host.within(TIMEOUT, host.ask(call)).await?;
+        let response = host
+            .within(TIMEOUT, host.inspect_container(&container))
+            .await?;
         if term.busy.contains(&request) {
             return Ok(());
         }
@@ -157,12 +157,10 @@ impl Containers {
         let malformed = |error: Malformed| unreadable(error.to_string());
         // The engine's own policy is `no` if the cluster restarts the container.
         let exclusive = placement.if_lost.exclusive;
-        let exclusive = exclusive.or_else(|| restart_policy::from_inspect(&response.body));
+        let exclusive = exclusive.or_else(|| restart_policy::from_inspect(&response));
         let inspect = match exclusive {
-            Some(policy) => {
-                restart_policy::set_in_inspect(&response.body, policy).map_err(malformed)?
-            }
-            None => response.body.to_vec(),
+            Some(policy) => restart_policy::set_in_inspect(&response, policy).map_err(malformed)?,
+            None => response.to_vec(),
         };
         let inspect = dns_names::restored(&inspect).map_err(malformed)?;
         let aliases = cluster.connected_aliases(container);

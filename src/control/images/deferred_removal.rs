@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bollard::query_parameters::RemoveImageOptionsBuilder;
 use flotilla_engine::{Host, ListKind};
 use flotilla_model::inventory::Found;
 use flotilla_planner::reconcile::is_late_create;
@@ -10,30 +9,27 @@ use flotilla_planner::view::View;
 use flotilla_state::ImageRemoval;
 
 use super::Images;
-use crate::engine_calls::{DISK_TIMEOUT, is_final};
+use crate::engine_calls::{DISK_TIMEOUT, retry_unless_final};
+use crate::job_error::JobError;
 
 impl Images {
-    /// Removes an image whose removal was deferred. Returns false if another attempt is needed.
+    /// Removes an image whose removal was deferred.
     pub(crate) async fn remove_deferred_image(
         &self,
         host: &Arc<Host>,
         image: &str,
         removal: &ImageRemoval,
-    ) -> bool {
-        let options = RemoveImageOptionsBuilder::new().force(removal.force);
-        let options = options.noprune(removal.noprune).build();
-        let docker = host.docker();
-        let removal = docker.remove_image(image, Some(options), None);
-        let removed = host.answer(DISK_TIMEOUT, removal).await;
+    ) -> Result<(), JobError> {
+        let removal = host.remove_image_with(&image, removal.force, removal.noprune);
+        let removed = host.within(DISK_TIMEOUT, removal).await;
         let user = match &removed {
             Err(flotilla_engine::Error::Refused { message, .. }) => blocking_container(message),
             _ => None,
         };
         let may_be_temporary =
             user.is_some_and(|id| self.core.view(|view| may_be_orphan(view, id)));
-        let is_done = is_final(host, image, removed, may_be_temporary);
         host.reread(ListKind::Images).await;
-        is_done
+        Ok(retry_unless_final(host, image, removed, may_be_temporary)?)
     }
 }
 

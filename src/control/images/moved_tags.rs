@@ -26,16 +26,16 @@ use api_compat::protocol::query::Query;
 use api_compat::protocol::route::Operation;
 use bytes::Bytes;
 use dashmap::DashMap;
-use flotilla_engine::{EngineCall, Error as EngineError, Host, ListKind};
+use flotilla_engine::{Error as EngineError, Host, ListKind};
 use flotilla_model::inventory::tag_name;
 use flotilla_model::{Caller, NodeId, Realm, Tag};
 use flotilla_planner::reconcile::StaleTag;
 use futures_util::future::join_all;
-use http::HeaderValue;
 use parking_lot::Mutex;
 
 use super::Images;
 use crate::Error;
+use crate::job_error::{JobError, log_if_failed};
 use crate::leader::in_progress::{InProgress, Mark};
 use crate::leader::term::Term;
 
@@ -176,23 +176,26 @@ impl Images {
         let all = term.stale_tags.lock().clone();
         let here = all.iter().filter(|stale| stale.node == host.info.id);
         for stale in here.filter(|_| host.is_up()) {
-            self.untag(&term, host, stale).await;
+            log_if_failed(host, &self.untag(&term, host, stale).await);
         }
     }
 
-    /// Removes a stale tag from its former image, unless a create is using it. Returns true if nothing is left to do.
-    pub(crate) async fn untag(&self, term: &Term, host: &Host, stale: &StaleTag) -> bool {
+    /// Removes a stale tag from its former image, unless a create is using it.
+    pub(crate) async fn untag(
+        &self,
+        term: &Term,
+        host: &Host,
+        stale: &StaleTag,
+    ) -> Result<(), JobError> {
         let locks = self.tag_locks.of(host.info.id);
         let _guard = locks.lock().await;
         host.reread(ListKind::Images).await;
-        let remove_stale_tag = self.remove_stale_tag(stale, host).await;
-        if remove_stale_tag {
-            term.stale_tags.lock().remove(stale);
-        }
-        remove_stale_tag
+        self.remove_stale_tag(stale, host).await?;
+        term.stale_tags.lock().remove(stale);
+        Ok(())
     }
 
-    async fn remove_stale_tag(&self, stale: &StaleTag, host: &Host) -> bool {
+    async fn remove_stale_tag(&self, stale: &StaleTag, host: &Host) -> Result<(), JobError> {
         let StaleTag { node, tag, former } = stale;
         let local = host.images().named(tag).map(|image| image.id.clone());
         // The order matters: the tag's image is read before the running creates. A create that starts later uses the
@@ -201,17 +204,14 @@ impl Images {
         let resolved = resolved.as_ref().map_or(&[][..], |image| &image.ids);
         let is_pinned = self.tag_locks.pinned.contains(&(*node, tag.clone()));
         match step(former, local.as_deref(), resolved, is_pinned) {
-            Step::Forget => return true,
-            Step::Keep => return false,
+            Step::Forget => return Ok(()),
+            Step::Keep => return Err(JobError::Pending("the tag is in use")),
             Step::Untag => {}
         }
         let change = host.change_images().await;
         let untagged = host.within(TIMEOUT, untag(host, tag)).await;
         change.finish(vec![former.clone()], "delete").await;
-        if let Err(error) = untagged {
-            tracing::warn!(node = %host.info.name, tag, %error, "failed to remove a stale tag");
-            return false;
-        }
+        untagged?;
         tracing::info!(node = %host.info.name, tag, image = former, "removed a stale tag");
         // The tag has moved back in the meantime, and its engine had done so before the tag was removed here.
         let cluster = self.core.cluster();
@@ -220,7 +220,7 @@ impl Images {
             self.core
                 .log_failure(self.tag_locked(host, former, tag).await);
         }
-        true
+        Ok(())
     }
 }
 
@@ -228,8 +228,7 @@ impl Images {
 async fn untag(host: &Host, tag: &str) -> Result<(), EngineError> {
     let id = import_empty_image(host, ImageRef::parse(tag).ok()).await?;
     // The removal is by ID. If a user has moved the tag in the meantime, it stays.
-    let removed = host.ask(EngineCall::delete(Operation::ImageRemove.target(&[&id])));
-    removed.await.map(drop)
+    host.remove_image(&id).await
 }
 
 /// Imports an empty image that is hidden from lists, and returns its ID.
@@ -245,14 +244,10 @@ pub(crate) async fn import_empty_image(
     }
     query.set("changes", &format!("LABEL {}=1", labels::PLACEHOLDER_IMAGE));
     let target = format!("{}?{}", Operation::ImageCreate.target(&[]), query.encode());
-    let call = EngineCall {
-        content_type: Some(HeaderValue::from_static("application/x-tar")),
-        ..EngineCall::post(target, Some(EMPTY_TAR))
-    };
-    let imported = host.ask(call).await?;
-    imported_id(&imported.body).ok_or_else(|| EngineError::InvalidResponse {
-        node: host.info.name.clone(),
-        why: String::from_utf8_lossy(&imported.body).into_owned(),
+    let progress = host.import_image(target, EMPTY_TAR).await?;
+    imported_id(&progress).ok_or_else(|| {
+        host.client
+            .invalid_response(String::from_utf8_lossy(&progress))
     })
 }
 

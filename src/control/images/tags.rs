@@ -19,8 +19,7 @@ use std::time::Duration;
 
 use api_compat::images::reference::ImageRef;
 use api_compat::json::view::View;
-use bollard::query_parameters::TagImageOptions;
-use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
+use flotilla_engine::{EngineReply, Host, ListKind};
 use flotilla_model::inventory::tag_name;
 use flotilla_model::{Caller, ContainerId, NodeId, Platform, Realm, RequestId, Tag};
 use flotilla_planner::view::Image;
@@ -43,9 +42,8 @@ impl Images {
             let id = image.id_on(&host.images())?;
             Some((host, id))
         })?;
-        let call = EngineCall::get(format!("/images/{id}/json"));
-        let reply = tokio::time::timeout(INSPECT_TIMEOUT, host.call(call)).await;
-        reply.ok()?.ok().filter(|reply| reply.status.is_success())
+        let reply = host.within(INSPECT_TIMEOUT, host.inspect_image(&id)).await;
+        reply.ok().filter(|reply| reply.status.is_success())
     }
 
     /// Fails if `host` lacks the image and its platform differs from the requested one. Called before the transfer.
@@ -294,13 +292,8 @@ impl Images {
         if host.images().named(tag).is_some_and(|image| image.id == id) {
             return Ok(());
         }
-        let options = ImageRef::parse(tag).ok().map(|name| TagImageOptions {
-            repo: Some(name.familiar_name()),
-            tag: Some(name.tag.unwrap_or_else(|| "latest".to_owned())),
-        });
-        let docker = host.docker();
         let change = host.change_images().await;
-        host.answer(TAG_TIMEOUT, docker.tag_image(id, options))
+        host.within(TAG_TIMEOUT, host.tag_image(&id, ImageRef::parse(tag).ok()))
             .await?;
         tracing::info!(node = %host.info.name, tag, image = id, "updated a node's tag to the cluster's image");
         change.finish(vec![id.to_owned()], "tag").await;

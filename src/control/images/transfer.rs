@@ -19,7 +19,7 @@ use api_compat::protocol::route::Operation;
 use api_compat::protocol::version::ApiVersion;
 use bytes::BytesMut;
 use dashmap::{DashMap, Entry};
-use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
+use flotilla_engine::{EngineReply, Host, ListKind};
 use flotilla_model::{Caller, NodeId};
 use flotilla_planner::view::Image;
 use flotilla_runtime::clock;
@@ -311,10 +311,9 @@ impl Images {
 
 /// Returns the digest that a tag has in its registry now.
 async fn in_registry(tag: &ImageRef, host: &Host) -> Result<String, String> {
-    let target = Operation::DistributionInspect.target(&[&tag.familiar()]);
-    let reply = host.ask(EngineCall::get(target)).await;
-    let reply = reply.map_err(|error| error.to_string())?;
-    let view = View::parse(&reply.body).map_err(|error| error.to_string())?;
+    let body = host.inspect_distribution(&tag.familiar()).await;
+    let body = body.map_err(|error| error.to_string())?;
+    let view = View::parse(&body).map_err(|error| error.to_string())?;
     let descriptor = view.get("Descriptor");
     let digest = descriptor.map(|descriptor| descriptor.text_of("digest").into_owned());
     Ok(digest.unwrap_or_default())

@@ -32,6 +32,7 @@ use parking_lot::Mutex;
 use raft_store::{ProposeError, Store, watch};
 
 use crate::Error;
+use crate::job_error::JobError;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 use crate::metrics::Metrics;
@@ -303,11 +304,13 @@ impl Core {
         }
     }
 
-    /// Commits the completion of a deferred job. Returns false if the commit fails.
-    pub(crate) async fn finish_deferred(&self, node: NodeId, job: DeferredJob) -> bool {
-        let done = self.commit(Command::JobDone { node, job }).await;
-        let is_committed = done.is_ok();
-        self.log_failure(done);
-        is_committed
+    /// Commits the completion of a deferred job.
+    pub(crate) async fn finish_deferred(
+        &self,
+        node: NodeId,
+        job: DeferredJob,
+    ) -> Result<(), JobError> {
+        self.commit(Command::JobDone { node, job }).await?;
+        Ok(())
     }
 }

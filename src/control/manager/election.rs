@@ -81,8 +81,13 @@ impl Manager {
         loop {
             self.core.raise_feature_level().await;
             let others = self.core.other_managers();
-            if known.as_ref() != Some(&others) && self.nodes.forget_all_but(&others).await {
-                known = Some(others);
+            if known.as_ref() != Some(&others) {
+                match self.nodes.forget_all_but(&others).await {
+                    Ok(()) => known = Some(others),
+                    Err(error) => {
+                        tracing::debug!(%error, "failed to clear a removed manager's location")
+                    }
+                }
             }
             if status.changed().await.is_err() {
                 return;

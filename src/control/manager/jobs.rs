@@ -10,17 +10,25 @@ use flotilla_state::DeferredJob;
 
 use super::Manager;
 use crate::cleanup::presence::Presence;
+use crate::job_error::JobError;
 use crate::leader::term::Term;
+use crate::services::file_upload::remove_files;
 
 impl Manager {
-    /// Runs a job. Returns true if it is done.
-    pub(super) async fn perform(&self, term: &Arc<Term>, host: &Arc<Host>, job: &Job) -> bool {
+    /// Runs a job.
+    pub(super) async fn perform(
+        &self,
+        term: &Arc<Term>,
+        host: &Arc<Host>,
+        job: &Job,
+    ) -> Result<(), JobError> {
         match job {
             Job::Deferred(job) => self.perform_deferred(host, job).await,
             Job::ConfirmContainer(id) => {
-                self.core.fleet.inventory.get(id).is_some()
+                let is_settled = self.core.fleet.inventory.get(id).is_some()
                     || self.core.cluster().placement_of(*id).is_none()
-                    || self.cleanup.confirm(host.info.id, *id).await == Presence::Gone
+                    || self.cleanup.confirm(host.info.id, *id).await == Presence::Gone;
+                JobError::pending_unless(is_settled, "the container is neither listed nor gone")
             }
             Job::Recreate(request) => self.rescheduler.recreate(term, host, *request).await,
             Job::CheckReplacement(id) => self.rescheduler.check_replacement(term, *id).await,
@@ -29,7 +37,7 @@ impl Manager {
                 let cluster = term.log.expected();
                 let placement = cluster.placement_of(*id);
                 let Some(placement) = placement.filter(|one| one.should_be_running()) else {
-                    return true;
+                    return Ok(());
                 };
                 let request = placement.request;
                 let _starting = term.starting.mark(request);
@@ -48,7 +56,7 @@ impl Manager {
             Job::CheckReplaced(request) => self.cleanup.check_replaced(host, *request).await,
             Job::StopTask(id) => self.services.stop_task(term, host, *id).await,
             Job::RemoveTask(id) => self.services.remove_task(host, *id).await,
-            Job::RemoveFiles(task) => self.services.remove_files(host, *task).await,
+            Job::RemoveFiles(task) => Ok(remove_files(host, *task).await?),
             Job::RemoveNetwork(id) => {
                 self.networks
                     .remove_orphaned_network(host, *id, false)
@@ -67,16 +75,16 @@ impl Manager {
         }
     }
 
-    async fn perform_deferred(&self, host: &Arc<Host>, job: &DeferredJob) -> bool {
-        let is_done = match job {
+    async fn perform_deferred(&self, host: &Arc<Host>, job: &DeferredJob) -> Result<(), JobError> {
+        match job {
             DeferredJob::RemoveContainer { request } => {
                 return self.cleanup.complete_deferred_removal(host, *request).await;
             }
             DeferredJob::Disconnect { request, network } => {
-                return self
+                return Ok(self
                     .networks
-                    .disconnect_deferred(host, *request, *network)
-                    .await;
+                    .complete_disconnect(host, *request, *network)
+                    .await?);
             }
             DeferredJob::RemoveHelpers => self.rescheduler.remove_helpers(host).await,
             DeferredJob::RemoveVolume { name } => {
@@ -87,7 +95,7 @@ impl Manager {
                     .remove_deferred_image(host, image, removal)
                     .await
             }
-        };
-        is_done && self.core.finish_deferred(host.info.id, job.clone()).await
+        }?;
+        self.core.finish_deferred(host.info.id, job.clone()).await
     }
 }

@@ -17,6 +17,7 @@ use flotilla_state::{Command, Refusal};
 
 use super::Manager;
 use crate::Error;
+use crate::job_error::JobError;
 use crate::leader::attempts::Admission;
 use crate::leader::log::{Proposal, Proposed};
 use crate::leader::term::Term;
@@ -227,14 +228,22 @@ impl Manager {
         tasks.spawn(span, async move {
             let is_decided = (!must_wait || term.log.are_committed(basis).await)
                 && (!job.may_undo_next_leader() || manager.core.confirm_leadership().await.is_ok());
-            let is_done = match manager.core.fleet.host(&node).filter(|_| is_decided) {
-                Some(host) => tokio::select! {
+            let mut is_done = false;
+            if let Some(host) = manager.core.fleet.host(&node).filter(|_| is_decided) {
+                let result = tokio::select! {
                     biased;
                     () = stopping.wait() => return,
-                    is_done = manager.perform(&term, &host, &job) => is_done,
-                },
-                None => false,
-            };
+                    result = manager.perform(&term, &host, &job) => result,
+                };
+                let node = &host.info.name;
+                match result {
+                    Ok(()) => is_done = true,
+                    Err(JobError::Pending(reason)) => {
+                        tracing::debug!(%node, reason, "a job has to wait")
+                    }
+                    Err(error) => tracing::warn!(%node, ?job, %error, "a job failed"),
+                }
+            }
             term.attempts
                 .lock()
                 .end(node, &job, is_done, clock::instant());

@@ -1,6 +1,5 @@
 //! Defers network disconnects while a node is down, and completes them when it returns.
 
-use bollard::models::NetworkDisconnectRequest;
 use flotilla_engine::Host;
 use flotilla_model::inventory::ClusterNetwork;
 use flotilla_model::{Caller, ContainerId, NetworkId, Placement, RequestId};
@@ -30,21 +29,8 @@ impl Networks {
         Ok(())
     }
 
-    /// Runs a deferred disconnect. Returns false if another attempt is needed.
-    pub(crate) async fn disconnect_deferred(
-        &self,
-        host: &Host,
-        request: RequestId,
-        network: NetworkId,
-    ) -> bool {
-        let complete_disconnect = self.complete_disconnect(host, request, network).await;
-        if let Err(error) = &complete_disconnect {
-            tracing::warn!(%error, node = %host.info.name, "deferred network disconnect failed");
-        }
-        complete_disconnect.is_ok()
-    }
-
-    pub(super) async fn complete_disconnect(
+    /// Runs a deferred disconnect.
+    pub(crate) async fn complete_disconnect(
         &self,
         host: &Host,
         request: RequestId,
@@ -83,15 +69,9 @@ async fn disconnect(
     container: ContainerId,
     own: &ClusterNetwork,
 ) -> Result<(), flotilla_engine::Error> {
-    let request = NetworkDisconnectRequest {
-        container: container.to_string(),
-        force: Some(true),
-    };
-    let (docker, id) = (host.docker(), own.engine_id.to_string());
     let change = host.change(container).await;
-    let answer = host.answer(TIMEOUT, docker.disconnect_network(&id, request));
-    if let Err(error) = answer.await
-        && !error.is_not_found()
+    let request = host.disconnect_network(&own.engine_id, &container);
+    if let Err(error) = host.within(TIMEOUT, request).await
         && !error.to_string().contains("is not connected to")
     {
         return Err(error);

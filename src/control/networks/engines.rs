@@ -9,8 +9,7 @@ use api_compat::containers::create::EngineNetwork;
 use api_compat::extensions::labels;
 use api_compat::json::view as json_view;
 use api_compat::networks::create::{for_engine, subnets};
-use bytes::Bytes;
-use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
+use flotilla_engine::{EngineReply, Host, ListKind};
 use flotilla_model::inventory::{ClusterNetwork, Container};
 use flotilla_model::{ContainerId, Network, NetworkBinding, NetworkId, NodeId, NodeName};
 use flotilla_planner::view::{Joins, View};
@@ -20,6 +19,7 @@ use http::StatusCode;
 
 use super::{NetworkGuard, Networks, TIMEOUT};
 use crate::Error;
+use crate::job_error::{JobError, log_if_failed};
 
 /// Timeout for reading the containers of a network from an engine.
 pub(super) const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -132,10 +132,12 @@ impl Networks {
             for job in cluster.deferred_on(host.info.id) {
                 match job {
                     DeferredJob::RemoveContainer { request } => {
-                        self.cleanup.complete_deferred_removal(host, *request).await;
+                        let removed = self.cleanup.complete_deferred_removal(host, *request).await;
+                        log_if_failed(host, &removed);
                     }
                     DeferredJob::Disconnect { request, network } if *network == earlier.id => {
-                        self.disconnect_deferred(host, *request, *network).await;
+                        let result = self.complete_disconnect(host, *request, *network).await;
+                        log_if_failed(host, &result.map_err(JobError::from));
                     }
                     DeferredJob::Disconnect { .. }
                     | DeferredJob::RemoveVolume { .. }
@@ -143,7 +145,8 @@ impl Networks {
                     | DeferredJob::RemoveHelpers => {}
                 }
             }
-            self.remove_orphaned_network(host, earlier.id, true).await;
+            let removed = self.remove_orphaned_network(host, earlier.id, true).await;
+            log_if_failed(host, &removed);
         };
         if tokio::time::timeout(TIMEOUT, cleanup).await.is_err() {
             tracing::warn!(network = earlier.name, node = %host.info.name, "an earlier network is not gone yet");
@@ -167,9 +170,8 @@ impl Networks {
             None => for_engine(network.spec.as_bytes(), &network.name, &own)
                 .map_err(|error| Error::Conflict(format!("network {}: {error}", network.name)))?,
         };
-        let call = EngineCall::post("/networks/create", Some(Bytes::from(body)));
         host.info.networks.expect(&network.name, network.id);
-        let answer = host.within(TIMEOUT, host.call(call)).await;
+        let answer = host.within(TIMEOUT, host.create_network(body.into())).await;
         match answer {
             Ok(reply) if reply.status.is_success() => {
                 tracing::info!(network = network.name, node = %host.info.name, "network created");
@@ -246,9 +248,8 @@ impl Networks {
         id: NetworkId,
         engine_id: NetworkId,
     ) -> Result<(), flotilla_engine::Error> {
-        let call = EngineCall::get(format!("/networks/{engine_id}"));
-        let reply = host.ask(call).await?;
-        for member in members_in(&reply.body) {
+        let inspected = host.inspect_network(&engine_id).await?;
+        for member in members_in(&inspected) {
             let seen = self.core.fleet.inventory.get(&member);
             if !seen.is_some_and(|seen| seen.state.is_up() && seen.networks.contains(&id)) {
                 host.change(member).await.finish(None).await;
@@ -257,33 +258,34 @@ impl Networks {
         Ok(())
     }
 
-    /// Removes a network from an engine. Returns false if another attempt is needed.
-    pub(super) async fn delete_network(&self, host: &Arc<Host>, own: &ClusterNetwork) -> bool {
-        if own.overlay.is_some() && !self.remove_switch_of(host, own.id).await {
-            return false;
+    /// Removes a network from an engine.
+    pub(super) async fn delete_network(
+        &self,
+        host: &Arc<Host>,
+        own: &ClusterNetwork,
+    ) -> Result<(), JobError> {
+        if own.overlay.is_some() {
+            self.remove_switch_of(host, own.id).await?;
         }
-        if remove_copy(host, own).await.is_err() {
-            return false;
-        }
+        remove_copy(host, own).await?;
         let cleared = self.set_unmanaged_use(own.id, host.info.id, own.engine_id, false);
         self.core.log_failure(cleared.await);
-        true
+        Ok(())
     }
 }
 
 /// Removes an engine's copy of a network, and lists its networks again.
 async fn remove_copy(host: &Host, own: &ClusterNetwork) -> Result<(), flotilla_engine::Error> {
-    let (docker, id) = (host.docker(), own.engine_id.to_string());
-    match host.answer(TIMEOUT, docker.remove_network(&id)).await {
-        Err(error) if !error.is_not_found() => {
-            tracing::warn!(network = own.name, node = %host.info.name, %error, "a network could not be removed");
+    let removal = host.remove_network(&own.engine_id);
+    match host.within(TIMEOUT, removal).await {
+        Err(error) => {
             if !matches!(error, flotilla_engine::Error::Refused { .. }) {
                 // The removal may have succeeded anyway, which the network's next user must see.
                 let _ = tokio::time::timeout(TIMEOUT, host.reread(ListKind::Networks)).await;
             }
             Err(error)
         }
-        _ => {
+        Ok(()) => {
             tracing::info!(network = own.name, node = %host.info.name, "network removed");
             host.reread(ListKind::Networks).await;
             Ok(())

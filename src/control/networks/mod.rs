@@ -54,6 +54,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use self::creation::creation;
 use self::unmanaged::Inspected;
+use crate::job_error::log_if_failed;
 use crate::leader::log::Proposal;
 use crate::{Cleanup, Core, Error};
 
@@ -237,7 +238,8 @@ impl Networks {
     async fn remove_unneeded_copies(&self, id: NetworkId) {
         for host in self.core.fleet.hosts().values() {
             if let Some(own) = host.info.networks.of(id) {
-                self.remove_orphaned_network(host, own.id, false).await;
+                let removed = self.remove_orphaned_network(host, own.id, false).await;
+                log_if_failed(host, &removed);
             }
         }
     }

@@ -12,10 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::containers::dns::default_options;
-use api_compat::json::view::View;
-use api_compat::protocol::query::Query;
-use bytes::Bytes;
-use flotilla_engine::{EngineCall, Host};
+use flotilla_engine::{Host, StartOutcome};
 use flotilla_model::{ContainerId, NetworkId, NodeId};
 use flotilla_planner::overlay::redirect_body;
 use flotilla_switch_protocol::resolv_conf;
@@ -76,33 +73,34 @@ impl Networks {
         let id = NetworkId::from_bytes(*container.as_bytes());
         let (name, cluster) = (switch_name(id), self.core.settings.cluster.to_string());
         let body = redirect_body(&image.name(), &cluster, &container.to_string(), servers);
-        let target = format!("/containers/create?name={name}");
-        let create = EngineCall::post(target, Some(Bytes::from(body.to_string())));
+        let create = || host.create_container(Some(&name), body.to_string().into());
         let _lock = self.locks.lock_on(id, host.info.id).await;
         let run = async {
-            let status = host.call(create.clone()).await?.status;
+            let status = create().await?.status;
             if status != StatusCode::CREATED {
                 match status {
                     StatusCode::NOT_FOUND => import_image(host, &image).await?,
                     _ => remove_switch(host, id).await?,
                 }
-                host.ask(create).await?;
+                create().await?.error_for_status(&host.info.name)?;
             }
-            let call = |verb: &str| EngineCall::post(format!("/containers/{name}/{verb}"), None);
-            host.ask(call("start")).await?;
-            host.ask(call("wait")).await
+            if let StartOutcome::Refused(error) = host.start_container(&name).await? {
+                return Err(flotilla_engine::Error::Refused {
+                    node: host.info.name.clone(),
+                    status: error.status,
+                    message: error.message,
+                });
+            }
+            host.wait_container(&name).await
         };
         let exited = host.within(TIMEOUT, run).await;
         // If this fails, reconciliation removes it.
         drop(host.within(TIMEOUT, remove_switch(host, id)).await);
-        let exited = exited?;
-        let code = View::parse(&exited.body).map(|exit| exit.int_of("StatusCode"));
-        match code {
-            Ok(0) => Ok(()),
-            _ => Err(Error::Conflict(format!(
-                "{} failed: {}",
-                resolv_conf::COMMAND,
-                String::from_utf8_lossy(exited.body.trim_ascii())
+        match exited? {
+            0 => Ok(()),
+            code => Err(Error::Conflict(format!(
+                "{} failed: exit code {code}",
+                resolv_conf::COMMAND
             ))),
         }
     }
@@ -113,10 +111,7 @@ async fn read_options(
     host: &Host,
     switch: ContainerId,
 ) -> Result<Vec<String>, flotilla_engine::Error> {
-    let mut query = Query::default();
-    query.set("path", resolv_conf::PATH);
-    let target = format!("/containers/{switch}/archive?{}", query.encode());
-    let reply = host.call(EngineCall::get(target)).await?;
+    let reply = host.download_archive(&switch, resolv_conf::PATH).await?;
     let text = reply.status.is_success().then(|| first_file(&reply.body));
     Ok(default_options(&text.flatten().unwrap_or_default()))
 }

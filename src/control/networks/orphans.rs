@@ -7,6 +7,7 @@ use flotilla_model::{NetworkId, NodeId};
 use flotilla_planner::reconcile::is_orphaned;
 
 use super::Networks;
+use crate::job_error::JobError;
 
 impl Networks {
     /// Removes the node's copy of a network, if the node no longer needs it. `name_is_needed` is true if another
@@ -16,7 +17,7 @@ impl Networks {
         host: &Arc<Host>,
         id: NetworkId,
         name_is_needed: bool,
-    ) -> bool {
+    ) -> Result<(), JobError> {
         let node = host.info.id;
         let is_overlay = host.info.networks.crosses(id) || self.has_switch(node, id);
         let _guard = match is_overlay {
@@ -25,13 +26,18 @@ impl Networks {
         };
         let Some(own) = host.info.networks.of(id) else {
             // The bridge was removed externally, but the switch may remain.
-            let is_left = self.has_switch(node, id) && !self.is_segment_needed(node, id);
-            return !is_left || self.remove_switch_of(host, id).await;
+            if self.has_switch(node, id) && !self.is_segment_needed(node, id) {
+                self.remove_switch_of(host, id).await?;
+            }
+            return Ok(());
         };
         let is_orphaned = self
             .core
             .view(|view| is_orphaned(view, node, &own, name_is_needed));
-        !is_orphaned || self.delete_network(host, &own).await
+        if is_orphaned {
+            self.delete_network(host, &own).await?;
+        }
+        Ok(())
     }
 
     fn has_switch(&self, node: NodeId, network: NetworkId) -> bool {

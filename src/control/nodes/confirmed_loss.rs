@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use flotilla_engine::{EngineCall, Host};
+use flotilla_engine::Host;
 use flotilla_model::NodeId;
 use flotilla_model::inventory::Liveness;
 use flotilla_runtime::clock;
@@ -57,8 +57,7 @@ impl Nodes {
 }
 
 async fn responds(host: &Host) -> bool {
-    let ping = host.call(EngineCall::get("/_ping".to_owned()));
-    if let Ok(Ok(_)) = tokio::time::timeout(TIMEOUT, ping).await {
+    if host.within(TIMEOUT, host.ping()).await.is_ok() {
         return true;
     }
     let deadline = clock::deadline(TIMEOUT);

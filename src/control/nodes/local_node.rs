@@ -14,6 +14,7 @@ use flotilla_state::{Cluster, Command, SERVICES};
 use super::Nodes;
 use crate::Error;
 use crate::containers::bind_paths::{check_path_probe, path_probe};
+use crate::job_error::JobError;
 
 /// Timeout for the engine's response.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -65,14 +66,13 @@ impl Nodes {
     /// Asks the engine whether it sees this manager's file in the directory. `None` if it does not respond.
     async fn has_marker(&self, node: NodeId, directory: &str) -> Option<bool> {
         let host = self.core.fleet.host(&node)?;
-        let mark = format!("{directory}/{}", self.core.id());
-        let response = tokio::time::timeout(TIMEOUT, host.call(path_probe(&[mark.into()])));
-        let response = response.await.ok()?.ok()?;
+        let paths = [format!("{directory}/{}", self.core.id()).into()];
+        let response = host.within(TIMEOUT, path_probe(&host, &paths)).await.ok()?;
         Some(check_path_probe(&response, &host.info.name).is_ok())
     }
 
-    /// Clears the locations of removed managers. Returns false if another attempt is needed.
-    pub(crate) async fn forget_all_but(&self, others: &[ManagerId]) -> bool {
+    /// Clears the locations of removed managers.
+    pub(crate) async fn forget_all_but(&self, others: &[ManagerId]) -> Result<(), JobError> {
         let is_there = |id: &ManagerId| *id == self.core.id() || others.contains(id);
         let cluster = self.core.cluster();
         let located = cluster.nodes().flat_map(|node| node.managers.keys());
@@ -83,12 +83,9 @@ impl Nodes {
                 node: None,
                 sockets: None,
             };
-            if let Err(error) = self.core.commit(command).await {
-                tracing::debug!(%error, "failed to clear a removed manager's location");
-                return false;
-            }
+            self.core.commit(command).await?;
         }
-        true
+        Ok(())
     }
 }
 

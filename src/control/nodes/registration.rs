@@ -263,7 +263,7 @@ impl Nodes {
 
     /// Adds an engine of the configuration, now or as soon as it responds.
     async fn join(self: &Arc<Self>, member: Member, contacted: Result<Facts, String>) {
-        if self.try_join(&member, contacted).await {
+        if self.try_join(&member, contacted).await.is_ok() {
             return;
         }
         let this = Arc::clone(self);
@@ -283,21 +283,25 @@ impl Nodes {
                 () = tokio::time::sleep(CONNECT_INTERVAL) => {}
             }
             let contacted = self.contact_engine(&member).await;
-            if self.try_join(&member, contacted).await {
+            if self.try_join(&member, contacted).await.is_ok() {
                 return;
             }
         }
     }
 
-    /// Adds an engine of the configuration if it has responded. Returns false if another attempt is needed.
-    async fn try_join(&self, member: &Member, contacted: Result<Facts, String>) -> bool {
+    /// Adds an engine of the configuration if it has responded. A failure is also recorded as its join error.
+    async fn try_join(
+        &self,
+        member: &Member,
+        contacted: Result<Facts, String>,
+    ) -> Result<(), Error> {
         let joining = self.membership_lock.lock().await;
         let endpoint = member.endpoint.to_string();
         let cluster = self.core.cluster();
         // An operator may have added or removed it in the meantime.
         if cluster.node_at(&endpoint).is_some() || cluster.retired(&endpoint).is_some() {
             self.core.fleet.set_join_error(&member.endpoint, None);
-            return true;
+            return Ok(());
         }
         let joined = match contacted {
             Ok(facts) => {
@@ -309,7 +313,7 @@ impl Nodes {
         if let Err(error) = &joined {
             self.cannot_join(&member.endpoint, error.to_string());
         }
-        joined.is_ok()
+        joined.map(drop)
     }
 
     /// Contacts an engine for the first time. The error is a text for the operator.

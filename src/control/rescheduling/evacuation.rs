@@ -50,8 +50,12 @@ impl Rescheduler {
         tasks.spawn(span, async move {
             let again = match this.move_all(&term, node, because).await {
                 Ok(departures) => {
-                    let waits = this.drain_volumes(node, &departures).await;
-                    (waits || departures.waits_for_capacity).then_some(CAPACITY_RETRY_DELAY)
+                    let drained = this.drain_volumes(node, &departures).await;
+                    if let Err(error) = &drained {
+                        tracing::warn!(%error, "failed to start a volume move for a drain");
+                    }
+                    (drained.is_err() || departures.waits_for_capacity)
+                        .then_some(CAPACITY_RETRY_DELAY)
                 }
                 Err(error) => {
                     tracing::warn!(%error, "failed to move containers off a node");

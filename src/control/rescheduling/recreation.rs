@@ -14,7 +14,7 @@ use api_compat::json::view::Malformed;
 use api_compat::networks::members as network_members;
 use api_compat::protocol::filters::Filters;
 use api_compat::swarm::task_state::TaskState;
-use flotilla_engine::{EngineCall, EngineReply, Host};
+use flotilla_engine::{EngineReply, Host, StartOutcome};
 use flotilla_model::inventory::{Container, tag_name};
 use flotilla_model::{BlobId, ContainerId, NetworkId, Placement, Realm, RequestId};
 use flotilla_planner::reconcile::{Job, unchecked_replacement};
@@ -22,13 +22,13 @@ use flotilla_planner::scheduler::{Choice, CreateOrder, retained_port_numbers};
 use flotilla_planner::view::{Joins, OriginalImage};
 use flotilla_runtime::clock;
 use flotilla_state::{Command, RestartStep};
-use http::StatusCode;
 
 use super::Rescheduler;
 use crate::Error;
 use crate::containers::create_spec::{CreateSpec, SEVERAL_NETWORKS};
-use crate::containers::engine_create::{created, failure_reason};
+use crate::containers::engine_create::created;
 use crate::engine_calls::stop;
+use crate::job_error::{JobError, log_if_failed};
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 
@@ -40,21 +40,21 @@ const RECREATE_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Rescheduler {
-    /// Recreates a container on its reserved node. Returns true if there is nothing left to do.
+    /// Recreates a container on its reserved node.
     pub(crate) async fn recreate(
         &self,
         term: &Arc<Term>,
         host: &Arc<Host>,
         request: RequestId,
-    ) -> bool {
+    ) -> Result<(), JobError> {
         let cluster = term.log.expected();
         let placement = cluster.placement(request);
         let Some(placement) = placement.filter(|placement| placement.container.is_none()) else {
-            return true;
+            return Ok(());
         };
         // The create spec is readable once the reservation is committed, and that commit triggers this job again.
         if self.core.cluster().placement(request).is_none() {
-            return true;
+            return Ok(());
         }
         let _busy = term.busy_with(request);
         let unknown = || Error::Conflict("its create spec is missing".to_owned());
@@ -67,10 +67,8 @@ impl Rescheduler {
         let (spec, outcome) = match spec.and_then(|spec| spec.ok_or_else(unknown)) {
             Ok(spec) if is_unanswered => {
                 let again = RequestId::from_bytes(clock::random_bytes());
-                let renewed = self.renew_request(term, request, again, &spec).await;
-                let is_renewed = renewed.is_ok();
-                self.core.log_failure(renewed);
-                return is_renewed;
+                self.renew_request(term, request, again, &spec).await?;
+                return Ok(());
             }
             Ok(spec) => {
                 let outcome = self.create_from_spec(&spec, placement, host).await;
@@ -79,38 +77,39 @@ impl Rescheduler {
             Err(error) => (None, Err(error)),
         };
         let container = outcome.as_ref().ok().and_then(created);
-        let (name, node) = (&placement.name, &host.info.name);
         match container {
             Some(container) if !term.log.is_over() => {
                 self.bind_or_discard(term, placement, spec.as_ref(), container)
                     .await
             }
-            Some(_) => false,
+            Some(_) => Err(JobError::Pending("the term has ended")),
             None if self
                 .services
                 .is_refused(term, placement, TaskState::Rejected, &outcome)
                 .await =>
             {
-                true
+                Ok(())
             }
             None => {
-                let reason = failure_reason(&outcome);
-                tracing::warn!(name, %node, reason, "failed to recreate a container");
                 if let (Err(Error::Engine(_)), Some(spec)) = (&outcome, &spec) {
                     let renewed = self.retry_with_new_id(term, placement, spec).await;
                     self.core.log_failure(renewed);
                 }
-                false
+                Err(failure(placement, outcome))
             }
         }
     }
 
-    /// Completes the create of a replacement that was interrupted before its binding. Returns true if there is nothing left to do.
-    pub(crate) async fn check_replacement(&self, term: &Arc<Term>, id: ContainerId) -> bool {
+    /// Completes the create of a replacement that was interrupted before its binding.
+    pub(crate) async fn check_replacement(
+        &self,
+        term: &Arc<Term>,
+        id: ContainerId,
+    ) -> Result<(), JobError> {
         let cluster = term.log.expected();
         let container = self.core.fleet.inventory.get(&id);
         let Some(placement) = container.and_then(|it| unchecked_replacement(&cluster, &it)) else {
-            return true;
+            return Ok(());
         };
         let _busy = term.busy_with(placement.request);
         let spec = match self
@@ -119,7 +118,7 @@ impl Rescheduler {
             .await
             .map_err(Error::from)
         {
-            Err(Error::Late(_)) => return false,
+            Err(error @ Error::Late(_)) => return Err(error.into()),
             // If the create spec is damaged, no other container can be created.
             spec => spec.ok().flatten(),
         };
@@ -128,32 +127,30 @@ impl Rescheduler {
     }
 
     /// Binds a container that the cluster has created, unless it is a replacement with another image than its original had.
-    /// Returns true if it was bound.
     async fn bind_or_discard(
         &self,
         term: &Term,
         placement: &Placement,
         spec: Option<&CreateSpec>,
         container: ContainerId,
-    ) -> bool {
+    ) -> Result<(), JobError> {
         let name = &placement.name;
         if let Some(spec) = spec.filter(|_| !placement.belongs_to_task()) {
             // Its image is unknown until its node lists it.
             if self.core.fleet.inventory.get(&container).is_none() {
-                return false;
+                return Err(JobError::Pending("the container is not listed yet"));
             }
             if let Some(pinned) = self.pinned_spec(spec, container) {
                 tracing::warn!(name, %container, "a replacement has the wrong image; recreating it by image id");
-                self.core
-                    .log_failure(self.retry_with_new_id(term, placement, &pinned).await);
-                return false;
+                self.retry_with_new_id(term, placement, &pinned).await?;
+                return Err(JobError::Pending("the replacement has the wrong image"));
             }
         }
         self.containers
             .bind(term, placement.request, container, &self.core.as_caller())
             .await;
         tracing::info!(name, %container, "container recreated");
-        true
+        Ok(())
     }
 
     /// Assigns a new request ID for the next attempt. An unresponsive engine may still create the container, which is
@@ -270,7 +267,8 @@ impl Rescheduler {
         if let Some(container) = created(&outcome).filter(|_| !others.is_empty()) {
             let joined = self.join_others(host, container, request, &choice.joins, others);
             if let Err(error) = joined.await {
-                self.cleanup.remove_container(host, container, true).await;
+                let removed = self.cleanup.remove_container(host, container, true).await;
+                log_if_failed(host, &removed);
                 return Err(error);
             }
         }
@@ -294,8 +292,7 @@ impl Rescheduler {
             if let Some(network) = joins.0.get(&network) {
                 self.record_names(request, *network, &body).await?;
             }
-            let call = EngineCall::post(format!("/networks/{id}/connect"), Some(body.into()));
-            host.ask(call).await?;
+            host.connect_endpoint(id, body.into()).await?;
         }
         change.finish(None).await;
         Ok(())
@@ -439,32 +436,28 @@ impl Rescheduler {
         }
     }
 
-    /// Starts a container that was recreated, or that the cluster restarts. Returns true if it was started.
+    /// Starts a container that was recreated, or that the cluster restarts.
     pub(crate) async fn start_container(
         &self,
         term: &Term,
         host: &Arc<Host>,
         id: ContainerId,
-    ) -> bool {
+    ) -> Result<(), JobError> {
         let cluster = term.log.expected();
         let Some(placement) = cluster.placement_of(id) else {
-            return true;
+            return Ok(());
         };
         if self
             .core
             .view_of(&cluster, |view| view.must_not_start(placement))
         {
-            return false;
+            return Err(JobError::Pending("the container must not start yet"));
         }
         let seen = self.core.fleet.inventory.get(&id);
         let taken = seen.and_then(|seen| self.core.view(|view| view.why_not_started(&seen)));
         if let Some(reason) = taken {
-            tracing::warn!(
-                name = placement.name,
-                reason,
-                "a container was not started yet"
-            );
-            return false;
+            let error = Error::Conflict(reason);
+            return Err(JobError::container(&placement.name, error));
         }
         self.containers
             .release_ports(host.info.id, &placement.ports)
@@ -474,38 +467,37 @@ impl Rescheduler {
             .services
             .start_with_files(&cluster, placement, host, id);
         let started = host.within(START_TIMEOUT, starting).await;
-        let is_started = |reply: &EngineReply| reply.status.is_success();
-        let has_event = started.as_ref().is_ok_and(is_started);
+        let has_event = matches!(started, Ok(StartOutcome::Started));
         change.finish(has_event.then_some("start")).await;
-        let (name, node) = (&placement.name, &host.info.name);
-        let runs_already = |reply: &EngineReply| reply.status == StatusCode::NOT_MODIFIED;
-        if has_event {
-            tracing::info!(name, %node, "a container was started");
-        } else if started.as_ref().is_ok_and(runs_already)
-            || self
-                .services
-                .is_refused(term, placement, TaskState::Failed, &started)
-                .await
-        {
-            return true;
-        } else {
-            let reason = failure_reason(&started);
-            tracing::warn!(name, %node, reason, "a container was not started yet");
+        let outcome = match started {
+            Ok(StartOutcome::Started) => {
+                tracing::info!(name = placement.name, node = %host.info.name, "a container was started");
+                return Ok(());
+            }
+            Ok(StartOutcome::AlreadyRunning) => return Ok(()),
+            Ok(StartOutcome::Refused(error)) => Ok(EngineReply::refusal(&error)),
+            Err(error) => Err(error),
+        };
+        let has_ended = self
+            .services
+            .is_refused(term, placement, TaskState::Failed, &outcome);
+        match has_ended.await {
+            true => Ok(()),
+            false => Err(failure(placement, outcome)),
         }
-        has_event
     }
 
-    /// Starts a container again. Returns true if there is nothing left to do.
+    /// Starts a container again.
     pub(crate) async fn restart(
         &self,
         term: &Arc<Term>,
         host: &Arc<Host>,
         id: ContainerId,
         run: u32,
-    ) -> bool {
+    ) -> Result<(), JobError> {
         let request = match term.log.expected().placement_of(id) {
             Some(placement) if placement.run == run => placement.request,
-            _ => return true,
+            _ => return Ok(()),
         };
         let is_stopped = || {
             let cluster = term.log.expected();
@@ -514,17 +506,24 @@ impl Rescheduler {
         };
         let _busy = term.busy_with(request);
         let _starting = term.starting.mark(request);
-        if !is_stopped() && !self.start_container(term, host, id).await {
-            return false;
+        if !is_stopped() {
+            self.start_container(term, host, id).await?;
         }
         if is_stopped() {
             let change = host.change(id).await;
             stop(host, id).await;
             change.finish(None).await;
-            return true;
+            return Ok(());
         }
         let step = RestartStep::RunsAgain;
         let command = Command::Restart { request, run, step };
-        self.core.commit(command).await.is_ok()
+        self.core.commit(command).await?;
+        Ok(())
     }
+}
+
+/// Returns the error for a create or start that failed or was refused.
+fn failure(placement: &Placement, outcome: Result<EngineReply, Error>) -> JobError {
+    let error = outcome.map_or_else(|error| error, |reply| Error::Conflict(reply.message()));
+    JobError::container(&placement.name, error)
 }

@@ -16,6 +16,7 @@ use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 
 use super::Services;
+use crate::job_error::JobError;
 use crate::leader::log::COMMIT_TIMEOUT;
 
 /// The route, followed by a container ID, that reports whether a manager has or may open connections to the container.
@@ -58,8 +59,8 @@ impl Services {
         self.core.cluster().accepts_connections(container) || routes()
     }
 
-    /// Waits until a task's container is drained. Returns false if it should keep running.
-    pub(super) async fn until_drained(&self, container: ContainerId) -> bool {
+    /// Waits until a task's container is drained. Fails if it should keep running.
+    pub(super) async fn until_drained(&self, container: ContainerId) -> Result<(), JobError> {
         let mut commits = self.core.store.watch();
         let committed = async {
             while self.core.cluster().accepts_connections(container)
@@ -68,7 +69,7 @@ impl Services {
         };
         let _ = tokio::time::timeout(COMMIT_TIMEOUT, committed).await;
         if self.core.cluster().accepts_connections(container) {
-            return false;
+            return Err(JobError::Pending("the task still accepts connections"));
         }
         // The deadline changes if the service is updated or removed.
         let is_draining = || {
@@ -85,7 +86,7 @@ impl Services {
             tokio::time::sleep(pause).await;
             pause = MAX_BACKOFF.min(pause * 2);
         }
-        true
+        Ok(())
     }
 
     async fn any_peer_routes_to(&self, container: ContainerId) -> bool {

@@ -25,11 +25,10 @@ use api_compat::containers::list_item::ItemFields;
 use api_compat::extensions::internal_objects::is_helper;
 use api_compat::extensions::labels::HELPER;
 use api_compat::json::view::View;
-use api_compat::protocol::filters::Filters;
 use api_compat::protocol::query::Query;
 use api_compat::swarm::{task_archive, task_files};
 use bytes::Bytes;
-use flotilla_engine::{EngineCall, EngineReply, Error, Host};
+use flotilla_engine::{EngineReply, Error, Host, Removal, StartOutcome};
 use flotilla_model::{ContainerId, TaskId};
 use flotilla_transport::{Body, BoxError};
 use futures_util::stream::{self, StreamExt as _};
@@ -40,7 +39,7 @@ use http_body_util::{BodyExt as _, StreamBody};
 use jiff::Timestamp;
 use tokio::sync::oneshot;
 
-use crate::containers::engine_create::created;
+use crate::engine_calls::create_helper;
 use crate::images::transfer::refusal;
 
 /// The volume's mount point in a helper.
@@ -81,12 +80,12 @@ impl Upload {
         self,
         host: &Arc<Host>,
         container: ContainerId,
-        start: impl Future<Output = Result<EngineReply, Error>>,
+        start: impl Future<Output = Result<StartOutcome, Error>>,
         cluster: &str,
-    ) -> Result<EngineReply, Error> {
+    ) -> Result<StartOutcome, Error> {
         let body = self.helper(host, container, cluster).await?;
         let (written, read) =
-            tokio::try_join!(create_on_engine(host, &body), create_on_engine(host, &body))?;
+            tokio::try_join!(create_helper(host, body.clone()), create_helper(host, body))?;
         let (hold, mut sending) = send(host, written, self.archive.clone());
         let starting = async {
             self.until_uploaded(host, read).await?;
@@ -108,7 +107,7 @@ impl Upload {
             }
         });
         match started {
-            Ok(reply) if lacks_files(&reply) => Err(interrupted(host)),
+            Ok(outcome) if lacks_files(&outcome) => Err(interrupted(host)),
             started => started,
         }
     }
@@ -121,7 +120,7 @@ impl Upload {
         cluster: &str,
     ) -> Result<(), Error> {
         let body = self.helper(host, container, cluster).await?;
-        let helper = create_on_engine(host, &body).await?;
+        let helper = create_helper(host, body).await?;
         let (hold, sending) = send(host, helper, self.archive);
         drop(hold);
         let sent = sending.await;
@@ -136,8 +135,7 @@ impl Upload {
         container: ContainerId,
         cluster: &str,
     ) -> Result<Bytes, Error> {
-        let inspect = host.ask(EngineCall::get(format!("/containers/{container}/json")));
-        let inspect = inspect.await?.body;
+        let inspect = host.inspect_container(&container).await?;
         let inspect = View::parse(&inspect).map_err(|why| host.client.invalid_response(why))?;
         // The engine would otherwise create and populate anonymous volumes for these paths.
         let volumes = inspect.at(&["Config", "Volumes"]);
@@ -159,14 +157,9 @@ impl Upload {
 
     /// Waits until a helper has all files.
     async fn until_uploaded(&self, host: &Host, helper: ContainerId) -> Result<(), Error> {
-        let mut query = Query::default();
-        query.set("path", &format!("{IN_HELPER}/{}", self.last));
-        let call = EngineCall {
-            method: Method::HEAD,
-            ..EngineCall::get(format!("/containers/{helper}/archive?{}", query.encode()))
-        };
+        let path = format!("{IN_HELPER}/{}", self.last);
         let arriving = async {
-            while !self.is_complete(&host.call(call.clone()).await?) {
+            while !self.is_complete(&host.stat_path(&helper, &path).await?) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             Ok(())
@@ -180,17 +173,6 @@ impl Upload {
         let changed = stat.and_then(|stat| task_archive::changed_at(stat.as_bytes()));
         changed == Some(self.modified)
     }
-}
-
-/// Creates a helper.
-async fn create_on_engine(host: &Host, body: &Bytes) -> Result<ContainerId, Error> {
-    let call = EngineCall::post("/containers/create", Some(body.clone()));
-    let reply = host.ask(call).await?;
-    let unreadable = || {
-        host.client
-            .invalid_response("its create response has no container ID")
-    };
-    created(&reply).ok_or_else(unreadable)
 }
 
 /// Uploads an archive into a helper. The upload ends once the first value is dropped.
@@ -227,8 +209,9 @@ fn send(host: &Arc<Host>, helper: ContainerId, archive: Bytes) -> (oneshot::Send
 }
 
 /// Returns true if the engine did not start a container because its files were gone: the upload was interrupted.
-fn lacks_files(reply: &EngineReply) -> bool {
-    reply.status == StatusCode::NOT_FOUND && reply.message().contains("cannot access path")
+fn lacks_files(outcome: &StartOutcome) -> bool {
+    matches!(outcome, StartOutcome::Refused(error)
+        if error.status == StatusCode::NOT_FOUND && error.message.contains("cannot access path"))
 }
 
 /// Returns the upload has ended too early. The start is tried again.
@@ -241,38 +224,23 @@ fn interrupted(host: &Host) -> Error {
 
 /// Removes the volume of a task, and the helpers that a manager has left.
 pub(crate) async fn remove_files(host: &Host, task: TaskId) -> Result<(), Error> {
-    let mut filters = Filters::default();
-    filters.add("label", &format!("{HELPER}={task}"));
-    let mut query = Query::default();
-    query.set("all", "1");
-    query.set("filters", &filters.to_json());
-    let list = EngineCall::get(format!("/containers/json?{}", query.encode()));
-    let listed = host.ask(list).await?;
-    let listed = View::parse(&listed.body).map_err(|why| host.client.invalid_response(why))?;
+    let label = format!("{HELPER}={task}");
+    let listed = host.list_containers(Some(&label)).await?;
+    let listed = View::parse(&listed).map_err(|why| host.client.invalid_response(why))?;
     for helper in listed.elements() {
         if is_helper(helper) {
-            remove(host, container_path(&*ItemFields::of(helper).id)).await?;
+            let id = ItemFields::of(helper).id;
+            let removal = host.remove_container(&id, Removal::ForceWithVolumes);
+            host.within(TIMEOUT, removal).await?;
         }
     }
     let volume = task_files::volume_of(&task.to_string());
-    remove(host, format!("/volumes/{volume}")).await
+    host.within(TIMEOUT, host.remove_volume(&volume)).await
 }
 
 async fn remove_helper(host: &Host, helper: ContainerId) {
-    if let Err(error) = remove(host, container_path(helper)).await {
+    let removal = host.remove_container(&helper, Removal::ForceWithVolumes);
+    if let Err(error) = host.within(TIMEOUT, removal).await {
         tracing::debug!(%helper, %error, "a helper stays until its task is removed");
-    }
-}
-
-fn container_path(id: impl std::fmt::Display) -> String {
-    format!("/containers/{id}?force=1&v=1")
-}
-
-/// Removes an object from an engine. A missing object counts as removed.
-async fn remove(host: &Host, target: String) -> Result<(), Error> {
-    let removal = host.ask(EngineCall::delete(target));
-    match host.within(TIMEOUT, removal).await {
-        Err(error) if !error.is_not_found() => Err(error),
-        _ => Ok(()),
     }
 }

@@ -1,7 +1,7 @@
 //! Swarm services: their specs, tasks, secrets and configs.
 
 pub(crate) mod connections;
-mod file_upload;
+pub(crate) mod file_upload;
 mod files;
 mod images;
 mod operations;

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use api_compat::swarm::file_spec::FileSpec;
 use api_compat::swarm::task_state::TaskState;
-use flotilla_engine::EngineCall;
 use flotilla_model::admin_api::{RotatedBy, RotatedService, Rotation};
 use flotilla_model::{Caller, FileId, Placement, RequestId, ServiceFile, ServiceId, Task};
 use flotilla_runtime::clock;
@@ -127,9 +126,7 @@ impl Services {
         upload
             .replace(&host, id, &self.core.cluster_id().to_string())
             .await?;
-        let kill = EngineCall::post(format!("/containers/{id}/kill?signal={signal}"), None);
-        host.ask(kill).await?;
-        Ok(())
+        Ok(host.kill_container(&id, Some(signal)).await?)
     }
 
     /// Waits for a start that is in progress, since it may have read the old data. `None` if the task has ended or

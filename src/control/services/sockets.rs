@@ -20,11 +20,10 @@ use api_compat::json::view as json_view;
 use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::task_files::is_within;
 use api_compat::swarm::task_spec::{Placement as PlacementSpec, RestartCondition};
-use flotilla_engine::{EngineCall, Host};
+use flotilla_engine::Host;
 use flotilla_model::{ContainerId, Node, NodeId, Owner, Placement, Service};
 use flotilla_planner::scheduler::{binds_engine_socket, is_engine_socket, requires_role};
 use flotilla_state::Cluster;
-use http::{HeaderValue, Method};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -126,8 +125,8 @@ impl Services {
         let Some(changed) = bind_socket_directory(&body, directory, NODE_SOCKET) else {
             return Ok(body);
         };
-        let mark = path_probe(&[format!("{directory}/{NODE_MARK}").into()]);
-        let response = host.within(TIMEOUT, host.call(mark)).await?;
+        let paths = [format!("{directory}/{NODE_MARK}").into()];
+        let response = host.within(TIMEOUT, path_probe(host, &paths)).await?;
         Ok(match check_path_probe(&response, &host.info.name) {
             Ok(()) => changed,
             Err(_) => body,
@@ -151,10 +150,11 @@ impl Services {
         });
         let tasks: Vec<_> = tasks.collect();
         for (id, restart) in tasks {
-            let inspect = host.call(EngineCall::get(format!("/containers/{id}/json")));
-            let inspected = host.within(TIMEOUT, inspect).await?;
-            if restart == RestartCondition::None
-                || !is_disconnected(&inspected.body, directory, opened)
+            let inspected = match host.within(TIMEOUT, host.inspect_container(&id)).await {
+                Err(flotilla_engine::Error::Refused { .. }) => continue,
+                inspected => inspected?,
+            };
+            if restart == RestartCondition::None || !is_disconnected(&inspected, directory, opened)
             {
                 continue;
             }
@@ -163,8 +163,10 @@ impl Services {
                 stop(&host, id).await;
             } else {
                 // After a clean exit it would not be replaced.
-                let kill = EngineCall::post(format!("/containers/{id}/kill"), None);
-                host.within(TIMEOUT, host.call(kill)).await?;
+                match host.within(TIMEOUT, host.kill_container(&id, None)).await {
+                    Err(flotilla_engine::Error::Refused { .. }) => {}
+                    killed => killed?,
+                }
             }
         }
         Ok(())
@@ -185,21 +187,12 @@ impl Services {
             true => SOCKET,
             false => NODE_SOCKET,
         };
-        let target = format!("/containers/{id}/json");
-        let inspected = host.ask(EngineCall::get(target)).await?;
-        let links = links_of(&inspected.body);
+        let links = links_of(&host.inspect_container(&id).await?);
         if links.is_empty() {
             return Ok(());
         }
-        let call = EngineCall {
-            method: Method::PUT,
-            content_type: Some(HeaderValue::from_static("application/x-tar")),
-            ..EngineCall::post(
-                format!("/containers/{id}/archive?path=/"),
-                Some(archive(&links, socket).into()),
-            )
-        };
-        host.ask(call).await.map(drop)
+        let upload = host.upload_archive(&id, archive(&links, socket).into());
+        upload.await.map(drop)
     }
 }
 
@@ -239,35 +232,29 @@ fn links_of(inspected: &[u8]) -> Vec<String> {
 fn archive(paths: &[String], socket: &str) -> Vec<u8> {
     let names = paths.iter().map(|path| path.trim_start_matches('/'));
     let names = names.filter(|name| name.len() < NAME);
-    let headers = names.flat_map(|name| link(name, socket));
-    headers.chain([0; 2 * BLOCK]).collect()
+    let mut archive = tar::Builder::new(Vec::new());
+    for name in names {
+        let mut header = tar::Header::new_ustar();
+        // `set_path` would reject `..`, which is valid in a mount target.
+        header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+        header.set_entry_type(tar::EntryType::Symlink);
+        header
+            .set_link_name(format!("{SOCKET_DIR}/{socket}"))
+            .expect("the socket's path is short");
+        header.set_mode(0o777);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_size(0);
+        header.set_cksum();
+        archive
+            .append(&header, std::io::empty())
+            .expect("writing to memory cannot fail");
+    }
+    archive.into_inner().expect("writing to memory cannot fail")
 }
 
-/// The size of a tar archive's blocks.
-const BLOCK: usize = 512;
 /// The size of the name field in a tar header.
 const NAME: usize = 100;
-
-fn link(name: &str, socket: &str) -> [u8; BLOCK] {
-    let mut header = [0; BLOCK];
-    let mut put =
-        |at: usize, text: &str| header[at..at + text.len()].copy_from_slice(text.as_bytes());
-    put(0, name);
-    put(100, "0000777");
-    put(108, "0000000");
-    put(116, "0000000");
-    put(124, "00000000000");
-    put(136, "00000000000");
-    // The sum counts its own field as spaces.
-    put(148, "        ");
-    put(156, "2");
-    put(157, &format!("{SOCKET_DIR}/{socket}"));
-    put(257, "ustar\0");
-    put(263, "00");
-    let sum: u32 = header.iter().map(|byte| u32::from(*byte)).sum();
-    header[148..155].copy_from_slice(format!("{sum:06o}\0").as_bytes());
-    header
-}
 
 #[cfg(test)]
 mod tests {
@@ -319,7 +306,7 @@ mod tests {
         assert_eq!(links, ["/var/run/docker.sock"]);
         assert!(links_of(br#"{"Config":{"Labels":null}}"#).is_empty());
         let tar = archive(&links, SOCKET);
-        assert_eq!(tar.len(), 3 * BLOCK);
+        assert_eq!(tar.len(), 3 * 512);
         assert!(tar.starts_with(b"var/run/docker.sock\0"));
         assert!(tar[157..].starts_with(b"/.flotilla/docker.sock\0"));
     }

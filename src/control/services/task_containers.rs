@@ -6,21 +6,20 @@
 use std::time::Duration;
 
 use api_compat::swarm::task_state::TaskState;
-use flotilla_engine::{EngineCall, EngineReply, Host};
-use flotilla_model::{ContainerId, Owner, Placement, TaskId};
+use flotilla_engine::{EngineReply, Host, Removal};
+use flotilla_model::{ContainerId, Owner, Placement};
 use flotilla_planner::view::View;
 use flotilla_state::Command;
 
 use super::Services;
 use crate::Error;
 use crate::containers::engine_create::{failure_reason, is_name_taken};
-use crate::engine_calls::{stop, until_gone};
+use crate::engine_calls::{REMOVAL_TIMEOUT, stop};
+use crate::job_error::{JobError, log_if_failed};
 use crate::leader::term::Term;
 use crate::services::file_upload;
 use crate::services::task_files::WithFiles;
 
-/// Timeout for the removal of a container.
-const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for all switches to take a task out of its services' addresses.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -56,18 +55,22 @@ impl Services {
     }
 
     /// Drains a task's connections, then stops its container with the configured signal and timeout.
-    pub(crate) async fn stop_task(&self, term: &Term, host: &Host, id: ContainerId) -> bool {
+    pub(crate) async fn stop_task(
+        &self,
+        term: &Term,
+        host: &Host,
+        id: ContainerId,
+    ) -> Result<(), JobError> {
         // An unresponsive host must not block the stop.
         let leaving = self.leave_addresses(term, id);
         let _ = tokio::time::timeout(DEREGISTER_TIMEOUT, leaving).await;
-        if !self.until_drained(id).await {
-            return false;
-        }
+        self.until_drained(id).await?;
         let change = host.change(id).await;
         stop(host, id).await;
         change.finish(None).await;
         let now = self.core.fleet.inventory.get(&id);
-        !now.is_some_and(|container| container.state.is_up())
+        let is_running = now.is_some_and(|container| container.state.is_up());
+        JobError::pending_unless(!is_running, "the container is still running")
     }
 
     /// Waits until no switch passes new connections to a task that is to stop.
@@ -94,37 +97,20 @@ impl Services {
     }
 
     /// Removes a task's container and its anonymous volumes.
-    pub(crate) async fn remove_task(&self, host: &Host, id: ContainerId) -> bool {
-        let removed = host.within(REMOVAL_TIMEOUT, remove(host, id)).await;
-        if let Err(error) = removed {
-            tracing::warn!(container = %id, node = %host.info.name, %error, "the container of a task was not removed");
-            return false;
-        }
+    pub(crate) async fn remove_task(&self, host: &Host, id: ContainerId) -> Result<(), JobError> {
+        let removal = host.remove_container(&id, Removal::ForceWithVolumes);
+        host.within(REMOVAL_TIMEOUT, removal).await?;
         self.core.fleet.inventory.remove(&id);
         let cluster = self.core.cluster();
         let Some(placement) = cluster.placement_of(id) else {
-            return true;
+            return Ok(());
         };
         if let Some(known) = WithFiles::find(&cluster, placement) {
-            self.remove_files(host, known.task()).await;
+            let removed = file_upload::remove_files(host, known.task()).await;
+            log_if_failed(host, &removed.map_err(JobError::from));
         }
         let request = placement.request;
-        self.core.commit(Command::Remove { request }).await.is_ok()
+        self.core.commit(Command::Remove { request }).await?;
+        Ok(())
     }
-}
-
-impl Services {
-    /// Removes the volume with the secrets and configs of a task whose container is gone. Returns true once it is gone.
-    pub(crate) async fn remove_files(&self, host: &Host, task: TaskId) -> bool {
-        let removed = file_upload::remove_files(host, task).await;
-        if let Err(error) = &removed {
-            tracing::warn!(%task, node = %host.info.name, %error, "the files of a task were not removed yet");
-        }
-        removed.is_ok()
-    }
-}
-
-async fn remove(host: &Host, id: ContainerId) -> Result<(), flotilla_engine::Error> {
-    let target = format!("/containers/{id}?force=1&v=1");
-    until_gone(|| host.ask(EngineCall::delete(target.as_str()))).await
 }

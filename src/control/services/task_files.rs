@@ -4,14 +4,13 @@
 
 use std::sync::Arc;
 
-use api_compat::ApiVersion;
 use api_compat::swarm::container_body::{NodeFacts, TaskContext};
 use api_compat::swarm::file_spec::Kind;
 use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::task_archive::{self, Entry};
 use api_compat::swarm::task_files::{self, TaskFile};
 use api_compat::swarm::task_payloads::{self, Payload};
-use flotilla_engine::{EngineCall, EngineReply, Host};
+use flotilla_engine::{Host, StartOutcome};
 use flotilla_model::{ContainerId, NodeId, Owner, Placement, Slot, Task, TaskId};
 use flotilla_planner::scheduler::{has_files, with_node_facts};
 use flotilla_runtime::clock;
@@ -108,11 +107,10 @@ impl Services {
         placement: &Placement,
         host: &Arc<Host>,
         id: ContainerId,
-    ) -> Result<EngineReply, Error> {
-        let start = EngineCall::post(format!("/containers/{id}/start"), None).at(ApiVersion::MAX);
+    ) -> Result<StartOutcome, Error> {
         let starting = async {
             self.link_sockets(cluster, placement, host, id).await?;
-            host.call(start).await
+            host.start_container(&id).await
         };
         let Some(known) = WithFiles::find(cluster, placement) else {
             return Ok(starting.await?);

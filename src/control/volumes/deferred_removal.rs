@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bollard::query_parameters::RemoveVolumeOptions;
 use flotilla_engine::{Host, ListKind};
 use flotilla_model::VolumeKind;
 use flotilla_planner::reconcile::{has_lasting_user, is_volume_recorded_on};
@@ -11,47 +10,47 @@ use flotilla_state::Command;
 use http::StatusCode;
 
 use super::Volumes;
-use crate::engine_calls::{DISK_TIMEOUT, is_final};
+use crate::engine_calls::{DISK_TIMEOUT, retry_unless_final};
+use crate::job_error::JobError;
 
 impl Volumes {
-    /// Removes a volume whose removal was deferred. Returns false if another attempt is needed.
-    pub(crate) async fn remove_deferred_volume(&self, host: &Arc<Host>, name: &str) -> bool {
+    /// Removes a volume whose removal was deferred.
+    pub(crate) async fn remove_deferred_volume(
+        &self,
+        host: &Arc<Host>,
+        name: &str,
+    ) -> Result<(), JobError> {
         let node = host.info.id;
         let _guard = self.locks.for_removal(node).await;
         // A client may have taken the volume into use again while this job waited for the lock.
         if is_volume_recorded_on(&self.core.cluster(), node, name) {
-            return false;
+            return Err(JobError::Pending("the volume is in use again"));
         }
-        if !self.cleanup.remove_kept_users(host, name).await {
-            return false;
-        }
-        let docker = host.docker();
-        let removal = docker.remove_volume(name, None::<RemoveVolumeOptions>);
-        let removed = host.answer(DISK_TIMEOUT, removal).await;
+        self.cleanup.remove_kept_users(host, name).await?;
+        let removed = host.within(DISK_TIMEOUT, host.remove_volume(&name)).await;
         // The container that mounts it may be a late create that the inventory does not show yet.
-        let is_in_use = matches!(&removed, Err(flotilla_engine::Error::Refused { status, .. }) if *status == StatusCode::CONFLICT);
+        let is_in_use = matches!(&removed, Err(error) if error.has_status(StatusCode::CONFLICT));
         let may_be_temporary =
             is_in_use && !self.core.view(|view| has_lasting_user(view, node, name));
-        let is_done = is_final(host, name, removed, may_be_temporary);
         host.reread(ListKind::Volumes).await;
-        is_done && (!is_in_use || self.supersede_removed_volume(host, name).await)
+        retry_unless_final(host, name, removed, may_be_temporary)?;
+        if is_in_use {
+            self.supersede_removed_volume(host, name).await?;
+        }
+        Ok(())
     }
 
-    /// Keeps the name of a removed volume from resolving to data that an unmanaged container still mounts. Returns false if the
-    /// commit fails.
-    async fn supersede_removed_volume(&self, host: &Host, name: &str) -> bool {
+    /// Keeps the name of a removed volume from resolving to data that an unmanaged container still mounts.
+    async fn supersede_removed_volume(&self, host: &Host, name: &str) -> Result<(), JobError> {
         let spec = host.volumes().spec(name);
         let is_everywhere = spec.is_some_and(|spec| spec.kind() != VolumeKind::OneNode);
         if is_everywhere || is_anonymous(name) {
-            return true;
+            return Ok(());
         }
         let (node, names) = (host.info.id, vec![name.to_owned()]);
-        let superseded = self
-            .core
+        self.core
             .commit(Command::SupersedeVolumes { node, names })
-            .await;
-        let is_committed = superseded.is_ok();
-        self.core.log_failure(superseded);
-        is_committed
+            .await?;
+        Ok(())
     }
 }

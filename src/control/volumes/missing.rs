@@ -8,6 +8,7 @@ use flotilla_model::{Caller, Realm, VolumeLocation, VolumeSpec};
 
 use super::Volumes;
 use crate::Error;
+use crate::job_error::log_if_failed;
 
 impl Volumes {
     /// Drops the record of a volume that its engine lacks. If a placement keeps the record, creates the volume again instead.
@@ -21,7 +22,7 @@ impl Volumes {
             return Ok(None);
         };
         if self.core.cluster().volume_users(Realm::DEFAULT, name) == 0 {
-            self.confirm_volumes(&host).await;
+            log_if_failed(&host, &self.confirm_volumes(&host).await);
         } else {
             host.reread(ListKind::Volumes).await;
         }

@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use api_compat::containers::create::Create;
 use api_compat::json::view::View;
-use bytes::Bytes;
 use dashmap::DashMap;
 use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
 use flotilla_model::{
@@ -36,6 +35,7 @@ use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
 use super::Volumes;
 use crate::Error;
+use crate::job_error::{JobError, log_if_failed};
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 
@@ -237,8 +237,8 @@ impl Volumes {
             labels: &spec.labels,
         };
         let body = serde_json::to_vec(&body).map_err(|error| Error::Conflict(error.to_string()))?;
-        let call = EngineCall::post("/volumes/create", Some(Bytes::from(body)));
-        let reply = host.within(CREATE_TIMEOUT, host.call(call)).await?;
+        let create = host.create_volume(body.into());
+        let reply = host.within(CREATE_TIMEOUT, create).await?;
         Ok((!reply.status.is_success()).then_some(reply))
     }
 
@@ -288,7 +288,7 @@ impl Volumes {
         let mut outcome = Ok(VolumeRemoval::Done);
         for host in &up {
             // If one is left, its engine refuses the removal.
-            self.cleanup.remove_kept_users(host, name).await;
+            log_if_failed(host, &self.cleanup.remove_kept_users(host, name).await);
             match host
                 .within(REMOVE_TIMEOUT, host.call(order.call.clone()))
                 .await
@@ -443,37 +443,31 @@ impl Volumes {
 
     /// Forgets volumes that were removed on the engine itself. The node's last list may be older than the latest
     /// commands, so the engine is queried while no volume can be created there. A volume that a late removal of a stray
-    /// may have hit is recreated instead. Returns false if another attempt is needed.
-    pub(crate) async fn confirm_volumes(&self, host: &Host) -> bool {
+    /// may have hit is recreated instead.
+    pub(crate) async fn confirm_volumes(&self, host: &Host) -> Result<(), JobError> {
         let (term, caller) = (self.core.term(), Caller::manager(self.core.me));
         let _guard = self.locks.for_removal(host.info.id).await;
-        let response = host.ask(EngineCall::get("/volumes"));
-        let response = tokio::time::timeout(LIST_TIMEOUT, response).await;
-        let reply = response.ok().and_then(Result::ok);
-        let Some(names) = reply.and_then(|reply| names_in(&reply.body)) else {
-            return false;
-        };
+        let listed = host.within(LIST_TIMEOUT, host.list_volumes()).await?;
+        let invalid = || host.client.invalid_response("not a list of volumes");
+        let names = names_in(&listed).ok_or_else(invalid)?;
         let cluster = self.core.cluster();
-        let mut is_done = true;
+        let mut result = Ok(());
         for name in missing_volumes(&cluster, host.info.id, |name| names.contains(name)) {
-            if let Some(spec) = replaced_stray(&cluster, host.info.id, &name) {
-                match self.create_volume(spec, host).await {
-                    Ok(None) => {
-                        tracing::warn!(volume = name, "recreated a volume that replaced a stray");
-                        continue;
-                    }
-                    Ok(Some(_refused)) => {}
-                    Err(_) => return false,
-                }
+            if let Some(spec) = replaced_stray(&cluster, host.info.id, &name)
+                && self.create_volume(spec, host).await?.is_none()
+            {
+                tracing::warn!(volume = name, "recreated a volume that replaced a stray");
+                continue;
             }
             tracing::info!(volume = name, "a volume was removed on its engine");
             let on = Some(host.info.id);
-            let forgotten = forget_volume(&term, &name, on, Vec::new(), &caller).await;
-            is_done &= !matches!(forgotten, Err(Error::Commit(_)));
-            self.core.log_failure(forgotten);
+            match forget_volume(&term, &name, on, Vec::new(), &caller).await {
+                Err(error @ Error::Commit(_)) => result = Err(error.into()),
+                forgotten => self.core.log_failure(forgotten),
+            }
         }
         host.reread(ListKind::Volumes).await;
-        is_done
+        result
     }
 }
 

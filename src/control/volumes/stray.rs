@@ -5,14 +5,13 @@
 
 use std::time::Duration;
 
-use bollard::query_parameters::RemoveVolumeOptions;
-use flotilla_engine::{EngineCall, Host, ListKind};
+use flotilla_engine::{Host, ListKind};
 use flotilla_model::inventory;
 use flotilla_planner::reconcile::{StrayVerdict, stray_verdict};
 use flotilla_state::Command;
 
 use super::Volumes;
-use crate::Error;
+use crate::job_error::JobError;
 
 /// Timeout for an engine to measure its volumes. It walks through all their files.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -22,57 +21,42 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Volumes {
-    /// Removes a stray volume, or keeps it permanently if it may hold data. Returns false if another attempt is needed.
-    pub(crate) async fn remove_stray_volume(&self, host: &Host, name: &str) -> bool {
-        let outcome = self.try_remove_stray_volume(host, name).await;
-        outcome.unwrap_or_else(|error| {
-            tracing::warn!(volume = name, node = %host.info.name, %error, "failed to remove a stray volume");
-            false
-        })
-    }
-
-    async fn try_remove_stray_volume(&self, host: &Host, name: &str) -> Result<bool, Error> {
+    /// Removes a stray volume, or keeps it permanently if it may hold data.
+    pub(crate) async fn remove_stray_volume(
+        &self,
+        host: &Host,
+        name: &str,
+    ) -> Result<(), JobError> {
         let node = host.info.id;
         let Some(watch) = self.core.term().log.expected().volume_watch(node, name) else {
-            return Ok(true);
+            return Ok(());
         };
-        let usage = host.ask(EngineCall::get("/system/df?type=volume"));
-        let usage = host.within(USAGE_TIMEOUT, usage).await?;
-        match stray_verdict(&usage.body, name, watch.reserved) {
+        let usage = host.within(USAGE_TIMEOUT, host.volume_usage()).await?;
+        match stray_verdict(&usage, name, watch.reserved) {
             StrayVerdict::Gone => {
                 host.reread(ListKind::Volumes).await;
-                Ok(true)
+                Ok(())
             }
-            StrayVerdict::InUse => Ok(false),
-            StrayVerdict::Keep => Ok(self.keep_stray_volume(host, name).await),
-            StrayVerdict::Remove => Ok(self.remove_if_still_stray(host, name).await?),
+            StrayVerdict::InUse => Err(JobError::Pending("the volume is in use")),
+            StrayVerdict::Keep => self.keep_stray_volume(host, name).await,
+            StrayVerdict::Remove => self.remove_if_still_stray(host, name).await,
         }
     }
 
-    /// Keeps a stray volume permanently. Returns false if another attempt is needed.
-    pub(crate) async fn keep_stray_volume(&self, host: &Host, name: &str) -> bool {
-        let outcome = self.try_keep_stray_volume(host, name).await;
-        outcome.unwrap_or_else(|error| {
-            tracing::warn!(volume = name, node = %host.info.name, %error, "failed to record a stray volume");
-            false
-        })
-    }
-
-    /// Asks the engine while no volume can be removed there, because the inventory may still list one that a client has removed.
-    async fn try_keep_stray_volume(&self, host: &Host, name: &str) -> Result<bool, Error> {
+    /// Keeps a stray volume permanently. Queries the engine while no volume can be removed there, because the inventory
+    /// may still list one that a client has removed.
+    pub(crate) async fn keep_stray_volume(&self, host: &Host, name: &str) -> Result<(), JobError> {
         let node = host.info.id;
         let _guard = self.locks.for_creation(node).await;
-        let listed = host.ask(EngineCall::get("/volumes"));
-        let listed = host.within(LIST_TIMEOUT, listed).await?;
-        let Ok(listed) = inventory::Volumes::read(&listed.body) else {
-            return Ok(false);
-        };
+        let listed = host.within(LIST_TIMEOUT, host.list_volumes()).await?;
+        let listed =
+            inventory::Volumes::read(&listed).map_err(|why| host.client.invalid_response(why))?;
         if !listed.has(name) {
             host.reread(ListKind::Volumes).await;
-            return Ok(true);
+            return Ok(());
         }
         if !self.core.term().log.expected().is_stray_volume(node, name) {
-            return Ok(true);
+            return Ok(());
         }
         // A record would hide an unmanaged volume of this name on another node.
         let is_unique = self.core.view(|view| view.volume_holders(name).is_empty());
@@ -83,31 +67,21 @@ impl Volumes {
             spec: listed.spec(name).filter(|_| is_unique),
         };
         self.core.commit(keep).await?;
-        Ok(true)
+        Ok(())
     }
 
-    async fn remove_if_still_stray(
-        &self,
-        host: &Host,
-        name: &str,
-    ) -> Result<bool, flotilla_engine::Error> {
+    async fn remove_if_still_stray(&self, host: &Host, name: &str) -> Result<(), JobError> {
         let node = host.info.id;
         let _guard = self.locks.for_removal(node).await;
         let states = [self.core.cluster(), self.core.term().log.expected()];
         if !states.iter().all(|state| state.is_stray_volume(node, name)) {
-            return Ok(false);
+            return Err(JobError::Pending("the volume is no longer a stray"));
         }
-        let docker = host.docker();
-        let removal = docker.remove_volume(name, None::<RemoveVolumeOptions>);
-        let removed = host.answer(REMOVE_TIMEOUT, removal).await;
+        let removed = host.within(REMOVE_TIMEOUT, host.remove_volume(&name)).await;
         // A create that waits for the lock relies on the list to know which volumes are missing.
         host.reread(ListKind::Volumes).await;
-        match removed {
-            Err(error) if !error.is_not_found() => Err(error),
-            _ => {
-                tracing::info!(volume = name, node = %host.info.name, "removed a stray volume");
-                Ok(true)
-            }
-        }
+        removed?;
+        tracing::info!(volume = name, node = %host.info.name, "removed a stray volume");
+        Ok(())
     }
 }

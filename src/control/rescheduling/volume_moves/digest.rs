@@ -243,15 +243,8 @@ fn described(
         hash.update(&(part.len() as u64).to_le_bytes());
         hash.update(part);
     };
-    let prefix = match &header[257..263] == b"ustar\0" {
-        true => text(&header[345..500]),
-        false => &[],
-    };
-    let plain = match prefix {
-        [] => text(&header[..100]).to_vec(),
-        prefix => [prefix, b"/", text(&header[..100])].concat(),
-    };
-    let path = notes.path.as_ref().unwrap_or(&plain);
+    let plain = tar::Header::from_byte_slice(header).path_bytes();
+    let path = notes.path.as_deref().unwrap_or(&plain);
     add(path.strip_suffix(b"/").unwrap_or(path));
     let link = notes.link.as_deref();
     add(link.unwrap_or_else(|| text(&header[157..257])));
@@ -293,7 +286,8 @@ fn text(field: &[u8]) -> &[u8] {
     &field[..end]
 }
 
-/// Reads a number: octal digits, or binary if its first bit is set.
+/// Reads a number: octal digits, or binary if its first bit is set. Unlike `tar::Header`, accepts an empty field as
+/// zero and rejects a sign, as Go does.
 fn number(field: &[u8]) -> Option<u64> {
     if field.first().is_some_and(|first| first & 0x80 != 0) {
         let bytes = field.iter().skip(1);

@@ -25,7 +25,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dashmap::DashMap;
-use flotilla_engine::{EngineCall, Host, ListKind};
+use flotilla_engine::{Host, ListKind, StartOutcome};
 use flotilla_model::{Caller, NodeId, Realm, RequestId, VolumeMove, VolumeMovePhase, VolumeSpec};
 use flotilla_planner::scheduler::{Departures, NodeLossPlan, VolumeDeparture, WithVolumes};
 use flotilla_runtime::clock;
@@ -39,7 +39,9 @@ use crate::containers::create_spec::CreateSpec;
 use crate::engine_calls::stop;
 use crate::leader::term::Term;
 use copy::{Place, Progress};
-use helper::{Access, gone, in_time};
+use helper::{Access, in_time};
+
+use crate::job_error::JobError;
 
 /// Timeout for one start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -157,27 +159,27 @@ impl Rescheduler {
         Ok(id)
     }
 
-    /// Begins to move the next volumes off a drained node, one group at a time. Returns true if that has to be tried again.
-    pub(super) async fn drain_volumes(&self, node: NodeId, departures: &Departures) -> bool {
+    /// Begins to move the next volumes off a drained node, one group at a time.
+    pub(super) async fn drain_volumes(
+        &self,
+        node: NodeId,
+        departures: &Departures,
+    ) -> Result<(), JobError> {
         let cluster = self.core.cluster();
         let mut moves = cluster.volume_moves();
         let is_busy = moves.any(|one| one.is_open() && one.from == node);
         let next = departures.with_volumes.first().filter(|_| !is_busy);
         let Some((next, volume)) = next.and_then(|next| Some((next, next.volumes.first()?))) else {
-            return false;
+            return Ok(());
         };
         let order = VolumeMoveOrder {
             volume: volume.clone(),
             from: node,
             to: next.to,
         };
-        let begun = self
-            .begin_volume_move(&order, true, &self.core.as_caller())
-            .await;
-        if let Err(error) = &begun {
-            tracing::warn!(volume, %error, "failed to start a volume move for a drain");
-        }
-        begun.is_err()
+        self.begin_volume_move(&order, true, &self.core.as_caller())
+            .await?;
+        Ok(())
     }
 
     /// Gives each volume a record, and ensures that the new node has no other one of its name.
@@ -195,7 +197,7 @@ impl Rescheduler {
                     .add_volume(spec, Some(order.from), caller)
                     .await?;
             }
-            let response = in_time(&to, to.call(EngineCall::get(format!("/volumes/{volume}"))));
+            let response = in_time(&to, to.inspect_volume(volume));
             if response.await?.status != StatusCode::NOT_FOUND {
                 return Err(Error::Conflict(format!(
                     "node {} has another volume {volume}: `docker volume rm {}/{volume}` removes that",
@@ -257,16 +259,16 @@ impl Rescheduler {
         })
     }
 
-    /// Advances a volume move. Returns true if nothing is left to do.
+    /// Advances a volume move.
     pub(crate) async fn move_volumes(
         &self,
         term: &Arc<Term>,
         host: &Arc<Host>,
         id: RequestId,
-    ) -> bool {
+    ) -> Result<(), JobError> {
         let known = |cluster: &Cluster| cluster.volume_move(id).cloned();
         let Some(moving) = known(&term.log.expected()).filter(|one| one.is_open()) else {
-            return true;
+            return Ok(());
         };
         if moving.is_copying() {
             let progress = Arc::new(Progress::default());
@@ -276,27 +278,21 @@ impl Rescheduler {
             if let Err(why) = carried {
                 // The next leader copies again.
                 if term.log.is_over() {
-                    return false;
+                    return Err(JobError::Pending("the term has ended"));
                 }
                 tracing::warn!(volumes = ?moving.volumes, why, "volume move aborted");
-                let aborted = self.core.commit(Command::AbortVolumeMove { id, why }).await;
-                let is_committed = aborted.is_ok();
-                self.core.log_failure(aborted);
-                if !is_committed {
-                    return false;
-                }
+                self.core
+                    .commit(Command::AbortVolumeMove { id, why })
+                    .await?;
             }
         }
         let Some(aborted) = known(&self.core.cluster()).filter(|one| one.failure().is_some())
         else {
-            return true;
+            return Ok(());
         };
-        self.restart_users(host, &aborted.running).await
-            && self
-                .core
-                .commit(Command::EndVolumeMove { id })
-                .await
-                .is_ok()
+        self.restart_users(host, &aborted.running).await?;
+        self.core.commit(Command::EndVolumeMove { id }).await?;
+        Ok(())
     }
 
     /// Does a part of a move, unless the move is aborted meanwhile.
@@ -421,8 +417,7 @@ impl Rescheduler {
         for name in &moving.volumes {
             let record = cluster.volume(moving.realm, name);
             let spec = record.map_or_else(|| VolumeSpec::plain(name), |record| record.spec.clone());
-            let removal = EngineCall::delete(format!("/volumes/{name}"));
-            let removed = gone(in_time(to, to.ask(removal)).await);
+            let removed = in_time(to, to.remove_volume(name)).await;
             removed.map_err(|error| format!("{}: {error}", to.info.name))?;
             match self.volumes.create_volume(&spec, to).await {
                 Ok(None) => {}
@@ -513,8 +508,12 @@ impl Rescheduler {
         Ok(proposal)
     }
 
-    /// Starts the containers of a move that was aborted. Returns false if their engine does not respond.
-    async fn restart_users(&self, host: &Arc<Host>, running: &BTreeMap<RequestId, String>) -> bool {
+    /// Starts the containers of a move that was aborted. Fails only if their engine does not respond.
+    async fn restart_users(
+        &self,
+        host: &Arc<Host>,
+        running: &BTreeMap<RequestId, String>,
+    ) -> Result<(), JobError> {
         let cluster = self.core.cluster();
         let placements = running.keys();
         let placements = placements.filter_map(|request| cluster.placement(*request));
@@ -524,15 +523,12 @@ impl Rescheduler {
             let mut refused = Vec::new();
             for container in left {
                 let change = host.change(container).await;
-                let call = EngineCall::post(format!("/containers/{container}/start"), None);
-                let started = host.within(START_TIMEOUT, host.call(call)).await;
-                let Ok(reply) = started else {
-                    return false;
-                };
-                let is_new = reply.status == StatusCode::NO_CONTENT;
+                let start = host.start_container(&container);
+                let outcome = host.within(START_TIMEOUT, start).await?;
+                let is_new = matches!(outcome, StartOutcome::Started);
                 change.finish(is_new.then_some("start")).await;
-                if reply.status.is_client_error() || reply.status.is_server_error() {
-                    let (reason, node) = (reply.message(), &host.info.name);
+                if let StartOutcome::Refused(error) = outcome {
+                    let (reason, node) = (error.message, &host.info.name);
                     tracing::warn!(%container, %node, reason, "failed to restart a container after an aborted volume move");
                     refused.push(container);
                 }
@@ -542,19 +538,15 @@ impl Rescheduler {
                 break;
             }
         }
-        true
+        Ok(())
     }
 
     /// Removes the helpers that no move needs any more.
-    pub(crate) async fn remove_helpers(&self, host: &Host) -> bool {
+    pub(crate) async fn remove_helpers(&self, host: &Host) -> Result<(), JobError> {
         // An unmounted volume could be pruned. A prune first checks for containers that are being created.
         let _guard = self.volumes.lock_for_removal(host.info.id).await;
         let needed = self.moves_with_helpers(None);
-        let removed = helper::remove_all(host, &needed).await;
-        if let Err(error) = &removed {
-            tracing::warn!(%error, "a helper was not removed");
-        }
-        removed.is_ok()
+        Ok(helper::remove_all(host, &needed).await?)
     }
 
     /// Returns the IDs of the moves that copy now, except one.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api_compat::containers::list_item::ItemFields;
 use api_compat::json::view::View;
-use flotilla_engine::{EngineCall, EngineReply, Host};
+use flotilla_engine::Host;
 
 use super::helper::in_time;
 
@@ -33,17 +33,19 @@ pub(super) fn running(users: &Users) -> Option<&str> {
 /// Asks an engine for the users of volumes.
 pub(super) async fn of(host: &Host, volumes: &BTreeSet<String>) -> Result<Users, String> {
     let unreadable = |error: api_compat::json::view::Malformed| error.to_string();
-    let listed = ask(host, "/containers/json?all=1").await?;
+    let listed = in_time(host, host.list_containers(None)).await;
+    let listed = listed.map_err(|error| error.to_string())?;
     let mut users = Users::new();
-    for item in View::parse(&listed.body).map_err(unreadable)?.elements() {
+    for item in View::parse(&listed).map_err(unreadable)?.elements() {
         let head = ItemFields::of(item);
         let mut mounts = head.mounts.iter();
         let is_user = mounts.any(|mount| volumes.contains(&*mount.name));
         if !is_user || api_compat::extensions::internal_objects::is_helper(item) {
             continue;
         }
-        let seen = ask(host, &format!("/containers/{}/json", head.id)).await?;
-        let seen = View::parse(&seen.body).map_err(unreadable)?;
+        let seen = in_time(host, host.inspect_container(&head.id)).await;
+        let seen = seen.map_err(|error| error.to_string())?;
+        let seen = View::parse(&seen).map_err(unreadable)?;
         let state = seen.get("State");
         let is_running = state.and_then(|state| state.get("Running")?.bool());
         let started = state.map(|state| state.text_of("StartedAt").into_owned());
@@ -55,9 +57,4 @@ pub(super) async fn of(host: &Host, volumes: &BTreeSet<String>) -> Result<Users,
         users.insert(head.id.into_owned(), user);
     }
     Ok(users)
-}
-
-async fn ask(host: &Host, target: &str) -> Result<EngineReply, String> {
-    let response = in_time(host, host.ask(EngineCall::get(target))).await;
-    response.map_err(|error| error.to_string())
 }

@@ -411,7 +411,7 @@ async fn finish_removal(host: &Arc<Host>, exchange: Exchange, container: &Contai
     loop {
         match forward_to(host, exchange.with_body(Bytes::new()), container).await {
             Err(error)
-                if flotilla_control::is_removal_in_progress(error.status, &error.message)
+                if flotilla_engine::is_removal_in_progress(error.status, &error.message)
                     && clock::instant() < deadline =>
             {
                 tokio::time::sleep(POLL_INTERVAL).await;
