@@ -12,7 +12,7 @@ use api_compat::swarm::ingress_spec::ProxyProtocol;
 use arc_swap::ArcSwap;
 use flotilla_control::{Manager, Mark};
 use flotilla_engine::Host;
-use flotilla_model::{ContainerId, ServiceId};
+use flotilla_model::{Backoff, ContainerId, ServiceId};
 use flotilla_runtime::clock;
 use jiff::Timestamp;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -27,10 +27,8 @@ use crate::web::IdlePool;
 const MAX_WAITING_CLIENTS: usize = 1000;
 /// The longest time that a client waits.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// The first retry delay of a waiting client. It doubles with each attempt.
-const MIN_BACKOFF: Duration = Duration::from_millis(20);
-/// The longest retry delay.
-const MAX_BACKOFF: Duration = Duration::from_millis(500);
+/// The retry delay of a waiting client.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 
 /// A backend with its connection details.
 #[derive(Debug, Clone)]
@@ -157,7 +155,7 @@ impl Backends {
             *waiting = self.waiting.try_acquire().ok().map(|permit| Waiting {
                 _permit: permit,
                 until: clock::deadline(WAIT_TIMEOUT),
-                backoff: MIN_BACKOFF,
+                backoff: BACKOFF.initial,
             });
         }
         let Some(waiting) = waiting.as_mut().filter(|one| clock::instant() < one.until) else {
@@ -168,10 +166,10 @@ impl Backends {
             manager.autoscaler.wake(service);
             // Waiting is normal when scaling from zero, so back off only if many clients wait.
             let waiters = (MAX_WAITING_CLIENTS - self.waiting.available_permits()) as u32;
-            waiting.backoff = waiting.backoff.min(MIN_BACKOFF * waiters);
+            waiting.backoff = waiting.backoff.min(BACKOFF.initial * waiters);
         }
         tokio::time::sleep(waiting.backoff).await;
-        waiting.backoff = MAX_BACKOFF.min(waiting.backoff * 2);
+        waiting.backoff = BACKOFF.after(waiting.backoff);
         true
     }
 

@@ -14,6 +14,7 @@ pub mod resources;
 mod subnet_layout;
 mod write_receipt;
 
+mod backoff;
 mod caller;
 mod certificate;
 mod endpoint;
@@ -38,6 +39,7 @@ mod volume_move;
 
 pub use crate::subnet_layout::{SMALLEST_SUBNET, SubnetLayout, SubnetLayoutError};
 pub use crate::write_receipt::{Seen, Touched};
+pub use backoff::Backoff;
 pub use caller::{Caller, Realm};
 pub use certificate::{BadClientName, ClientCertificate, ClientName};
 pub use endpoint::{BadEndpoint, Endpoint, SshTarget};

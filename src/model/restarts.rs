@@ -7,10 +7,10 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// The delay before the first restart. It doubles with each consecutive one.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
-/// The maximum delay.
-const MAX_BACKOFF: Duration = Duration::from_secs(60);
+use crate::Backoff;
+
+/// The delay before consecutive restarts.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(60));
 /// A run of this length resets the backoff.
 const BACKOFF_RESET: Duration = Duration::from_secs(10);
 
@@ -46,7 +46,7 @@ impl Restarts {
         Self {
             count: self.count.saturating_add(1),
             in_a_row,
-            due: Some(now.saturating_add(backoff(in_a_row)).unwrap_or(now)),
+            due: Some(now.saturating_add(BACKOFF.delay(in_a_row)).unwrap_or(now)),
             ..self
         }
     }
@@ -64,13 +64,8 @@ impl Restarts {
     pub fn due_in(&self, now: Timestamp) -> Option<Duration> {
         let left = Duration::try_from(self.due?.duration_since(now)).unwrap_or_default();
         // Another manager's clock may be ahead.
-        Some(left.min(MAX_BACKOFF))
+        Some(left.min(BACKOFF.max))
     }
-}
-
-fn backoff(in_a_row: u32) -> Duration {
-    let doubled = INITIAL_BACKOFF.saturating_mul(1 << in_a_row.saturating_sub(1).min(16));
-    doubled.min(MAX_BACKOFF)
 }
 
 #[cfg(test)]
@@ -94,6 +89,6 @@ mod tests {
         }
         assert_eq!(delays, [100, 200, 400, 800, 1600, 100, 200]);
         assert_eq!(restarts.count, 7);
-        assert_eq!(backoff(99), MAX_BACKOFF);
+        assert_eq!(BACKOFF.delay(99), BACKOFF.max);
     }
 }

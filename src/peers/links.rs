@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
-use flotilla_model::ManagerId;
+use flotilla_model::{Backoff, ManagerId};
 use flotilla_runtime::spawn::spawn_detached;
 use flotilla_state::Cluster;
 use parking_lot::Mutex;
@@ -26,10 +26,8 @@ use crate::purpose::Purpose;
 use crate::stream::{connect, with_timeout};
 use crate::trust::Trust;
 
-/// The first reconnect delay. It doubles with each failure.
-const MIN_BACKOFF: Duration = Duration::from_millis(50);
-/// The longest reconnect delay.
-const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// The reconnect delay.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// Timeout for writing a batch of messages.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum number of messages between two flushes.
@@ -158,7 +156,7 @@ impl Links {
         state: Arc<State>,
         store: Store<Cluster>,
     ) {
-        let mut backoff = MIN_BACKOFF;
+        let mut backoff = BACKOFF.initial;
         let mut was_logged = false;
         while !outgoing.is_closed() {
             let connected = connect(self.trust(), member, &address, Purpose::Log).await;
@@ -166,7 +164,7 @@ impl Links {
                 Ok(stream) => {
                     state.phase.store(UP, Ordering::Release);
                     tracing::info!("connected to another manager");
-                    (backoff, was_logged) = (MIN_BACKOFF, false);
+                    (backoff, was_logged) = (BACKOFF.initial, false);
                     self.exchange(stream, member, &mut outgoing, &store).await
                 }
                 Err(error) => error,
@@ -182,7 +180,7 @@ impl Links {
             }
             // An inbound connection from the peer ends the backoff early.
             let _ = tokio::time::timeout(backoff, state.retry_now.notified()).await;
-            backoff = MAX_BACKOFF.min(backoff * 2);
+            backoff = BACKOFF.after(backoff);
         }
     }
 

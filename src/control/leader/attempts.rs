@@ -5,14 +5,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use flotilla_model::NodeId;
+use flotilla_model::{Backoff, NodeId};
 use flotilla_planner::reconcile::Job;
 use flotilla_state::DeferredJob;
 
-/// The initial backoff. It doubles with each attempt.
-const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
-/// The maximum backoff.
-const MAX_BACKOFF: Duration = Duration::from_secs(60);
+/// The delay between attempts of a job.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// A job that succeeds but is needed again more than this many times in a row backs off too.
 const MAX_IMMEDIATE_REPEATS: u32 = 3;
 /// The time after which an unused job is forgotten.
@@ -70,7 +68,7 @@ impl Attempts {
             attempt.is_running = false;
             attempt.due = now;
             if !is_done || attempt.times > MAX_IMMEDIATE_REPEATS {
-                attempt.due += backoff(attempt.times);
+                attempt.due += BACKOFF.delay(attempt.times);
             }
         }
     }
@@ -82,7 +80,7 @@ impl Attempts {
         let next = jobs.entry(next).or_insert(Attempt {
             is_running: false,
             times,
-            due: now + backoff(times),
+            due: now + BACKOFF.delay(times),
         });
         next.times = times;
     }
@@ -107,11 +105,6 @@ impl Attempts {
             jobs.retain(|_, attempt| attempt.is_running);
         }
     }
-}
-
-fn backoff(times: u32) -> Duration {
-    let doubled = INITIAL_BACKOFF.saturating_mul(1 << times.saturating_sub(1).min(16));
-    doubled.min(MAX_BACKOFF)
 }
 
 #[cfg(test)]
@@ -151,7 +144,7 @@ mod tests {
         attempts.end(node, &job, true, at(7));
         assert_eq!(attempts.begin(node, &job, at(7)), Admission::Now);
         for times in [10, 50] {
-            assert_eq!(backoff(times), MAX_BACKOFF);
+            assert_eq!(BACKOFF.delay(times), BACKOFF.max);
         }
     }
 }

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_model::{ContainerId, ManagerId};
+use flotilla_model::{Backoff, ContainerId, ManagerId};
 use flotilla_runtime::clock;
 use flotilla_transport::full;
 use futures_util::future::join_all;
@@ -23,10 +23,8 @@ use crate::leader::log::COMMIT_TIMEOUT;
 pub const CONNECTIONS_PATH: &str = "/flotilla/v1/managers/connections/";
 /// Timeout for a response.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// The initial polling interval. It doubles each time.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(20);
-/// The maximum polling interval.
-const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// The polling interval.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 /// Maximum response size in bytes. The body is `true` or `false`.
 const MAX_RESPONSE_BYTES: usize = 16;
 
@@ -79,12 +77,12 @@ impl Services {
                 .and_then(|task| cluster.drains_until(task));
             until.is_some_and(|until| until > clock::now())
         };
-        let mut pause = INITIAL_BACKOFF;
+        let mut pause = BACKOFF.initial;
         while is_draining()
             && (self.routes_clients_to(container) || self.any_peer_routes_to(container).await)
         {
             tokio::time::sleep(pause).await;
-            pause = MAX_BACKOFF.min(pause * 2);
+            pause = BACKOFF.after(pause);
         }
         Ok(())
     }

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use api_compat::swarm::service_spec::Mode;
 use api_compat::swarm::task_state::TaskState;
-use flotilla_model::{Attempts, NodeId, Resources, Strategy, Task, TaskMove, VolumeLocation};
+use flotilla_model::{
+    Attempts, Backoff, NodeId, Resources, Strategy, Task, TaskMove, VolumeLocation,
+};
 use flotilla_state::TaskStep;
 
 use super::{ObservedTask, Plan, ServiceContext, after};
@@ -18,9 +20,7 @@ use crate::scheduler::Distribution;
 use crate::view::TaskObservation;
 
 /// How long a node must be ready before tasks return to it. Doubles with each further loss in a row.
-const STABLE_AFTER: Duration = Duration::from_secs(60);
-/// Upper limit of that time.
-const STABLE_AFTER_MAX: Duration = Duration::from_secs(600);
+const STABLE_AFTER: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(600));
 /// A move is abandoned if the scheduler does not accept its task within this time.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -134,14 +134,9 @@ fn accepts_tasks(context: &ServiceContext<'_>, id: NodeId) -> bool {
 
 fn is_stable(context: &ServiceContext<'_>, id: NodeId, next: &mut Plan) -> bool {
     context.view.cluster.node(id).is_some_and(|node| {
-        let stable_at = after(node.since, stable_after(node.losses));
+        let stable_at = after(node.since, STABLE_AFTER.delay(node.losses));
         next.is_due(context.view, stable_at) && context.view.is_observable(id)
     })
-}
-
-fn stable_after(losses: u32) -> Duration {
-    let factor = 1 << losses.saturating_sub(1).min(8);
-    STABLE_AFTER.saturating_mul(factor).min(STABLE_AFTER_MAX)
 }
 
 /// Returns true if one task of the slot runs, and no other one is starting or stopping.
@@ -219,7 +214,8 @@ mod tests {
 
     #[test]
     fn a_flapping_node_must_be_stable_for_longer() {
-        let seconds = [0, 1, 2, 3, 4, 5, u32::MAX].map(|losses| stable_after(losses).as_secs());
+        let seconds =
+            [0, 1, 2, 3, 4, 5, u32::MAX].map(|losses| STABLE_AFTER.delay(losses).as_secs());
         assert_eq!(seconds, [60, 60, 120, 240, 480, 600, 600]);
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api_compat::swarm::task_spec::{RestartCondition, RestartPolicy};
 use api_compat::swarm::task_state::TaskState;
-use flotilla_model::{Attempts, NodeId, Slot, Task, TaskMove};
+use flotilla_model::{Attempts, Backoff, NodeId, Slot, Task, TaskMove};
 use flotilla_state::TaskStep;
 use jiff::Timestamp;
 
@@ -176,10 +176,10 @@ fn is_exhausted(policy: &RestartPolicy, last: &Task, tasks: &[ObservedTask<'_>])
 
 /// Returns the restart delay, which backs off exponentially after repeated early exits.
 fn backoff(delay: Duration, in_a_row: u32) -> Duration {
-    let times = in_a_row.saturating_sub(BACKOFF_THRESHOLD).min(16);
+    let times = in_a_row.saturating_sub(BACKOFF_THRESHOLD);
     if times == 0 {
         return delay;
     }
-    let grown = delay.max(MIN_BACKOFF).saturating_mul(1 << times);
-    grown.min(MAX_BACKOFF).max(delay)
+    let backoff = Backoff::new(delay.max(MIN_BACKOFF), MAX_BACKOFF);
+    backoff.delay(times + 1).max(delay)
 }
