@@ -5,4 +5,7 @@
 
 pub mod clock;
 pub mod fd_budget;
+mod keyed_lock;
 pub mod spawn;
+
+pub use keyed_lock::{KeyGuard, KeyedLock};

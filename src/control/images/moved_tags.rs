@@ -25,11 +25,11 @@ use api_compat::json::view::View;
 use api_compat::protocol::query::Query;
 use api_compat::protocol::route::Operation;
 use bytes::Bytes;
-use dashmap::DashMap;
 use flotilla_engine::{Error as EngineError, Host, ListKind};
 use flotilla_model::inventory::tag_name;
 use flotilla_model::{Caller, NodeId, Realm, Tag};
 use flotilla_planner::reconcile::StaleTag;
+use flotilla_runtime::KeyedLock;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
@@ -47,7 +47,7 @@ const EMPTY_TAR: Bytes = Bytes::from_static(&[0; 1024]);
 /// Locks for moving tags, one per node.
 #[derive(Debug, Default)]
 pub(crate) struct Locks {
-    locks: DashMap<NodeId, Arc<tokio::sync::Mutex<()>>>,
+    pub(super) nodes: KeyedLock<NodeId>,
     /// The tags that running creates use.
     pinned: InProgress<(NodeId, String)>,
     /// The tags that clients are moving, each with the flag that its [`TagMove`]s share.
@@ -85,13 +85,6 @@ fn step(former: &str, local: Option<&str>, resolved: &[String], is_pinned: bool)
         Step::Keep
     } else {
         Step::Untag
-    }
-}
-
-impl Locks {
-    /// Returns the lock of a node.
-    pub(crate) fn of(&self, node: NodeId) -> Arc<tokio::sync::Mutex<()>> {
-        Arc::clone(&self.locks.entry(node).or_default())
     }
 }
 
@@ -187,8 +180,7 @@ impl Images {
         host: &Host,
         stale: &StaleTag,
     ) -> Result<(), JobError> {
-        let locks = self.tag_locks.of(host.info.id);
-        let _guard = locks.lock().await;
+        let _guard = self.tag_locks.nodes.lock(host.info.id).await;
         host.reread(ListKind::Images).await;
         self.remove_stale_tag(stale, host).await?;
         term.stale_tags.lock().remove(stale);

@@ -282,8 +282,7 @@ impl Images {
 
     /// Points a tag at an image on the node.
     async fn tag_on(&self, host: &Host, id: &str, tag: &str) -> Result<(), Error> {
-        let locks = self.tag_locks.of(host.info.id);
-        let _guard = locks.lock().await;
+        let _guard = self.tag_locks.nodes.lock(host.info.id).await;
         self.tag_locked(host, id, tag).await
     }
 

@@ -42,15 +42,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dashmap::DashMap;
 use flotilla_engine::Host;
 use flotilla_model::inventory::Container;
 use flotilla_model::{Caller, Key, Network, NetworkId, NodeId, RequestId};
 use flotilla_planner::view::OverlayRequest;
-use flotilla_runtime::clock;
+use flotilla_runtime::{KeyGuard, KeyedLock, clock};
 use flotilla_state::{Cluster, Command, Refusal};
 use parking_lot::Mutex;
-use tokio::sync::OwnedMutexGuard;
 
 use self::creation::creation;
 use self::unmanaged::Inspected;
@@ -78,26 +76,19 @@ pub struct NewNetwork {
 
 /// Locks for creating and removing networks: one per network, or one per node for an overlay.
 #[derive(Debug, Default)]
-pub(super) struct Locks(DashMap<(NetworkId, Option<NodeId>), Arc<tokio::sync::Mutex<()>>>);
+pub(super) struct Locks(KeyedLock<(NetworkId, Option<NodeId>)>);
 
 /// The lock of one network.
-type NetworkGuard = OwnedMutexGuard<()>;
+type NetworkGuard = KeyGuard<(NetworkId, Option<NodeId>)>;
 
 impl Locks {
     pub(super) async fn lock(&self, id: NetworkId) -> NetworkGuard {
-        self.of((id, None)).await
+        self.0.lock((id, None)).await
     }
 
     /// Locks a node's segment of an overlay network.
     pub(super) async fn lock_on(&self, id: NetworkId, node: NodeId) -> NetworkGuard {
-        self.of((id, Some(node))).await
-    }
-
-    async fn of(&self, id: (NetworkId, Option<NodeId>)) -> NetworkGuard {
-        // A lock that only the map references has no holder and no waiters.
-        self.0.retain(|_, lock| Arc::strong_count(lock) > 1);
-        let lock = Arc::clone(&self.0.entry(id).or_default());
-        lock.lock_owned().await
+        self.0.lock((id, Some(node))).await
     }
 }
 

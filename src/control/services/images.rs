@@ -11,7 +11,6 @@ use api_compat::ApiVersion;
 use api_compat::images::reference::ImageRef;
 use api_compat::protocol::query::Query;
 use api_compat::protocol::route::Operation;
-use dashmap::DashMap;
 use flotilla_engine::{Host, ListKind};
 use flotilla_model::inventory::tag_name;
 use flotilla_model::{Availability, NodeId, Service};
@@ -20,7 +19,6 @@ use flotilla_transport::empty;
 use http::header::HeaderName;
 use http::{HeaderValue, Method, Request, Response};
 use hyper::body::Incoming;
-use tokio::sync::Mutex;
 
 use super::Services;
 use crate::images::transfer::{Reason, finished};
@@ -37,21 +35,6 @@ const MAX_PULL_NODES: usize = 3;
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 /// The polling interval for those lists.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// The images that are being pulled.
-#[derive(Debug, Default)]
-pub(crate) struct Pulls(DashMap<String, Arc<Mutex<()>>>);
-
-impl Pulls {
-    fn lock(&self, image: &str) -> Arc<Mutex<()>> {
-        Arc::clone(&self.0.entry(image.to_owned()).or_default())
-    }
-
-    fn forget(&self, image: &str) {
-        self.0
-            .remove_if(image, |_, lock| Arc::strong_count(lock) == 1);
-    }
-}
 
 impl Services {
     /// Resolves the image in a service's spec, if a node that is up has it.
@@ -70,16 +53,11 @@ impl Services {
             return Ok(());
         }
         let _ = tokio::time::timeout(SYNC_TIMEOUT, self.wait_for_image_lists()).await;
-        let lock = self.pulls.lock(image);
-        let guard = lock.lock().await;
-        let outcome = match self.image_for_task(image) {
+        let _guard = self.pulls.lock(image.to_owned()).await;
+        match self.image_for_task(image) {
             Some(_) => Ok(()),
             None => self.pull_somewhere(service, image).await,
-        };
-        drop(guard);
-        drop(lock);
-        self.pulls.forget(image);
-        outcome
+        }
     }
 
     /// Waits until all nodes that are not down are synced. A newly started manager knows no images.

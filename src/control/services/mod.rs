@@ -17,6 +17,7 @@ mod task_placement;
 use std::sync::{Arc, OnceLock};
 
 use crate::{Containers, Core, Images, Volumes};
+use flotilla_runtime::KeyedLock;
 
 /// Manages services, tasks, secrets and configs.
 #[derive(Debug)]
@@ -25,7 +26,7 @@ pub struct Services {
     images: Arc<Images>,
     volumes: Arc<Volumes>,
     containers: Arc<Containers>,
-    pulls: images::Pulls,
+    pulls: KeyedLock<String>,
     /// Cached reasons why tasks are pending.
     pending_reasons: task_placement::Reasons,
     /// Reports whether the ingress routes clients to a container.
@@ -44,7 +45,7 @@ impl Services {
             images: Arc::clone(images),
             volumes: Arc::clone(volumes),
             containers: Arc::clone(containers),
-            pulls: images::Pulls::default(),
+            pulls: KeyedLock::default(),
             pending_reasons: task_placement::Reasons::default(),
             connection_check: OnceLock::default(),
         })

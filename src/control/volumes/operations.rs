@@ -21,17 +21,16 @@ use std::time::Duration;
 
 use api_compat::containers::create::Create;
 use api_compat::json::view::View;
-use dashmap::DashMap;
 use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
 use flotilla_model::{
     Caller, NodeId, Realm, RequestId, Volume, VolumeKind, VolumeLocation, VolumeSpec,
 };
 use flotilla_planner::reconcile::{missing_volumes, replaced_stray};
 use flotilla_planner::scheduler::is_precreated;
+use flotilla_runtime::{KeyGuard, KeyedLock};
 use flotilla_state::{Command, Refusal, Reservation};
 use http::StatusCode;
 use serde::Serialize;
-use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
 use super::Volumes;
 use crate::Error;
@@ -51,26 +50,22 @@ const STRAY_REMOVAL_GRACE: Duration = Duration::from_secs(5);
 
 /// Per-node volume locks: shared for container creates, exclusive for removals.
 #[derive(Debug, Default)]
-pub(crate) struct Locks(DashMap<NodeId, Arc<RwLock<()>>>);
+pub(crate) struct Locks(KeyedLock<NodeId>);
 
 /// Keeps new containers from mounting volumes of a node until it is dropped.
 #[derive(Debug)]
 pub struct VolumeRemovalGuard {
-    _guard: OwnedRwLockWriteGuard<()>,
+    _guard: KeyGuard<NodeId>,
 }
 
 impl Locks {
-    fn of(&self, node: NodeId) -> Arc<RwLock<()>> {
-        Arc::clone(&self.0.entry(node).or_default())
-    }
-
-    pub(crate) async fn for_creation(&self, node: NodeId) -> OwnedRwLockReadGuard<()> {
-        self.of(node).read_owned().await
+    pub(crate) async fn for_creation(&self, node: NodeId) -> KeyGuard<NodeId> {
+        self.0.lock_shared(node).await
     }
 
     pub(crate) async fn for_removal(&self, node: NodeId) -> VolumeRemovalGuard {
         VolumeRemovalGuard {
-            _guard: self.of(node).write_owned().await,
+            _guard: self.0.lock(node).await,
         }
     }
 }
@@ -180,7 +175,7 @@ impl Volumes {
         &self,
         wanted: &Create<'_>,
         host: &Arc<Host>,
-    ) -> Result<(Option<OwnedRwLockReadGuard<()>>, Option<EngineReply>), Error> {
+    ) -> Result<(Option<KeyGuard<NodeId>>, Option<EngineReply>), Error> {
         if wanted.volumes.is_empty() {
             return Ok((None, None));
         }
@@ -243,7 +238,7 @@ impl Volumes {
     }
 
     /// Keeps volumes of this node from being removed until the result is dropped.
-    pub async fn lock_for_creation(&self, node: NodeId) -> OwnedRwLockReadGuard<()> {
+    pub async fn lock_for_creation(&self, node: NodeId) -> KeyGuard<NodeId> {
         self.locks.for_creation(node).await
     }
 
@@ -256,7 +251,7 @@ impl Volumes {
     /// show the removed volume, whose new record would then outlast a failed create.
     pub(crate) fn discount_listed(&self, reservation: &mut Reservation) {
         for volume in &mut reservation.new_volumes {
-            volume.made &= self.locks.of(reservation.node).try_read().is_ok();
+            volume.made &= self.locks.0.can_share(&reservation.node);
         }
     }
 
