@@ -7,5 +7,6 @@ pub mod clock;
 pub mod fd_budget;
 mod keyed_lock;
 pub mod spawn;
+pub mod wait;
 
 pub use keyed_lock::{KeyGuard, KeyedLock};

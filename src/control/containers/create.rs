@@ -22,6 +22,7 @@ use flotilla_model::{BlobId, Caller, ContainerId, NodeId, NodeName, PortClaim, R
 use flotilla_planner::scheduler::{Choice, CreateOrder, PendingContainer, Scheduler, Unplaceable};
 use flotilla_planner::view::Image;
 use flotilla_runtime::clock;
+use flotilla_runtime::wait::wait_until;
 use flotilla_state::{Cause, Cluster, Command, Refusal};
 use http::StatusCode;
 use parking_lot::Mutex;
@@ -507,12 +508,8 @@ impl Containers {
 
     /// After startup, waits for the first ready node if any are up. No free capacity is known before that.
     async fn until_a_node_is_synced(&self) {
-        let synced = async {
-            while self.is_just_starting() {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
-        let _ = tokio::time::timeout(SYNC_TIMEOUT, synced).await;
+        let synced = || !self.is_just_starting();
+        wait_until(clock::deadline(SYNC_TIMEOUT), POLL_INTERVAL, synced).await;
     }
 
     fn is_just_starting(&self) -> bool {

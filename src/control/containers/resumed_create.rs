@@ -10,6 +10,7 @@ use flotilla_engine::EngineReply;
 use flotilla_model::{ContainerId, Placement, Realm, RequestId};
 use flotilla_planner::scheduler::CreateOrder;
 use flotilla_runtime::clock;
+use flotilla_runtime::wait::wait_until;
 use http::{HeaderMap, StatusCode};
 use raft_store::ProposeError;
 
@@ -60,9 +61,7 @@ impl Containers {
         for number in 0..=u8::MAX {
             let request = id_of_attempt(order.request, number);
             // Reconciliation either finds the container or releases the reservation.
-            while self.is_undecided(request) && clock::instant() < deadline {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
+            wait_until(deadline, POLL_INTERVAL, || !self.is_undecided(request)).await;
             let cluster = self.core.cluster();
             if let Some(placement) = cluster.placement(request) {
                 return self.created_before(placement).ok_or(number.wrapping_add(1));

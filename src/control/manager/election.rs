@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
+use flotilla_runtime::wait::poll_until;
 use raft_store::Status;
 
 use super::Manager;
@@ -35,9 +36,7 @@ impl Manager {
 
     /// Waits until a term has begun after this one. Nothing can be committed in between.
     pub(super) async fn until_next_term(&self, before: &Arc<Term>) {
-        while Arc::ptr_eq(before, &self.core.term()) {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        poll_until(POLL_INTERVAL, || !Arc::ptr_eq(before, &self.core.term())).await;
     }
 
     async fn lead_when_elected(self: &Arc<Self>) {

@@ -24,6 +24,8 @@ use flotilla_model::{ContainerId, Network, NetworkId, Overlay, SubnetLayout};
 use flotilla_planner::overlay::{Switch, SwitchImage, UPLINK, bridge};
 use flotilla_planner::reconcile::is_switch_image_unused;
 use flotilla_planner::view::{View, has_current_block, is_internal};
+use flotilla_runtime::clock;
+use flotilla_runtime::wait::wait_until;
 use http::StatusCode;
 
 use super::engines::refused;
@@ -69,17 +71,13 @@ impl Networks {
         let own = self.ensure_network(host, &network, &lock).await?;
         let switch = self.ensure_switch(host, &network);
         host.within(TIMEOUT, switch).await?;
-        let is_shown = async {
-            while self
-                .core
+        let is_shown = || {
+            self.core
                 .view(|view| view.network_part(&network, node))
-                .is_none()
-            {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
+                .is_some()
         };
         // After a timeout, the next reconciliation finds the segment complete.
-        let _ = tokio::time::timeout(OBSERVE_TIMEOUT, is_shown).await;
+        wait_until(clock::deadline(OBSERVE_TIMEOUT), POLL_INTERVAL, is_shown).await;
         Ok(own)
     }
 

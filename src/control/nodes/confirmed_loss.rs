@@ -8,6 +8,7 @@ use flotilla_engine::Host;
 use flotilla_model::NodeId;
 use flotilla_model::inventory::Liveness;
 use flotilla_runtime::clock;
+use flotilla_runtime::wait::wait_until;
 use flotilla_state::{Command, Refusal};
 
 use super::Nodes;
@@ -61,8 +62,9 @@ async fn responds(host: &Host) -> bool {
         return true;
     }
     let deadline = clock::deadline(TIMEOUT);
-    while host.health().liveness == Liveness::Ready && clock::instant() < deadline {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    wait_until(deadline, POLL_INTERVAL, || {
+        host.health().liveness != Liveness::Ready
+    })
+    .await;
     host.health().liveness == Liveness::Ready
 }

@@ -19,6 +19,7 @@ use flotilla_model::{Endpoint, NodeId, RequestId};
 use flotilla_planner::view::CheckedPort;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
+use flotilla_runtime::wait::poll_until;
 use flotilla_transport::HostProbe;
 use futures_util::future::{join, join_all};
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
@@ -145,9 +146,7 @@ impl Nodes {
             if !is_silent() && is_doubtful() {
                 self.update_outage();
             }
-            while !is_silent() && is_doubtful() {
-                tokio::time::sleep(ATTEMPT_INTERVAL).await;
-            }
+            poll_until(ATTEMPT_INTERVAL, || is_silent() || !is_doubtful()).await;
             if self.is_back_for_others(host.info.id).await {
                 host.update_evidence(|evidence| *evidence = Evidence::UNKNOWN);
                 tokio::time::sleep(HOST_INTERVAL).await;

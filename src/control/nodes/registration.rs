@@ -12,6 +12,7 @@ use flotilla_planner::reconcile::engine_facts;
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
+use flotilla_runtime::wait::poll_until;
 use flotilla_state::{Cluster, Command, Refusal};
 use jiff::Timestamp;
 use tokio::sync::MutexGuard;
@@ -106,9 +107,7 @@ impl Nodes {
             known.is_none_or(|node| node.is_ready() && is_synced)
                 && superseded.iter().all(|one| one.state != RunState::Running)
         };
-        while !self.core.view(is_ready) {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        poll_until(POLL_INTERVAL, || self.core.view(is_ready)).await;
     }
 
     /// Removes a node from the cluster. Its engine keeps all its objects.

@@ -21,6 +21,7 @@ use flotilla_planner::reconcile::{Job, unchecked_replacement};
 use flotilla_planner::scheduler::{Choice, CreateOrder, retained_port_numbers};
 use flotilla_planner::view::{Joins, OriginalImage};
 use flotilla_runtime::clock;
+use flotilla_runtime::wait::wait_until;
 use flotilla_state::{Command, RestartStep};
 
 use super::Rescheduler;
@@ -421,9 +422,7 @@ impl Rescheduler {
             let placement = self.find_rescheduled(reference);
             placement.is_some_and(|placement| !placement.container.is_some_and(is_seen))
         };
-        while is_missing() && clock::instant() < deadline {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        wait_until(deadline, POLL_INTERVAL, || !is_missing()).await;
     }
 
     /// Adds the current IDs of rescheduled containers to an ID filter.

@@ -15,6 +15,7 @@ use flotilla_engine::{Host, ListKind};
 use flotilla_model::inventory::tag_name;
 use flotilla_model::{Availability, NodeId, Service};
 use flotilla_planner::view::{Image, View};
+use flotilla_runtime::wait::poll_until;
 use flotilla_transport::empty;
 use http::header::HeaderName;
 use http::{HeaderValue, Method, Request, Response};
@@ -66,9 +67,7 @@ impl Services {
             let mut nodes = view.cluster.nodes().filter(|node| !node.is_down());
             nodes.all(|node| view.is_listed(node.id))
         };
-        while !self.core.view(are_read) {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        poll_until(POLL_INTERVAL, || self.core.view(are_read)).await;
     }
 
     async fn pull_somewhere(&self, service: &Service, image: &str) -> Result<(), Reason> {

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Connections;
+use flotilla_runtime::wait::poll_until;
 use http::{Request, Response, Version};
 use http_body::Body as _;
 use hyper::body::Incoming;
@@ -206,9 +207,7 @@ fn repeatable(request: &Request<Body>) -> Option<Request<Body>> {
 }
 
 async fn until_lost(target: &Target) {
-    while target.host.is_up() {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    poll_until(POLL_INTERVAL, || !target.host.is_up()).await;
 }
 
 async fn open(

@@ -16,6 +16,7 @@ use flotilla_engine::{Change, Host};
 use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, ManagerId, RequestId, admin_api};
 use flotilla_runtime::clock;
+use flotilla_runtime::wait::poll_until;
 use flotilla_transport::{Body, full};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
@@ -357,11 +358,9 @@ async fn poll_container(proxy: &Proxy, container: ContainerId) {
 async fn wait_until_visible(proxy: &Proxy, container: ContainerId) {
     // A missing host means that this manager is about to connect to the node.
     let is_unreachable = || host_of(proxy, container).is_some_and(|host| !host.is_up());
-    let shown = async {
-        while proxy.fleet.inventory.get(&container).is_none() && !is_unreachable() {
-            tokio::time::sleep(INVENTORY_POLL_INTERVAL).await;
-        }
-    };
+    let shown = poll_until(INVENTORY_POLL_INTERVAL, || {
+        proxy.fleet.inventory.get(&container).is_some() || is_unreachable()
+    });
     tokio::select! {
         biased;
         _ = tokio::time::timeout(VISIBILITY_TIMEOUT, shown) => {}

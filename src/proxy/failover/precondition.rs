@@ -10,6 +10,8 @@ use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::Operation;
 use flotilla_control::Leader;
 use flotilla_model::{ContainerId, RequestId};
+use flotilla_runtime::clock;
+use flotilla_runtime::wait::{poll_until, wait_until};
 use flotilla_transport::full;
 use http::StatusCode;
 
@@ -132,9 +134,7 @@ impl Precondition {
             placement.is_some_and(|placement| placement.name == new)
         };
         let renamed = async {
-            while !is_renamed() {
-                tokio::time::sleep(INVENTORY_POLL_INTERVAL).await;
-            }
+            poll_until(INVENTORY_POLL_INTERVAL, is_renamed).await;
             proxy.manager.containers.refresh_named(new).await
         };
         match tokio::time::timeout(OUTCOME_TIMEOUT, renamed).await {
@@ -166,11 +166,7 @@ impl Precondition {
         let configured = container.and_then(|it| it.details.as_ref()?.stop_timeout);
         let seconds = requested.or(configured).unwrap_or(DEFAULT_STOP_SECONDS);
         let timeout = Duration::from_secs(seconds.into()) + OUTCOME_TIMEOUT;
-        let stopped = async {
-            while self.is_stop_pending(proxy, operation) {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
+        let stopped = poll_until(POLL_INTERVAL, || !self.is_stop_pending(proxy, operation));
         tokio::time::timeout(timeout, stopped).await.map_err(|_| {
             ApiError::unavailable(
                 "the leader changed during this stop, which may still take effect: try again",
@@ -272,15 +268,8 @@ impl Precondition {
         let lost_status = lost_status(operation, rejection);
         if lost_status.is_some() {
             let name = exchange.name().to_owned();
-            let removed = async {
-                while self.remains(proxy, operation, &name) {
-                    tokio::time::sleep(POLL_INTERVAL).await;
-                }
-            };
-            if tokio::time::timeout(OUTCOME_TIMEOUT, removed)
-                .await
-                .is_err()
-            {
+            let removed = || !self.remains(proxy, operation, &name);
+            if !wait_until(clock::deadline(OUTCOME_TIMEOUT), POLL_INTERVAL, removed).await {
                 return unknown();
             }
         }
@@ -390,10 +379,11 @@ async fn still_exists(proxy: &Proxy, container: Option<ContainerId>) -> bool {
     let Some(container) = container else {
         return false;
     };
-    let gone = async {
-        while proxy.fleet.inventory.get(&container).is_some() {
-            tokio::time::sleep(INVENTORY_POLL_INTERVAL).await;
-        }
-    };
-    tokio::time::timeout(REMOVAL_TIMEOUT, gone).await.is_err()
+    let gone = || proxy.fleet.inventory.get(&container).is_none();
+    !wait_until(
+        clock::deadline(REMOVAL_TIMEOUT),
+        INVENTORY_POLL_INTERVAL,
+        gone,
+    )
+    .await
 }

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use flotilla_model::SshTarget;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
+use flotilla_runtime::wait::poll_until;
 use raft_store::watch;
 use tempfile::TempDir;
 
@@ -208,9 +209,7 @@ fn of_early_end(ended: &Ended, target: &SshTarget) -> Login {
 }
 
 async fn wait_for_socket(socket: &Path) {
-    while !socket.exists() {
-        tokio::time::sleep(SOCKET_POLL_INTERVAL).await;
-    }
+    poll_until(SOCKET_POLL_INTERVAL, || socket.exists()).await;
 }
 
 async fn until_idle(master: &Arc<Master>) {

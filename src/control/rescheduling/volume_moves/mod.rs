@@ -29,6 +29,7 @@ use flotilla_engine::{Host, ListKind, StartOutcome};
 use flotilla_model::{Caller, NodeId, Realm, RequestId, VolumeMove, VolumeMovePhase, VolumeSpec};
 use flotilla_planner::scheduler::{Departures, NodeLossPlan, VolumeDeparture, WithVolumes};
 use flotilla_runtime::clock;
+use flotilla_runtime::wait::poll_until;
 use flotilla_state::{Cluster, Command, MoveReason};
 use futures_util::future::join_all;
 use http::StatusCode;
@@ -473,9 +474,7 @@ impl Rescheduler {
                     && term.busy.contains(&placement.request)
             })
         };
-        while is_changed() {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        poll_until(POLL_INTERVAL, || !is_changed()).await;
     }
 
     fn switch(
