@@ -9,6 +9,7 @@ pub(crate) mod in_progress;
 mod join_tokens;
 mod leadership;
 pub(crate) mod log;
+pub(crate) mod passes;
 pub(crate) mod peers;
 mod queries;
 pub(crate) mod term;

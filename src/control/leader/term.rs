@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use flotilla_model::{ContainerId, Key, NetworkId, NodeId, RequestId, ServiceId, TaskId};
+use flotilla_model::{ContainerId, Key, NetworkId, RequestId, ServiceId, TaskId};
 use flotilla_planner::reconcile::StaleTag;
 use flotilla_planner::scheduler::Scheduler;
 use flotilla_runtime::clock;
@@ -25,6 +25,7 @@ use crate::containers::spec_refresh::SpecRefreshQueue;
 use crate::leader::attempts::Attempts;
 use crate::leader::in_progress::{InProgress, Mark};
 use crate::leader::log::Log;
+use crate::leader::passes::Passes;
 use crate::leader::work_queue::WorkQueue;
 use crate::metrics::Metrics;
 use crate::networks::switches::SwitchQueue;
@@ -63,12 +64,8 @@ pub(crate) struct Term {
     pub(crate) stale_tags: Mutex<BTreeSet<StaleTag>>,
     /// Superseded containers that clients have started to inspect their data.
     pub(crate) in_use: Mutex<BTreeSet<ContainerId>>,
-    /// Nodes whose reachability is being checked with the other managers.
-    pub(crate) reachability_checks: Mutex<BTreeSet<NodeId>>,
-    /// The nodes whose containers are being moved. True if something has changed since the decision may have been made.
-    pub(crate) moving: Mutex<BTreeMap<NodeId, bool>>,
-    /// Services whose tasks are being placed.
-    pub(crate) placing: Mutex<BTreeSet<ServiceId>>,
+    /// The background passes in progress.
+    pub(super) passes: Passes,
     /// The tasks of services for which no node had capacity when they were last tried.
     pub(crate) unschedulable: Mutex<BTreeMap<ServiceId, BTreeSet<TaskId>>>,
     /// The latest pull of each tag that services use.
@@ -101,9 +98,7 @@ impl Term {
             attempts: Mutex::default(),
             stale_tags: Mutex::default(),
             in_use: Mutex::default(),
-            reachability_checks: Mutex::default(),
-            moving: Mutex::default(),
-            placing: Mutex::default(),
+            passes: Passes::default(),
             unschedulable: Mutex::default(),
             tag_pulls: TagPulls::default(),
             autoscaler: ScalingState::default(),

@@ -10,13 +10,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_engine::Host;
 use flotilla_model::inventory::{Health, Liveness};
-use flotilla_model::{Key, ManagerId, NodeId};
+use flotilla_model::{ManagerId, NodeId};
 use flotilla_runtime::clock;
 use flotilla_state::Command;
 use flotilla_transport::full;
 use http::{Request, StatusCode};
 
 use super::Nodes;
+use crate::leader::passes::Pass;
 use crate::leader::term::Term;
 use crate::{Error, Leader};
 
@@ -39,23 +40,17 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 impl Nodes {
     /// Marks a node down, unless another manager reaches it.
     pub(crate) fn mark_down(self: &Arc<Self>, term: &Arc<Term>, node: NodeId, reason: String) {
-        if !term.reachability_checks.lock().insert(node) {
-            return;
-        }
-        let (this, term) = (Arc::clone(self), Arc::clone(term));
-        let span = tracing::info_span!(parent: None, "reach", %node);
-        let tasks = term.tasks.clone();
-        tasks.spawn(span, async move {
-            let reached = this.is_reached_elsewhere(node).await;
-            term.reachability_checks.lock().remove(&node);
+        let this = Arc::clone(self);
+        let check = async move { (this.is_reached_elsewhere(node).await, this) };
+        let decide = move |(reached, this): (bool, Arc<Self>)| async move {
             // It may have come back in the meantime.
             if !reached && !this.core.view(|view| view.is_up(node)) {
                 let down = Command::MarkNodeDown { node, reason };
                 this.core.log_failure(this.core.commit(down).await);
             }
-            let again = clock::deadline(POLL_INTERVAL);
-            term.queue.add_at(Key::Node(node), again);
-        });
+            Some(POLL_INTERVAL)
+        };
+        term.spawn_pass_then(Pass::Reachability(node), check, decide);
     }
 
     /// Marks the node down in the state, which deferring a removal requires. Fails if another manager can reach it,

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::containers::create::Body;
-use flotilla_model::{BlobId, Key, NodeId, Placement, RequestId};
+use flotilla_model::{BlobId, NodeId, Placement, RequestId};
 use flotilla_planner::scheduler::{Departure, Departures, NodeLossPlan, Unplaceable, WithVolumes};
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, Envelope, Move, MoveReason, Reservation, SAFE_MOVES};
@@ -28,6 +28,7 @@ use super::Rescheduler;
 use crate::Error;
 use crate::containers::create_spec::CreateSpec;
 use crate::leader::log::Proposal;
+use crate::leader::passes::Pass;
 use crate::leader::term::Term;
 
 /// The retry delay for containers that fit on no node.
@@ -39,16 +40,9 @@ impl Rescheduler {
     /// Moves containers off a node. If that is already in progress, requeues the node afterwards, because the decision
     /// may predate the latest change.
     pub(crate) fn evacuate(self: &Arc<Self>, term: &Arc<Term>, node: NodeId, because: MoveReason) {
-        if let Some(changed) = term.moving.lock().get_mut(&node) {
-            *changed = true;
-            return;
-        }
-        term.moving.lock().insert(node, false);
         let (this, term) = (Arc::clone(self), Arc::clone(term));
-        let span = tracing::info_span!(parent: None, "move", %node);
-        let tasks = term.tasks.clone();
-        tasks.spawn(span, async move {
-            let again = match this.move_all(&term, node, because).await {
+        Arc::clone(&term).spawn_pass(Pass::Evacuation(node), async move {
+            match this.move_all(&term, node, because).await {
                 Ok(departures) => {
                     let drained = this.drain_volumes(node, &departures).await;
                     if let Err(error) = &drained {
@@ -61,13 +55,6 @@ impl Rescheduler {
                     tracing::warn!(%error, "failed to move containers off a node");
                     Some(COMMIT_RETRY_DELAY)
                 }
-            };
-            let changed = term.moving.lock().remove(&node);
-            if changed == Some(true) {
-                term.queue.add([Key::Node(node)]);
-            }
-            if let Some(again) = again {
-                term.queue.add_at(Key::Node(node), clock::deadline(again));
             }
         });
     }

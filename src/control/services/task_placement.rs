@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use api_compat::ApiVersion;
 use api_compat::protocol::query::Query;
 use api_compat::swarm::task_state::TaskState;
-use flotilla_model::{BlobId, Key, NodeId, RequestId, ServiceId, Slot, Task, TaskId};
+use flotilla_model::{BlobId, NodeId, RequestId, ServiceId, Slot, Task, TaskId};
 use flotilla_planner::reconcile::failed_task;
 use flotilla_planner::scheduler::{Obstacle, Refusal, Unplaceable, Waiting};
 use flotilla_runtime::clock;
@@ -28,6 +28,7 @@ use super::Services;
 use crate::Error;
 use crate::containers::create_spec::CreateSpec;
 use crate::leader::log::Proposal;
+use crate::leader::passes::Pass;
 use crate::leader::term::Term;
 use crate::services::sockets::with_managers_socket;
 
@@ -89,13 +90,8 @@ impl Services {
         service: ServiceId,
         tasks: Vec<TaskId>,
     ) {
-        if !term.placing.lock().insert(service) {
-            return;
-        }
         let (this, term) = (Arc::clone(self), Arc::clone(term));
-        let span = tracing::info_span!(parent: None, "place", %service);
-        let running = term.tasks.clone();
-        running.spawn(span, async move {
+        Arc::clone(&term).spawn_pass(Pass::Placement(service), async move {
             let tried = futures_util::stream::iter(tasks).map(|task| {
                 let (this, term) = (&this, &term);
                 async move { (task, this.place_task(term, service, task).await) }
@@ -111,14 +107,11 @@ impl Services {
                 .filter(|(_, tried)| *tried == PlacementOutcome::NoRoom);
             let has_new_tasks =
                 term.set_unschedulable(service, unschedulable.map(|(task, _)| task).collect());
-            term.placing.lock().remove(&service);
-            let pause = match all_placed || has_new_tasks {
+            Some(match all_placed || has_new_tasks {
                 true => Duration::ZERO,
                 // Thousands of waiting tasks must not keep the leader busy.
                 false => CAPACITY_RETRY_DELAY.max(clock::instant().duration_since(begun) * 4),
-            };
-            term.queue
-                .add_at(Key::Service(service), clock::deadline(pause));
+            })
         });
     }
 
