@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use flotilla_control::{Manager, Member, ReplicatedTlsFiles};
+use flotilla_control::{Manager, ReplicatedTlsFiles};
 use flotilla_engine::Fleet;
 use flotilla_ingress::IngressServer;
 use flotilla_model::encryption::Seal;
@@ -12,6 +12,7 @@ use flotilla_model::policy_settings::set_policy;
 use flotilla_model::{Endpoint, Serial};
 use flotilla_peers::storage::data_dir::{self, Data, DataDir};
 use flotilla_peers::{JoinError, Managers, ReadyError};
+use flotilla_planner::requests::nodes::admission::Member;
 use flotilla_planner::view;
 use flotilla_proxy::{Listener, Proxy, Team};
 use flotilla_runtime::clock;

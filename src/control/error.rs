@@ -1,7 +1,9 @@
 //! Errors of the manager.
 
+use api_compat::protocol::error::ApiError;
 use api_compat::swarm::file_spec::Kind;
-use flotilla_model::{ContainerId, NodeName, Platform, Shortfall};
+use flotilla_model::{ContainerId, NodeName, Platform};
+use flotilla_planner::requests;
 use flotilla_planner::scheduler::Unplaceable;
 use flotilla_state::Refusal;
 use flotilla_transport::certificates::AuthorityError;
@@ -61,12 +63,6 @@ pub enum Error {
         network: String,
         /// The service's name.
         service: String,
-    },
-    /// The spec that a service is to get refers to a network that was removed.
-    #[error("network {network} not found")]
-    ServiceNetworkMissing {
-        /// The network's ID.
-        network: String,
     },
     /// The cluster has removed a network that the container joins, or bound it to another node. The text is an engine's.
     #[error("failed to set up container networking: network {network} not found")]
@@ -160,21 +156,9 @@ pub enum Error {
     /// No node can take the container.
     #[error(transparent)]
     Unplaceable(#[from] Unplaceable),
-    /// The node lacks capacity for the larger amount that a container needs after an update.
-    #[error(
-        "node {node} lacks {} for container {container} to claim {} ({})",
-        .short.kind, .short.kind.need(*.claim), growth(*.claim, .short)
-    )]
-    NoCapacityForUpdate {
-        /// The container's name.
-        container: String,
-        /// The node.
-        node: NodeName,
-        /// The whole amount that the container would hold.
-        claim: u64,
-        /// The missing part of the increase.
-        short: Shortfall,
-    },
+    /// The planner rejected the request with this status and message.
+    #[error("{}", .0.message)]
+    Rejected(ApiError),
     /// The state refused a command.
     #[error(transparent)]
     Refused(Refusal),
@@ -195,22 +179,6 @@ pub enum Error {
     Outcome(#[source] serde_json::Error),
 }
 
-fn growth(claim: u64, short: &Shortfall) -> String {
-    let Shortfall {
-        kind,
-        need,
-        free,
-        of,
-    } = *short;
-    let more = if need < claim { " more" } else { "" };
-    format!(
-        "need {}{more}, {} free of {}",
-        kind.need(need),
-        kind.amount(free),
-        kind.amount(of)
-    )
-}
-
 impl Error {
     /// Adds an earlier node's failure to this error, so that the message has the reason for each node.
     pub(super) fn after(mut self, earlier: Option<Self>) -> Self {
@@ -228,40 +196,20 @@ impl Error {
     }
 }
 
+impl From<requests::Error> for Error {
+    fn from(error: requests::Error) -> Self {
+        match error {
+            requests::Error::Conflict(why) => Self::Conflict(why),
+            requests::Error::Refused(why) => Self::Refused(why),
+            requests::Error::Unplaceable(why) => Self::Unplaceable(why),
+            requests::Error::Rejected(why) => Self::Rejected(why),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_model::resources::Kind;
-
-    #[test]
-    fn capacity_error_includes_all_amounts() {
-        let message = |need: u64| {
-            let short = Shortfall {
-                kind: Kind::Memory,
-                need: need << 20,
-                free: 20 << 20,
-                of: 300 << 20,
-            };
-            let (container, node) = ("a1".to_owned(), "host2".parse().expect("a name"));
-            let claim = 170 << 20;
-            let error = Error::NoCapacityForUpdate {
-                container,
-                node,
-                claim,
-                short,
-            };
-            error.to_string()
-        };
-        let start = "node host2 lacks memory for container a1 to claim 170MiB (need";
-        assert_eq!(
-            message(30),
-            format!("{start} 30MiB more, 20MiB free of 300MiB)")
-        );
-        assert_eq!(
-            message(170),
-            format!("{start} 170MiB, 20MiB free of 300MiB)")
-        );
-    }
 
     #[test]
     fn network_error_lists_the_reason_of_each_node() {

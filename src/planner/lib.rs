@@ -2,8 +2,10 @@
 //!
 //! **Invariant**: nothing here awaits, reads a clock or draws a random number.
 
+pub mod autoscaling;
 pub mod history;
 pub mod overlay;
 pub mod reconcile;
+pub mod requests;
 pub mod scheduler;
 pub mod view;

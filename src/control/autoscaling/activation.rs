@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_model::{Service, ServiceId};
+use flotilla_planner::autoscaling::scaled_service::Recommendation;
 use flotilla_transport::full;
 use http::{Method, Request};
 
 use super::Autoscaler;
-use super::scaled_service::Recommendation;
 use crate::Leader;
 
 /// The route, followed by a service ID, that notifies the leader of a waiting client.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flotilla_model::{ManagerId, Measure, ScaleSpec, ServiceId, Task, Traffic};
+use flotilla_planner::autoscaling::scaled_service::Load;
 use flotilla_planner::view::{TaskObservation, View};
 use flotilla_runtime::clock;
 use flotilla_transport::full;
@@ -15,7 +16,6 @@ use http::Request;
 use http_body_util::{BodyExt as _, Limited};
 
 use super::Autoscaler;
-use super::scaled_service::Load;
 
 /// The route that returns a manager's ingress traffic counters to the leader.
 pub const TRAFFIC_PATH: &str = "/flotilla/v1/managers/traffic";

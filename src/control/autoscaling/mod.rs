@@ -4,30 +4,28 @@
 //! | module | content |
 //! | --- | --- |
 //! | `load` | measures replicas and ingress traffic |
-//! | `scaled_service` | turns one service's samples into a recommendation; pure |
-//! | `capacity` | limits recommendations to the cluster's capacity |
 //! | `activation` | scales up from zero |
 //!
 //! **Invariant**: only changes are committed, and a service without the label is neither measured nor parsed.
 
 mod activation;
-mod capacity;
 mod load;
-mod scaled_service;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use flotilla_model::admin_api::ScaleDecision;
 use flotilla_model::{RequestId, Service, ServiceId};
+use flotilla_planner::autoscaling::capacity::{self, Observed};
+use flotilla_planner::autoscaling::scaled_service::{self, Recommendation, ScaledService};
 use flotilla_planner::history::{Entry, Kind, Subject};
 use flotilla_planner::reconcile::scale::TICK;
+use flotilla_planner::view::{Image, View};
 use flotilla_runtime::clock;
 use flotilla_state::Command;
 use parking_lot::Mutex;
 
 use self::load::{Meter, TrafficSource};
-use crate::autoscaling::scaled_service::{Recommendation, ScaledService};
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 use crate::{Core, InProgress, Services};
@@ -167,5 +165,28 @@ impl Autoscaler {
                 recommendation.granted = recommendation.replicas;
             }
         }
+    }
+}
+
+impl Observed for Autoscaler {
+    fn with_view<T>(&self, with_view: impl FnOnce(&View<'_>) -> T) -> T {
+        self.core.view(with_view)
+    }
+
+    fn image_of(&self, service: &Service) -> Option<Arc<Image>> {
+        self.services
+            .image_for_task(&service.spec.read().ok()?.task.container.image)
+    }
+}
+
+impl Autoscaler {
+    /// Lowers the granted replica counts to what fits, and records the reason.
+    fn limit_to_capacity(&self, term: &Term, recommendations: &mut [Recommendation]) {
+        capacity::limit(
+            self,
+            &term.log.expected(),
+            self.core.as_caller(),
+            recommendations,
+        );
     }
 }

@@ -9,6 +9,7 @@ use flotilla_model::{Caller, ContainerId, NetworkId, Placement, RequestId, Resou
 use flotilla_planner::reconcile::{
     after_start, after_stop, end_of_rename, is_late_create, matches_reservation,
 };
+use flotilla_planner::requests::containers::capacity;
 use flotilla_planner::scheduler::Scheduler;
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
@@ -17,7 +18,6 @@ use raft_store::ProposeError;
 
 use super::Containers;
 use crate::Error;
-use crate::containers::capacity;
 use crate::leader::in_progress::Mark;
 use crate::leader::log::{COMMIT_TIMEOUT, Proposal};
 use crate::leader::term::Busy;

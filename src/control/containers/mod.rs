@@ -1,7 +1,6 @@
 //! Containers: creation, lifecycle changes, names and stored create specs.
 
 pub(crate) mod bind_paths;
-mod capacity;
 pub(crate) mod create;
 pub(crate) mod create_spec;
 pub(crate) mod engine_create;

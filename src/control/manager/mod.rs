@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use flotilla_engine::Fleet;
 use flotilla_model::{ClusterId, ManagerId};
+use flotilla_planner::requests::nodes::admission::Member;
 use flotilla_planner::view::{Settings, View};
 use flotilla_runtime::spawn::Tasks;
 use flotilla_state::Cluster;
@@ -17,8 +18,8 @@ use crate::leader::peers::Leader;
 use crate::metrics::Metrics;
 use crate::nodes::registration::FIRST_SYNC_TIMEOUT;
 use crate::{
-    Autoscaler, Cleanup, Containers, Core, Error, Images, Log, Member, Networks, Nodes,
-    Rescheduler, Services, Volumes,
+    Autoscaler, Cleanup, Containers, Core, Error, Images, Log, Networks, Nodes, Rescheduler,
+    Services, Volumes,
 };
 
 /// One manager of the cluster, composed of one component per subject.

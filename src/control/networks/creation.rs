@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use flotilla_model::NetworkId;
+use flotilla_planner::requests::networks::new_network::NewNetwork;
 use flotilla_planner::view::View;
 use flotilla_state::Command;
 
-use super::NewNetwork;
 use crate::Error;
 
 /// Returns the command for a create. If the request is repeated and its network has been removed since, the command

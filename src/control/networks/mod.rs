@@ -46,7 +46,7 @@ use dashmap::DashMap;
 use flotilla_engine::Host;
 use flotilla_model::inventory::Container;
 use flotilla_model::{Caller, Key, Network, NetworkId, NodeId, RequestId};
-use flotilla_planner::view::OverlayRequest;
+use flotilla_planner::requests::networks::new_network::NewNetwork;
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, Refusal};
 use parking_lot::Mutex;
@@ -59,21 +59,6 @@ use crate::{Cleanup, Core, Error};
 
 /// Timeout for an engine to create or remove a network, or to disconnect a container.
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The arguments of a new network.
-#[derive(Debug)]
-pub struct NewNetwork {
-    /// The network's name.
-    pub name: String,
-    /// The body of the create request as the client sent it.
-    pub spec: String,
-    /// The network's group, such as a Compose project.
-    pub group: Option<String>,
-    /// The node to create the network on.
-    pub node: Option<NodeId>,
-    /// The requested addressing, for an overlay network.
-    pub overlay: Option<OverlayRequest>,
-}
 
 /// Locks for creating and removing networks: one per network, or one per node for an overlay.
 #[derive(Debug, Default)]

@@ -8,11 +8,12 @@
 use std::collections::BTreeMap;
 
 use flotilla_model::{Endpoint, Node, NodeId};
+use flotilla_planner::requests::nodes::admission::Member;
 use flotilla_state::{Command, Refusal};
 
 use super::Nodes;
+use crate::Error;
 use crate::nodes::registration::FIRST_SYNC_TIMEOUT;
-use crate::{Error, Member};
 
 impl Nodes {
     /// Gives a node another endpoint. Without `address`, an address that came from the former endpoint follows the new one.

@@ -1,8 +1,6 @@
 //! Nodes: registration, engine connections and failure detection.
 
 mod addresses;
-pub(crate) mod admission;
-mod bootstrap;
 mod cold_boot;
 mod confirmed_loss;
 mod endpoints;
@@ -12,7 +10,6 @@ mod local_node;
 pub(crate) mod lost_containers;
 pub(crate) mod reachability;
 pub(crate) mod registration;
-pub(crate) mod update;
 mod watchers;
 
 use std::collections::BTreeSet;

@@ -9,6 +9,9 @@ use flotilla_engine::{Absence, Host, engine_mismatch_message};
 use flotilla_model::inventory::{Facts, Liveness, NodeInfo, RunState, Unlisted};
 use flotilla_model::{Endpoint, NO_NODES, NetworkId, NodeId, NodeName};
 use flotilla_planner::reconcile::engine_facts;
+use flotilla_planner::requests::nodes::admission::{self, Member};
+use flotilla_planner::requests::nodes::bootstrap::contacts;
+use flotilla_planner::requests::nodes::update::NodeChange;
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
@@ -17,9 +20,7 @@ use jiff::Timestamp;
 use tokio::sync::MutexGuard;
 
 use super::Nodes;
-use crate::nodes::admission;
-use crate::nodes::bootstrap::contacts;
-use crate::{Error, Member, NodeChange};
+use crate::Error;
 
 /// How long a starting manager waits for a silent engine.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_millis(1500);

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use flotilla_engine::Host;
 use flotilla_model::{ContainerId, Endpoint, Node, NodeId};
+use flotilla_planner::requests::nodes::admission::Member;
 use flotilla_runtime::spawn::Stopping;
 use flotilla_state::{Cause, Cluster, Tombstone};
 
 use super::Nodes;
-use crate::nodes::admission::Member;
 use crate::nodes::registration::START_TIMEOUT;
 
 impl Nodes {

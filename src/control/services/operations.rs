@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use flotilla_model::{Caller, Protocol, RequestId, Sealed, Service, ServiceId};
+use flotilla_planner::requests::services::spec_change::{ServiceOrder, Specs, read};
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, Refusal};
 
@@ -13,7 +14,6 @@ use super::Services;
 use crate::Error;
 use crate::containers::name_generator;
 use crate::leader::log::Proposal;
-use crate::services::spec_change::{ServiceOrder, Specs, read};
 
 /// The swarm.
 impl Services {

@@ -11,6 +11,7 @@ use api_compat::swarm::task_state::TaskState;
 use flotilla_engine::EngineCall;
 use flotilla_model::admin_api::{RotatedBy, RotatedService, Rotation};
 use flotilla_model::{Caller, FileId, Placement, RequestId, ServiceFile, ServiceId, Task};
+use flotilla_planner::requests::services::rotation_plan::{may_change, plan};
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, NewFile};
 use futures_util::{StreamExt as _, stream};
@@ -19,7 +20,6 @@ use raft_store::Blob;
 use super::Services;
 use crate::Error;
 use crate::leader::log::Proposal;
-use crate::services::rotation_plan::{may_change, plan};
 use crate::services::task_files::WithFiles;
 
 /// The number of tasks that get their files at once.

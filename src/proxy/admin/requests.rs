@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::query::Query;
-use flotilla_control::{Member, NodeChange};
 use flotilla_model::admin_api::{AddNode, PlanRequest, SetEndpoint, UpdateNode};
 use flotilla_model::policy_settings::set_policy;
 use flotilla_model::{Endpoint, NodeName, Policy};
+use flotilla_planner::requests::nodes::admission::Member;
+use flotilla_planner::requests::nodes::update::NodeChange;
 use flotilla_planner::scheduler::{SLOTS_LABELS, slots};
 use serde_json::Value;
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use flotilla_engine::EngineCall;
+use flotilla_planner::requests::node_lists::{List, NodeLists};
 
 use crate::Proxy;
-use crate::docker::node_lists::{List, NodeLists};
 use crate::forward::fan_out::{self, Part};
 
 /// Timeout for an engine's list.

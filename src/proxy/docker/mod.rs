@@ -8,7 +8,6 @@ pub(crate) mod images;
 pub(crate) mod list_refresh;
 pub(crate) mod lookup_history;
 pub(crate) mod networks;
-pub(crate) mod node_lists;
 pub(crate) mod projects;
 pub(crate) mod prunes;
 pub(crate) mod swarm;

@@ -68,9 +68,7 @@ pub(crate) fn from_manager(error: flotilla_control::Error) -> ApiError {
         flotilla_control::Error::Unplaceable(why) => from_scheduler(why),
         flotilla_control::Error::OtherPlatform { .. }
         | flotilla_control::Error::NetworkGone { .. } => ApiError::not_found(error.to_string()),
-        flotilla_control::Error::ServiceNetworkMissing { .. } => {
-            ApiError::not_found(error.to_string())
-        }
+        flotilla_control::Error::Rejected(error) => error,
         flotilla_control::Error::NoSuchPath { .. }
         | flotilla_control::Error::NetworkUsedByService { .. } => {
             ApiError::bad_parameter(error.to_string())
@@ -118,8 +116,7 @@ pub(crate) fn from_manager(error: flotilla_control::Error) -> ApiError {
         flotilla_control::Error::Refused(refusal @ Refusal::OutOfSequence) => {
             ApiError::internal(refusal.to_string())
         }
-        flotilla_control::Error::NoCapacityForUpdate { .. }
-        | flotilla_control::Error::Rescheduled { .. } => ApiError::conflict(error.to_string()),
+        flotilla_control::Error::Rescheduled { .. } => ApiError::conflict(error.to_string()),
         flotilla_control::Error::Refused(refusal) => ApiError::conflict(refusal.to_string()),
         flotilla_control::Error::Engine(error) => from_engine(error),
         flotilla_control::Error::Certificate(AuthorityError::Request(_)) => {

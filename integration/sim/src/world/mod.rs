@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use fake_engine::checker::restarts::Instance;
 use fake_engine::{Identity, checker};
-use flotilla_control::{Leader, Manager, Member};
+use flotilla_control::{Leader, Manager};
 use flotilla_engine::Fleet;
 use flotilla_ingress::{IngressServer, Scope};
 use flotilla_model::encryption::{KEY_BYTES, Seal};
 use flotilla_model::{ClusterId, ManagerId, Realm, ServiceId, Task};
 use flotilla_planner::overlay::SwitchImage;
+use flotilla_planner::requests::nodes::admission::Member;
 use flotilla_planner::scheduler::PullTo;
 use flotilla_planner::view;
 use flotilla_proxy::Proxy;

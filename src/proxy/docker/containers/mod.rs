@@ -10,7 +10,6 @@ mod list_item;
 pub(crate) mod lookup;
 mod port_errors;
 mod prune;
-mod prune_rules;
 mod signals;
 mod status;
 mod unlink;

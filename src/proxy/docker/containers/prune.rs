@@ -1,7 +1,7 @@
 //! `POST /containers/prune`: each engine prunes its own containers, and the results are summed.
 //!
 //! On a node with containers that the cluster will restart, the manager removes the others individually
-//! (`prune_rules.rs`).
+//! (`requests::containers::prune_rules`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,22 +9,24 @@ use std::sync::Arc;
 use api_compat::go::timestamp;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::filters::{self, Filters};
+use api_compat::protocol::query::Query;
 use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, EngineReply, Error, Host};
 use flotilla_model::NodeId;
 use flotilla_model::inventory::Container;
+use flotilla_planner::requests::containers::prune_rules::{Stopped, needs_manual_prune};
 use flotilla_runtime::clock;
 use futures_util::future::join_all;
 use http::{HeaderMap, StatusCode};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::prune_rules::{Stopped, needs_manual_prune};
 use crate::Proxy;
 use crate::docker::prunes::{self, PRUNE_TIMEOUT};
 use crate::forward::exchange::Exchange;
 use crate::forward::fan_out::{self, Part};
 use crate::forward::reply::{Outcome, ok_json};
+use crate::forward::with_query;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -138,7 +140,7 @@ async fn remove_stopped(
     wanted: &Filters,
     until: Option<Timestamp>,
 ) -> Result<Pruned, Error> {
-    let listed = host.ask(EngineCall::get(Stopped::list())).await?;
+    let listed = host.ask(EngineCall::get(list_stopped())).await?;
     let listed: Vec<Stopped> = serde_json::from_slice(&listed.body)
         .map_err(|error| host.client.invalid_response(error))?;
     let mut pruned = Pruned::default();
@@ -161,4 +163,17 @@ async fn remove_stopped(
         }
     }
     Ok(pruned)
+}
+
+/// Returns the request target that lists stopped containers with their sizes.
+fn list_stopped() -> String {
+    let mut filters = Filters::default();
+    for status in ["created", "exited", "dead"] {
+        filters.add("status", status);
+    }
+    let mut query = Query::default();
+    query.set("all", "1");
+    query.set("size", "1");
+    query.set("filters", &filters.to_json());
+    with_query(Operation::ContainerList.target(&[]), &query.encode())
 }

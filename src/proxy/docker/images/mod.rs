@@ -7,10 +7,8 @@ mod drift;
 mod errors;
 mod list;
 mod prune;
-mod prune_rules;
 mod push;
 mod registry;
-mod removal_plan;
 mod remove;
 mod repository;
 mod resolution;
@@ -21,9 +19,9 @@ mod transfer;
 mod unlisted;
 
 pub(crate) use crate::docker::images::registry::in_registry;
-pub(crate) use crate::docker::images::removal_plan::Record;
 pub(crate) use crate::docker::images::resolution::{commit_tag, joined, resolve};
 pub(crate) use drift::warnings;
+pub(crate) use flotilla_planner::requests::images::removal_plan::Record;
 pub(crate) use remove::would_remove;
 pub(crate) use unlisted::discover;
 

@@ -1,20 +1,21 @@
 //! `POST /images/prune`: each engine prunes its own images, and the results are summed.
 //!
 //! If an engine would remove an image used on another node, the manager removes that node's images individually, by the
-//! same rules (`prune_rules.rs`).
+//! same rules (`requests::images::prune_rules`).
 
 use std::sync::Arc;
 
 use api_compat::json::view::View;
 use api_compat::protocol::filters::{self, Filters};
+use api_compat::protocol::query::Query;
 use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, EngineReply, Error, Host};
 use flotilla_model::Caller;
 use flotilla_model::inventory::Images;
+use flotilla_planner::requests::images::prune_rules::{Pruned, is_in_use, would_prune_used_image};
+use flotilla_planner::requests::images::removal_plan::Record;
 use futures_util::future::join_all;
 
-use super::prune_rules::{Pruned, candidates, is_in_use, would_prune_used_image};
-use super::removal_plan::Record;
 use super::remove::forget;
 use crate::Proxy;
 use crate::docker::prunes::{self, PRUNE_TIMEOUT};
@@ -22,6 +23,7 @@ use crate::forward::delayed_end::refresh_all;
 use crate::forward::exchange::Exchange;
 use crate::forward::fan_out::{self, Part};
 use crate::forward::reply::{Outcome, ok_json};
+use crate::forward::{engines_query, with_query};
 
 /// Removes unused images on every node that the filters name.
 pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
@@ -151,4 +153,39 @@ async fn with_timeout(
     response: impl Future<Output = Result<EngineReply, Error>>,
 ) -> Result<EngineReply, Error> {
     host.within(PRUNE_TIMEOUT, response).await
+}
+
+/// Returns the request target that lists the images matching these prune filters, used or not.
+fn candidates(wanted: &Filters) -> String {
+    let mut filters = wanted.clone();
+    let all = wanted
+        .get("dangling")
+        .any(|value| matches!(value, "false" | "0"));
+    filters.remove("dangling");
+    if !all {
+        filters.add("dangling", "true");
+    }
+    let mut query = Query::default();
+    query.set("filters", &filters.to_json());
+    let query = engines_query(&query, &filters);
+    with_query(Operation::ImageList.target(&[]), &query)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_dangling_images_are_candidates_by_default() {
+        let check = |filters: &str, expected: &str| {
+            let target = candidates(&Filters::parse(filters).expect("filters"));
+            let query = Query::parse(target.split_once('?').expect("a query").1).expect("parses");
+            assert_eq!(query.text("filters"), expected, "{filters}");
+        };
+        let dangling = r#"{"dangling":{"true":true}}"#;
+        check("", dangling);
+        check(r#"{"dangling":["true"],"node":["host1"]}"#, dangling);
+        let label = r#"{"label":{"a=b":true}}"#;
+        check(r#"{"dangling":["false"],"label":["a=b"]}"#, label);
+    }
 }

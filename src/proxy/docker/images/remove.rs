@@ -1,4 +1,4 @@
-//! `DELETE /images/{name}`: removes an image from every node, as planned by `removal_plan.rs`. Down nodes remove it
+//! `DELETE /images/{name}`: removes an image from every node, as planned by `requests::images::removal_plan`. Down nodes remove it
 //! when they return.
 
 use std::sync::Arc;
@@ -8,10 +8,12 @@ use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, Error, Host};
 use flotilla_model::{Caller, NodeId};
+use flotilla_planner::requests::images::removal_plan::{
+    Record, Removal, Target, deferred, gone, in_order,
+};
 use flotilla_state::ImageRemoval;
 use futures_util::future::join_all;
 
-use super::removal_plan::{Record, Removal, Target, deferred, gone, in_order};
 use super::resolution;
 use crate::Proxy;
 use crate::forward::exchange::Exchange;

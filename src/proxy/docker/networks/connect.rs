@@ -11,10 +11,12 @@ use bytes::Bytes;
 use flotilla_engine::{EngineCall, EngineReply, Host};
 use flotilla_model::inventory::Container;
 use flotilla_model::{Caller, Placement};
+use flotilla_planner::requests::networks::locations::ResolvedNetwork;
+use flotilla_planner::requests::networks::membership::{self, LastPlace, not_connected};
 use http::StatusCode;
 
-use super::lookup::{ResolvedNetwork, find};
-use super::membership::{self, LastPlace, not_connected};
+use super::connect_errors;
+use super::lookup::find;
 use crate::Proxy;
 use crate::failover::attempt::status_of;
 use crate::forward::exchange::Exchange;
@@ -183,7 +185,8 @@ async fn change(
                 aliases,
                 &request.caller,
             );
-            let cannot = |error| membership::connect_error(error, &container.name(), &network.name);
+            let cannot =
+                |error| connect_errors::connect_error(error, &container.name(), &network.name);
             Some(joining.await.map_err(cannot)?)
         }
         Some(_) | None => None,
@@ -224,7 +227,7 @@ async fn change(
             .failed_redirects(managed.id)
             .contains(&container.id)
     {
-        let warning = membership::warning(container, managed);
+        let warning = connect_errors::warning(container, managed);
         return reply::ok_json(&serde_json::json!({"Warnings": [warning]}));
     }
     // The network's last container has just left, and so the network was removed from its node.
@@ -273,7 +276,9 @@ async fn send(
 async fn disconnect_stale_endpoint(proxy: &Proxy, request: &EndpointRequest) -> Outcome {
     let no_endpoint = || ApiError::not_found(format!("endpoint {} not found", request.container));
     let manager = &proxy.manager;
-    let place = manager.view(|view| membership::last_place(view, &request.network))?;
+    let place = manager.view(|view| {
+        find(view, &request.network).map(|network| membership::last_place(view, network))
+    })?;
     let LastPlace { node, id, managed } = place.ok_or_else(no_endpoint)?;
     let call = request.call(&id, request.body.clone());
     let response = nodes::host(proxy, &node)?.call(call).await;
@@ -295,8 +300,9 @@ async fn defer_disconnect(
     placement: Option<Arc<Placement>>,
 ) -> Outcome {
     let (manager, down) = (&proxy.manager, down(host));
-    let left = manager
-        .view(|view| membership::deferred_disconnect(view, &request.network, placement, down));
+    let left = manager.view(|view| {
+        membership::deferred_disconnect(find(view, &request.network), placement, down)
+    });
     let (placement, network) = left?;
     let later = manager
         .networks
@@ -308,7 +314,7 @@ async fn defer_disconnect(
 /// Passes an engine's response through. In errors, replaces the engine's network ID, which clients never see, with the
 /// name.
 fn with_network_name(response: EngineReply, engine_id: &str, name: &str) -> Outcome {
-    match membership::with_network_name(response.status, &response.message(), engine_id, name) {
+    match connect_errors::with_network_name(response.status, &response.message(), engine_id, name) {
         Some(error) => Err(error),
         None => Ok(reply::pass_through(response)),
     }

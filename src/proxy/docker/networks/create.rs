@@ -5,9 +5,10 @@ use api_compat::networks::create::Create;
 use api_compat::networks::overlay::{from_swarm_scope, names_overlay_driver};
 use api_compat::protocol::route::Operation;
 use flotilla_engine::ListKind;
+use flotilla_planner::requests::networks::{driver, new_network};
 use http::StatusCode;
 
-use super::{driver, new_network, pass_through_host};
+use super::pass_through_host;
 use crate::Proxy;
 use crate::docker::projects;
 use crate::forward::exchange::Exchange;

@@ -7,9 +7,10 @@ use api_compat::networks::create::with_cluster_id;
 use api_compat::networks::list::{is_builtin, merge_builtin};
 use api_compat::protocol::error::ApiError;
 use flotilla_engine::EngineCall;
+use flotilla_planner::requests::networks::locations::{Place, ResolvedNetwork, locate};
 use http::StatusCode;
 
-use super::lookup::{Place, ResolvedNetwork, find_for_inspect, locate, not_found};
+use super::lookup::{find_for_inspect, not_found};
 use super::overlay;
 use super::rows::{parse_error, render_record};
 use crate::Proxy;

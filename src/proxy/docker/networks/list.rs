@@ -5,6 +5,7 @@ use std::sync::Arc;
 use api_compat::networks::list::NetworkQuery;
 use api_compat::protocol::version::ApiVersion;
 use flotilla_engine::EngineCall;
+use flotilla_planner::requests::networks::locations::gather;
 use http::StatusCode;
 
 use super::{pass_through_host, rows};
@@ -28,7 +29,7 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         return Ok(reply::pass_through(response));
     }
     let unreachable = nodes::unreachable(proxy);
-    let mut lists = vec![proxy.manager.view(rows::gather)];
+    let mut lists = vec![proxy.manager.view(gather)];
     // Below API version 1.28, lists name the containers in each network.
     if wanted.asks_for_use() || exchange.version < ApiVersion::new(1, 28) {
         let read = |body: &[u8]| serde_json::from_slice(body).map(Arc::new);

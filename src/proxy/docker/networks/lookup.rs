@@ -8,27 +8,10 @@ use api_compat::networks::list::{self as network_list, Found, Network};
 use api_compat::protocol::error::ApiError;
 use flotilla_model::NetworkId;
 use flotilla_model::inventory::NodeInfo;
+use flotilla_planner::requests::networks::locations::{Place, ResolvedNetwork, gather};
 use flotilla_planner::view::{View, called};
 
-use super::rows::{gather, managed, networks};
-
-/// One network on one node.
-#[derive(Debug)]
-pub(super) struct Place {
-    pub(super) node: Arc<NodeInfo>,
-    pub(super) id: String,
-    pub(super) name: String,
-}
-
-/// The network that a reference names.
-#[derive(Debug)]
-pub(super) enum ResolvedNetwork {
-    /// A cluster network.
-    Cluster(Arc<flotilla_model::Network>),
-    /// An unmanaged network. It has several locations only if it is builtin or has the same ID on several nodes. Ready
-    /// nodes come first.
-    Engines(Vec<Place>),
-}
+use super::rows::{managed, networks};
 
 /// Resolves an ID, a name, `node/name` or an ID prefix.
 pub(super) fn find(view: &View<'_>, reference: &str) -> Result<ResolvedNetwork, ApiError> {
@@ -122,19 +105,6 @@ fn holder_by_project(view: &View<'_>, name: &str) -> Option<Place> {
     })
 }
 
-/// Returns the node that has a cluster network, and the engine's ID for it.
-pub(super) fn locate(
-    view: &View<'_>,
-    network: &flotilla_model::Network,
-) -> Option<(Arc<NodeInfo>, NetworkId)> {
-    // An overlay network is on many nodes, any of which may have a stale endpoint.
-    let of_many = || view.cluster.network_nodes(network.id).next();
-    let node = view.node_of_network(network).or_else(of_many)?;
-    let node = view.inventory.node(node)?;
-    let own = node.info.networks.of(network.id)?;
-    Some((Arc::clone(&node.info), own.engine_id))
-}
-
 pub(super) fn not_found(reference: &str) -> ApiError {
     ApiError::not_found(format!("network {reference} not found"))
 }
@@ -150,6 +120,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use flotilla_model::Placement;
+    use flotilla_planner::requests::networks::locations::locate;
+    use flotilla_planner::requests::networks::membership::deferred_disconnect;
     use flotilla_planner::view::testing::{CLUSTER, World, network, node};
     use flotilla_state::Command;
 
@@ -256,5 +229,49 @@ mod tests {
         });
         let (host, id) = place.expect("a place");
         assert_eq!((host.id, id), (node(2), network(0x81)));
+    }
+
+    #[test]
+    fn deferred_disconnect_requires_a_managed_endpoint() {
+        let mut world = World::new(1);
+        for (number, name) in [(1, "front"), (2, "back")] {
+            world.apply(Command::AddNetwork {
+                network: network(number),
+                name: name.to_owned(),
+                spec: "{}".to_owned(),
+                group: None,
+                node: Some(node(1)),
+                overlay: None,
+            });
+        }
+        world.lists_networks(1, &json!([{"Id": "f1", "Name": "own"}]));
+        let web = world.reserves(1, "web", &[1], &[]);
+        let check = |reference: &str, placement: Option<&Arc<Placement>>, expected: &str| {
+            let down = ApiError::unavailable("node host1 is down");
+            let left = world
+                .view(|view| deferred_disconnect(find(view, reference), placement.cloned(), down));
+            let actual = match left {
+                Ok((placement, left)) => {
+                    format!("{} leaves {}", placement.name, left == network(1))
+                }
+                Err(error) => error.message,
+            };
+            assert_eq!(actual, expected, "{reference}");
+        };
+        check("front", Some(&web), "web leaves true");
+        check(
+            "back",
+            Some(&web),
+            "container web is not connected to network back",
+        );
+        check("none", Some(&web), "network none not found");
+        let only = "node host1 is down: only";
+        let networks = "cluster networks support a deferred disconnect";
+        check("own", Some(&web), &format!("{only} {networks}"));
+        check(
+            "front",
+            None,
+            &format!("{only} managed containers can be disconnected later"),
+        );
     }
 }

@@ -4,16 +4,13 @@
 //! their engines. The engines' builtin networks are merged by name.
 
 mod connect;
+mod connect_errors;
 mod create;
-mod driver;
 mod inspect;
 mod list;
 pub(crate) mod lookup;
-mod membership;
-mod new_network;
 mod overlay;
 mod prune;
-mod prune_rules;
 mod remove;
 mod rows;
 mod services;
@@ -22,6 +19,7 @@ use std::sync::Arc;
 
 use api_compat::protocol::route::Operation;
 use flotilla_engine::Host;
+use flotilla_planner::requests::networks::locations::ResolvedNetwork;
 use http::StatusCode;
 
 use crate::Proxy;
@@ -67,12 +65,8 @@ pub(crate) fn id_of(proxy: &Proxy, reference: &str) -> Option<String> {
         .view(|view| crate::docker::networks::lookup::find(view, reference))
         .ok()?
     {
-        crate::docker::networks::lookup::ResolvedNetwork::Cluster(network) => {
-            Some(network.id.to_string())
-        }
-        crate::docker::networks::lookup::ResolvedNetwork::Engines(places) => {
-            places.into_iter().next().map(|place| place.id)
-        }
+        ResolvedNetwork::Cluster(network) => Some(network.id.to_string()),
+        ResolvedNetwork::Engines(places) => places.into_iter().next().map(|place| place.id),
     }
 }
 

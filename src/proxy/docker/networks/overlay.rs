@@ -24,32 +24,6 @@ use crate::forward::reply::{self, Outcome};
 /// Timeout for fetching a node's endpoints.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Parses and validates the address options of a create request.
-pub(super) fn wanted(body: &[u8]) -> Result<OverlayRequest, ApiError> {
-    let RequestedAddresses { subnet, range, mtu } = RequestedAddresses::read(body)?;
-    let parsed = |text: Option<String>| text.map(|text| text.parse()).transpose();
-    let bad = |error: flotilla_switch_protocol::subnet::BadSubnet| {
-        ApiError::bad_parameter(error.to_string())
-    };
-    let subnet = parsed(subnet).map_err(bad)?;
-    let range = parsed(range).map_err(bad)?;
-    let wanted = OverlayRequest {
-        subnet,
-        range,
-        mtu: mtu.unwrap_or(DEFAULT_MTU),
-    };
-    let Some(subnet) = subnet else {
-        let why = "an IP range needs a subnet: give --subnet too";
-        return match range {
-            Some(_) => Err(ApiError::bad_parameter(why)),
-            None => Ok(wanted),
-        };
-    };
-    let too_small = |error: SubnetLayoutError| ApiError::bad_parameter(error.to_string());
-    SubnetLayout::new(subnet, range).map_err(too_small)?;
-    Ok(wanted)
-}
-
 /// Returns the network without its containers, as lists show it.
 pub(super) fn listed(network: &Network, members: &[String]) -> Result<Vec<u8>, ApiError> {
     let subnet = network.overlay.as_ref().map(|overlay| overlay.subnet);
@@ -116,32 +90,6 @@ fn containers(response: &[u8], is_switch: impl Fn(&str) -> bool) -> Vec<String> 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_range_needs_a_subnet_that_is_large_enough() {
-        let check = |config: &str, expected: &str| {
-            let body = format!(r#"{{"IPAM":{{"Config":[{config}]}}}}"#);
-            let actual = match wanted(body.as_bytes()) {
-                Ok(wanted) => wanted
-                    .subnet
-                    .map(|subnet| subnet.to_string())
-                    .unwrap_or_default(),
-                Err(error) => error.message,
-            };
-            assert!(actual.starts_with(expected), "{config}: {actual}");
-        };
-        check("", "");
-        check(r#"{"Subnet":"10.1.0.0/16"}"#, "10.1.0.0/16");
-        check(r#"{"IPRange":"10.1.0.0/16"}"#, "an IP range needs a subnet");
-        check(
-            r#"{"Subnet":"10.1.0.0/28"}"#,
-            "10.1.0.0/28 has too few addresses",
-        );
-        check(
-            r#"{"Subnet":"fd00::/64"}"#,
-            "`fd00::/64` is not an IPv4 subnet",
-        );
-    }
 
     #[test]
     fn switches_are_not_among_the_containers() {

@@ -4,9 +4,10 @@ use api_compat::protocol::error::ApiError;
 use api_compat::protocol::filters::{self, Filters};
 use flotilla_engine::ListKind;
 use flotilla_model::Caller;
+use flotilla_planner::requests::networks::prune_rules;
 use serde::{Deserialize, Serialize};
 
-use super::{pass_through_host, prune_rules};
+use super::pass_through_host;
 use crate::Proxy;
 use crate::docker::prunes::{self, PRUNE_TIMEOUT};
 use crate::forward::exchange::Exchange;

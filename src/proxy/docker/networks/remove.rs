@@ -2,9 +2,10 @@
 
 use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, ListKind};
+use flotilla_planner::requests::networks::locations::ResolvedNetwork;
 use http::StatusCode;
 
-use super::lookup::{ResolvedNetwork, find, not_found};
+use super::lookup::{find, not_found};
 use crate::Proxy;
 use crate::docker::swarm;
 use crate::forward::exchange::Exchange;

@@ -10,15 +10,11 @@ use api_compat::networks::list::{self as network_list, Network, NetworkQuery};
 use api_compat::protocol::error::ApiError;
 use flotilla_model::inventory::ClusterNetwork;
 use flotilla_model::{ClusterId, NetworkId};
+use flotilla_planner::requests::networks::locations::unmanaged;
+use flotilla_planner::requests::node_lists::NodeLists;
 use flotilla_planner::view::View;
 
 use super::overlay;
-use crate::docker::node_lists::NodeLists;
-
-/// Returns the networks that the nodes last listed.
-pub(super) fn gather(view: &View<'_>) -> NodeLists {
-    NodeLists::cached(view, |node| &node.networks.items)
-}
 
 /// Renders a list. All `lists` have the same nodes in the same order. The first determines the networks; the others
 /// supply cluster networks that the engines filtered out.
@@ -144,15 +140,14 @@ pub(super) fn networks<'a>(
     gathered: &'a NodeLists,
     managed: &'a [ManagedNetwork],
 ) -> Vec<Network<'a>> {
-    let unmanaged = gathered
-        .views()
-        .filter(|(_, json)| ClusterNetwork::read(*json, cluster).is_none())
-        .map(|(node, json)| Network::of(json, node));
     let managed = managed.iter().filter_map(|network| {
         let json = Json::parse(&network.json).ok()?;
         Some(Network::of_cluster(json, network.node))
     });
-    unmanaged.chain(managed).collect()
+    unmanaged(cluster, gathered)
+        .into_iter()
+        .chain(managed)
+        .collect()
 }
 
 #[cfg(test)]
@@ -161,6 +156,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use flotilla_planner::requests::networks::locations::gather;
     use flotilla_planner::view::testing::{CLUSTER, World, network, node};
     use flotilla_state::Command;
 

@@ -16,11 +16,11 @@ use api_compat::protocol::route::Operation;
 use api_compat::swarm::filter;
 use api_compat::swarm::requests::NodeUpdate;
 use api_compat::swarm::responses::{self, Availability, GenericResource, Meta, NodeState, Role};
-use flotilla_control::NodeChange;
 use flotilla_engine::Host;
 use flotilla_model::NodeId;
 use flotilla_model::inventory::Liveness;
 use flotilla_peers::Known;
+use flotilla_planner::requests::nodes::update::NodeChange;
 use http::StatusCode;
 use jiff::Timestamp;
 

@@ -3,8 +3,8 @@
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::service_spec::{PortConfig, PublishMode, ServiceSpec};
 use api_compat::swarm::{normalize, stored_spec};
-use flotilla_control::ServiceOrder;
 use flotilla_model::ServiceId;
+use flotilla_planner::requests::services::spec_change::ServiceOrder;
 use flotilla_planner::view::View;
 use flotilla_state::Cluster;
 use http::StatusCode;

@@ -10,11 +10,11 @@ use api_compat::volumes::labels as volume_labels;
 use bytes::Bytes;
 use flotilla_engine::{EngineReply, Host, ListKind};
 use flotilla_model::{Caller, NodeId, VolumeSpec};
+use flotilla_planner::requests::volumes::new_volume::{NewVolume, check_supported, new_volume};
 use flotilla_runtime::clock;
 use flotilla_state::Refusal;
 use http::StatusCode;
 
-use super::new_volume::{NewVolume, check_supported, new_volume};
 use super::show;
 use crate::Proxy;
 use crate::docker::projects;

@@ -12,11 +12,11 @@ use api_compat::protocol::error::ApiError;
 use api_compat::volumes::list::{Volume as Listed, VolumeQuery};
 use flotilla_model::inventory::NodeInfo;
 use flotilla_model::{NodeId, Realm, Volume, VolumeKind, VolumeLocation};
+use flotilla_planner::requests::node_lists::NodeLists;
 use flotilla_state::Cluster;
 
 use super::records::rendered;
 use super::rows::{Place, Row, Source, rows};
-use crate::docker::node_lists::NodeLists;
 
 /// A list request and the data to serve it.
 pub(super) struct Listing<'a> {

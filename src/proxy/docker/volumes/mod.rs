@@ -5,9 +5,6 @@
 
 mod create;
 mod listing;
-mod lookup;
-mod new_volume;
-mod prune_rules;
 mod records;
 mod remove;
 mod rows;
@@ -22,17 +19,17 @@ use api_compat::volumes::list::VolumeQuery;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::NodeId;
 use flotilla_model::inventory::Volumes;
+use flotilla_planner::requests::node_lists::NodeLists;
+use flotilla_planner::requests::volumes::lookup::{Ambiguous, Found, find, is_unbound};
 use http::StatusCode;
 
 use crate::Proxy;
-use crate::docker::node_lists::NodeLists;
-use crate::docker::volumes::lookup::{Ambiguous, Found, find};
 use crate::docker::{list_refresh, projects};
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, from_engine};
 use crate::forward::{engines_query, forward, nodes, with_query};
 use listing::Listing;
-use records::{is_unbound, rendered};
+use records::rendered;
 use remove::no_such_volume;
 
 pub(crate) use records::unbound_volumes;

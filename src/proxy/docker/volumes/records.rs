@@ -4,13 +4,9 @@ use std::collections::BTreeMap;
 
 use api_compat::protocol::error::ApiError;
 use flotilla_model::{Volume, VolumeLocation};
+use flotilla_planner::requests::volumes::lookup::is_unbound;
 use flotilla_state::Cluster;
 use serde::Serialize;
-
-/// Returns true if no node has the volume yet.
-pub(super) fn is_unbound(volume: &Volume) -> bool {
-    volume.residence.nodes().next().is_none()
-}
 
 /// Returns the volumes that are on no node yet, as an engine's `system/df` shows a volume that takes no space.
 pub(crate) fn unbound_volumes(cluster: &Cluster) -> Result<Vec<Vec<u8>>, ApiError> {

@@ -9,12 +9,12 @@ use api_compat::protocol::version::ApiVersion;
 use flotilla_control::{VolumeRemoval, VolumeRemovalRequest};
 use flotilla_engine::{EngineCall, Host, ListKind};
 use flotilla_model::Caller;
+use flotilla_planner::requests::volumes::lookup::{ambiguous, find};
+use flotilla_planner::requests::volumes::prune_rules::unused_records;
 use futures_util::future::join_all;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
-use super::lookup::{ambiguous, find};
-use super::prune_rules::unused_records;
 use crate::Proxy;
 use crate::docker::prunes::{self, PRUNE_TIMEOUT};
 use crate::forward::exchange::Exchange;

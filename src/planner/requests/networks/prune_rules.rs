@@ -11,10 +11,11 @@ use api_compat::protocol::error::ApiError;
 use api_compat::protocol::filters::Filters;
 use flotilla_model::Network;
 use flotilla_model::inventory::NodeInfo;
-use flotilla_planner::view::View;
+
+use crate::view::View;
 
 /// Returns the cluster's networks that pass the filters and that nothing uses.
-pub(super) fn unused(view: &View<'_>, wanted: &Filters) -> Result<Vec<Arc<Network>>, ApiError> {
+pub fn unused(view: &View<'_>, wanted: &Filters) -> Result<Vec<Arc<Network>>, ApiError> {
     let until = wanted.get("until").next();
     let until = until.map(|until| timestamp::parse(until, view.now));
     let until = until.transpose()?.flatten();
@@ -45,7 +46,7 @@ fn is_on_wanted(view: &View<'_>, network: &Network, wanted: &Filters) -> bool {
 }
 
 /// Returns the filters for the engines' own networks.
-pub(super) fn for_engines(wanted: &Filters) -> Filters {
+pub fn for_engines(wanted: &Filters) -> Filters {
     let mut engine_filters = wanted.clone();
     engine_filters.add("label!", labels::NETWORK);
     engine_filters
@@ -53,7 +54,7 @@ pub(super) fn for_engines(wanted: &Filters) -> Filters {
 
 /// Returns true if the node can prune with [`for_engines`]. An engine keeps networks that have all labels of `label!`,
 /// not any of them, so with another such label it would prune cluster networks.
-pub(super) fn may_prune(node: &NodeInfo, wanted: &Filters) -> bool {
+pub fn may_prune(node: &NodeInfo, wanted: &Filters) -> bool {
     !wanted.contains("label!") || node.networks.here().is_empty()
 }
 
@@ -62,7 +63,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use flotilla_planner::view::testing::{CLUSTER, World, network, node};
+    use crate::view::testing::{CLUSTER, World, network, node};
     use flotilla_state::Command;
 
     #[test]

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use api_compat::extensions::labels::{EXCLUSIVE, HOST_CONFIG, LISTEN, SCHEDULE};
+use api_compat::protocol::error::ApiError;
 use api_compat::swarm::container_spec::ContainerSpec;
 use api_compat::swarm::ingress_spec::IngressSpec;
 use api_compat::swarm::service_spec::{PublishMode, ServiceSpec, replaces_tasks};
@@ -16,7 +17,7 @@ use flotilla_model::{
 };
 use flotilla_state::{Cluster, DesiredService, Refusal, SAFE_MOVES, ServiceChange};
 
-use crate::Error;
+use crate::requests::Error;
 
 /// The ports from which the cluster chooses for a service that publishes one without a number, as swarm mode does.
 const PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
@@ -39,7 +40,7 @@ pub enum ServiceOrder {
 
 impl ServiceOrder {
     /// Returns the credentials that came with it.
-    pub(crate) fn registry_auth(&self) -> Option<&str> {
+    pub fn registry_auth(&self) -> Option<&str> {
         match self {
             Self::Spec { registry_auth, .. } => registry_auth.as_deref(),
             Self::Rollback => None,
@@ -48,15 +49,16 @@ impl ServiceOrder {
 }
 
 /// Completes specs for one state of the cluster.
-pub(crate) struct Specs<'a, F> {
-    pub(crate) cluster: &'a Cluster,
+pub struct Specs<'a, F> {
+    /// The state.
+    pub cluster: &'a Cluster,
     /// Returns true if another process on a manager's machine uses the port.
-    pub(crate) is_port_avoided: F,
+    pub is_port_avoided: F,
 }
 
 impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
     /// Builds the desired service from a spec, without credentials.
-    pub(crate) fn wanted(
+    pub fn wanted(
         &self,
         text: &str,
         read: &ServiceSpec,
@@ -91,7 +93,7 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
     }
 
     /// Converts an update into a state change. `given` holds its encrypted credentials.
-    pub(crate) fn change(
+    pub fn change(
         &self,
         id: ServiceId,
         order: &ServiceOrder,
@@ -130,9 +132,9 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
     fn check_networks_exist(&self, networks: &[JoinedNetwork]) -> Result<(), Error> {
         let mut ids = networks.iter().filter_map(|one| one.target.parse().ok());
         match ids.find(|id: &NetworkId| self.cluster.network(*id).is_none()) {
-            Some(id) => Err(Error::ServiceNetworkMissing {
-                network: id.to_string(),
-            }),
+            Some(id) => Err(Error::Rejected(ApiError::not_found(format!(
+                "network {id} not found"
+            )))),
             None => Ok(()),
         }
     }
@@ -278,7 +280,7 @@ fn rescheduled(service: &Service, new: &ServiceSpec, wanted: DesiredService) -> 
 }
 
 /// Reads a spec, and refuses networks that exclude each other.
-pub(crate) fn read(spec: &str) -> Result<ServiceSpec, Error> {
+pub fn read(spec: &str) -> Result<ServiceSpec, Error> {
     let read = ServiceSpec::parse(spec).map_err(|error| Error::Conflict(error.message))?;
     let networks = &read.task.networks;
     let alone = networks
@@ -317,7 +319,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use flotilla_planner::view::testing::World;
+    use crate::view::testing::World;
     use flotilla_state::{Command, FEATURE_LEVEL};
 
     fn spec(image: &str, targets: &[u16]) -> String {

@@ -5,48 +5,26 @@
 use std::sync::Arc;
 
 use flotilla_model::{Caller, Service};
-use flotilla_planner::reconcile::scale::{Share, share};
-use flotilla_planner::scheduler::ScaleUpSimulation;
-use flotilla_planner::view::{Image, View};
 use flotilla_state::Cluster;
 
-use super::Autoscaler;
 use super::scaled_service::Recommendation;
-use crate::leader::term::Term;
+use crate::reconcile::scale::{Share, share};
+use crate::scheduler::ScaleUpSimulation;
+use crate::view::{Image, View};
 
 const NO_RESERVE: &str =
     "the pool could not lose any one node as it was, so what fits is the limit";
 
 /// Access to the observed nodes. Each replica takes its own view, so a long plan does not block inventory updates.
-trait Observed {
+pub trait Observed {
+    /// Runs a query on a fresh view.
     fn with_view<T>(&self, with_view: impl FnOnce(&View<'_>) -> T) -> T;
+    /// Returns the image of the service's tasks.
     fn image_of(&self, service: &Service) -> Option<Arc<Image>>;
 }
 
-impl Observed for Autoscaler {
-    fn with_view<T>(&self, with_view: impl FnOnce(&View<'_>) -> T) -> T {
-        self.core.view(with_view)
-    }
-
-    fn image_of(&self, service: &Service) -> Option<Arc<Image>> {
-        self.services
-            .image_for_task(&service.spec.read().ok()?.task.container.image)
-    }
-}
-
-impl Autoscaler {
-    /// Lowers the granted replica counts to what fits, and records the reason.
-    pub(super) fn limit_to_capacity(&self, term: &Term, recommendations: &mut [Recommendation]) {
-        limit(
-            self,
-            &term.log.expected(),
-            self.core.as_caller(),
-            recommendations,
-        );
-    }
-}
-
-fn limit(
+/// Lowers the granted replica counts to what fits, and records the reason.
+pub fn limit(
     nodes: &impl Observed,
     cluster: &Arc<Cluster>,
     caller: Caller,

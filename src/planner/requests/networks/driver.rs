@@ -9,16 +9,17 @@
 //! **Invariant**: the cluster's default never causes a network to be rejected that a plain engine would create.
 
 use api_compat::networks::create::Create;
-use api_compat::networks::overlay::{DRIVER, has_bridge_options};
-use flotilla_model::NetworkDriver;
-use flotilla_planner::view::{OverlayRequest, View};
+use api_compat::networks::overlay::{DRIVER, RequestedAddresses, has_bridge_options};
+use api_compat::protocol::error::ApiError;
+use flotilla_model::{NetworkDriver, SubnetLayout, SubnetLayoutError};
 
-use super::overlay::wanted;
+use crate::view::{DEFAULT_MTU, OverlayRequest, View};
 
 /// Prefix length of the smallest subnet that becomes an overlay network by default.
 const MAX_DEFAULT_PREFIX: u8 = 20;
 
-pub(super) fn is_overlay(view: &View<'_>, create: &Create<'_>, body: &[u8]) -> bool {
+/// Returns true if the request creates an overlay network.
+pub fn is_overlay(view: &View<'_>, create: &Create<'_>, body: &[u8]) -> bool {
     if !create.driver.is_empty() {
         return create.driver == DRIVER;
     }
@@ -31,7 +32,7 @@ pub(super) fn is_overlay(view: &View<'_>, create: &Create<'_>, body: &[u8]) -> b
     is_default
         && !names_node(view, create)
         && !has_bridge_options(body)
-        && wanted(body).is_ok_and(is_large_enough)
+        && overlay_request(body).is_ok_and(is_large_enough)
 }
 
 fn names_node(view: &View<'_>, create: &Create<'_>) -> bool {
@@ -39,13 +40,39 @@ fn names_node(view: &View<'_>, create: &Create<'_>) -> bool {
     node.is_some_and(|node| view.inventory.node_by_reference(node).is_some())
 }
 
+/// Parses and validates the address options of a create request.
+pub fn overlay_request(body: &[u8]) -> Result<OverlayRequest, ApiError> {
+    let RequestedAddresses { subnet, range, mtu } = RequestedAddresses::read(body)?;
+    let parsed = |text: Option<String>| text.map(|text| text.parse()).transpose();
+    let bad = |error: flotilla_switch_protocol::subnet::BadSubnet| {
+        ApiError::bad_parameter(error.to_string())
+    };
+    let subnet = parsed(subnet).map_err(bad)?;
+    let range = parsed(range).map_err(bad)?;
+    let wanted = OverlayRequest {
+        subnet,
+        range,
+        mtu: mtu.unwrap_or(DEFAULT_MTU),
+    };
+    let Some(subnet) = subnet else {
+        let why = "an IP range needs a subnet: give --subnet too";
+        return match range {
+            Some(_) => Err(ApiError::bad_parameter(why)),
+            None => Ok(wanted),
+        };
+    };
+    let too_small = |error: SubnetLayoutError| ApiError::bad_parameter(error.to_string());
+    SubnetLayout::new(subnet, range).map_err(too_small)?;
+    Ok(wanted)
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::view::testing::World;
     use flotilla_model::Policy;
-    use flotilla_planner::view::testing::World;
     use flotilla_state::{Command, NEWER_SETTINGS};
 
     fn uses_overlay(world: &World, body: &Value) -> bool {
@@ -87,5 +114,31 @@ mod tests {
         ] {
             assert!(!uses_overlay(&world, &body), "{body}");
         }
+    }
+
+    #[test]
+    fn a_range_needs_a_subnet_that_is_large_enough() {
+        let check = |config: &str, expected: &str| {
+            let body = format!(r#"{{"IPAM":{{"Config":[{config}]}}}}"#);
+            let actual = match overlay_request(body.as_bytes()) {
+                Ok(wanted) => wanted
+                    .subnet
+                    .map(|subnet| subnet.to_string())
+                    .unwrap_or_default(),
+                Err(error) => error.message,
+            };
+            assert!(actual.starts_with(expected), "{config}: {actual}");
+        };
+        check("", "");
+        check(r#"{"Subnet":"10.1.0.0/16"}"#, "10.1.0.0/16");
+        check(r#"{"IPRange":"10.1.0.0/16"}"#, "an IP range needs a subnet");
+        check(
+            r#"{"Subnet":"10.1.0.0/28"}"#,
+            "10.1.0.0/28 has too few addresses",
+        );
+        check(
+            r#"{"Subnet":"fd00::/64"}"#,
+            "`fd00::/64` is not an IPv4 subnet",
+        );
     }
 }

@@ -9,20 +9,20 @@
 use flotilla_model::{Endpoint, Node, NodeId};
 use flotilla_state::Cluster;
 
-use crate::Member;
+use crate::requests::nodes::admission::Member;
 
 /// An engine to contact.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Contact {
+pub struct Contact {
     /// The engine's node, or `None` if it has not joined.
-    pub(crate) node: Option<NodeId>,
+    pub node: Option<NodeId>,
     /// The engine's endpoint, name and address.
-    pub(crate) member: Member,
+    pub member: Member,
 }
 
 /// Combines the nodes of the state with the engines of the configuration. The second value has one sentence for each
 /// setting without effect.
-pub(crate) fn contacts(cluster: &Cluster, given: Vec<Member>) -> (Vec<Contact>, Vec<String>) {
+pub fn contacts(cluster: &Cluster, given: Vec<Member>) -> (Vec<Contact>, Vec<String>) {
     let mut contacts = Vec::new();
     let mut notices = Vec::new();
     let mut nodes: Vec<_> = cluster.nodes().collect();

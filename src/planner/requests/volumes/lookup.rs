@@ -5,54 +5,52 @@ use std::sync::Arc;
 use api_compat::protocol::error::ApiError;
 use flotilla_model::inventory::Node;
 use flotilla_model::{NodeId, Realm, Volume, VolumeKind, VolumeLocation};
-use flotilla_planner::view::View;
+
+use crate::view::View;
 
 /// The volume that a reference names.
 #[derive(Debug)]
-pub(super) struct Found {
+pub struct Found {
     /// The volume's record, if the volume has one.
-    pub(super) record: Option<Arc<Volume>>,
+    pub record: Option<Arc<Volume>>,
     /// The nodes that have the volume, by their lists or by the record. Ready nodes come first.
-    pub(super) nodes: Vec<Arc<Node>>,
+    pub nodes: Vec<Arc<Node>>,
     /// The volume's name there.
-    pub(super) name: String,
+    pub name: String,
     /// True if the reference names one node's part, and other nodes have more of the volume.
-    pub(super) in_part: bool,
+    pub in_part: bool,
 }
 
 /// The error for a name that matches different volumes on several nodes.
 #[derive(Debug)]
-pub(super) struct Ambiguous {
-    pub(super) error: ApiError,
+pub struct Ambiguous {
+    /// The error for the client.
+    pub error: ApiError,
     /// A node whose volume belongs to a Compose project. Compose cannot name a volume by its node.
-    pub(super) of_project: Option<NodeId>,
+    pub of_project: Option<NodeId>,
 }
 
 impl Found {
     /// Returns true if no such volume exists.
-    pub(super) fn is_missing(&self) -> bool {
+    pub fn is_missing(&self) -> bool {
         self.record.is_none() && self.nodes.is_empty()
     }
 
     /// Returns true if all its nodes have the same volume, not different ones of one name.
-    pub(super) fn is_one_volume(&self) -> bool {
+    pub fn is_one_volume(&self) -> bool {
         let is_recorded =
             |record: &Arc<Volume>| !matches!(record.residence, VolumeLocation::Unbound);
         self.nodes.len() < 2 || self.record.as_ref().is_some_and(is_recorded)
     }
 
     /// Returns the IDs of its nodes.
-    pub(super) fn node_ids(&self) -> Vec<NodeId> {
+    pub fn node_ids(&self) -> Vec<NodeId> {
         self.nodes.iter().map(|node| node.info.id).collect()
     }
 
     /// Returns the node to query, or `None` if only a record exists. Fails if several nodes have different volumes of
     /// this name, unless their project is on one of them.
-    pub(super) fn one(
-        &self,
-        view: &View<'_>,
-        reference: &str,
-    ) -> Result<Option<NodeId>, Ambiguous> {
+    pub fn one(&self, view: &View<'_>, reference: &str) -> Result<Option<NodeId>, Ambiguous> {
         let residence = self.record.as_ref().map(|record| &record.residence);
         let one = match (residence, self.nodes.as_slice()) {
             (Some(VolumeLocation::PerNode { .. }), _) if !self.in_part => None,
@@ -79,7 +77,7 @@ impl Found {
 }
 
 /// Finds a volume by a reference: a name, or `node/name`.
-pub(super) fn find(view: &View<'_>, reference: &str) -> Found {
+pub fn find(view: &View<'_>, reference: &str) -> Found {
     let found = with_name(view, reference);
     if !found.is_missing() {
         return found;
@@ -175,7 +173,7 @@ fn on_node(view: &View<'_>, node: &str, name: &str) -> Found {
 }
 
 /// Returns the error for a name that matches different volumes on several nodes.
-pub(super) fn ambiguous(name: &str, nodes: &[Arc<Node>]) -> ApiError {
+pub fn ambiguous(name: &str, nodes: &[Arc<Node>]) -> ApiError {
     let nodes: Vec<_> = nodes.iter().map(|node| node.info.name.as_str()).collect();
     let alternatives: Vec<_> = nodes.iter().map(|node| format!("{node}/{name}")).collect();
     ApiError::bad_parameter(format!(
@@ -185,13 +183,18 @@ pub(super) fn ambiguous(name: &str, nodes: &[Arc<Node>]) -> ApiError {
     ))
 }
 
+/// Returns true if no node has the volume yet.
+pub fn is_unbound(volume: &Volume) -> bool {
+    volume.residence.nodes().next().is_none()
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::view::testing::{World, node};
     use flotilla_model::{KIND_LABEL, VolumeSpec};
-    use flotilla_planner::view::testing::{World, node};
     use flotilla_state::Command;
 
     /// Three nodes that all list `own`. Host3 is down, and so is not listed for the shared volume `nfs` that it has.

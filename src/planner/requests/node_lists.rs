@@ -7,29 +7,31 @@ use std::sync::Arc;
 use api_compat::json::view::View as Json;
 use flotilla_model::NodeId;
 use flotilla_model::inventory::Node;
-use flotilla_planner::view::View;
 use serde_json::value::RawValue;
 
+use crate::view::View;
+
 /// The elements of one node's list.
-pub(crate) type List = Arc<Vec<Box<RawValue>>>;
+pub type List = Arc<Vec<Box<RawValue>>>;
 
 /// The lists of several nodes.
 #[derive(Debug, Clone)]
-pub(crate) struct NodeLists {
-    pub(crate) nodes: Vec<Arc<Node>>,
+pub struct NodeLists {
+    /// The nodes, ready ones first.
+    pub nodes: Vec<Arc<Node>>,
     lists: Vec<List>,
 }
 
 impl NodeLists {
     /// Gathers the lists that the nodes last sent.
-    pub(crate) fn cached(view: &View<'_>, list: impl Fn(&Node) -> &List) -> Self {
+    pub fn cached(view: &View<'_>, list: impl Fn(&Node) -> &List) -> Self {
         let nodes = view.nodes_by_health();
         let lists = nodes.iter().map(|node| Arc::clone(list(node))).collect();
         Self { nodes, lists }
     }
 
     /// Replaces the list of a node.
-    pub(crate) fn put(&mut self, node: NodeId, list: List) {
+    pub fn put(&mut self, node: NodeId, list: List) {
         let at = self.nodes.iter().position(|known| known.info.id == node);
         if let Some(old) = at.and_then(|at| self.lists.get_mut(at)) {
             *old = list;
@@ -37,14 +39,15 @@ impl NodeLists {
     }
 
     /// Returns all elements, each with the index of its node in [`Self::nodes`].
-    pub(crate) fn views(&self) -> impl Iterator<Item = (usize, Json<'_>)> {
+    pub fn views(&self) -> impl Iterator<Item = (usize, Json<'_>)> {
         let lists = self.lists.iter().enumerate();
         lists
             .flat_map(|(node, list)| list.iter().map(move |item| (node, item)))
             .filter_map(|(node, item)| Some((node, Json::parse(item.get().as_bytes()).ok()?)))
     }
 
-    pub(crate) fn names(&self) -> Vec<&str> {
+    /// Returns the nodes' names, in order.
+    pub fn names(&self) -> Vec<&str> {
         let nodes = self.nodes.iter();
         nodes.map(|node| node.info.name.as_str()).collect()
     }
@@ -55,7 +58,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use flotilla_planner::view::testing::{World, node};
+    use crate::view::testing::{World, node};
 
     #[test]
     fn ready_nodes_come_first_and_a_fresh_list_replaces_its_own() {

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use flotilla_model::inventory::{Facts, Node};
 use flotilla_model::{ClusterId, Endpoint, NodeName};
-use flotilla_planner::view::Settings;
+
+use crate::view::Settings;
 
 /// An engine that should be in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +25,7 @@ pub struct Member {
 
 impl Member {
     /// Returns the engine at an endpoint, without further settings.
-    pub(crate) const fn at(endpoint: Endpoint) -> Self {
+    pub const fn at(endpoint: Endpoint) -> Self {
         Self {
             endpoint,
             name: None,
@@ -35,7 +36,7 @@ impl Member {
 }
 
 /// Returns the reason why an engine with these facts cannot join.
-pub(crate) fn rejection_reason(
+pub fn rejection_reason(
     member: &Member,
     facts: &Facts,
     cluster: ClusterId,
@@ -57,12 +58,7 @@ pub(crate) fn rejection_reason(
 }
 
 /// Returns the name of a new node: the given one, or its host's with a number if that is taken.
-pub(crate) fn name(
-    member: &Member,
-    facts: &Facts,
-    settings: &Settings,
-    joined: &[Arc<Node>],
-) -> NodeName {
+pub fn name(member: &Member, facts: &Facts, settings: &Settings, joined: &[Arc<Node>]) -> NodeName {
     // A name that the configuration gives to one engine is not available to others, even if they join first.
     let given = &settings.given_names;
     let joined = joined.iter().map(|node| &node.info.name);
@@ -74,7 +70,7 @@ pub(crate) fn name(
 }
 
 /// Returns the name for an engine in errors before it has joined.
-pub(crate) fn provisional_name(member: &Member) -> NodeName {
+pub fn provisional_name(member: &Member) -> NodeName {
     let from_endpoint = member
         .endpoint
         .published_address()

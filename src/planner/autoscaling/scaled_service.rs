@@ -7,26 +7,33 @@ use std::time::Duration;
 
 use flotilla_model::admin_api::ScaleDecision;
 use flotilla_model::{Measure, ScaleSpec, Scaling, Service};
-use flotilla_planner::reconcile::scale::{Demand, Limits, Sample, Why};
 use humantime::format_duration;
+
+use crate::reconcile::scale::{Demand, Limits, Sample, Why};
 
 /// The minimum demand of a service that has clients. Short connections may all fall between two samples.
 const IN_USE: f64 = 0.001;
 
 /// The total load of a service.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Load {
-    pub(super) cores: f64,
-    pub(super) connections: f64,
-    pub(super) requests_per_second: f64,
-    pub(super) has_gaps: bool,
+pub struct Load {
+    /// The CPU cores in use.
+    pub cores: f64,
+    /// The open connections.
+    pub connections: f64,
+    /// The HTTP request rate.
+    pub requests_per_second: f64,
+    /// True if a replica or a manager reported nothing.
+    pub has_gaps: bool,
 }
 
 /// A service with its recent load.
 #[derive(Debug)]
-pub(super) struct ScaledService {
-    pub(super) service: Arc<Service>,
-    pub(super) spec: ScaleSpec,
+pub struct ScaledService {
+    /// The service.
+    pub service: Arc<Service>,
+    /// Its autoscaling settings.
+    pub spec: ScaleSpec,
     demand: Demand,
     replicas: u64,
     /// The previous recommendation.
@@ -35,19 +42,26 @@ pub(super) struct ScaledService {
 
 /// A service's desired and granted replica counts.
 #[derive(Debug, Clone)]
-pub(super) struct Recommendation {
-    pub(super) service: Arc<Service>,
-    pub(super) replicas: u64,
-    pub(super) needed: f64,
-    pub(super) wanted: u64,
-    pub(super) granted: u64,
-    pub(super) why: String,
-    pub(super) room: Option<String>,
+pub struct Recommendation {
+    /// The service.
+    pub service: Arc<Service>,
+    /// The current replica count.
+    pub replicas: u64,
+    /// The replicas that the load needs, before rounding.
+    pub needed: f64,
+    /// The desired replica count.
+    pub wanted: u64,
+    /// The replica count that fits.
+    pub granted: u64,
+    /// The reason for the desired count.
+    pub why: String,
+    /// How capacity limits the count, if it does.
+    pub room: Option<String>,
 }
 
 impl ScaledService {
     /// Keeps the samples in `known` unless the targets have changed. Returns `None` if the service is not autoscaled.
-    pub(super) fn of(service: &Arc<Service>, known: Option<Self>, now: Duration) -> Option<Self> {
+    pub fn of(service: &Arc<Service>, known: Option<Self>, now: Duration) -> Option<Self> {
         let replicas = service
             .spec
             .scaling
@@ -75,7 +89,7 @@ impl ScaledService {
     }
 
     /// Records the load and recommends a replica count. Advisory mode assumes that earlier advice was followed.
-    pub(super) fn recommendation(&mut self, now: Duration, load: Load) -> Recommendation {
+    pub fn recommendation(&mut self, now: Duration, load: Load) -> Recommendation {
         let sample = Sample {
             needed: self.needed_by(load),
             is_complete: !load.has_gaps,
@@ -102,7 +116,7 @@ impl ScaledService {
 
     /// Records the outcome. Returns a history message if the advice changed or capacity ran out; the state shows
     /// neither.
-    pub(super) fn conclude(&mut self, recommendation: &Recommendation) -> Option<String> {
+    pub fn conclude(&mut self, recommendation: &Recommendation) -> Option<String> {
         let last = self.last.replace(recommendation.clone());
         let (name, to) = (&recommendation.service.name, recommendation.granted);
         if recommendation.is_advice() {
@@ -165,12 +179,13 @@ impl ScaledService {
 }
 
 impl Recommendation {
-    pub(super) fn is_advice(&self) -> bool {
+    /// Returns true if the service is in advisory mode.
+    pub fn is_advice(&self) -> bool {
         self.service.spec.autoscaled().is_none()
     }
 
     /// Returns the reason for the granted number.
-    pub(super) fn reason(&self) -> String {
+    pub fn reason(&self) -> String {
         match &self.room {
             Some(room) => format!("{}; {room}", self.why),
             None => self.why.clone(),
@@ -183,7 +198,7 @@ impl Recommendation {
 }
 
 /// Describes a service's latest recommendation, unless a client has changed the replica count since.
-pub(super) fn explained(
+pub fn explained(
     name: &str,
     scaling: &Scaling,
     recommendation: Option<&Recommendation>,

@@ -8,13 +8,13 @@ use api_compat::protocol::error::ApiError;
 use api_compat::protocol::filters::Filters;
 use api_compat::volumes::create::ANONYMOUS_LABEL;
 use flotilla_model::{LOCAL_DRIVER, Volume, VolumeSpec};
-use flotilla_planner::view::View;
 
-use super::records::is_unbound;
+use super::lookup::is_unbound;
+use crate::view::View;
 
 /// Returns the names of records that no node has a volume for and that the filters select. Volumes in use are kept when
 /// the removal is committed.
-pub(super) fn unused_records(view: &View<'_>, wanted: &Filters) -> Result<Vec<String>, ApiError> {
+pub fn unused_records(view: &View<'_>, wanted: &Filters) -> Result<Vec<String>, ApiError> {
     if wanted.contains("node") {
         return Ok(Vec::new());
     }
@@ -44,7 +44,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use flotilla_planner::view::testing::{World, node};
+    use crate::view::testing::{World, node};
     use flotilla_state::Command;
 
     #[test]

@@ -11,22 +11,25 @@ use std::sync::Arc;
 use api_compat::protocol::error::ApiError;
 use flotilla_model::inventory::{Node, tag_name};
 use flotilla_model::{NodeId, Realm};
-use flotilla_planner::view::View;
 use flotilla_state::ImageRemoval;
 use serde::{Deserialize, Serialize};
 
+use crate::view::View;
+
 /// An engine's record of a removed name or image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Record {
+pub struct Record {
+    /// The removed name.
     #[serde(rename = "Untagged", default, skip_serializing_if = "Option::is_none")]
-    pub(super) untagged: Option<String>,
+    pub untagged: Option<String>,
+    /// The ID of the deleted image or layer.
     #[serde(rename = "Deleted", default, skip_serializing_if = "Option::is_none")]
-    pub(super) deleted: Option<String>,
+    pub deleted: Option<String>,
 }
 
 impl Record {
     /// Returns true if the removed name or image is still on a node that is up, other than those in `except`.
-    pub(super) fn is_left(&self, view: &View<'_>, except: &[NodeId]) -> bool {
+    pub fn is_left(&self, view: &View<'_>, except: &[NodeId]) -> bool {
         let mut names = self.untagged.iter().chain(&self.deleted);
         names.any(|name| {
             let mut nodes = view.inventory.nodes();
@@ -40,19 +43,20 @@ impl Record {
 
 /// The removal of an image, or of one of its names.
 #[derive(Debug)]
-pub(super) struct Removal {
+pub struct Removal {
     /// The name or ID for the engines.
-    pub(super) reference: String,
+    pub reference: String,
     /// The nodes that have or may have it. Never empty.
-    pub(super) targets: Vec<Target>,
+    pub targets: Vec<Target>,
 }
 
 /// What the reference resolves to on one node.
 #[derive(Debug, Clone)]
-pub(super) struct Target {
-    pub(super) node: Arc<Node>,
+pub struct Target {
+    /// The node.
+    pub node: Arc<Node>,
     /// The image's ID there. Empty if the node's images are not known.
-    pub(super) id: String,
+    pub id: String,
     /// The name to remove. `None` removes the image with all its names.
     name: Option<String>,
     /// True if that is the image's last name.
@@ -63,7 +67,7 @@ pub(super) struct Target {
 
 impl Removal {
     /// Resolves a name, an ID, or `node/name`. Returns `None` if no node has it.
-    pub(super) fn of(view: &View<'_>, name: &str) -> Option<Self> {
+    pub fn of(view: &View<'_>, name: &str) -> Option<Self> {
         let all = view.inventory.nodes_by_name();
         let everywhere = known_on(&all, name);
         let (reference, mut targets) = if everywhere.is_empty() {
@@ -86,7 +90,7 @@ impl Removal {
     }
 
     /// Rejects a removal that would delete an unintended image, or one that another node must keep.
-    pub(super) fn check(&self, view: &View<'_>, removal: ImageRemoval) -> Result<(), ApiError> {
+    pub fn check(&self, view: &View<'_>, removal: ImageRemoval) -> Result<(), ApiError> {
         self.check_no_image_lost(view)?;
         let mut targets = self.targets.iter();
         targets.try_for_each(|target| target.check_removable(view, &self.reference, removal))
@@ -249,16 +253,13 @@ fn another_is_lost(copies: &[Copy<'_>], recorded_ids: &[&str]) -> bool {
 
 /// Splits the targets into nodes that use the image, which go first and sequentially, and the rest, which run
 /// concurrently. A rejection in the first group therefore loses no image.
-pub(super) fn in_order<'a>(
-    view: &View<'_>,
-    targets: &'a [Target],
-) -> (Vec<&'a Target>, Vec<&'a Target>) {
+pub fn in_order<'a>(view: &View<'_>, targets: &'a [Target]) -> (Vec<&'a Target>, Vec<&'a Target>) {
     let is_used = |target: &&Target| view.is_image_used(&target.node, &target.id);
     targets.iter().partition(is_used)
 }
 
 /// Returns the removals to defer until nodes are back, each with its nodes.
-pub(super) fn deferred(lost: &[Target]) -> BTreeMap<String, Vec<NodeId>> {
+pub fn deferred(lost: &[Target]) -> BTreeMap<String, Vec<NodeId>> {
     let mut by_name: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for target in lost {
         let name = target.name.as_ref().unwrap_or(&target.id);
@@ -270,7 +271,7 @@ pub(super) fn deferred(lost: &[Target]) -> BTreeMap<String, Vec<NodeId>> {
 
 /// Returns the deduplicated records that hold cluster-wide. `removed` has each engine's records. The deferred removals
 /// in `lost` are reported only if there are no others.
-pub(super) fn gone(view: &View<'_>, removed: Vec<Vec<Record>>, lost: &[Target]) -> Vec<Record> {
+pub fn gone(view: &View<'_>, removed: Vec<Vec<Record>>, lost: &[Target]) -> Vec<Record> {
     let lost_nodes: Vec<_> = lost.iter().map(|target| target.node.info.id).collect();
     let mut all = Vec::new();
     for records in removed {
@@ -300,7 +301,7 @@ fn gone_of(mut records: Vec<Record>, is_left: impl Fn(&Record) -> bool) -> Vec<R
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_planner::view::testing::{World, node};
+    use crate::view::testing::{World, node};
     use flotilla_state::Command;
 
     const FORCE: ImageRemoval = ImageRemoval {

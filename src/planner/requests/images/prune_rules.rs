@@ -6,30 +6,28 @@
 //! **Invariant**: an image that any container uses or mounts stays on its nodes, even if the container is stopped or
 //! its node is down.
 
-use api_compat::protocol::filters::Filters;
-use api_compat::protocol::query::Query;
-use api_compat::protocol::route::Operation;
 use flotilla_model::inventory::Node;
-use flotilla_planner::view::View;
 use flotilla_state::ImageIds;
 use serde::{Deserialize, Serialize};
 
 use super::removal_plan::Record;
-use crate::forward::{engines_query, with_query};
+use crate::view::View;
 
 /// The result of a prune, for one engine or the cluster.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct Pruned {
+pub struct Pruned {
+    /// The removed names and images.
     #[serde(default)]
-    pub(super) images_deleted: Option<Vec<Record>>,
+    pub images_deleted: Option<Vec<Record>>,
+    /// The freed space, in bytes.
     #[serde(default)]
-    pub(super) space_reclaimed: u64,
+    pub space_reclaimed: u64,
 }
 
 impl Pruned {
     /// Adds a node's result, deduplicating records.
-    pub(super) fn add(&mut self, other: Self) {
+    pub fn add(&mut self, other: Self) {
         for record in other.images_deleted.unwrap_or_default() {
             let all = self.images_deleted.get_or_insert_default();
             if !all.contains(&record) {
@@ -40,7 +38,7 @@ impl Pruned {
     }
 
     /// Drops the records of images that are still on some node.
-    pub(super) fn retain_gone(&mut self, view: &View<'_>) {
+    pub fn retain_gone(&mut self, view: &View<'_>) {
         let records = self.images_deleted.iter_mut();
         records.for_each(|all| all.retain(|record| !record.is_left(view, &[])));
     }
@@ -48,7 +46,7 @@ impl Pruned {
 
 /// Returns true if the engine's own prune would remove an image in use. The container may be on another node. With
 /// containerd's image store it may also be one that only mounts the image.
-pub(super) fn would_prune_used_image(view: &View<'_>, node: &Node) -> bool {
+pub fn would_prune_used_image(view: &View<'_>, node: &Node) -> bool {
     let mounting = || view.inventory.mounting_images(&node.info.id);
     let ids = view.image_ids();
     let mut images = node.images.all().iter();
@@ -59,7 +57,7 @@ pub(super) fn would_prune_used_image(view: &View<'_>, node: &Node) -> bool {
 }
 
 /// Returns true if a container of any node uses the image with this ID.
-pub(super) fn is_in_use(view: &View<'_>, image: &str) -> bool {
+pub fn is_in_use(view: &View<'_>, image: &str) -> bool {
     is_used_anywhere(view, &view.image_ids(), image)
 }
 
@@ -68,26 +66,10 @@ fn is_used_anywhere(view: &View<'_>, ids: &ImageIds, image: &str) -> bool {
     nodes.any(|node| ids.all(image).any(|id| view.is_image_used(node, id)))
 }
 
-/// Returns the request target that lists the images matching these prune filters, used or not.
-pub(super) fn candidates(wanted: &Filters) -> String {
-    let mut filters = wanted.clone();
-    let all = wanted
-        .get("dangling")
-        .any(|value| matches!(value, "false" | "0"));
-    filters.remove("dangling");
-    if !all {
-        filters.add("dangling", "true");
-    }
-    let mut query = Query::default();
-    query.set("filters", &filters.to_json());
-    let query = engines_query(&query, &filters);
-    with_query(Operation::ImageList.target(&[]), &query)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_planner::view::testing::{World, node};
+    use crate::view::testing::{World, node};
 
     fn record(id: &str) -> Record {
         Record {
@@ -135,19 +117,5 @@ mod tests {
             (total.images_deleted, total.space_reclaimed),
             (Some(gone), 10)
         );
-    }
-
-    #[test]
-    fn only_dangling_images_are_candidates_by_default() {
-        let check = |filters: &str, expected: &str| {
-            let target = candidates(&Filters::parse(filters).expect("filters"));
-            let query = Query::parse(target.split_once('?').expect("a query").1).expect("parses");
-            assert_eq!(query.text("filters"), expected, "{filters}");
-        };
-        let dangling = r#"{"dangling":{"true":true}}"#;
-        check("", dangling);
-        check(r#"{"dangling":["true"],"node":["host1"]}"#, dangling);
-        let label = r#"{"label":{"a=b":true}}"#;
-        check(r#"{"dangling":["false"],"label":["a=b"]}"#, label);
     }
 }

@@ -8,13 +8,13 @@ use api_compat::volumes::create::{
 };
 use flotilla_model::inventory::Node;
 use flotilla_model::{LOCAL_DRIVER, NodeId, VolumeKind, VolumeSpec};
-use flotilla_planner::view::View;
 
 use super::lookup::{ambiguous, find};
+use crate::view::View;
 
 /// The next step of a create.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum NewVolume {
+pub enum NewVolume {
     /// Record the volume. The second value is the node that already has it, if there is one.
     Record(VolumeSpec, Option<NodeId>),
     /// Create it on this node now, because the client named the node.
@@ -22,7 +22,7 @@ pub(super) enum NewVolume {
 }
 
 /// Plans a create, failing as an engine would. `generated_name` is used for an anonymous volume.
-pub(super) fn new_volume(
+pub fn new_volume(
     view: &View<'_>,
     wanted: VolumeCreate,
     generated_name: String,
@@ -47,7 +47,7 @@ pub(super) fn new_volume(
 }
 
 /// Rejects CSI cluster volumes.
-pub(super) fn check_supported(wanted: &VolumeCreate) -> Result<(), ApiError> {
+pub fn check_supported(wanted: &VolumeCreate) -> Result<(), ApiError> {
     if wanted.is_cluster_volume {
         return Err(ApiError::not_implemented(
             "cluster volumes (CSI) are not supported on a cluster endpoint: use a volume driver that reaches the storage \
@@ -147,7 +147,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use flotilla_planner::view::testing::World;
+    use crate::view::testing::World;
 
     #[test]
     fn a_create_returns_a_volume_that_exists() {

@@ -10,11 +10,11 @@ use flotilla_model::ServiceId;
 use flotilla_model::admin_api::{RotatedBy, RotatedService};
 use flotilla_state::{Cluster, NewFile};
 
-use crate::Error;
-use crate::services::spec_change::read;
+use crate::requests::Error;
+use crate::requests::services::spec_change::read;
 
 /// Chooses the rotation method for each service that uses the file.
-pub(crate) fn plan(
+pub fn plan(
     cluster: &Cluster,
     new: &NewFile,
     by_signal: bool,
@@ -39,7 +39,7 @@ pub(crate) fn plan(
 }
 
 /// Returns true if a task's file is the rotated one, or a template, which may quote it.
-pub(crate) fn may_change(cluster: &Cluster, new: &NewFile, file: &TaskFile<'_>) -> bool {
+pub fn may_change(cluster: &Cluster, new: &NewFile, file: &TaskFile<'_>) -> bool {
     let known = file
         .reference
         .id

@@ -11,20 +11,17 @@ use std::collections::BTreeMap;
 use api_compat::extensions::internal_objects::is_switch;
 use api_compat::extensions::labels;
 use api_compat::protocol::filters::Filters;
-use api_compat::protocol::query::Query;
-use api_compat::protocol::route::Operation;
 use flotilla_model::{NodeId, RequestId};
 use flotilla_state::Cluster;
 use jiff::Timestamp;
 use serde::Deserialize;
 
-use crate::forward::with_query;
-
 /// A stopped container, as its engine lists it.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(super) struct Stopped {
-    pub(super) id: String,
+pub struct Stopped {
+    /// The container's ID.
+    pub id: String,
     /// Seconds since the Unix epoch.
     created: i64,
     size_rw: i64,
@@ -33,27 +30,14 @@ pub(super) struct Stopped {
 }
 
 impl Stopped {
-    /// Returns the request target that lists stopped containers with their sizes.
-    pub(super) fn list() -> String {
-        let mut filters = Filters::default();
-        for status in ["created", "exited", "dead"] {
-            filters.add("status", status);
-        }
-        let mut query = Query::default();
-        query.set("all", "1");
-        query.set("size", "1");
-        query.set("filters", &filters.to_json());
-        with_query(Operation::ContainerList.target(&[]), &query.encode())
-    }
-
     /// Returns true if the container matches the prune filters. `until` is the parsed `until` filter.
-    pub(super) fn is_wanted(&self, wanted: &Filters, until: Option<Timestamp>) -> bool {
+    pub fn is_wanted(&self, wanted: &Filters, until: Option<Timestamp>) -> bool {
         let is_old = until.is_none_or(|until| self.created < until.as_second());
         is_old && wanted.match_labels_and_not(|name| self.label(name))
     }
 
     /// Returns true if the cluster will restart the container, as it does with all switches.
-    pub(super) fn will_restart(&self, cluster: &Cluster) -> bool {
+    pub fn will_restart(&self, cluster: &Cluster) -> bool {
         let request = self.label(labels::ID).and_then(|id| id.parse().ok());
         let placement = request.and_then(|request: RequestId| cluster.placement(request));
         let mut names = self.names.iter().flatten();
@@ -62,7 +46,7 @@ impl Stopped {
     }
 
     /// Returns the bytes that its removal frees.
-    pub(super) fn size_bytes(&self) -> u64 {
+    pub fn size_bytes(&self) -> u64 {
         u64::try_from(self.size_rw).unwrap_or_default()
     }
 
@@ -72,7 +56,7 @@ impl Stopped {
 }
 
 /// Returns true if the node may have containers that the cluster will restart.
-pub(super) fn needs_manual_prune(cluster: &Cluster, node: NodeId) -> bool {
+pub fn needs_manual_prune(cluster: &Cluster, node: NodeId) -> bool {
     let mut placements = cluster.placements_on(node);
     placements.any(|placement| placement.needs_fencing())
 }

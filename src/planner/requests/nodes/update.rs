@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use flotilla_model::{Availability, Node};
 
-use crate::Error;
+use crate::requests::Error;
 
 /// An operator's changes to a node. Fields that are `None` stay as they are.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -26,7 +26,7 @@ pub struct NodeChange {
 
 impl NodeChange {
     /// Returns the labels that the node has afterwards. Fails if it lacks one that is to be removed.
-    pub(crate) fn labels(&self, node: &Node) -> Result<BTreeMap<String, String>, Error> {
+    pub fn labels(&self, node: &Node) -> Result<BTreeMap<String, String>, Error> {
         let mut labels = node.labels.clone();
         for key in &self.remove_labels {
             if labels.remove(key).is_none() {
@@ -49,7 +49,7 @@ impl NodeChange {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_planner::view::testing::{World, node};
+    use crate::view::testing::{World, node};
 
     #[test]
     fn labels_are_added_changed_and_removed() {

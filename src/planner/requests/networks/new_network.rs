@@ -8,24 +8,38 @@ use std::sync::Arc;
 use api_compat::extensions::labels;
 use api_compat::networks::create::{Create, check_name, knows_driver};
 use api_compat::protocol::error::ApiError;
-use flotilla_control::NewNetwork;
 use flotilla_model::NodeId;
 use flotilla_model::inventory::Node;
-use flotilla_planner::view::View;
 
-use super::overlay;
-use super::rows::{gather, networks};
+use super::driver::overlay_request;
+use crate::requests::networks::locations::{gather, unmanaged};
+use crate::view::{OverlayRequest, View};
+
+/// The arguments of a new network.
+#[derive(Debug)]
+pub struct NewNetwork {
+    /// The network's name.
+    pub name: String,
+    /// The body of the create request as the client sent it.
+    pub spec: String,
+    /// The network's group, such as a Compose project.
+    pub group: Option<String>,
+    /// The node to create the network on.
+    pub node: Option<NodeId>,
+    /// The requested addressing, for an overlay network.
+    pub overlay: Option<OverlayRequest>,
+}
 
 /// A new network's name, and the node specified by `node/name`.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Place<'a> {
+pub struct Place<'a> {
     node: Option<NodeId>,
     name: &'a str,
     is_overlay: bool,
 }
 
 /// Splits `node/name`. Rejects a network that no node could create.
-pub(super) fn place<'a>(
+pub fn place<'a>(
     view: &View<'_>,
     managers: &[Ipv4Addr],
     create: &'a Create<'_>,
@@ -58,7 +72,7 @@ pub(super) fn place<'a>(
 }
 
 /// Returns the record to commit. Rejects a name that an unmanaged network of an engine has.
-pub(super) fn record(
+pub fn record(
     view: &View<'_>,
     create: &Create<'_>,
     place: Place<'_>,
@@ -70,14 +84,14 @@ pub(super) fn record(
         is_overlay,
     } = place;
     let gathered = gather(view);
-    let unmanaged = networks(view.settings.cluster, &gathered, &[]);
+    let unmanaged = unmanaged(view.settings.cluster, &gathered);
     if unmanaged.iter().any(|network| network.name == name) {
         let why = format!("network with name {name} already exists");
         return Err(ApiError::conflict(why));
     }
     let spec = String::from_utf8(body.to_vec())
         .map_err(|error| ApiError::bad_parameter(format!("invalid JSON: {error}")))?;
-    let overlay = is_overlay.then(|| overlay::wanted(body));
+    let overlay = is_overlay.then(|| overlay_request(body));
     Ok(NewNetwork {
         name: name.to_owned(),
         spec,
@@ -149,9 +163,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::docker::networks::driver;
+    use crate::requests::networks::driver;
+    use crate::view::testing::World;
     use flotilla_model::inventory::Facts;
-    use flotilla_planner::view::testing::World;
 
     /// Host1 and host2. Only host2 has the driver `macvlan`, and an unmanaged network `own`.
     fn world() -> World {

@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Attempts, RequestId, Resources, ServiceId, Slot, Task};
-use flotilla_planner::scheduler::{Random, Scheduler, Waiting};
-use flotilla_planner::view::testing::{World, image_of_tasks, node};
 use flotilla_state::{Command, TaskStep};
 use raft_store::sim::SeededRng;
 
 use super::*;
+use crate::scheduler::{Random, Scheduler, Waiting};
+use crate::view::testing::{World, image_of_tasks, node};
 
 #[test]
 fn scaling_up_preserves_failover_headroom() {

@@ -1,0 +1,4 @@
+//! Decisions for container requests.
+
+pub mod capacity;
+pub mod prune_rules;

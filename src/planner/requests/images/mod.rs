@@ -1,0 +1,4 @@
+//! Decisions for image removals and prunes.
+
+pub mod prune_rules;
+pub mod removal_plan;

@@ -1,0 +1,5 @@
+//! Decisions for adding and updating nodes.
+
+pub mod admission;
+pub mod bootstrap;
+pub mod update;

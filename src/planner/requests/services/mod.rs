@@ -1,0 +1,4 @@
+//! Decisions for service updates and file rotations.
+
+pub mod rotation_plan;
+pub mod spec_change;

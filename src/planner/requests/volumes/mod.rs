@@ -1,0 +1,5 @@
+//! Decisions for volume requests.
+
+pub mod lookup;
+pub mod new_volume;
+pub mod prune_rules;
