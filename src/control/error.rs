@@ -171,6 +171,9 @@ pub enum Error {
     /// The request contradicts the state of the cluster.
     #[error("{0}")]
     Conflict(String),
+    /// A decision ended without a command. Its caller handles this; clients do not see it.
+    #[error("there is nothing to commit")]
+    NothingToCommit,
     /// The store did not confirm the command. It may or may not be committed.
     #[error("the cluster did not commit the change: {0}")]
     Commit(#[source] raft_store::ProposeError),

@@ -19,6 +19,7 @@ use api_compat::containers::dns::ContainerDns;
 use flotilla_engine::{EngineReply, Host};
 use flotilla_model::inventory::Details;
 use flotilla_model::{BlobId, Caller, ContainerId, NodeId, NodeName, PortClaim, Realm, RequestId};
+use flotilla_planner::requests::containers::retry::Step;
 use flotilla_planner::scheduler::{Choice, CreateOrder, PendingContainer, Scheduler, Unplaceable};
 use flotilla_planner::view::Image;
 use flotilla_runtime::clock;
@@ -29,9 +30,7 @@ use raft_store::ProposeError;
 
 use super::Containers;
 use crate::Error;
-use crate::containers::engine_create::{
-    self, Prepared, created, failure_reason, is_name_taken, should_try_another_node,
-};
+use crate::containers::engine_create::{self, Prepared, created, failure, failure_reason};
 use crate::containers::resumed_create::{OUTCOME_TIMEOUT, id_of_attempt};
 use crate::containers::{bind_paths, name_generator};
 use crate::leader::log::Proposal;
@@ -169,16 +168,16 @@ impl Containers {
                 Some(container) => self.bind(&term, request, container, &order.caller).await,
                 None => self.release(request, &order.caller).await?,
             }
-            if order.is_repeated && is_name_taken(&outcome) && clock::instant() < deadline {
+            let may_own_name = order.is_repeated && clock::instant() < deadline;
+            let step = failure(&outcome).map(|it| it.next_step(not_on.len() + 1, may_own_name));
+            if step == Some(Step::Retry) {
                 // The engine may still be processing an earlier leader's create. The inventory will soon show the
                 // name's owner.
                 tokio::time::sleep(NAME_RETRY_DELAY).await;
                 continue;
             }
             not_on.insert(choice.node);
-            if should_try_another_node(&outcome, not_on.len())
-                && self.place(&order, &not_on).is_ok()
-            {
+            if step == Some(Step::OtherNode) && self.place(&order, &not_on).is_ok() {
                 let reason = failure_reason(&outcome);
                 tracing::warn!(node = %host.info.name, name, reason, "a container could not be created, trying another node");
                 earlier = outcome.err();

@@ -17,14 +17,12 @@ use flotilla_engine::{EngineCall, EngineReply};
 use flotilla_model::{ContainerId, RequestId, SubnetLayout};
 use flotilla_planner::overlay::protocol::Subnet;
 use flotilla_planner::overlay::switch_resolver_count;
+use flotilla_planner::requests::containers::retry::Failure;
 use flotilla_planner::scheduler::{Choice, CreateOrder, shared_ingress_ports};
 use flotilla_planner::view::{View, is_internal, precedence};
 use http::StatusCode;
 
 use crate::Error;
-
-/// The number of nodes that are tried if engines fail.
-const ATTEMPTS: usize = 3;
 
 /// The container's placement and the resources prepared on its node.
 #[derive(Debug)]
@@ -182,31 +180,33 @@ fn parsed(body: &[u8]) -> Result<Body<'_>, Error> {
     Body::parse(body).map_err(|error| Error::Conflict(error.message))
 }
 
-/// Returns true if the create should be retried on another node after `tried` nodes, because the engine was at fault.
-pub(crate) fn should_try_another_node(outcome: &Result<EngineReply, Error>, tried: usize) -> bool {
-    // An engine without free network addresses refuses at once, so such a node does not count as an attempt.
-    is_node_specific(outcome) && (tried < ATTEMPTS || lacks_addresses(outcome))
-}
-
-/// Returns true if a create failed for a reason that may not apply on another node.
-fn is_node_specific(outcome: &Result<EngineReply, Error>) -> bool {
-    match outcome {
-        Ok(reply) => reply.status.is_server_error(),
-        Err(Error::Engine(error)) => error.is_transient(),
-        Err(Error::NetworkCreateFailed { status, .. }) => {
-            status.is_server_error() || lacks_addresses(outcome)
-        }
+/// Classifies the outcome of a create or start. Returns `None` for a success.
+pub(crate) fn failure(outcome: &Result<EngineReply, Error>) -> Option<Failure> {
+    Some(match outcome {
+        Ok(reply) if reply.status.is_success() => return None,
+        Ok(reply) if reply.status.is_server_error() => Failure::Node,
+        Ok(_) if is_name_taken(outcome) => Failure::NameTaken,
+        Err(Error::Engine(error)) if error.is_transient() => Failure::Connection,
+        Err(Error::ImageTransferFailed {
+            is_transient: true, ..
+        }) => Failure::Connection,
+        Err(Error::NetworkCreateFailed {
+            lacks_addresses: true,
+            ..
+        }) => Failure::NoAddresses,
+        Err(Error::NetworkCreateFailed { status, .. }) if status.is_server_error() => Failure::Node,
         // Another node may have the missing path or image, and may not have the orphaned network or the name's former holder.
         Err(
             Error::ImageTransferFailed { .. }
             | Error::NameNotReleased { .. }
             | Error::NoSuchPath { .. }
             | Error::NetworkNotGone { .. },
-        ) => true,
-        // A node that became unresponsive while it created a network with a subnet is not such a reason: the subnet
-        // might silence the next node too.
-        Err(_) => false,
-    }
+        ) => Failure::Node,
+        Err(Error::Commit(_) | Error::Late(_)) => Failure::Store,
+        // This includes a node that became unresponsive while it created a network with a subnet: the subnet might cut
+        // off the next node too.
+        Ok(_) | Err(_) => Failure::Permanent,
+    })
 }
 
 /// Returns true if the engine has another container with the name, or is creating one.
@@ -223,16 +223,6 @@ pub(crate) fn failure_reason(outcome: &Result<EngineReply, Error>) -> String {
         Ok(reply) => reply.message(),
         Err(error) => error.to_string(),
     }
-}
-
-fn lacks_addresses(outcome: &Result<EngineReply, Error>) -> bool {
-    matches!(
-        outcome,
-        Err(Error::NetworkCreateFailed {
-            lacks_addresses: true,
-            ..
-        })
-    )
 }
 
 /// Returns the ID of the container that an engine has created.
@@ -252,6 +242,7 @@ pub(crate) fn created(reply: &EngineReply) -> Option<ContainerId> {
 #[cfg(test)]
 mod tests {
     use api_compat::protocol::error::ApiError;
+    use flotilla_planner::requests::containers::retry::{ATTEMPTS, Step};
 
     use super::*;
 
@@ -270,7 +261,9 @@ mod tests {
             })
         };
         let check = |outcome: Result<EngineReply, Error>, expected: [bool; 2]| {
-            let is_worth = [1, ATTEMPTS].map(|tried| should_try_another_node(&outcome, tried));
+            let is_worth = [1, ATTEMPTS].map(|tried| {
+                failure(&outcome).is_some_and(|it| it.next_step(tried, false) == Step::OtherNode)
+            });
             assert_eq!(is_worth, expected, "{outcome:?}");
         };
         check(response(StatusCode::CREATED), [false, false]);

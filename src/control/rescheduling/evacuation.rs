@@ -92,25 +92,9 @@ impl Rescheduler {
             // An earlier decision may have depended on a command that failed.
             stays = None;
             let mut departures = self.core.schedule_on(term, cluster, |scheduler, view| {
-                let mut departures = scheduler.departures(view, &plan)?;
-                // Client changes take priority: a removal may leave nothing to move, and an update must reach the
-                // create spec first. A lost engine cannot be inspected for that.
-                let is_busy = |one: &Departure| {
-                    let [had, has] = [&before, cluster].map(|state| state.placement(one.request));
-                    let is_outdated = has.is_some_and(|has| has.lacks_create_spec());
-                    term.busy.contains(&one.request)
-                        || (is_outdated && because == MoveReason::Planned)
-                        || had.map(|had| had.recipe) != has.map(|has| has.recipe)
-                };
-                let groups = departures.leaving.len();
-                departures
-                    .leaving
-                    .retain(|group| !group.iter().any(is_busy));
-                departures.waits_for_capacity |= departures.leaving.len() < groups;
-                Ok::<_, Unplaceable>(match because {
-                    MoveReason::Lost => departures,
-                    MoveReason::Planned => view.next_to_leave(node, departures),
-                })
+                let is_busy = |request| term.busy.contains(&request);
+                let all = scheduler.departures(view, &plan);
+                all.map(|all| all.ready(view, node, because, &before, is_busy))
             })?;
             let proposal = self.moves(cluster, because, &departures, &create_specs, None);
             let leaving = departures.leaving.iter().map(Vec::len).sum::<usize>();
@@ -120,7 +104,7 @@ impl Rescheduler {
                 Some(proposal) => Ok((proposal, departures)),
                 None => {
                     stays = Some(departures);
-                    Err(Error::Conflict("nothing moves".to_owned()))
+                    Err(Error::NothingToCommit)
                 }
             }
         });

@@ -372,12 +372,7 @@ impl Rescheduler {
 
     /// Finds the placement of a rescheduled container by name or former ID. Returns `None` if it was never moved.
     pub fn find_rescheduled(&self, reference: &str) -> Option<Arc<Placement>> {
-        let cluster = self.core.cluster();
-        let name = reference.strip_prefix('/').unwrap_or(reference);
-        let named = cluster.placement_named(Realm::DEFAULT, name);
-        let named = named.filter(|placement| placement.is_rescheduled());
-        let had_id = || self.core.view(|view| view.moved(name).cloned());
-        named.cloned().or_else(had_id)
+        self.core.view(|view| view.find_rescheduled(reference))
     }
 
     /// Fails if a container that is being rescheduled together with this one depends on it and does not exist yet.

@@ -13,7 +13,7 @@ use flotilla_state::Command;
 
 use super::Services;
 use crate::Error;
-use crate::containers::engine_create::{failure_reason, is_name_taken};
+use crate::containers::engine_create::{failure, failure_reason};
 use crate::engine_calls::{stop, until_gone};
 use crate::leader::term::Term;
 use crate::services::file_upload;
@@ -34,19 +34,13 @@ impl Services {
         state: TaskState,
         reply: &Result<EngineReply, Error>,
     ) -> bool {
-        let is_silent = match reply {
-            Ok(_) => is_name_taken(reply),
-            Err(Error::Engine(error)) => error.is_transient(),
-            Err(Error::ImageTransferFailed { is_transient, .. }) => *is_transient,
-            Err(Error::Commit(_) | Error::Late(_)) => true,
-            Err(_) => false,
-        };
+        let is_final = failure(reply).is_none_or(|failure| failure.ends_task());
         let cluster = term.log.expected();
         let task = match &placement.owner {
             Owner::Task { service, task, .. } => cluster.task(*service, *task),
             Owner::Plain => None,
         };
-        match task.filter(|_| !is_silent) {
+        match task.filter(|_| is_final) {
             Some(task) => {
                 self.end_task(term, task, state, failure_reason(reply))
                     .await

@@ -19,7 +19,7 @@ use api_compat::protocol::query::Query;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{BlobId, Key, NodeId, RequestId, ServiceId, Slot, Task, TaskId};
 use flotilla_planner::reconcile::failed_task;
-use flotilla_planner::scheduler::{Obstacle, Refusal, Unplaceable, Waiting};
+use flotilla_planner::scheduler::{Obstacle, Refusal, Unplaceable, Waiting, placement_delay};
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command};
 use futures_util::StreamExt as _;
@@ -31,8 +31,6 @@ use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 use crate::services::sockets::with_managers_socket;
 
-/// The retry delay for tasks that fit on no node.
-const CAPACITY_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Maximum number of tasks of one service placed concurrently. Other clients queue behind these decisions.
 const MAX_CONCURRENCY: usize = 8;
 
@@ -112,11 +110,8 @@ impl Services {
             let has_new_tasks =
                 term.set_unschedulable(service, unschedulable.map(|(task, _)| task).collect());
             term.placing.lock().remove(&service);
-            let pause = match all_placed || has_new_tasks {
-                true => Duration::ZERO,
-                // Thousands of waiting tasks must not keep the leader busy.
-                false => CAPACITY_RETRY_DELAY.max(clock::instant().duration_since(begun) * 4),
-            };
+            let elapsed = clock::instant().duration_since(begun);
+            let pause = placement_delay(all_placed, has_new_tasks, elapsed);
             term.queue
                 .add_at(Key::Service(service), clock::deadline(pause));
         });

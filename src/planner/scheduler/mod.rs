@@ -68,6 +68,7 @@ pub use rescheduling::{Departure, Departures, NodeLossPlan, VolumeDeparture, Wit
 pub use tasks::distribution::Distribution;
 pub use tasks::eligibility::constraints;
 pub use tasks::pending::{Waiting, has_files, with_node_facts};
+pub use tasks::retry::placement_delay;
 pub use tasks::scale_up::ScaleUpSimulation;
 pub use tasks::sockets::{ENGINE_SOCKETS, binds_engine_socket, is_engine_socket, requires_role};
 

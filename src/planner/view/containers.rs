@@ -104,6 +104,14 @@ impl View<'_> {
         Some(self.cluster.node(unlisted.node)?.name.as_str())
     }
 
+    /// Finds the placement of a rescheduled container by name or former ID. Returns `None` if it was never moved.
+    pub fn find_rescheduled(&self, reference: &str) -> Option<Arc<Placement>> {
+        let name = reference.strip_prefix('/').unwrap_or(reference);
+        let named = self.cluster.placement_named(Realm::DEFAULT, name);
+        let named = named.filter(|placement| placement.is_rescheduled());
+        named.or_else(|| self.moved(name)).cloned()
+    }
+
     /// Resolves a name, `node/name`, ID or ID prefix to a placement.
     pub fn recorded(&self, reference: &str) -> Option<Arc<Placement>> {
         let bare = reference.strip_prefix('/').unwrap_or(reference);

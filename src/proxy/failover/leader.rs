@@ -15,6 +15,7 @@ use flotilla_control::{Leader, as_forwarded};
 use flotilla_engine::{Change, Host};
 use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, ManagerId, RequestId, admin_api};
+use flotilla_planner::requests::containers::lookup::is_id_of;
 use flotilla_runtime::clock;
 use flotilla_transport::{Body, full};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
@@ -22,7 +23,6 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 
 use crate::docker::build::builders;
-use crate::docker::containers::lookup::is_id_of;
 use crate::failover::attempt::{Attempt, is_not_leader, status_of};
 use crate::failover::leader_wait::LeaderWait;
 use crate::failover::name_reuse::ReuseGuard;

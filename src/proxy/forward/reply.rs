@@ -105,7 +105,9 @@ pub(crate) fn from_manager(error: flotilla_control::Error) -> ApiError {
             name,
             services,
         }) => kind.in_use(&name, &services),
-        flotilla_control::Error::Unreadable { .. } => ApiError::internal(error.to_string()),
+        flotilla_control::Error::Unreadable { .. } | flotilla_control::Error::NothingToCommit => {
+            ApiError::internal(error.to_string())
+        }
         flotilla_control::Error::Refused(
             refusal @ (Refusal::NoSuchService { .. } | Refusal::NoSuchFile { .. }),
         ) => ApiError::not_found(refusal.to_string()),

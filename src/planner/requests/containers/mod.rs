@@ -1,4 +1,6 @@
 //! Decisions for container requests.
 
 pub mod capacity;
+pub mod lookup;
 pub mod prune_rules;
+pub mod retry;

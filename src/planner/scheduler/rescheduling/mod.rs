@@ -6,6 +6,7 @@
 //! | `workload.rs` | its requirements on another node, or why it cannot move |
 //! | `groups.rs` | containers that must stay together |
 //! | `volumes.rs` | volumes that move with them |
+//! | `readiness.rs` | which groups leave now |
 //! | `drain.rs` | the pace of a drain |
 //! | `image_copies.rs` | spare copies of images |
 //!
@@ -19,6 +20,7 @@ mod create_spec;
 pub(crate) mod drain;
 mod groups;
 pub(crate) mod image_copies;
+mod readiness;
 mod volumes;
 mod workload;
 

@@ -4,6 +4,7 @@ pub(crate) mod distribution;
 pub(crate) mod eligibility;
 pub(crate) mod pending;
 pub(crate) mod ports;
+pub(crate) mod retry;
 pub(crate) mod scale_up;
 pub(crate) mod sockets;
 pub(crate) mod volumes;

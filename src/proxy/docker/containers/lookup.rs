@@ -7,6 +7,7 @@ use flotilla_engine::Host;
 use flotilla_model::inventory::{Container, Found};
 use flotilla_model::{Placement, Realm};
 use flotilla_planner::reconcile::unchecked_replacement;
+use flotilla_planner::requests::containers::lookup::resolve;
 use flotilla_planner::view::View;
 use flotilla_state::Cluster;
 use http::StatusCode;
@@ -20,54 +21,7 @@ impl Proxy {
         &self,
         reference: &str,
     ) -> Result<(Arc<Host>, Arc<Container>), ApiError> {
-        let cluster = self.manager.cluster();
-        let name = reference.trim_start_matches('/');
-        // A delayed rename has reached the engine and has not been reverted yet.
-        let is_renamed_late =
-            |it: &Container| is_reserved_for_another(&cluster, it, name) && it.name() == name;
-        // While a node is down, the state decides which names its containers have.
-        let is_outdated = |it: &Container| {
-            let is_down = self
-                .fleet
-                .host(&it.host.id)
-                .is_some_and(|host| !host.is_up());
-            is_down && self.manager.view(|view| view.is_former_holder(it, name))
-        };
-        let is_misnamed = |it: &Container| is_renamed_late(it) || is_outdated(it);
-        let found = match self.fleet.inventory.find(reference) {
-            Found::One(container) if is_misnamed(&container) => Found::None,
-            // One of the duplicates is being replaced by the other, or is about to be renamed back.
-            Found::SameName(duplicates) => {
-                let stays = |duplicate: &Arc<Container>| {
-                    let tombstone = duplicate
-                        .request
-                        .and_then(|request| cluster.tombstone(request));
-                    tombstone.is_none()
-                        && cluster.replacement_of(duplicate.id).is_none()
-                        && !is_misnamed(duplicate)
-                };
-                let mut staying = duplicates.iter().filter(|duplicate| stays(duplicate));
-                match (staying.next().cloned(), staying.next()) {
-                    (Some(one), None) => Found::One(one),
-                    _ => Found::SameName(duplicates),
-                }
-            }
-            found => found,
-        };
-        let found = found.sole(reference);
-        let found = found.map_err(|ambiguous| ApiError::bad_parameter(ambiguous.to_string()))?;
-        // The engine's ID of a superseded container resolves to its replacement.
-        let is_former_id = |it: &Container| it.alias().is_some() && is_id_of(it, reference);
-        let is_former_name = |it: &Container| {
-            cluster.replacement_of(it.id).is_some()
-                && !is_id_of(it, reference)
-                && self.manager.view(|view| view.has_released_its_name(it))
-        };
-        let found = found.filter(|it| !is_former_id(it) && !is_former_name(it));
-        let by_alias = || self.fleet.inventory.read().find_by_alias(reference);
-        let rescheduled = || self.manager.rescheduler.find_rescheduled(reference);
-        let has_new_id = || self.fleet.inventory.get(&rescheduled()?.container?);
-        let Some(container) = found.or_else(has_new_id).or_else(by_alias) else {
+        let Some(container) = self.manager.view(|view| resolve(view, reference))? else {
             if let Some((host, _)) = self.manager.core.last_known(reference) {
                 host.ready().map_err(reply::from_engine)?;
                 return Err(not_listed_yet(host.info.name.as_str()));
@@ -77,7 +31,7 @@ impl Proxy {
             if let Some(not_connected) = self.manager.view(not_connected) {
                 return Err(not_connected);
             }
-            if let Some(placement) = rescheduled() {
+            if let Some(placement) = self.manager.rescheduler.find_rescheduled(reference) {
                 return Err(self.rescheduling_error(&placement));
             }
             // A single manager acknowledges a create before it commits the container's ID, and forgets the ID if it
@@ -187,23 +141,6 @@ impl Proxy {
             )),
         }
     }
-}
-
-/// Returns true if `reference` is the container's ID or a prefix of it.
-pub(crate) fn is_id_of(container: &Container, reference: &str) -> bool {
-    let id = container.id.to_string();
-    id.starts_with(reference.trim_start_matches('/'))
-}
-
-/// Returns true if the container has a placement and `name` belongs to a different placement.
-pub(crate) fn is_reserved_for_another(
-    cluster: &Cluster,
-    container: &Container,
-    name: &str,
-) -> bool {
-    let holder = cluster.placement_named(Realm::DEFAULT, name);
-    let both = holder.zip(cluster.placement_of(container.id));
-    both.is_some_and(|(holder, own)| holder.request != own.request)
 }
 
 fn not_listed_yet(node: &str) -> ApiError {

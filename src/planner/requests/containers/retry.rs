@@ -1,0 +1,74 @@
+//! Decides what follows when a container cannot be created or started.
+
+/// The number of nodes that are tried if engines fail.
+pub const ATTEMPTS: usize = 3;
+
+/// The cause of a failed create or start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Failure {
+    /// The engine has another container with the name, or is creating one.
+    NameTaken,
+    /// A connection to an engine failed.
+    Connection,
+    /// The node has no free addresses for a network.
+    NoAddresses,
+    /// Any other cause that may not apply on another node.
+    Node,
+    /// The store is unavailable.
+    Store,
+    /// Neither a retry nor another node would help.
+    Permanent,
+}
+
+/// The next step of a failed create.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Step {
+    /// Try again shortly, without excluding the node.
+    Retry,
+    /// Try another node, if one fits.
+    OtherNode,
+    /// Report the failure to the client.
+    GiveUp,
+}
+
+impl Failure {
+    /// Returns the next step after `tried` nodes, including this one. `may_own_name` is true while the engine may still
+    /// be processing an earlier leader's copy of the create.
+    pub fn next_step(self, tried: usize, may_own_name: bool) -> Step {
+        match self {
+            Self::NameTaken if may_own_name => Step::Retry,
+            // Such an engine refuses at once, so the limit does not apply.
+            Self::NoAddresses => Step::OtherNode,
+            Self::Connection | Self::Node if tried < ATTEMPTS => Step::OtherNode,
+            _ => Step::GiveUp,
+        }
+    }
+
+    /// Returns true if the failure ends a task. Otherwise the same task is retried.
+    pub fn ends_task(self) -> bool {
+        !matches!(self, Self::NameTaken | Self::Connection | Self::Store)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cause_determines_what_follows() {
+        use Step::{GiveUp, OtherNode, Retry};
+        let attempts = [(1, true), (ATTEMPTS - 1, false), (ATTEMPTS, false)];
+        for (failure, steps, ends_task) in [
+            (Failure::NameTaken, [Retry, GiveUp, GiveUp], false),
+            (Failure::Connection, [OtherNode, OtherNode, GiveUp], false),
+            (Failure::NoAddresses, [OtherNode; 3], true),
+            (Failure::Node, [OtherNode, OtherNode, GiveUp], true),
+            (Failure::Store, [GiveUp; 3], false),
+            (Failure::Permanent, [GiveUp; 3], true),
+        ] {
+            let actual = attempts.map(|(tried, may_own)| failure.next_step(tried, may_own));
+            assert_eq!(actual, steps, "{failure:?}");
+            assert_eq!(failure.ends_task(), ends_task, "{failure:?}");
+        }
+    }
+}
