@@ -19,9 +19,11 @@ use api_compat::containers::dns::ContainerDns;
 use flotilla_engine::{EngineReply, Host};
 use flotilla_model::inventory::Details;
 use flotilla_model::{BlobId, Caller, ContainerId, NodeId, NodeName, PortClaim, Realm, RequestId};
+use flotilla_planner::requests::containers::retry::Step;
 use flotilla_planner::scheduler::{Choice, CreateOrder, PendingContainer, Scheduler, Unplaceable};
 use flotilla_planner::view::Image;
 use flotilla_runtime::clock;
+use flotilla_runtime::wait::wait_until;
 use flotilla_state::{Cause, Cluster, Command, Refusal};
 use http::StatusCode;
 use parking_lot::Mutex;
@@ -29,11 +31,10 @@ use raft_store::ProposeError;
 
 use super::Containers;
 use crate::Error;
-use crate::containers::engine_create::{
-    self, Prepared, created, failure_reason, is_name_taken, should_try_another_node,
-};
+use crate::containers::engine_create::{self, Prepared, created, failure, failure_reason};
 use crate::containers::resumed_create::{OUTCOME_TIMEOUT, id_of_attempt};
 use crate::containers::{bind_paths, name_generator};
+use crate::job_error::log_if_failed;
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 
@@ -169,16 +170,16 @@ impl Containers {
                 Some(container) => self.bind(&term, request, container, &order.caller).await,
                 None => self.release(request, &order.caller).await?,
             }
-            if order.is_repeated && is_name_taken(&outcome) && clock::instant() < deadline {
+            let may_own_name = order.is_repeated && clock::instant() < deadline;
+            let step = failure(&outcome).map(|it| it.next_step(not_on.len() + 1, may_own_name));
+            if step == Some(Step::Retry) {
                 // The engine may still be processing an earlier leader's create. The inventory will soon show the
                 // name's owner.
                 tokio::time::sleep(NAME_RETRY_DELAY).await;
                 continue;
             }
             not_on.insert(choice.node);
-            if should_try_another_node(&outcome, not_on.len())
-                && self.place(&order, &not_on).is_ok()
-            {
+            if step == Some(Step::OtherNode) && self.place(&order, &not_on).is_ok() {
                 let reason = failure_reason(&outcome);
                 tracing::warn!(node = %host.info.name, name, reason, "a container could not be created, trying another node");
                 earlier = outcome.err();
@@ -293,7 +294,7 @@ impl Containers {
     ) -> Result<EngineReply, Error> {
         let paths = &order.wanted.host_paths;
         if order.paths_must_exist && !paths.is_empty() {
-            let response = host.within(PATHS_TIMEOUT, host.call(bind_paths::path_probe(paths)));
+            let response = host.within(PATHS_TIMEOUT, bind_paths::path_probe(host, paths));
             bind_paths::check_path_probe(&response.await?, &host.info.name)?;
         }
         if choice.foreign.is_some() {
@@ -473,7 +474,9 @@ impl Containers {
     ) -> Result<(), Error> {
         tracing::warn!(node = %host.info.name, %container, "a container has an outdated image; recreating it");
         self.release(request, caller).await?;
-        if self.cleanup.remove_container(host, container, false).await {
+        let removed = self.cleanup.remove_container(host, container, false).await;
+        log_if_failed(host, &removed);
+        if removed.is_ok() {
             return Ok(());
         }
         let why = "it created the container from an outdated image: try again";
@@ -504,12 +507,8 @@ impl Containers {
 
     /// After startup, waits for the first ready node if any are up. No free capacity is known before that.
     async fn until_a_node_is_synced(&self) {
-        let synced = async {
-            while self.is_just_starting() {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
-        let _ = tokio::time::timeout(SYNC_TIMEOUT, synced).await;
+        let synced = || !self.is_just_starting();
+        wait_until(clock::deadline(SYNC_TIMEOUT), POLL_INTERVAL, synced).await;
     }
 
     fn is_just_starting(&self) -> bool {

@@ -4,10 +4,11 @@
 
 use std::time::Duration;
 
-use flotilla_engine::{EngineCall, Host};
+use flotilla_engine::Host;
 use flotilla_model::NodeId;
 use flotilla_model::inventory::Liveness;
 use flotilla_runtime::clock;
+use flotilla_runtime::wait::wait_until;
 use flotilla_state::{Command, Refusal};
 
 use super::Nodes;
@@ -57,13 +58,13 @@ impl Nodes {
 }
 
 async fn responds(host: &Host) -> bool {
-    let ping = host.call(EngineCall::get("/_ping".to_owned()));
-    if let Ok(Ok(_)) = tokio::time::timeout(TIMEOUT, ping).await {
+    if host.within(TIMEOUT, host.ping()).await.is_ok() {
         return true;
     }
     let deadline = clock::deadline(TIMEOUT);
-    while host.health().liveness == Liveness::Ready && clock::instant() < deadline {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    wait_until(deadline, POLL_INTERVAL, || {
+        host.health().liveness != Liveness::Ready
+    })
+    .await;
     host.health().liveness == Liveness::Ready
 }

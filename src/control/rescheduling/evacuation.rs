@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::containers::create::Body;
-use flotilla_model::{BlobId, Key, NodeId, Placement, RequestId};
+use flotilla_model::{BlobId, NodeId, Placement, RequestId};
 use flotilla_planner::scheduler::{Departure, Departures, NodeLossPlan, Unplaceable, WithVolumes};
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, Envelope, Move, MoveReason, Reservation, SAFE_MOVES};
@@ -28,6 +28,7 @@ use super::Rescheduler;
 use crate::Error;
 use crate::containers::create_spec::CreateSpec;
 use crate::leader::log::Proposal;
+use crate::leader::passes::Pass;
 use crate::leader::term::Term;
 
 /// The retry delay for containers that fit on no node.
@@ -39,31 +40,21 @@ impl Rescheduler {
     /// Moves containers off a node. If that is already in progress, requeues the node afterwards, because the decision
     /// may predate the latest change.
     pub(crate) fn evacuate(self: &Arc<Self>, term: &Arc<Term>, node: NodeId, because: MoveReason) {
-        if let Some(changed) = term.moving.lock().get_mut(&node) {
-            *changed = true;
-            return;
-        }
-        term.moving.lock().insert(node, false);
         let (this, term) = (Arc::clone(self), Arc::clone(term));
-        let span = tracing::info_span!(parent: None, "move", %node);
-        let tasks = term.tasks.clone();
-        tasks.spawn(span, async move {
-            let again = match this.move_all(&term, node, because).await {
+        Arc::clone(&term).spawn_pass(Pass::Evacuation(node), async move {
+            match this.move_all(&term, node, because).await {
                 Ok(departures) => {
-                    let waits = this.drain_volumes(node, &departures).await;
-                    (waits || departures.waits_for_capacity).then_some(CAPACITY_RETRY_DELAY)
+                    let drained = this.drain_volumes(node, &departures).await;
+                    if let Err(error) = &drained {
+                        tracing::warn!(%error, "failed to start a volume move for a drain");
+                    }
+                    (drained.is_err() || departures.waits_for_capacity)
+                        .then_some(CAPACITY_RETRY_DELAY)
                 }
                 Err(error) => {
                     tracing::warn!(%error, "failed to move containers off a node");
                     Some(COMMIT_RETRY_DELAY)
                 }
-            };
-            let changed = term.moving.lock().remove(&node);
-            if changed == Some(true) {
-                term.queue.add([Key::Node(node)]);
-            }
-            if let Some(again) = again {
-                term.queue.add_at(Key::Node(node), clock::deadline(again));
             }
         });
     }
@@ -92,25 +83,9 @@ impl Rescheduler {
             // An earlier decision may have depended on a command that failed.
             stays = None;
             let mut departures = self.core.schedule_on(term, cluster, |scheduler, view| {
-                let mut departures = scheduler.departures(view, &plan)?;
-                // Client changes take priority: a removal may leave nothing to move, and an update must reach the
-                // create spec first. A lost engine cannot be inspected for that.
-                let is_busy = |one: &Departure| {
-                    let [had, has] = [&before, cluster].map(|state| state.placement(one.request));
-                    let is_outdated = has.is_some_and(|has| has.lacks_create_spec());
-                    term.busy.contains(&one.request)
-                        || (is_outdated && because == MoveReason::Planned)
-                        || had.map(|had| had.recipe) != has.map(|has| has.recipe)
-                };
-                let groups = departures.leaving.len();
-                departures
-                    .leaving
-                    .retain(|group| !group.iter().any(is_busy));
-                departures.waits_for_capacity |= departures.leaving.len() < groups;
-                Ok::<_, Unplaceable>(match because {
-                    MoveReason::Lost => departures,
-                    MoveReason::Planned => view.next_to_leave(node, departures),
-                })
+                let is_busy = |request| term.busy.contains(&request);
+                let all = scheduler.departures(view, &plan);
+                all.map(|all| all.ready(view, node, because, &before, is_busy))
             })?;
             let proposal = self.moves(cluster, because, &departures, &create_specs, None);
             let leaving = departures.leaving.iter().map(Vec::len).sum::<usize>();
@@ -120,7 +95,7 @@ impl Rescheduler {
                 Some(proposal) => Ok((proposal, departures)),
                 None => {
                     stays = Some(departures);
-                    Err(Error::Conflict("nothing moves".to_owned()))
+                    Err(Error::NothingToCommit)
                 }
             }
         });

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_model::{ContainerId, ManagerId};
+use flotilla_model::{Backoff, ContainerId, ManagerId};
 use flotilla_runtime::clock;
 use flotilla_transport::full;
 use futures_util::future::join_all;
@@ -16,16 +16,15 @@ use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 
 use super::Services;
+use crate::job_error::JobError;
 use crate::leader::log::COMMIT_TIMEOUT;
 
 /// The route, followed by a container ID, that reports whether a manager has or may open connections to the container.
 pub const CONNECTIONS_PATH: &str = "/flotilla/v1/managers/connections/";
 /// Timeout for a response.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// The initial polling interval. It doubles each time.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(20);
-/// The maximum polling interval.
-const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// The polling interval.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 /// Maximum response size in bytes. The body is `true` or `false`.
 const MAX_RESPONSE_BYTES: usize = 16;
 
@@ -58,8 +57,8 @@ impl Services {
         self.core.cluster().accepts_connections(container) || routes()
     }
 
-    /// Waits until a task's container is drained. Returns false if it should keep running.
-    pub(super) async fn until_drained(&self, container: ContainerId) -> bool {
+    /// Waits until a task's container is drained. Fails if it should keep running.
+    pub(super) async fn until_drained(&self, container: ContainerId) -> Result<(), JobError> {
         let mut commits = self.core.store.watch();
         let committed = async {
             while self.core.cluster().accepts_connections(container)
@@ -68,7 +67,7 @@ impl Services {
         };
         let _ = tokio::time::timeout(COMMIT_TIMEOUT, committed).await;
         if self.core.cluster().accepts_connections(container) {
-            return false;
+            return Err(JobError::Pending("the task still accepts connections"));
         }
         // The deadline changes if the service is updated or removed.
         let is_draining = || {
@@ -78,14 +77,14 @@ impl Services {
                 .and_then(|task| cluster.drains_until(task));
             until.is_some_and(|until| until > clock::now())
         };
-        let mut pause = INITIAL_BACKOFF;
+        let mut pause = BACKOFF.initial;
         while is_draining()
             && (self.routes_clients_to(container) || self.any_peer_routes_to(container).await)
         {
             tokio::time::sleep(pause).await;
-            pause = MAX_BACKOFF.min(pause * 2);
+            pause = BACKOFF.after(pause);
         }
-        true
+        Ok(())
     }
 
     async fn any_peer_routes_to(&self, container: ContainerId) -> bool {

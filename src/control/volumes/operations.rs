@@ -21,21 +21,20 @@ use std::time::Duration;
 
 use api_compat::containers::create::Create;
 use api_compat::json::view::View;
-use bytes::Bytes;
-use dashmap::DashMap;
 use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
 use flotilla_model::{
     Caller, NodeId, Realm, RequestId, Volume, VolumeKind, VolumeLocation, VolumeSpec,
 };
 use flotilla_planner::reconcile::{missing_volumes, replaced_stray};
 use flotilla_planner::scheduler::is_precreated;
+use flotilla_runtime::{KeyGuard, KeyedLock};
 use flotilla_state::{Command, Refusal, Reservation};
 use http::StatusCode;
 use serde::Serialize;
-use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
 use super::Volumes;
 use crate::Error;
+use crate::job_error::{JobError, log_if_failed};
 use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 
@@ -51,26 +50,22 @@ const STRAY_REMOVAL_GRACE: Duration = Duration::from_secs(5);
 
 /// Per-node volume locks: shared for container creates, exclusive for removals.
 #[derive(Debug, Default)]
-pub(crate) struct Locks(DashMap<NodeId, Arc<RwLock<()>>>);
+pub(crate) struct Locks(KeyedLock<NodeId>);
 
 /// Keeps new containers from mounting volumes of a node until it is dropped.
 #[derive(Debug)]
 pub struct VolumeRemovalGuard {
-    _guard: OwnedRwLockWriteGuard<()>,
+    _guard: KeyGuard<NodeId>,
 }
 
 impl Locks {
-    fn of(&self, node: NodeId) -> Arc<RwLock<()>> {
-        Arc::clone(&self.0.entry(node).or_default())
-    }
-
-    pub(crate) async fn for_creation(&self, node: NodeId) -> OwnedRwLockReadGuard<()> {
-        self.of(node).read_owned().await
+    pub(crate) async fn for_creation(&self, node: NodeId) -> KeyGuard<NodeId> {
+        self.0.lock_shared(node).await
     }
 
     pub(crate) async fn for_removal(&self, node: NodeId) -> VolumeRemovalGuard {
         VolumeRemovalGuard {
-            _guard: self.of(node).write_owned().await,
+            _guard: self.0.lock(node).await,
         }
     }
 }
@@ -180,7 +175,7 @@ impl Volumes {
         &self,
         wanted: &Create<'_>,
         host: &Arc<Host>,
-    ) -> Result<(Option<OwnedRwLockReadGuard<()>>, Option<EngineReply>), Error> {
+    ) -> Result<(Option<KeyGuard<NodeId>>, Option<EngineReply>), Error> {
         if wanted.volumes.is_empty() {
             return Ok((None, None));
         }
@@ -237,13 +232,13 @@ impl Volumes {
             labels: &spec.labels,
         };
         let body = serde_json::to_vec(&body).map_err(|error| Error::Conflict(error.to_string()))?;
-        let call = EngineCall::post("/volumes/create", Some(Bytes::from(body)));
-        let reply = host.within(CREATE_TIMEOUT, host.call(call)).await?;
+        let create = host.create_volume(body.into());
+        let reply = host.within(CREATE_TIMEOUT, create).await?;
         Ok((!reply.status.is_success()).then_some(reply))
     }
 
     /// Keeps volumes of this node from being removed until the result is dropped.
-    pub async fn lock_for_creation(&self, node: NodeId) -> OwnedRwLockReadGuard<()> {
+    pub async fn lock_for_creation(&self, node: NodeId) -> KeyGuard<NodeId> {
         self.locks.for_creation(node).await
     }
 
@@ -256,7 +251,7 @@ impl Volumes {
     /// show the removed volume, whose new record would then outlast a failed create.
     pub(crate) fn discount_listed(&self, reservation: &mut Reservation) {
         for volume in &mut reservation.new_volumes {
-            volume.made &= self.locks.of(reservation.node).try_read().is_ok();
+            volume.made &= self.locks.0.can_share(&reservation.node);
         }
     }
 
@@ -288,7 +283,7 @@ impl Volumes {
         let mut outcome = Ok(VolumeRemoval::Done);
         for host in &up {
             // If one is left, its engine refuses the removal.
-            self.cleanup.remove_kept_users(host, name).await;
+            log_if_failed(host, &self.cleanup.remove_kept_users(host, name).await);
             match host
                 .within(REMOVE_TIMEOUT, host.call(order.call.clone()))
                 .await
@@ -443,37 +438,31 @@ impl Volumes {
 
     /// Forgets volumes that were removed on the engine itself. The node's last list may be older than the latest
     /// commands, so the engine is queried while no volume can be created there. A volume that a late removal of a stray
-    /// may have hit is recreated instead. Returns false if another attempt is needed.
-    pub(crate) async fn confirm_volumes(&self, host: &Host) -> bool {
+    /// may have hit is recreated instead.
+    pub(crate) async fn confirm_volumes(&self, host: &Host) -> Result<(), JobError> {
         let (term, caller) = (self.core.term(), Caller::manager(self.core.me));
         let _guard = self.locks.for_removal(host.info.id).await;
-        let response = host.ask(EngineCall::get("/volumes"));
-        let response = tokio::time::timeout(LIST_TIMEOUT, response).await;
-        let reply = response.ok().and_then(Result::ok);
-        let Some(names) = reply.and_then(|reply| names_in(&reply.body)) else {
-            return false;
-        };
+        let listed = host.within(LIST_TIMEOUT, host.list_volumes()).await?;
+        let invalid = || host.client.invalid_response("not a list of volumes");
+        let names = names_in(&listed).ok_or_else(invalid)?;
         let cluster = self.core.cluster();
-        let mut is_done = true;
+        let mut result = Ok(());
         for name in missing_volumes(&cluster, host.info.id, |name| names.contains(name)) {
-            if let Some(spec) = replaced_stray(&cluster, host.info.id, &name) {
-                match self.create_volume(spec, host).await {
-                    Ok(None) => {
-                        tracing::warn!(volume = name, "recreated a volume that replaced a stray");
-                        continue;
-                    }
-                    Ok(Some(_refused)) => {}
-                    Err(_) => return false,
-                }
+            if let Some(spec) = replaced_stray(&cluster, host.info.id, &name)
+                && self.create_volume(spec, host).await?.is_none()
+            {
+                tracing::warn!(volume = name, "recreated a volume that replaced a stray");
+                continue;
             }
             tracing::info!(volume = name, "a volume was removed on its engine");
             let on = Some(host.info.id);
-            let forgotten = forget_volume(&term, &name, on, Vec::new(), &caller).await;
-            is_done &= !matches!(forgotten, Err(Error::Commit(_)));
-            self.core.log_failure(forgotten);
+            match forget_volume(&term, &name, on, Vec::new(), &caller).await {
+                Err(error @ Error::Commit(_)) => result = Err(error.into()),
+                forgotten => self.core.log_failure(forgotten),
+            }
         }
         host.reread(ListKind::Volumes).await;
-        is_done
+        result
     }
 }
 

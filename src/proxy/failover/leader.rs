@@ -15,14 +15,15 @@ use flotilla_control::{Leader, as_forwarded};
 use flotilla_engine::{Change, Host};
 use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, ManagerId, RequestId, admin_api};
+use flotilla_planner::requests::containers::lookup::is_id_of;
 use flotilla_runtime::clock;
+use flotilla_runtime::wait::poll_until;
 use flotilla_transport::{Body, full};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 
 use crate::docker::build::builders;
-use crate::docker::containers::lookup::is_id_of;
 use crate::failover::attempt::{Attempt, is_not_leader, status_of};
 use crate::failover::leader_wait::LeaderWait;
 use crate::failover::name_reuse::ReuseGuard;
@@ -357,11 +358,9 @@ async fn poll_container(proxy: &Proxy, container: ContainerId) {
 async fn wait_until_visible(proxy: &Proxy, container: ContainerId) {
     // A missing host means that this manager is about to connect to the node.
     let is_unreachable = || host_of(proxy, container).is_some_and(|host| !host.is_up());
-    let shown = async {
-        while proxy.fleet.inventory.get(&container).is_none() && !is_unreachable() {
-            tokio::time::sleep(INVENTORY_POLL_INTERVAL).await;
-        }
-    };
+    let shown = poll_until(INVENTORY_POLL_INTERVAL, || {
+        proxy.fleet.inventory.get(&container).is_some() || is_unreachable()
+    });
     tokio::select! {
         biased;
         _ = tokio::time::timeout(VISIBILITY_TIMEOUT, shown) => {}

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::inventory::{Container, RunState};
 use flotilla_model::{Caller, Realm, Resources};
+use flotilla_planner::requests::containers::lookup::is_reserved_for_another;
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
 use flotilla_transport::full;
@@ -30,7 +31,6 @@ use super::signals::{is_sigkill, is_stop};
 use super::unlink::unlink;
 use super::wait::End;
 use crate::Proxy;
-use crate::docker::containers::lookup::is_reserved_for_another;
 use crate::docker::volumes::on_lost_node;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, Reply, from_manager};
@@ -411,7 +411,7 @@ async fn finish_removal(host: &Arc<Host>, exchange: Exchange, container: &Contai
     loop {
         match forward_to(host, exchange.with_body(Bytes::new()), container).await {
             Err(error)
-                if flotilla_control::is_removal_in_progress(error.status, &error.message)
+                if flotilla_engine::is_removal_in_progress(error.status, &error.message)
                     && clock::instant() < deadline =>
             {
                 tokio::time::sleep(POLL_INTERVAL).await;
