@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use api_compat::containers::create::Body;
 use flotilla_model::{BlobId, Key, NodeId, Placement, RequestId};
-use flotilla_planner::scheduler::{Departure, Departures, NodeLossPlan, Unplaceable, WithVolumes};
+use flotilla_planner::scheduler::{Departure, Departures, NodeLossPlan, WithVolumes};
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, Envelope, Move, MoveReason, Reservation, SAFE_MOVES};
 use raft_store::Blob;

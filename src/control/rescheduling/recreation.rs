@@ -16,8 +16,9 @@ use api_compat::protocol::filters::Filters;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_engine::{EngineCall, EngineReply, Host};
 use flotilla_model::inventory::{Container, tag_name};
-use flotilla_model::{BlobId, ContainerId, NetworkId, Placement, Realm, RequestId};
+use flotilla_model::{BlobId, ContainerId, NetworkId, Placement, RequestId};
 use flotilla_planner::reconcile::{Job, unchecked_replacement};
+use flotilla_planner::requests::containers::create::uses_exposed_ports;
 use flotilla_planner::scheduler::{Choice, CreateOrder, retained_port_numbers};
 use flotilla_planner::view::{Joins, OriginalImage};
 use flotilla_runtime::clock;
@@ -220,7 +221,7 @@ impl Rescheduler {
         let body = Body::parse(&full_body).map_err(unreadable)?;
         let mut wanted = body.read().map_err(unreadable)?;
         wanted.exclusive = placement.if_lost.exclusive;
-        if wanted.publish_all || wanted.network_mode.is_the_hosts() {
+        if uses_exposed_ports(&wanted) {
             let exposed = self.images.exposed_by(&wanted.image).await;
             wanted.exposed.extend(exposed.into_iter().map(Into::into));
         }
@@ -238,20 +239,13 @@ impl Rescheduler {
             .services
             .with_node_socket(first, placement, host)
             .await?;
+        let policies = Policies::default();
         let order = CreateOrder {
             name: Some(placement.name.clone()),
-            wanted: &wanted,
-            policies: &Policies::default(),
-            strategy: None,
-            features: Vec::new(),
-            pins: Vec::new(),
             body: &first,
-            paths_must_exist: false,
             query: spec.query.clone(),
             version: spec.version,
-            caller: self.core.as_caller(),
-            request: placement.request,
-            is_repeated: false,
+            ..CreateOrder::new(&wanted, &policies, self.core.as_caller(), placement.request)
         };
         let choice = Choice {
             node: placement.node,

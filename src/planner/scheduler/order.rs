@@ -39,3 +39,29 @@ pub struct CreateOrder<'a> {
     /// True if an earlier leader may have begun to create the container.
     pub is_repeated: bool,
 }
+
+impl<'a> CreateOrder<'a> {
+    /// Returns a first attempt at the latest API version, without a name, a body or further restrictions.
+    pub fn new(
+        wanted: &'a Create<'a>,
+        policies: &'a Policies,
+        caller: Caller,
+        request: RequestId,
+    ) -> Self {
+        Self {
+            name: None,
+            wanted,
+            policies,
+            strategy: None,
+            features: Vec::new(),
+            pins: Vec::new(),
+            body: &[],
+            paths_must_exist: false,
+            query: Query::default(),
+            version: ApiVersion::MAX,
+            caller,
+            request,
+            is_repeated: false,
+        }
+    }
+}

@@ -23,9 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::ApiVersion;
-use api_compat::containers::create::{self, check_content_type};
-use api_compat::containers::features;
-use api_compat::extensions::policies::Policies;
+use api_compat::containers::create::check_content_type;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::query::Query;
 use bytes::Bytes;
@@ -33,6 +31,7 @@ use flotilla_model::admin_api::{Node, RebalanceRequest};
 use flotilla_model::inventory::Container;
 use flotilla_model::policy_settings::format_policy;
 use flotilla_model::{Caller, Endpoint, NodeId, RequestId};
+use flotilla_planner::requests::containers::create::parse_body;
 use flotilla_planner::scheduler::{CreateOrder, WithVolumes};
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
@@ -44,6 +43,7 @@ use http::{Method, Request, StatusCode};
 
 use crate::Proxy;
 use crate::admin::endpoint_errors::{endpoint_change_error, join_error};
+use crate::docker::containers::read_create;
 use crate::failover::attempt::for_client;
 use crate::forward::exchange::read_body;
 use crate::forward::reply::{self, Outcome, Reply, from_manager};
@@ -277,42 +277,17 @@ async fn plan(proxy: &Proxy, query: &Query, body: &Bytes) -> Outcome {
         return reply::ok_json(&plan.map_err(from_manager)?);
     };
     let (create, count) = (create.to_string(), request.count.unwrap_or(1));
-    let plan = order(proxy, create.as_bytes(), query.clone(), |order| {
-        proxy
-            .manager
-            .core
-            .plan(Some((order, count)), losing.as_ref())
-    });
-    reply::ok_json(&plan?)
-}
-
-/// Reads the body of a create, for a plan that creates no container.
-fn order<T>(
-    proxy: &Proxy,
-    body: &[u8],
-    query: Query,
-    with: impl FnOnce(&CreateOrder<'_>) -> Result<T, flotilla_control::Error>,
-) -> Result<T, ApiError> {
-    let mut body = create::Body::parse(body)?;
-    let wanted = body.read()?;
-    let policies = Policies::take(&mut body)?;
+    let mut corrected = Vec::new();
+    let (mut body, _) = parse_body(create.as_bytes(), &mut corrected)?;
+    let create = read_create(proxy, &mut body, ApiVersion::MAX).await?;
+    let core = &proxy.manager.core;
+    let id = RequestId::from_bytes(clock::random_bytes());
     let order = CreateOrder {
-        name: None,
-        wanted: &wanted,
-        strategy: crate::docker::containers::strategy(&policies)?,
-        policies: &policies,
-        features: features::needed(body.edit().root(), ApiVersion::MAX),
-        pins: Vec::new(),
-        body: &[],
-        // Only the node knows whether the paths exist, and a plan does not query it.
-        paths_must_exist: false,
-        query,
-        version: ApiVersion::MAX,
-        caller: proxy.manager.core.as_caller(),
-        request: RequestId::from_bytes(clock::random_bytes()),
-        is_repeated: false,
+        query: query.clone(),
+        ..create.order(core.as_caller(), id)
     };
-    with(&order).map_err(from_manager)
+    let plan = core.plan(Some((&order, count)), losing.as_ref());
+    reply::ok_json(&plan.map_err(from_manager)?)
 }
 
 async fn add(proxy: &Proxy, body: &Bytes) -> Outcome {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use api_compat::protocol::error::ApiError;
+use flotilla_model::Realm;
 use flotilla_model::inventory::{Container, Found};
-use flotilla_model::{Placement, Realm};
 use flotilla_state::Cluster;
 
 use crate::view::View;
@@ -105,7 +105,7 @@ mod tests {
             ("unknown", "none"),
             ("twin", "400"),
             ("host2/twin", "a2"),
-            ("a", "400"),
+            ("a1a1", "a1"),
         ] {
             let actual = match world.view(|view| resolve(view, reference)) {
                 Ok(Some(container)) => container.id.to_string()[..2].to_owned(),

@@ -1,6 +1,7 @@
 //! Decisions for container requests.
 
 pub mod capacity;
+pub mod create;
 pub mod lookup;
 pub mod prune_rules;
 pub mod retry;

@@ -5,12 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api_compat::ApiVersion;
 use api_compat::containers::create::{Body, Create, PortChoice};
 use api_compat::containers::features::Feature;
 use api_compat::extensions::policies::Policies;
 use api_compat::protocol::error::ApiError;
-use api_compat::protocol::query::Query;
 use api_compat::swarm::container_body::{NodeFacts, TaskContext, create_body};
 use api_compat::swarm::service_spec::{PortConfig, PublishMode, ServiceSpec};
 use api_compat::swarm::task_files;
@@ -62,18 +60,9 @@ impl Scheduler {
         let name = waiting.name();
         let order = CreateOrder {
             name: Some(name.clone()),
-            wanted: &wanted,
-            policies: &policies,
-            strategy: None,
             features: waiting.features(),
-            body: &[],
             pins: waiting.pins(view, &wanted),
-            paths_must_exist: false,
-            query: Query::default(),
-            version: ApiVersion::MAX,
-            caller: caller.clone(),
-            request,
-            is_repeated: false,
+            ..CreateOrder::new(&wanted, &policies, caller.clone(), request)
         };
         let named = (request, &*name);
         let attempts = view.managers_first(&waiting.spec, waiting.fuller_nodes(view));

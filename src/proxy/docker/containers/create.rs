@@ -1,18 +1,15 @@
 //! `POST /containers/create`: parses the scheduler's input, places the container and returns its engine's response.
 
-use std::borrow::Cow;
-
+use api_compat::ApiVersion;
 use api_compat::containers::create::{Body, check_name};
-use api_compat::containers::features;
-use api_compat::containers::restart_policy::RestartPolicy;
 use api_compat::extensions::original_request::Requested;
-use api_compat::extensions::policies::Policies;
-use api_compat::extensions::{internal_objects, label_warnings, labels};
+use api_compat::extensions::{label_warnings, labels};
 use api_compat::json::edit::{Edit, quote};
 use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
-use api_compat::volumes::labels as volume_labels;
-use flotilla_model::{InvalidStrategy, MissingBind, Strategy};
+use flotilla_planner::requests::containers::create::{
+    CreateRequest, parse_body, uses_exposed_ports,
+};
 use flotilla_planner::scheduler::CreateOrder;
 use flotilla_transport::full;
 use http::header::CONTENT_LENGTH;
@@ -34,62 +31,27 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         .strip_prefix('/')
         .unwrap_or(query.text("name"))
         .to_owned();
-    let corrected;
-    let mut body = Body::parse(&bytes)?;
-    let reserved = internal_objects::clear_reserved(&mut body);
-    if volume_labels::normalise_mounts(&mut body)? || !reserved.is_empty() {
-        corrected = body.finish();
-        body = Body::parse(&corrected)?;
-    }
+    let mut corrected = Vec::new();
+    let (mut body, reserved) = parse_body(&bytes, &mut corrected)?;
     if proxy.fleet.hosts().is_empty() {
         return Err(nodes::no_node_error(proxy));
     }
     builders::commit_tags(proxy).await;
-    let mut wanted = body.read()?;
-    if proxy.manager.view(|view| view.needs_exclusive(&wanted)) {
-        // It depends on an exclusive container. Its engine would try to restart it before the cluster has restarted
-        // that one, and give up.
-        let restarts = body.restart_policy().filter(|it| *it != RestartPolicy::No);
-        wanted.exclusive = wanted.exclusive.or(restarts);
-    }
-    images::discover(proxy, &wanted.image).await;
-    if !wanted.volumes.is_empty() {
-        // A volume that seems new may exist on a node that has not synced yet.
-        proxy.fleet.until_listed().await;
-    }
-    if wanted.publish_all || wanted.network_mode.is_the_hosts() {
-        let exposed = proxy.manager.images.exposed_by(&wanted.image).await;
-        wanted.exposed.extend(exposed.into_iter().map(Cow::Owned));
-    }
-    let mut labelled = wanted.labels.iter();
-    let project = labelled.find(|(label, _)| label == labels::COMPOSE_PROJECT);
-    projects::check_single_project(proxy, project.map(|(_, project)| &**project))?;
-    let policies = Policies::take(&mut body)?;
-    let strategy = strategy(&policies)?;
-    let features = features::needed(body.edit().root(), exchange.version);
+    let request = read_create(proxy, &mut body, exchange.version).await?;
+    let wanted = &request.wanted;
     // The engine looks up the image first: a missing image is an error that the client can act on.
     if !name.is_empty() && proxy.manager.core.image(&wanted.image).is_some() {
         check_name(&name)?;
     }
     query.remove("name");
     let sees_one_node = wanted.mounts_engine_socket() && proxy.fleet.hosts().len() > 1;
-    let missing_bind = proxy.manager.cluster().policy().missing_bind;
-    let paths_must_exist = missing_bind == MissingBind::Refuse && proxy.fleet.only().is_none();
     let body = Requested::record_first(&bytes, body.finish());
     let order = CreateOrder {
         name: (!name.is_empty()).then_some(name),
-        wanted: &wanted,
-        policies: &policies,
-        strategy,
-        features,
-        pins: Vec::new(),
         body: &body,
-        paths_must_exist,
         query,
-        version: exchange.version,
-        caller: exchange.peer.caller.clone(),
-        request: exchange.attempt.request,
         is_repeated: exchange.attempt.is_repeated,
+        ..request.order(exchange.peer.caller.clone(), exchange.attempt.request)
     };
     let created = proxy
         .manager
@@ -99,7 +61,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         .map_err(from_manager)?;
     let mut reply = reply::pass_through(created.reply.clone());
     let mut warnings: Vec<String> = created.warning.iter().cloned().collect();
-    let ineffective = proxy.manager.view(|view| view.untracked_labels(&wanted));
+    let ineffective = proxy.manager.view(|view| view.untracked_labels(wanted));
     warnings.extend(ineffective.iter().map(|label| {
         format!(
             "the label {label} reserves nothing, because no node declares that resource: declare it with `flotilla \
@@ -111,7 +73,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         let node = view.inventory.node_by_reference(created.node.as_str());
         let image = node.and_then(|node| node.images.find(&wanted.image));
         let image = image.and_then(|image| Json::parse(image.with_cluster_labels()?).ok());
-        label_warnings::of_container(&wanted, image)
+        label_warnings::of_container(wanted, image)
     }));
     if sees_one_node {
         warnings.push(format!(
@@ -131,12 +93,29 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     Ok(reply)
 }
 
-/// Returns the strategy requested by a label.
-pub(crate) fn strategy(policies: &Policies) -> Result<Option<Strategy>, ApiError> {
-    let requested = policies.strategy.as_deref().map(str::parse);
-    requested.transpose().map_err(|error: InvalidStrategy| {
-        ApiError::bad_parameter(format!("label com.flotilla.strategy: {error}"))
-    })
+/// Gathers the scheduler's input for a create or its dry run. Commits nothing.
+pub(crate) async fn read_create<'a>(
+    proxy: &Proxy,
+    body: &mut Body<'a>,
+    version: ApiVersion,
+) -> Result<CreateRequest<'a>, ApiError> {
+    let wanted = body.read()?;
+    images::discover(proxy, &wanted.image).await;
+    if !wanted.volumes.is_empty() {
+        // A volume that seems new may exist on a node that has not synced yet.
+        proxy.fleet.until_listed().await;
+    }
+    let ports = match uses_exposed_ports(&wanted) {
+        true => proxy.manager.images.exposed_by(&wanted.image).await,
+        false => Vec::new(),
+    };
+    let mut labelled = wanted.labels.iter();
+    let project = labelled.find(|(label, _)| label == labels::COMPOSE_PROJECT);
+    projects::check_single_project(proxy, project.map(|(_, project)| &**project))?;
+    let is_single_node = proxy.fleet.only().is_some();
+    proxy
+        .manager
+        .view(|view| CreateRequest::new(view, body, wanted, ports, version, is_single_node))
 }
 
 fn with_warnings(body: &[u8], extra: &[String]) -> Result<Vec<u8>, ApiError> {

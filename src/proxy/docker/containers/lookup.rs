@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use api_compat::protocol::error::ApiError;
 use flotilla_engine::Host;
-use flotilla_model::inventory::{Container, Found};
-use flotilla_model::{Placement, Realm};
+use flotilla_model::Placement;
+use flotilla_model::inventory::Container;
 use flotilla_planner::reconcile::unchecked_replacement;
 use flotilla_planner::requests::containers::lookup::resolve;
 use flotilla_planner::view::View;
-use flotilla_state::Cluster;
 use http::StatusCode;
 
 use crate::Proxy;

@@ -30,7 +30,7 @@ use crate::forward::reply::{self, Outcome};
 use crate::forward::{forward, read_error, splice, with_query};
 
 pub(crate) use crate::docker::containers::engine_errors::with_client_reference;
-pub(crate) use create::strategy;
+pub(crate) use create::read_create;
 
 /// Handles requests for containers.
 pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {

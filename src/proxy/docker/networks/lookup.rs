@@ -6,8 +6,6 @@ use std::sync::Arc;
 use api_compat::extensions::labels::COMPOSE_PROJECT;
 use api_compat::networks::list::{self as network_list, Found, Network};
 use api_compat::protocol::error::ApiError;
-use flotilla_model::NetworkId;
-use flotilla_model::inventory::NodeInfo;
 use flotilla_planner::requests::networks::locations::{Place, ResolvedNetwork, gather};
 use flotilla_planner::view::{View, called};
 

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use api_compat::json::edit::quote;
 use api_compat::json::view::View as Json;
-use api_compat::networks::overlay::{RequestedAddresses, render as render_overlay};
+use api_compat::networks::overlay::render as render_overlay;
 use api_compat::protocol::error::ApiError;
 use flotilla_engine::EngineCall;
-use flotilla_model::{Network, NodeId, SubnetLayout, SubnetLayoutError};
-use flotilla_planner::view::{DEFAULT_MTU, OverlayRequest};
+use flotilla_model::{Network, NodeId};
 use http::StatusCode;
 
 use super::lookup::not_found;

@@ -1,0 +1,145 @@
+//! Turns a client's create request into the scheduler's input.
+//!
+//! **Invariant**: a create and its dry run decide on the same input.
+
+use api_compat::ApiVersion;
+use api_compat::containers::create::{Body, Create};
+use api_compat::containers::features::{self, Feature};
+use api_compat::containers::restart_policy::RestartPolicy;
+use api_compat::extensions::internal_objects::clear_reserved;
+use api_compat::extensions::policies::Policies;
+use api_compat::protocol::error::ApiError;
+use api_compat::volumes::labels::normalise_mounts;
+use flotilla_model::{Caller, InvalidStrategy, MissingBind, RequestId, Strategy};
+
+use crate::scheduler::CreateOrder;
+use crate::view::View;
+
+/// A client's create request, completed from the cluster's state and the image.
+#[derive(Debug)]
+pub struct CreateRequest<'a> {
+    /// The parts of the body that affect placement.
+    pub wanted: Create<'a>,
+    policies: Policies,
+    strategy: Option<Strategy>,
+    features: Vec<Feature>,
+    paths_must_exist: bool,
+    version: ApiVersion,
+}
+
+impl<'a> CreateRequest<'a> {
+    /// Completes `wanted`, which was read from `body`, and takes the scheduling policies from `body`. `image_ports` are
+    /// the image's exposed ports if the container [uses them](uses_exposed_ports).
+    pub fn new(
+        view: &View<'_>,
+        body: &mut Body<'a>,
+        mut wanted: Create<'a>,
+        image_ports: Vec<String>,
+        version: ApiVersion,
+        is_single_node: bool,
+    ) -> Result<Self, ApiError> {
+        if view.needs_exclusive(&wanted) {
+            // It depends on an exclusive container. Its engine would try to restart it before the cluster has restarted
+            // that one, and give up.
+            let restarts = body.restart_policy().filter(|it| *it != RestartPolicy::No);
+            wanted.exclusive = wanted.exclusive.or(restarts);
+        }
+        wanted
+            .exposed
+            .extend(image_ports.into_iter().map(Into::into));
+        let policies = Policies::take(body)?;
+        let missing_bind = view.cluster.policy().missing_bind;
+        Ok(Self {
+            wanted,
+            strategy: strategy(&policies)?,
+            policies,
+            features: features::needed(body.edit().root(), version),
+            paths_must_exist: missing_bind == MissingBind::Refuse && !is_single_node,
+            version,
+        })
+    }
+
+    /// Returns the order, still without a name, a query or a body for the engine.
+    pub fn order(&self, caller: Caller, request: RequestId) -> CreateOrder<'_> {
+        CreateOrder {
+            strategy: self.strategy,
+            features: self.features.clone(),
+            paths_must_exist: self.paths_must_exist,
+            version: self.version,
+            ..CreateOrder::new(&self.wanted, &self.policies, caller, request)
+        }
+    }
+}
+
+/// Parses a body, normalises its mounts' labels, and clears and returns its reserved labels. `corrected` stores the
+/// text if it changes.
+pub fn parse_body<'a>(
+    bytes: &'a [u8],
+    corrected: &'a mut Vec<u8>,
+) -> Result<(Body<'a>, Vec<&'static str>), ApiError> {
+    let mut body = Body::parse(bytes)?;
+    let reserved = clear_reserved(&mut body);
+    if normalise_mounts(&mut body)? || !reserved.is_empty() {
+        *corrected = body.finish();
+        body = Body::parse(corrected)?;
+    }
+    Ok((body, reserved))
+}
+
+/// Returns true if the container takes host ports for the ports that its image exposes.
+pub fn uses_exposed_ports(wanted: &Create<'_>) -> bool {
+    wanted.publish_all || wanted.network_mode.is_the_hosts()
+}
+
+/// Returns the strategy requested by a label.
+fn strategy(policies: &Policies) -> Result<Option<Strategy>, ApiError> {
+    let requested = policies.strategy.as_deref().map(str::parse);
+    requested.transpose().map_err(|error: InvalidStrategy| {
+        ApiError::bad_parameter(format!("label com.flotilla.strategy: {error}"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::view::testing::{CLUSTER, World, reservation};
+    use api_compat::extensions::labels;
+    use serde_json::json;
+
+    #[test]
+    fn the_order_has_image_ports_inherited_exclusivity_and_the_bind_policy() {
+        let mut world = World::swarm(&[flotilla_model::Resources::ZERO; 2]);
+        let always = Some(RestartPolicy::Always);
+        let mut db = reservation(1, 1, "db", &[], &[]);
+        db.if_lost.exclusive = always;
+        let item = json!({"Labels": {labels::ID: db.request, labels::CLUSTER: CLUSTER}});
+        world.starts(db, item);
+        for (mode, restart, is_single_node, expected) in [
+            ("bridge", "always", true, ("", None, false)),
+            ("host", "always", false, ("80/tcp", None, true)),
+            ("container:db", "always", false, ("", always, true)),
+            ("container:db", "no", false, ("", None, true)),
+        ] {
+            let host = json!({"NetworkMode": mode, "RestartPolicy": {"Name": restart}});
+            let text = json!({"Image": "it", "HostConfig": host}).to_string();
+            let mut body = Body::parse(text.as_bytes()).expect("a body");
+            let wanted = body.read().expect("a create");
+            let ports = Vec::from_iter(uses_exposed_ports(&wanted).then(|| "80/tcp".to_owned()));
+            let request = world.view(|view| {
+                CreateRequest::new(
+                    view,
+                    &mut body,
+                    wanted,
+                    ports,
+                    ApiVersion::MAX,
+                    is_single_node,
+                )
+            });
+            let request = request.expect("a request");
+            let order = request.order(Caller::local(), RequestId::from_bytes([2; 16]));
+            let exposed: String = order.wanted.exposed.iter().map(|port| &**port).collect();
+            let actual = (&*exposed, order.wanted.exclusive, order.paths_must_exist);
+            assert_eq!(actual, expected, "{text}");
+        }
+    }
+}
