@@ -42,10 +42,7 @@ fn measure(table: &mut Table) -> Result<()> {
     let empty = tempfile::tempdir()?;
     runtime.block_on(fill(dir.path(), 0))?;
     runtime.block_on(fill(empty.path(), 1))?;
-    table.part(
-        "until the state is loaded",
-        ["none", "100,000", "seconds"],
-    );
+    table.part("until the state is loaded", ["none", "100,000", "seconds"]);
     let few = runtime.block_on(open(empty.path(), 0))?;
     let many = runtime.block_on(open(dir.path(), PLACEMENTS))?;
     table.at_most(

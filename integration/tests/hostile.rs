@@ -69,12 +69,16 @@ fn unauthenticated_connections_do_not_lock_out_clients() -> Result<()> {
     let unauthenticated_clients = (0..2 * FEW_FILES).map(|_| victim.unauthenticated_client());
     let unauthenticated_clients = unauthenticated_clients.collect::<Result<Vec<_>>>()?;
     // Connections that the manager has not accepted yet would be newer than the legitimate one and would evict it.
-    wait::until_true("a manager that has accepted all connections", WAIT_TIMEOUT, || {
-        let open = unauthenticated_clients
-            .iter()
-            .filter(|unauthenticated_client| is_open(unauthenticated_client));
-        Ok(open.count() as u64 <= FEW_FILES / 8)
-    })?;
+    wait::until_true(
+        "a manager that has accepted all connections",
+        WAIT_TIMEOUT,
+        || {
+            let open = unauthenticated_clients
+                .iter()
+                .filter(|unauthenticated_client| is_open(unauthenticated_client));
+            Ok(open.count() as u64 <= FEW_FILES / 8)
+        },
+    )?;
     block_on(victim.join(&token))??;
     pinged(victim.connect()?)?;
     let log = victim.managed.manager.log();

@@ -600,18 +600,24 @@ fn reserved(lab: &Lab) -> Result<()> {
         "600",
     ])?;
     let started = || Ok(pool.run("start a1")?.code != 0);
-    integration::wait::until_true("the unmanaged container is counted", crate::WAIT_TIMEOUT, || {
-        pool.ok("stop -t 0 a1")?;
-        started()
-    })?;
+    integration::wait::until_true(
+        "the unmanaged container is counted",
+        crate::WAIT_TIMEOUT,
+        || {
+            pool.ok("stop -t 0 a1")?;
+            started()
+        },
+    )?;
     pool.assert_error(
         "start a1",
         &format!("node {node} lacks memory (need 140MiB, 60MiB free of 300MiB)"),
     )?;
     host.docker(&["rm", "-f", "unmanaged"])?;
-    integration::wait::until_true("the unmanaged container is gone", crate::WAIT_TIMEOUT, || {
-        Ok(!started()?)
-    })
+    integration::wait::until_true(
+        "the unmanaged container is gone",
+        crate::WAIT_TIMEOUT,
+        || Ok(!started()?),
+    )
 }
 
 /// A cluster with capacity for one container, and a client that creates the next one as soon as the last one has ended.
