@@ -4,12 +4,16 @@ use crate::command::Command;
 use crate::envelope::Envelope;
 use crate::networks::NewNetwork;
 use crate::refusal::{Change, Refusal};
-use crate::{Cluster, DeferredJob, Initialisation};
+use crate::{
+    Cluster, DeferredJob, Initialisation, cancelled_moves, certificates, deferred, files, images,
+    managers, moves, networks, nodes, placements, replaced, restarts, rotation, services,
+    stray_volumes, superseded, tasks, volume_moves, volumes,
+};
 
 impl Cluster {
     /// Applies one command. A rejected command changes nothing but the time.
     pub fn apply(&mut self, envelope: Envelope) -> Result<Change, Refusal> {
-        self.advance_time(envelope.at);
+        advance_time(self, envelope.at);
         let Envelope {
             caller,
             feature_level,
@@ -43,29 +47,39 @@ impl Cluster {
         }
         match body {
             Command::InitCluster { cluster, .. } => Ok(Change::Founded(cluster)),
-            Command::RaiseFeatureLevel { level } => Ok(self.raise_feature_level(level)),
+            Command::RaiseFeatureLevel { level } => Ok(raise_feature_level(self, level)),
             Command::SetPolicy(policy) => {
                 if let Some(founding) = &mut self.founding {
                     founding.settings.policy = policy;
                 }
                 Ok(Change::Policy)
             }
-            Command::InitAuthority(authority) => Ok(self.init_authority(authority)),
+            Command::InitAuthority(authority) => Ok(certificates::init_authority(self, authority)),
             Command::RecordCertificate {
                 serial,
                 name,
                 expires,
-            } => Ok(self.record_certificate(serial, name, expires, caller.identity)),
-            Command::RevokeCertificates { serials } => Ok(self.revoke_certificates(serials)),
-            Command::RotateJoinToken { generation } => Ok(self.rotate_join_token(generation)),
+            } => Ok(certificates::record_certificate(
+                self,
+                serial,
+                name,
+                expires,
+                caller.identity,
+            )),
+            Command::RevokeCertificates { serials } => {
+                Ok(certificates::revoke_certificates(self, serials))
+            }
+            Command::RotateJoinToken { generation } => {
+                Ok(certificates::rotate_join_token(self, generation))
+            }
             Command::AddNode {
                 node,
                 name,
                 endpoint,
                 address,
                 labels,
-            } => self.add_node(node, name, endpoint, address, labels),
-            Command::ShareTlsFiles { node, files } => self.share_tls_files(node, files),
+            } => nodes::add_node(self, node, name, endpoint, address, labels),
+            Command::ShareTlsFiles { node, files } => nodes::share_tls_files(self, node, files),
             Command::UpdateNode {
                 node,
                 name,
@@ -74,9 +88,9 @@ impl Cluster {
                 labels,
                 with_volumes,
             } => {
-                let changed = self.update_node(node, name, address, availability, labels)?;
+                let changed = nodes::update_node(self, node, name, address, availability, labels)?;
                 if let Some(availability) = availability {
-                    self.drain_volumes(node, availability, with_volumes)?;
+                    nodes::drain_volumes(self, node, availability, with_volumes)?;
                 }
                 Ok(changed)
             }
@@ -84,57 +98,61 @@ impl Cluster {
                 node,
                 endpoint,
                 address,
-            } => self.set_node_endpoint(node, endpoint, address),
-            Command::ResetNodeLosses { node } => self.reset_losses(node),
-            Command::Maintain { node, until } => self.maintain(node, until),
-            Command::ConfirmLost { node, is_off } => self.confirm_lost(node, is_off),
+            } => nodes::set_node_endpoint(self, node, endpoint, address),
+            Command::ResetNodeLosses { node } => nodes::reset_losses(self, node),
+            Command::Maintain { node, until } => nodes::maintain(self, node, until),
+            Command::ConfirmLost { node, is_off } => restarts::confirm_lost(self, node, is_off),
             Command::LocateManager {
                 manager,
                 node,
                 sockets,
-            } => self.locate_manager(manager, node, sockets),
-            Command::RemoveNode { node, force } => self.remove_node(node, force),
-            Command::RetireEngine { endpoint } => self.retire_engine(endpoint),
-            Command::ReportNode { node, engine } => self.report_node(node, engine),
-            Command::MarkNodeReady { node } => self.mark_ready(node),
-            Command::MarkNodeDown { node, reason } => self.mark_down(node, reason),
+            } => managers::locate_manager(self, manager, node, sockets),
+            Command::RemoveNode { node, force } => nodes::remove_node(self, node, force),
+            Command::RetireEngine { endpoint } => nodes::retire_engine(self, endpoint),
+            Command::ReportNode { node, engine } => nodes::report_node(self, node, engine),
+            Command::MarkNodeReady { node } => nodes::mark_ready(self, node),
+            Command::MarkNodeDown { node, reason } => nodes::mark_down(self, node, reason),
             Command::Reserve(reservation) => {
                 let (request, recipe) = (reservation.request, reservation.recipe);
-                let outcome = self.reserve_for_owner(realm, reservation);
-                self.release_if_unused(request, recipe);
+                let outcome = tasks::reserve_for_owner(self, realm, reservation);
+                placements::release_if_unused(self, request, recipe);
                 outcome
             }
-            Command::Bind { request, container } => self.bind(request, container),
-            Command::Release { request } => self.release(request),
+            Command::Bind { request, container } => placements::bind(self, request, container),
+            Command::Release { request } => placements::release(self, request),
             Command::Adopt {
                 reservation,
                 container,
                 holds_resources,
-            } => self.adopt(realm, reservation, container, holds_resources),
-            Command::BeginRename { request, new_name } => self.begin_rename(request, new_name),
-            Command::EndRename { request, keep } => self.end_rename(request, keep),
+            } => placements::adopt(self, realm, reservation, container, holds_resources),
+            Command::BeginRename { request, new_name } => {
+                placements::begin_rename(self, request, new_name)
+            }
+            Command::EndRename { request, keep } => placements::end_rename(self, request, keep),
             Command::SetClaim {
                 request,
                 claim,
                 observed,
-            } => self.set_claim(request, claim, observed),
-            Command::SetGeneric { request, generic } => self.set_generic(request, generic),
-            Command::Exited { request, run } => self.exited(request, run),
+            } => placements::set_claim(self, request, claim, observed),
+            Command::SetGeneric { request, generic } => {
+                placements::set_generic(self, request, generic)
+            }
+            Command::Exited { request, run } => placements::exited(self, request, run),
             Command::AcquireResources { request, running } => {
-                self.acquire_resources(request, running)
+                placements::acquire_resources(self, request, running)
             }
             Command::Started {
                 request,
                 anonymous_volumes,
-            } => self.started(request, anonymous_volumes),
-            Command::Restart { request, run, step } => self.restart(request, run, step),
+            } => moves::started(self, request, anonymous_volumes),
+            Command::Restart { request, run, step } => restarts::restart(self, request, run, step),
             Command::InvalidateCreateSpec { request, leaves } => {
-                self.invalidate_create_spec(request, leaves)
+                moves::invalidate_create_spec(self, request, leaves)
             }
             Command::SetCreateSpec(new) => {
                 let (request, recipe) = (new.request, Some(new.recipe));
-                let outcome = self.set_create_spec(&new);
-                self.release_if_unused(request, recipe);
+                let outcome = moves::set_create_spec(self, &new);
+                placements::release_if_unused(self, request, recipe);
                 outcome
             }
             Command::RetryCreate {
@@ -142,30 +160,32 @@ impl Cluster {
                 again,
                 recipe,
             } => {
-                let outcome = self.retry_create(request, again, recipe);
-                self.release_if_unused(again, Some(recipe));
+                let outcome = moves::retry_create(self, request, again, recipe);
+                placements::release_if_unused(self, again, Some(recipe));
                 outcome
             }
             Command::Move {
                 because,
                 moves,
                 volumes,
-            } => self.move_all(realm, because, moves, volumes),
-            Command::ConfirmMove { request } => self.confirm_move(request),
-            Command::CancelMove { request } => self.cancel_move(request),
-            Command::ForgetReplaced { node, request } => Ok(self.forget_replaced(node, request)),
-            Command::BeginVolumeMove(new) => self.begin_volume_move(new),
-            Command::AbortVolumeMove { id, why } => self.abort_volume_move(id, why),
-            Command::EndVolumeMove { id } => Ok(self.end_volume_move(id)),
-            Command::Remove { request } => self.remove(request),
-            Command::JobDone { node, job } => Ok(self.job_done(node, job)),
-            Command::ForgetTombstone { request } => Ok(self.forget_tombstone(request)),
+            } => moves::move_all(self, realm, because, moves, volumes),
+            Command::ConfirmMove { request } => cancelled_moves::confirm_move(self, request),
+            Command::CancelMove { request } => cancelled_moves::cancel_move(self, request),
+            Command::ForgetReplaced { node, request } => {
+                Ok(replaced::forget_replaced(self, node, request))
+            }
+            Command::BeginVolumeMove(new) => volume_moves::begin_volume_move(self, new),
+            Command::AbortVolumeMove { id, why } => volume_moves::abort_volume_move(self, id, why),
+            Command::EndVolumeMove { id } => Ok(volume_moves::end_volume_move(self, id)),
+            Command::Remove { request } => placements::remove(self, request),
+            Command::JobDone { node, job } => Ok(deferred::job_done(self, node, job)),
+            Command::ForgetTombstone { request } => Ok(superseded::forget_tombstone(self, request)),
             Command::Supersede {
                 request,
                 container,
                 node,
                 name,
-            } => self.supersede(request, container, node, name),
+            } => superseded::supersede(self, request, container, node, name),
             Command::AddNetwork {
                 network,
                 name,
@@ -182,106 +202,126 @@ impl Cluster {
                     node,
                     overlay,
                 };
-                self.add_network(realm, new)
+                networks::add_network(self, realm, new)
             }
             Command::RealiseNetwork {
                 network,
                 node,
                 engine_id,
-            } => self.realise_network(network, node, engine_id),
+            } => networks::realise_network(self, network, node, engine_id),
             Command::JoinNetwork {
                 request,
                 network,
                 aliases,
                 observed,
-            } => self.join_network(request, network, aliases, observed),
-            Command::LeaveNetwork { request, network } => self.leave_network(request, network),
+            } => networks::join_network(self, request, network, aliases, observed),
+            Command::LeaveNetwork { request, network } => {
+                networks::leave_network(self, request, network)
+            }
             Command::LeaveNetworkLater { request, network } => {
-                self.leave_network_later(request, network)
+                networks::leave_network_later(self, request, network)
             }
             Command::SetUnmanagedUse {
                 network,
                 node,
                 engine_id,
                 in_use,
-            } => self.set_unmanaged_use(network, node, engine_id, in_use),
+            } => networks::set_unmanaged_use(self, network, node, engine_id, in_use),
             Command::RenumberNetwork { network, from, to } => {
-                self.renumber_network(network, from, to)
+                networks::renumber_network(self, network, from, to)
             }
-            Command::BeginRemoveNetwork { network } => self.begin_remove_network(network),
-            Command::RemoveNetwork { network, at_rest } => self.remove_network(network, &at_rest),
-            Command::PointTag { tag, image } => Ok(self.point_tag(realm, tag, image)),
+            Command::BeginRemoveNetwork { network } => {
+                networks::begin_remove_network(self, network)
+            }
+            Command::RemoveNetwork { network, at_rest } => {
+                networks::remove_network(self, network, &at_rest)
+            }
+            Command::PointTag { tag, image } => Ok(images::point_tag(self, realm, tag, image)),
             Command::AddAlternateId {
                 tag,
                 image,
                 alternate_id,
-            } => Ok(self.add_alternate_id(realm, tag, &image, alternate_id)),
-            Command::DropTag { tag } => Ok(self.drop_tag(realm, tag)),
+            } => Ok(images::add_alternate_id(
+                self,
+                realm,
+                tag,
+                &image,
+                alternate_id,
+            )),
+            Command::DropTag { tag } => Ok(images::drop_tag(self, realm, tag)),
             Command::DeferImageRemoval {
                 image,
                 nodes,
                 removal,
-            } => self.defer_image_removal(image, &nodes, removal),
-            Command::AddVolume { spec, on, made } => self.add_volume(realm, spec, on, made),
-            Command::RemoveVolume { name, on, due } => self.remove_volume(realm, name, on, due),
-            Command::SupersedeVolumes { node, names } => self.supersede_volumes(node, names),
+            } => deferred::defer_image_removal(self, image, &nodes, removal),
+            Command::AddVolume { spec, on, made } => {
+                volumes::add_volume(self, realm, spec, on, made)
+            }
+            Command::RemoveVolume { name, on, due } => {
+                volumes::remove_volume(self, realm, name, on, due)
+            }
+            Command::SupersedeVolumes { node, names } => {
+                superseded::supersede_volumes(self, node, names)
+            }
             Command::UnwatchVolume {
                 node,
                 name,
                 kept,
                 spec,
-            } => Ok(self.unwatch_volume(node, name, kept, spec)),
-            Command::SetSwarm { spec, version } => self.set_swarm(spec, version),
-            Command::LeaveSwarm { force } => self.leave_swarm(force),
+            } => Ok(stray_volumes::unwatch_volume(self, node, name, kept, spec)),
+            Command::SetSwarm { spec, version } => services::set_swarm(self, spec, version),
+            Command::LeaveSwarm { force } => services::leave_swarm(self, force),
             Command::AddService {
                 service,
                 name,
                 wanted,
-            } => self.add_service(service, name, wanted),
+            } => services::add_service(self, service, name, wanted),
             Command::UpdateService {
                 service,
                 version,
                 change,
-            } => self.update_service(service, version, change),
+            } => services::update_service(self, service, version, change),
             Command::ScaleService {
                 service,
                 version,
                 replicas,
                 why,
-            } => self.scale_service(service, version, replicas, why),
-            Command::RemoveService { service } => Ok(self.remove_service(service)),
-            Command::AddFile(new) => self.add_file(new),
+            } => services::scale_service(self, service, version, replicas, why),
+            Command::RemoveService { service } => Ok(services::remove_service(self, service)),
+            Command::AddFile(new) => files::add_file(self, new),
             Command::RotateFile { from, new, rolling } => {
-                self.with_new_data(new, |cluster, new| cluster.rotate_file(from, new, &rolling))
+                files::with_new_data(self, new, |cluster, new| {
+                    rotation::rotate_file(cluster, from, new, &rolling)
+                })
             }
             Command::LabelFile {
                 file,
                 version,
                 labels,
-            } => self.label_file(file, version, labels),
-            Command::RemoveFile { file } => self.remove_file(file),
+            } => files::label_file(self, file, version, labels),
+            Command::RemoveFile { file } => files::remove_file(self, file),
             Command::StepTasks {
                 service,
                 made,
                 steps,
-            } => self.step_tasks(service, made, steps),
+            } => tasks::step_tasks(self, service, made, steps),
         }
     }
+}
 
-    fn raise_feature_level(&mut self, level: u32) -> Change {
-        if let Some(founding) = &mut self.founding {
-            founding.feature_level = founding.feature_level.max(level);
-        }
-        Change::FeatureLevel(self.feature_level())
+fn raise_feature_level(cluster: &mut Cluster, level: u32) -> Change {
+    if let Some(founding) = &mut cluster.founding {
+        founding.feature_level = founding.feature_level.max(level);
     }
+    Change::FeatureLevel(cluster.feature_level())
+}
 
-    /// Advances the cluster's monotonic time, and drops expired tombstones with their deferred removals.
-    pub(super) fn advance_time(&mut self, at: jiff::Timestamp) {
-        self.now = self.now.max(at);
-        for tombstone in self.tombstones.expire(self.now) {
-            let request = tombstone.request;
-            let job = DeferredJob::RemoveContainer { request };
-            self.deferred.remove(&(tombstone.node, job));
-        }
+/// Advances the cluster's monotonic time, and drops expired tombstones with their deferred removals.
+pub(super) fn advance_time(cluster: &mut Cluster, at: jiff::Timestamp) {
+    cluster.now = cluster.now.max(at);
+    for tombstone in cluster.tombstones.expire(cluster.now) {
+        let request = tombstone.request;
+        let job = DeferredJob::RemoveContainer { request };
+        cluster.deferred.remove(&(tombstone.node, job));
     }
 }

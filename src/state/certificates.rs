@@ -52,60 +52,54 @@ impl Cluster {
         known.is_some_and(|certificate| certificate.revoked.is_none())
     }
 
-    /// Returns true if certificates were signed or revoked between these two states.
-    pub fn certificates_differ(&self, other: &Self) -> bool {
-        !self.certificates.ptr_eq(&other.certificates)
-    }
-
     /// Returns the current generation of join tokens. Earlier generations are invalid.
     pub fn join_generation(&self) -> u64 {
         self.join_generation
     }
+}
 
-    pub(super) fn rotate_join_token(&mut self, generation: u64) -> Change {
-        self.join_generation = self.join_generation.max(generation);
-        Change::JoinToken(self.join_generation)
+pub(super) fn rotate_join_token(cluster: &mut Cluster, generation: u64) -> Change {
+    cluster.join_generation = cluster.join_generation.max(generation);
+    Change::JoinToken(cluster.join_generation)
+}
+
+pub(super) fn init_authority(cluster: &mut Cluster, authority: Authority) -> Change {
+    cluster.authority.get_or_insert_with(|| Arc::new(authority));
+    Change::Authority
+}
+
+pub(super) fn record_certificate(
+    cluster: &mut Cluster,
+    serial: Serial,
+    name: ClientName,
+    expires: Timestamp,
+    issued_by: String,
+) -> Change {
+    let now = cluster.now;
+    let is_old = |known: &ClientCertificate| now.duration_since(known.expires) >= KEPT_AFTER_EXPIRY;
+    let all = cluster.certificates.values();
+    let old: Vec<_> = all.filter(|c| is_old(c)).map(|c| c.serial).collect();
+    for serial in old {
+        cluster.certificates.remove(&serial);
     }
+    cluster.certificates.entry(serial).or_insert_with(|| {
+        Arc::new(ClientCertificate {
+            serial,
+            name,
+            issued_by,
+            issued: now,
+            expires,
+            revoked: None,
+        })
+    });
+    Change::Certificates(vec![serial])
+}
 
-    pub(super) fn init_authority(&mut self, authority: Authority) -> Change {
-        self.authority.get_or_insert_with(|| Arc::new(authority));
-        Change::Authority
-    }
-
-    pub(super) fn record_certificate(
-        &mut self,
-        serial: Serial,
-        name: ClientName,
-        expires: Timestamp,
-        issued_by: String,
-    ) -> Change {
-        let now = self.now;
-        let is_old =
-            |known: &ClientCertificate| now.duration_since(known.expires) >= KEPT_AFTER_EXPIRY;
-        let all = self.certificates.values();
-        let old: Vec<_> = all.filter(|c| is_old(c)).map(|c| c.serial).collect();
-        for serial in old {
-            self.certificates.remove(&serial);
+pub(super) fn revoke_certificates(cluster: &mut Cluster, serials: BTreeSet<Serial>) -> Change {
+    for serial in &serials {
+        if let Some(known) = cluster.certificates.get_mut(serial) {
+            Arc::make_mut(known).revoked.get_or_insert(cluster.now);
         }
-        self.certificates.entry(serial).or_insert_with(|| {
-            Arc::new(ClientCertificate {
-                serial,
-                name,
-                issued_by,
-                issued: now,
-                expires,
-                revoked: None,
-            })
-        });
-        Change::Certificates(vec![serial])
     }
-
-    pub(super) fn revoke_certificates(&mut self, serials: BTreeSet<Serial>) -> Change {
-        for serial in &serials {
-            if let Some(known) = self.certificates.get_mut(serial) {
-                Arc::make_mut(known).revoked.get_or_insert(self.now);
-            }
-        }
-        Change::Certificates(serials.into_iter().collect())
-    }
+    Change::Certificates(serials.into_iter().collect())
 }

@@ -24,39 +24,39 @@ impl Cluster {
         let is_standalone = self
             .placement_of(container)
             .is_some_and(|known| is_plain(known));
-        is_standalone || self.task_in(container).is_some_and(Task::is_live)
+        is_standalone || task_in(self, container).is_some_and(Task::is_live)
     }
+}
 
-    /// Returns the task whose container this is.
-    pub fn task_in(&self, container: ContainerId) -> Option<&Task> {
-        match &self.placement_of(container)?.owner {
-            Owner::Task { service, task, .. } => self.task(*service, *task).map(AsRef::as_ref),
-            Owner::Plain => None,
-        }
+/// Returns the task whose container this is.
+pub fn task_in(cluster: &Cluster, container: ContainerId) -> Option<&Task> {
+    match &cluster.placement_of(container)?.owner {
+        Owner::Task { service, task, .. } => cluster.task(*service, *task).map(AsRef::as_ref),
+        Owner::Plain => None,
     }
+}
 
-    /// Returns the drain deadline of a stopping task. `None` if it stops immediately: it has terminated, its service
-    /// was removed, or it has no ingress port.
-    pub fn drains_until(&self, task: &Task) -> Option<Timestamp> {
-        if task.is_wanted() || task.has_ended() {
-            return None;
-        }
-        let own = ServiceSpec::parse(self.spec_of(task)?).ok()?;
-        let mut ports = own.ports.iter();
-        let has_clients = ports.any(|port| port.mode == PublishMode::Ingress);
-        // The current spec's drain timeout also applies to older tasks.
-        let current = self.service(task.service)?.spec.read().ok()?;
-        let until = task.desired_since.saturating_add(current.drain());
-        has_clients.then(|| until.unwrap_or(Timestamp::MAX))
+/// Returns the drain deadline of a stopping task. `None` if it stops immediately: it has terminated, its service
+/// was removed, or it has no ingress port.
+pub fn drains_until(cluster: &Cluster, task: &Task) -> Option<Timestamp> {
+    if task.is_wanted() || task.has_ended() {
+        return None;
     }
+    let own = ServiceSpec::parse(cluster.spec_of(task)?).ok()?;
+    let mut ports = own.ports.iter();
+    let has_clients = ports.any(|port| port.mode == PublishMode::Ingress);
+    // The current spec's drain timeout also applies to older tasks.
+    let current = cluster.service(task.service)?.spec.read().ok()?;
+    let until = task.desired_since.saturating_add(current.drain());
+    has_clients.then(|| until.unwrap_or(Timestamp::MAX))
+}
 
-    /// Returns the time by which the service's most recently started task should respond, or `None` if no task is live.
-    pub fn startup_deadline(&self, service: ServiceId) -> Option<Timestamp> {
-        let tasks = self.tasks_of(service).filter(|task| task.is_live());
-        let until = tasks.map(|task| match task.state == TaskState::Assigned {
-            true => Timestamp::MAX,
-            false => (task.state_since.saturating_add(STARTUP_TIMEOUT)).unwrap_or(Timestamp::MAX),
-        });
-        until.max()
-    }
+/// Returns the time by which the service's most recently started task should respond, or `None` if no task is live.
+pub fn startup_deadline(cluster: &Cluster, service: ServiceId) -> Option<Timestamp> {
+    let tasks = cluster.tasks_of(service).filter(|task| task.is_live());
+    let until = tasks.map(|task| match task.state == TaskState::Assigned {
+        true => Timestamp::MAX,
+        false => (task.state_since.saturating_add(STARTUP_TIMEOUT)).unwrap_or(Timestamp::MAX),
+    });
+    until.max()
 }

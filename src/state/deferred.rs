@@ -5,10 +5,10 @@
 use flotilla_model::{NetworkId, NodeId, Placement, RequestId};
 use serde::{Deserialize, Serialize};
 
-use crate::Cluster;
 use crate::command::ImageRemoval;
 use crate::refusal::{Change, Refusal};
 use crate::tombstones::{Cause, Tombstone};
+use crate::{Cluster, nodes, replaced};
 
 /// An engine operation that runs when the node returns.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -43,136 +43,144 @@ pub enum DeferredJob {
 }
 
 impl Cluster {
-    /// Returns true if any node has deferred jobs.
-    pub fn has_deferred(&self) -> bool {
-        !self.deferred.is_empty()
-    }
-
-    /// Returns the deferred jobs of a node.
-    pub fn deferred_on(&self, node: NodeId) -> impl Iterator<Item = &DeferredJob> {
-        // The first job in the order.
-        let first = DeferredJob::RemoveContainer {
-            request: RequestId::from_bytes([0; 16]),
-        };
-        self.deferred
-            .range((node, first)..)
-            .take_while(move |(on, _)| *on == node)
-            .map(|(_, job)| job)
-    }
-
-    /// Returns the tombstones of the containers to remove from a node once it is back.
-    pub fn deferred_removals_on(&self, node: NodeId) -> impl Iterator<Item = &Tombstone> {
-        self.deferred_on(node).filter_map(|job| match job {
-            DeferredJob::RemoveContainer { request } => self.tombstone(*request),
-            DeferredJob::Disconnect { .. }
-            | DeferredJob::RemoveVolume { .. }
-            | DeferredJob::RemoveImage { .. }
-            | DeferredJob::RemoveHelpers => None,
-        })
-    }
-
-    /// Returns the images to remove from a node once it is back, by the tag or ID that the user gave.
-    pub fn deferred_images_on(&self, node: NodeId) -> impl Iterator<Item = (&str, ImageRemoval)> {
-        self.deferred_on(node).filter_map(|job| match job {
-            DeferredJob::RemoveImage { image, removal } => Some((image.as_str(), *removal)),
-            DeferredJob::RemoveContainer { .. }
-            | DeferredJob::Disconnect { .. }
-            | DeferredJob::RemoveVolume { .. }
-            | DeferredJob::RemoveHelpers => None,
-        })
-    }
-
-    /// Returns the volumes to remove from a node once it is back.
-    pub fn deferred_volumes_on(&self, node: NodeId) -> impl Iterator<Item = &str> {
-        self.deferred_on(node).filter_map(|job| match job {
-            DeferredJob::RemoveVolume { name } => Some(name.as_str()),
-            DeferredJob::RemoveContainer { .. }
-            | DeferredJob::Disconnect { .. }
-            | DeferredJob::RemoveImage { .. }
-            | DeferredJob::RemoveHelpers => None,
-        })
-    }
-
     /// Returns true if a container will be disconnected from a network once its node is back.
     pub fn is_leaving(&self, placement: &Placement, network: NetworkId) -> bool {
         let request = placement.request;
         let job = DeferredJob::Disconnect { request, network };
         self.deferred.contains(&(placement.node, job))
     }
+}
 
-    /// Deletes a job that is done or no longer needed.
-    pub(super) fn job_done(&mut self, node: NodeId, job: DeferredJob) -> Change {
-        if let DeferredJob::RemoveContainer { request } = &job
-            && let Some(tombstone) = self.tombstones.get(*request).cloned()
-            && tombstone.cause == Cause::RemovalDeferred
-        {
-            // Keep the tombstone: a delayed message about the container may still arrive, and if no container was
-            // known, the engine may still create one.
-            let cause = match tombstone.container {
-                Some(_) if self.begin_retention(node, *request) => Cause::Superseded,
-                Some(_) => Cause::Removed,
-                None => Cause::Released,
-            };
-            self.tombstones
-                .add(self.now, Tombstone { cause, ..tombstone });
-        }
-        self.deferred.remove(&(node, job));
-        Change::Node(node)
+/// Returns true if any node has deferred jobs.
+pub fn has_deferred(cluster: &Cluster) -> bool {
+    !cluster.deferred.is_empty()
+}
+
+/// Returns the deferred jobs of a node.
+pub fn deferred_on(cluster: &Cluster, node: NodeId) -> impl Iterator<Item = &DeferredJob> {
+    // The first job in the order.
+    let first = DeferredJob::RemoveContainer {
+        request: RequestId::from_bytes([0; 16]),
+    };
+    cluster
+        .deferred
+        .range((node, first)..)
+        .take_while(move |(on, _)| *on == node)
+        .map(|(_, job)| job)
+}
+
+/// Returns the tombstones of the containers to remove from a node once it is back.
+pub fn deferred_removals_on(cluster: &Cluster, node: NodeId) -> impl Iterator<Item = &Tombstone> {
+    deferred_on(cluster, node).filter_map(|job| match job {
+        DeferredJob::RemoveContainer { request } => cluster.tombstone(*request),
+        DeferredJob::Disconnect { .. }
+        | DeferredJob::RemoveVolume { .. }
+        | DeferredJob::RemoveImage { .. }
+        | DeferredJob::RemoveHelpers => None,
+    })
+}
+
+/// Returns the images to remove from a node once it is back, by the tag or ID that the user gave.
+pub fn deferred_images_on(
+    cluster: &Cluster,
+    node: NodeId,
+) -> impl Iterator<Item = (&str, ImageRemoval)> {
+    deferred_on(cluster, node).filter_map(|job| match job {
+        DeferredJob::RemoveImage { image, removal } => Some((image.as_str(), *removal)),
+        DeferredJob::RemoveContainer { .. }
+        | DeferredJob::Disconnect { .. }
+        | DeferredJob::RemoveVolume { .. }
+        | DeferredJob::RemoveHelpers => None,
+    })
+}
+
+/// Returns the volumes to remove from a node once it is back.
+pub fn deferred_volumes_on(cluster: &Cluster, node: NodeId) -> impl Iterator<Item = &str> {
+    deferred_on(cluster, node).filter_map(|job| match job {
+        DeferredJob::RemoveVolume { name } => Some(name.as_str()),
+        DeferredJob::RemoveContainer { .. }
+        | DeferredJob::Disconnect { .. }
+        | DeferredJob::RemoveImage { .. }
+        | DeferredJob::RemoveHelpers => None,
+    })
+}
+
+/// Deletes a job that is done or no longer needed.
+pub(super) fn job_done(cluster: &mut Cluster, node: NodeId, job: DeferredJob) -> Change {
+    if let DeferredJob::RemoveContainer { request } = &job
+        && let Some(tombstone) = cluster.tombstones.get(*request).cloned()
+        && tombstone.cause == Cause::RemovalDeferred
+    {
+        // Keep the tombstone: a delayed message about the container may still arrive, and if no container was
+        // known, the engine may still create one.
+        let cause = match tombstone.container {
+            Some(_) if replaced::begin_retention(cluster, node, *request) => Cause::Superseded,
+            Some(_) => Cause::Removed,
+            None => Cause::Released,
+        };
+        cluster
+            .tombstones
+            .add(cluster.now, Tombstone { cause, ..tombstone });
     }
+    cluster.deferred.remove(&(node, job));
+    Change::Node(node)
+}
 
-    pub(super) fn defer(&mut self, node: NodeId, job: DeferredJob) {
-        self.deferred.insert((node, job));
+pub(super) fn defer(cluster: &mut Cluster, node: NodeId, job: DeferredJob) {
+    cluster.deferred.insert((node, job));
+}
+
+pub(super) fn defer_image_removal(
+    cluster: &mut Cluster,
+    image: String,
+    nodes: &[NodeId],
+    removal: ImageRemoval,
+) -> Result<Change, Refusal> {
+    for node in nodes {
+        nodes::expect_node(cluster, *node)?;
     }
-
-    pub(super) fn defer_image_removal(
-        &mut self,
-        image: String,
-        nodes: &[NodeId],
-        removal: ImageRemoval,
-    ) -> Result<Change, Refusal> {
-        for node in nodes {
-            self.expect_node(*node)?;
-        }
-        for node in nodes {
-            self.forget_image_removal(*node, &image);
-            let image = image.clone();
-            self.defer(*node, DeferredJob::RemoveImage { image, removal });
-        }
-        Ok(Change::ImageRemoval(image))
+    for node in nodes {
+        forget_image_removal(cluster, *node, &image);
+        let image = image.clone();
+        defer(cluster, *node, DeferredJob::RemoveImage { image, removal });
     }
+    Ok(Change::ImageRemoval(image))
+}
 
-    /// Cancels a deferred removal, because the name now refers to another image or the options changed.
-    pub(super) fn forget_image_removal(&mut self, node: NodeId, image: &str) {
-        let known = self.deferred_images_on(node).find(|(due, _)| *due == image);
-        if let Some((_, removal)) = known {
-            let image = image.to_owned();
-            let job = DeferredJob::RemoveImage { image, removal };
-            self.deferred.remove(&(node, job));
-        }
+/// Cancels a deferred removal, because the name now refers to another image or the options changed.
+pub(super) fn forget_image_removal(cluster: &mut Cluster, node: NodeId, image: &str) {
+    let known = deferred_images_on(cluster, node).find(|(due, _)| *due == image);
+    if let Some((_, removal)) = known {
+        let image = image.to_owned();
+        let job = DeferredJob::RemoveImage { image, removal };
+        cluster.deferred.remove(&(node, job));
     }
+}
 
-    /// Returns the deferred disconnects of a container.
-    pub(super) fn disconnects_of(&self, placement: &Placement) -> Vec<(NodeId, DeferredJob)> {
-        let network = NetworkId::from_bytes([0; 32]);
-        let request = placement.request;
-        let first = (placement.node, DeferredJob::Disconnect { request, network });
-        let jobs = self.deferred.range(first..);
-        let is_match = |job: &DeferredJob| matches!(job, DeferredJob::Disconnect { request: of, .. } if *of == request);
-        let jobs = jobs.take_while(|(node, job)| *node == placement.node && is_match(job));
-        jobs.cloned().collect()
+/// Returns the deferred disconnects of a container.
+pub(super) fn disconnects_of(
+    cluster: &Cluster,
+    placement: &Placement,
+) -> Vec<(NodeId, DeferredJob)> {
+    let network = NetworkId::from_bytes([0; 32]);
+    let request = placement.request;
+    let first = (placement.node, DeferredJob::Disconnect { request, network });
+    let jobs = cluster.deferred.range(first..);
+    let is_match = |job: &DeferredJob| matches!(job, DeferredJob::Disconnect { request: of, .. } if *of == request);
+    let jobs = jobs.take_while(|(node, job)| *node == placement.node && is_match(job));
+    jobs.cloned().collect()
+}
+
+/// Deletes the deferred disconnects of a container that is gone.
+pub(super) fn forget_disconnects(cluster: &mut Cluster, placement: &Placement) {
+    for job in disconnects_of(cluster, placement) {
+        cluster.deferred.remove(&job);
     }
+}
 
-    /// Deletes the deferred disconnects of a container that is gone.
-    pub(super) fn forget_disconnects(&mut self, placement: &Placement) {
-        for job in self.disconnects_of(placement) {
-            self.deferred.remove(&job);
-        }
-    }
-
-    /// Deletes all jobs of a node that leaves the cluster.
-    pub(super) fn forget_deferred_on(&mut self, node: NodeId) {
-        for job in self.deferred_on(node).cloned().collect::<Vec<_>>() {
-            self.deferred.remove(&(node, job));
-        }
+/// Deletes all jobs of a node that leaves the cluster.
+pub(super) fn forget_deferred_on(cluster: &mut Cluster, node: NodeId) {
+    for job in deferred_on(cluster, node).cloned().collect::<Vec<_>>() {
+        cluster.deferred.remove(&(node, job));
     }
 }

@@ -10,7 +10,7 @@ use flotilla_model::{BlobId, FileId, ServiceFile};
 use serde::{Deserialize, Serialize};
 
 use crate::refusal::{Change, Refusal};
-use crate::{Cluster, SAFE_MOVES, removals};
+use crate::{Cluster, SAFE_MOVES, removals, rotation, services};
 
 /// A secret or a config that a client creates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +31,6 @@ pub struct NewFile {
     pub data: BlobId,
 }
 
-/// Queries.
 impl Cluster {
     /// Returns all secrets and configs, by ID.
     pub fn files(&self) -> impl Iterator<Item = &Arc<ServiceFile>> {
@@ -65,135 +64,135 @@ impl Cluster {
     }
 }
 
-/// Mutations.
-impl Cluster {
-    pub(super) fn add_file(&mut self, new: NewFile) -> Result<Change, Refusal> {
-        self.with_new_data(new, |cluster, new| {
-            if cluster.removed_files.contains_key(&new.id) {
-                return Ok(Change::File(new.id));
-            }
-            cluster.add_new_file(new)
-        })
-    }
+pub(super) fn add_file(cluster: &mut Cluster, new: NewFile) -> Result<Change, Refusal> {
+    with_new_data(cluster, new, |cluster, new| {
+        if cluster.removed_files.contains_key(&new.id) {
+            return Ok(Change::File(new.id));
+        }
+        add_new_file(cluster, new)
+    })
+}
 
-    /// Applies a change that carries a blob, and releases the blob if the change did not store it.
-    pub(super) fn with_new_data(
-        &mut self,
-        new: NewFile,
-        change: impl FnOnce(&mut Self, NewFile) -> Result<Change, Refusal>,
-    ) -> Result<Change, Refusal> {
-        let (id, data) = (new.id, new.data);
-        let outcome = change(self, new);
-        if self.files.get(&id).is_none_or(|kept| kept.data != data) {
-            self.released.push(data);
-        }
-        outcome
+/// Applies a change that carries a blob, and releases the blob if the change did not store it.
+pub(super) fn with_new_data(
+    cluster: &mut Cluster,
+    new: NewFile,
+    change: impl FnOnce(&mut Cluster, NewFile) -> Result<Change, Refusal>,
+) -> Result<Change, Refusal> {
+    let (id, data) = (new.id, new.data);
+    let outcome = change(cluster, new);
+    if cluster.files.get(&id).is_none_or(|kept| kept.data != data) {
+        cluster.released.push(data);
     }
+    outcome
+}
 
-    pub(super) fn add_new_file(&mut self, new: NewFile) -> Result<Change, Refusal> {
-        let id = new.id;
-        if self.swarm.is_none() {
-            return Err(Refusal::NoSwarm);
-        }
-        if self.files.contains_key(&id) {
-            return Ok(Change::File(id));
-        }
-        if self.file_named(new.kind, &new.name).is_some() {
-            let (kind, name) = (new.kind, new.name);
-            return Err(Refusal::FileNameTaken { kind, name });
-        }
-        let version = self.next_change();
-        self.put_file(ServiceFile {
+pub(super) fn add_new_file(cluster: &mut Cluster, new: NewFile) -> Result<Change, Refusal> {
+    let id = new.id;
+    if cluster.swarm.is_none() {
+        return Err(Refusal::NoSwarm);
+    }
+    if cluster.files.contains_key(&id) {
+        return Ok(Change::File(id));
+    }
+    if cluster.file_named(new.kind, &new.name).is_some() {
+        let (kind, name) = (new.kind, new.name);
+        return Err(Refusal::FileNameTaken { kind, name });
+    }
+    let version = services::next_change(cluster);
+    put_file(
+        cluster,
+        ServiceFile {
             id,
             kind: new.kind,
             version,
-            created_at: self.now,
-            updated_at: self.now,
+            created_at: cluster.now,
+            updated_at: cluster.now,
             name: new.name,
             labels: new.labels,
             is_template: new.is_template,
             data: new.data,
             is_retired: false,
-        });
-        Ok(Change::File(id))
-    }
+        },
+    );
+    Ok(Change::File(id))
+}
 
-    pub(super) fn label_file(
-        &mut self,
-        id: FileId,
-        version: u64,
-        labels: BTreeMap<String, String>,
-    ) -> Result<Change, Refusal> {
-        let known = self.files.get(&id).cloned();
-        let known = known.ok_or(Refusal::NoSuchFile { file: id })?;
-        if known.version != version {
-            return Err(Refusal::OutOfSequence);
-        }
-        let version = self.next_change();
-        self.put_file(ServiceFile {
+pub(super) fn label_file(
+    cluster: &mut Cluster,
+    id: FileId,
+    version: u64,
+    labels: BTreeMap<String, String>,
+) -> Result<Change, Refusal> {
+    let known = cluster.files.get(&id).cloned();
+    let known = known.ok_or(Refusal::NoSuchFile { file: id })?;
+    if known.version != version {
+        return Err(Refusal::OutOfSequence);
+    }
+    let version = services::next_change(cluster);
+    put_file(
+        cluster,
+        ServiceFile {
             version,
-            updated_at: self.now,
+            updated_at: cluster.now,
             labels,
             ..ServiceFile::clone(&known)
+        },
+    );
+    Ok(Change::File(id))
+}
+
+pub(super) fn remove_file(cluster: &mut Cluster, id: FileId) -> Result<Change, Refusal> {
+    let Some(known) = cluster.files.get(&id) else {
+        return Ok(Change::File(id));
+    };
+    let users = cluster.users_of_file(known.kind, &known.name);
+    let mut services: Vec<_> = users.map(|service| service.name.clone()).collect();
+    if !services.is_empty() {
+        services.sort();
+        return Err(Refusal::FileInUse {
+            kind: known.kind,
+            name: known.name.clone(),
+            services,
         });
-        Ok(Change::File(id))
     }
-
-    pub(super) fn remove_file(&mut self, id: FileId) -> Result<Change, Refusal> {
-        let Some(known) = self.files.get(&id) else {
-            return Ok(Change::File(id));
-        };
-        let users = self.users_of_file(known.kind, &known.name);
-        let mut services: Vec<_> = users.map(|service| service.name.clone()).collect();
-        if !services.is_empty() {
-            services.sort();
-            return Err(Refusal::FileInUse {
-                kind: known.kind,
-                name: known.name.clone(),
-                services,
-            });
-        }
-        for id in self.file_generations(known.kind, &known.name) {
-            self.take_file(id);
-        }
-        Ok(Change::File(id))
+    for id in rotation::file_generations(cluster, known.kind, &known.name) {
+        take_file(cluster, id);
     }
+    Ok(Change::File(id))
+}
 
-    /// Removes all secrets and configs.
-    pub(super) fn remove_files(&mut self) {
-        for id in self.files.keys().copied().collect::<Vec<_>>() {
-            self.take_file(id);
-        }
-    }
-
-    /// Returns an error if one of these was removed since the leader decided.
-    pub(super) fn check_files(&self, files: &BTreeSet<FileId>) -> Result<(), Refusal> {
-        let mut missing = files.iter().filter(|id| !self.files.contains_key(*id));
-        match missing.next() {
-            Some(file) => Err(Refusal::NoSuchFile { file: *file }),
-            None => Ok(()),
-        }
-    }
-
-    pub(super) fn put_file(&mut self, file: ServiceFile) {
-        self.index.add_file(&file);
-        self.files.insert(file.id, Arc::new(file));
-    }
-
-    pub(super) fn take_file(&mut self, id: FileId) {
-        if let Some(file) = self.files.remove(&id) {
-            if self.feature_level() >= SAFE_MOVES {
-                removals::record(&mut self.removed_files, id, self.now);
-            }
-            self.index.remove_file(&file);
-            self.released.push(file.data);
-        }
+/// Removes all secrets and configs.
+pub(super) fn remove_files(cluster: &mut Cluster) {
+    for id in cluster.files.keys().copied().collect::<Vec<_>>() {
+        take_file(cluster, id);
     }
 }
 
-/// Snapshots.
-impl Cluster {
-    pub(super) fn restore_files(&mut self, files: Vec<ServiceFile>) {
-        files.into_iter().for_each(|file| self.put_file(file));
+/// Returns an error if one of these was removed since the leader decided.
+pub(super) fn check_files(cluster: &Cluster, files: &BTreeSet<FileId>) -> Result<(), Refusal> {
+    let mut missing = files.iter().filter(|id| !cluster.files.contains_key(*id));
+    match missing.next() {
+        Some(file) => Err(Refusal::NoSuchFile { file: *file }),
+        None => Ok(()),
     }
+}
+
+pub(super) fn put_file(cluster: &mut Cluster, file: ServiceFile) {
+    cluster.index.add_file(&file);
+    cluster.files.insert(file.id, Arc::new(file));
+}
+
+pub(super) fn take_file(cluster: &mut Cluster, id: FileId) {
+    if let Some(file) = cluster.files.remove(&id) {
+        if cluster.feature_level() >= SAFE_MOVES {
+            removals::record(&mut cluster.removed_files, id, cluster.now);
+        }
+        cluster.index.remove_file(&file);
+        cluster.released.push(file.data);
+    }
+}
+
+pub(super) fn restore_files(cluster: &mut Cluster, files: Vec<ServiceFile>) {
+    files.into_iter().for_each(|file| put_file(cluster, file));
 }

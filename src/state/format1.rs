@@ -14,7 +14,7 @@ use raft_store::RestoreError;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::{Cause, Cluster, Command, DeferredJob, Envelope};
+use crate::{Cause, Cluster, Command, DeferredJob, Envelope, apply, deferred};
 
 type Object = Map<String, Value>;
 
@@ -58,7 +58,7 @@ impl Format1Replay {
     pub fn apply(&mut self, command: &[u8]) -> Result<(), RestoreError> {
         let mut envelope: Object = serde_json::from_slice(command)?;
         let at = Timestamp::deserialize(envelope.get("at").ok_or("it has no time")?)?;
-        self.cluster.advance_time(at);
+        apply::advance_time(&mut self.cluster, at);
         let body = envelope.get_mut("body").ok_or("it has no body")?;
         if let Ok(completed) = CompletedJob::deserialize(&*body) {
             self.complete_job(completed);
@@ -117,7 +117,7 @@ impl Format1Replay {
     /// Format 1 forgot the deferred removals of a node with the node, so that those containers and volumes came back with it.
     fn remove_node(&mut self, node: NodeId, envelope: Envelope) {
         let endpoint = self.cluster.node(node).map(|node| node.endpoint.clone());
-        let deferred = self.cluster.deferred_removals_on(node);
+        let deferred = deferred::deferred_removals_on(&self.cluster, node);
         let deferred: Vec<_> = deferred.map(|tombstone| tombstone.request).collect();
         if self.cluster.apply(envelope).is_err() {
             return;
@@ -139,7 +139,7 @@ impl Format1Replay {
                     .map(|tombstone| tombstone.node)
                 {
                     let job = DeferredJob::RemoveContainer { request };
-                    self.cluster.job_done(node, job);
+                    deferred::job_done(&mut self.cluster, node, job);
                     self.expire_after(request, retention(Cause::Removed));
                 }
             }
@@ -148,15 +148,17 @@ impl Format1Replay {
                 if let Some(placement) = placement.filter(|it| self.cluster.is_leaving(it, network))
                 {
                     let job = DeferredJob::Disconnect { request, network };
-                    self.cluster.job_done(placement.node, job);
+                    deferred::job_done(&mut self.cluster, placement.node, job);
                     // The job was part of the placement, so its end counts as a change of that.
                     self.cluster.put(Placement::clone(&placement));
                 }
             }
-            CompletedJob::Image { image, node } => self.cluster.forget_image_removal(node, &image),
+            CompletedJob::Image { image, node } => {
+                deferred::forget_image_removal(&mut self.cluster, node, &image)
+            }
             CompletedJob::Volume { name, node } => {
                 let job = DeferredJob::RemoveVolume { name };
-                self.cluster.job_done(node, job);
+                deferred::job_done(&mut self.cluster, node, job);
             }
         }
     }

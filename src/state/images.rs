@@ -13,55 +13,58 @@ use std::sync::Arc;
 
 use flotilla_model::{Realm, Tag};
 
-use crate::Cluster;
 use crate::refusal::Change;
+use crate::{Cluster, deferred};
 
-impl Cluster {
-    pub(super) fn point_tag(&mut self, realm: Realm, name: String, image: String) -> Change {
-        // A deferred removal of the old image must not remove the new one.
-        if !self.deferred.is_empty() {
-            for node in self.nodes.keys().copied().collect::<Vec<_>>() {
-                self.forget_image_removal(node, &name);
-            }
+pub(super) fn point_tag(
+    cluster: &mut Cluster,
+    realm: Realm,
+    name: String,
+    image: String,
+) -> Change {
+    // A deferred removal of the old image must not remove the new one.
+    if !cluster.deferred.is_empty() {
+        for node in cluster.nodes.keys().copied().collect::<Vec<_>>() {
+            deferred::forget_image_removal(cluster, node, &name);
         }
-        let key = (realm, name.clone());
-        let has_image = |tag: &Arc<Tag>| tag.ids().any(|id| id == image);
-        // An alternate ID is the same image: the tag does not move, and its shown ID stays.
-        if !self.tags.get(&key).is_some_and(has_image) {
-            let tag = Tag {
-                realm,
-                name: name.clone(),
-                image,
-                alternate_ids: BTreeSet::new(),
-                at: self.now,
-            };
-            self.tags.insert(key, Arc::new(tag));
-        }
-        Change::Tag(name)
     }
+    let key = (realm, name.clone());
+    let has_image = |tag: &Arc<Tag>| tag.ids().any(|id| id == image);
+    // An alternate ID is the same image: the tag does not move, and its shown ID stays.
+    if !cluster.tags.get(&key).is_some_and(has_image) {
+        let tag = Tag {
+            realm,
+            name: name.clone(),
+            image,
+            alternate_ids: BTreeSet::new(),
+            at: cluster.now,
+        };
+        cluster.tags.insert(key, Arc::new(tag));
+    }
+    Change::Tag(name)
+}
 
-    pub(super) fn add_alternate_id(
-        &mut self,
-        realm: Realm,
-        name: String,
-        image: &str,
-        alternate_id: String,
-    ) -> Change {
-        let key = (realm, name.clone());
-        if alternate_id != image
-            && let Some(tag) = self.tags.get(&key).filter(|tag| tag.image == image)
-        {
-            let mut tag = tag.as_ref().clone();
-            tag.alternate_ids.insert(alternate_id);
-            self.tags.insert(key, Arc::new(tag));
-        }
-        Change::Tag(name)
+pub(super) fn add_alternate_id(
+    cluster: &mut Cluster,
+    realm: Realm,
+    name: String,
+    image: &str,
+    alternate_id: String,
+) -> Change {
+    let key = (realm, name.clone());
+    if alternate_id != image
+        && let Some(tag) = cluster.tags.get(&key).filter(|tag| tag.image == image)
+    {
+        let mut tag = tag.as_ref().clone();
+        tag.alternate_ids.insert(alternate_id);
+        cluster.tags.insert(key, Arc::new(tag));
     }
+    Change::Tag(name)
+}
 
-    pub(super) fn drop_tag(&mut self, realm: Realm, name: String) -> Change {
-        self.tags.remove(&(realm, name.clone()));
-        Change::TagDropped(name)
-    }
+pub(super) fn drop_tag(cluster: &mut Cluster, realm: Realm, name: String) -> Change {
+    cluster.tags.remove(&(realm, name.clone()));
+    Change::TagDropped(name)
 }
 
 /// The image that a ready node has under a name.

@@ -10,11 +10,12 @@
 
 mod apply;
 mod audit;
-mod cancelled_moves;
+pub mod cancelled_moves;
 mod certificates;
+pub mod changes;
 mod command;
-mod connections;
-mod deferred;
+pub mod connections;
+pub mod deferred;
 mod envelope;
 mod files;
 mod format1;
@@ -34,20 +35,19 @@ mod removals;
 mod replaced;
 mod restarts;
 mod rotation;
-mod service_addresses;
-mod service_networks;
+pub mod service_addresses;
+pub mod service_networks;
 mod services;
 mod snapshot;
-mod stray_volumes;
-mod superseded;
+pub mod stray_volumes;
+pub mod superseded;
 mod tasks;
 #[cfg(test)]
 mod tests;
 mod tombstones;
-mod volume_moves;
+pub mod volume_moves;
 mod volumes;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_model::generic::{GenericCapacity, GenericRequests, Taken};
@@ -57,7 +57,6 @@ use flotilla_model::{
     Serial, Service, ServiceFile, ServiceId, SwarmMode, Tag, Task, TaskId, Volume, VolumeMove,
 };
 use imbl::ordmap::DiffItem;
-use imbl::ordset::DiffItem as SetDiffItem;
 use imbl::{OrdMap, OrdSet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -354,109 +353,6 @@ impl Cluster {
         self.index.totals.get(&node).copied().unwrap_or_default()
     }
 
-    /// Returns the nodes that were added, changed or removed since `before`. Linear in the number of changes.
-    pub fn nodes_updated_since(&self, before: &Self) -> Vec<NodeId> {
-        let nodes = before.nodes.diff(&self.nodes);
-        nodes.map(|item| key(&item)).collect()
-    }
-
-    /// Returns the secrets and configs that differ from `before`.
-    pub fn files_changed_since(&self, before: &Self) -> Vec<FileId> {
-        let files = before.files.diff(&self.files);
-        files.map(|item| key(&item)).collect()
-    }
-
-    /// Returns the nodes that differ from `before`, in themselves or in the resources that their placements hold.
-    /// Linear in the number of changes.
-    pub fn nodes_changed_since(&self, before: &Self) -> BTreeSet<NodeId> {
-        if self.policy() != before.policy() {
-            return self
-                .nodes
-                .keys()
-                .chain(before.nodes.keys())
-                .copied()
-                .collect();
-        }
-        let nodes = before.nodes.diff(&self.nodes).map(|item| key(&item));
-        let totals = before.index.totals.diff(&self.index.totals);
-        let generic = before.index.generic.diff(&self.index.generic);
-        nodes
-            .chain(totals.map(|item| key(&item)))
-            .chain(generic.map(|item| key(&item).0))
-            .collect()
-    }
-
-    /// Returns the placements that differ from `before`. Removed placements appear as they were. Linear in the number
-    /// of changes.
-    pub fn placements_changed_since<'a>(
-        &'a self,
-        before: &'a Self,
-    ) -> impl Iterator<Item = &'a Arc<Placement>> {
-        let changed = before.placements.diff(&self.placements);
-        changed.map(|item| match item {
-            DiffItem::Add(_, placement) | DiffItem::Remove(_, placement) => placement,
-            DiffItem::Update { new: (_, now), .. } => now,
-        })
-    }
-
-    /// Returns the records of replaced containers that differ from `before`. Linear in the number of changes.
-    pub fn replaced_changed_since<'a>(
-        &'a self,
-        before: &'a Self,
-    ) -> impl Iterator<Item = &'a Replaced> {
-        let changed = before.replaced.diff(&self.replaced);
-        changed.map(|item| match item {
-            DiffItem::Add(_, record) | DiffItem::Remove(_, record) => record,
-            DiffItem::Update { new: (_, now), .. } => now,
-        })
-    }
-
-    /// Returns the networks that differ from `before`. Linear in the number of changes.
-    pub fn networks_changed_since<'a>(
-        &'a self,
-        before: &'a Self,
-    ) -> impl Iterator<Item = &'a Arc<Network>> {
-        let changed = before.networks.diff(&self.networks);
-        changed.map(|item| match item {
-            DiffItem::Add(_, network) | DiffItem::Remove(_, network) => network,
-            DiffItem::Update { new: (_, now), .. } => now,
-        })
-    }
-
-    /// Returns the nodes that need reconciling because of changes since `before`. Linear in the number of changes.
-    pub fn nodes_to_reconcile(&self, before: &Self) -> BTreeSet<NodeId> {
-        let mut nodes: BTreeSet<_> = before
-            .nodes
-            .diff(&self.nodes)
-            .map(|item| key(&item))
-            .collect();
-        if self.policy() != before.policy() {
-            nodes.extend(self.nodes.keys());
-        }
-        let deferred = before.deferred.diff(&self.deferred);
-        nodes.extend(deferred.map(|item| match item {
-            SetDiffItem::Add((node, _)) | SetDiffItem::Remove((node, _)) => *node,
-        }));
-        let watched = before.watched_volumes.diff(&self.watched_volumes);
-        nodes.extend(watched.map(|item| key(&item).0));
-        for placement in self.placements_changed_since(before) {
-            let node = self.node(placement.node);
-            let is_drained = node.is_some_and(|node| node.availability == Availability::Drain);
-            // A container on a drained node may just have become movable: it was started, or its create spec was
-            // stored.
-            if is_drained || !placement.networks.is_empty() || !placement.volumes.is_empty() {
-                nodes.insert(placement.node);
-            }
-        }
-        nodes.extend(self.volume_moves_changed_since(before).map(|one| one.from));
-        for item in before.networks.diff(&self.networks) {
-            let id = key(&item);
-            let bound = [before, self].map(|cluster| cluster.network(id).and_then(|n| n.node()));
-            nodes.extend(bound.into_iter().flatten());
-        }
-        nodes
-    }
-
     /// Returns the node's free CPU and memory. Does not subtract what unmanaged containers use.
     pub fn free(&self, node: NodeId) -> Resources {
         let capacity = self
@@ -573,30 +469,6 @@ impl Cluster {
         self.index.network_users(id).map(|(node, _)| node)
     }
 
-    /// Returns the overlay networks and may have changed since `before`: their records, their containers' placements,
-    /// or their nodes.
-    pub fn overlays_changed_since(&self, before: &Self) -> BTreeSet<NetworkId> {
-        let records = before.networks.diff(&self.networks);
-        let mut changed: BTreeSet<_> = records.map(|item| key(&item)).collect();
-        for placement in self.placements_changed_since(before) {
-            changed.extend(&placement.networks);
-        }
-        changed.extend(self.service_networks_changed_since(before));
-        for item in before.nodes.diff(&self.nodes) {
-            let node = key(&item);
-            let has_it = |network: &&Arc<Network>| {
-                let overlay = network.overlay.as_ref();
-                overlay.is_some_and(|overlay| overlay.numbers.contains_key(&node))
-            };
-            changed.extend(self.networks().filter(has_it).map(|network| network.id));
-        }
-        changed.retain(|id| {
-            self.network(*id)
-                .is_some_and(|network| network.is_overlay())
-        });
-        changed
-    }
-
     /// Returns the record of a tag, such as `busybox:latest`, if the cluster has changed it.
     pub fn tag(&self, realm: Realm, name: &str) -> Option<&Arc<Tag>> {
         self.tags.get(&(realm, name.to_owned()))
@@ -630,7 +502,7 @@ impl Cluster {
         self.placements
             .insert(placement.request, Arc::new(placement));
         if let Some(old) = old {
-            self.unbind_unused(&old.networks);
+            networks::unbind_unused(self, &old.networks);
         }
     }
 
@@ -654,7 +526,7 @@ impl Cluster {
         let placement = self.placements.remove(&request)?;
         self.index.remove_placement(&placement);
         self.released.extend(placement.recipes());
-        self.unbind_unused(&placement.networks);
+        networks::unbind_unused(self, &placement.networks);
         Some(placement)
     }
 

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use raft_store::{BlobId, Machine, RestoreError};
 
-use crate::Cluster;
 use crate::envelope::Envelope;
 use crate::refusal::{Change, Refusal};
+use crate::{Cluster, snapshot};
 
 /// The result of a command.
 pub type Outcome = Result<Change, Refusal>;
@@ -33,7 +33,7 @@ impl Machine for Cluster {
     }
 
     fn snapshot(view: &Self) -> Bytes {
-        view.to_snapshot()
+        snapshot::to_snapshot(view)
     }
 
     fn released(&mut self) -> Vec<BlobId> {

@@ -16,7 +16,10 @@ use crate::networks::remember;
 use crate::ports::is_held;
 use crate::refusal::{Change, Refusal};
 use crate::tombstones::{Cause, Tombstone};
-use crate::{Cluster, DeferredJob, MOVES};
+use crate::{
+    Cluster, DeferredJob, MOVES, cancelled_moves, deferred, nodes, placements, replaced,
+    stray_volumes, superseded, tasks, volume_moves,
+};
 
 /// The maximum number of previous IDs that still resolve to a container.
 pub(super) const MAX_PAST_IDS: usize = 16;
@@ -61,226 +64,232 @@ impl Reservation {
     }
 }
 
-impl Cluster {
-    /// Records that a container has run, and whether it has anonymous volumes.
-    pub(super) fn started(
-        &mut self,
-        request: RequestId,
-        anonymous_volumes: bool,
-    ) -> Result<Change, Refusal> {
-        let mut placement = self.expect_placement(request)?.clone();
-        placement.if_lost.was_started = true;
-        placement.if_lost.has_anonymous_volumes = anonymous_volumes;
-        self.put(placement);
-        Ok(Change::Placement(request))
-    }
+/// Records that a container has run, and whether it has anonymous volumes.
+pub(super) fn started(
+    cluster: &mut Cluster,
+    request: RequestId,
+    anonymous_volumes: bool,
+) -> Result<Change, Refusal> {
+    let mut placement = placements::expect_placement(cluster, request)?.clone();
+    placement.if_lost.was_started = true;
+    placement.if_lost.has_anonymous_volumes = anonymous_volumes;
+    cluster.put(placement);
+    Ok(Change::Placement(request))
+}
 
-    /// Stores a changed placement and marks its create spec as stale.
-    pub(super) fn put_changed(&mut self, mut placement: Placement) {
-        if self.feature_level() >= MOVES {
-            placement.create_spec_outdated = placement.version + 1;
-        }
-        self.put(placement);
+/// Stores a changed placement and marks its create spec as stale.
+pub(super) fn put_changed(cluster: &mut Cluster, mut placement: Placement) {
+    if cluster.feature_level() >= MOVES {
+        placement.create_spec_outdated = placement.version + 1;
     }
+    cluster.put(placement);
+}
 
-    /// Marks a placement's create spec as outdated, so that it is read from the engine again.
-    pub(super) fn invalidate_create_spec(
-        &mut self,
-        request: RequestId,
-        leaves: Option<String>,
-    ) -> Result<Change, Refusal> {
-        let mut placement = self.expect_placement(request)?.clone();
-        if let Some(network) = leaves {
-            remember(&mut placement.disconnected_from, network);
-        }
-        self.put_changed(placement);
-        Ok(Change::Placement(request))
+/// Marks a placement's create spec as outdated, so that it is read from the engine again.
+pub(super) fn invalidate_create_spec(
+    cluster: &mut Cluster,
+    request: RequestId,
+    leaves: Option<String>,
+) -> Result<Change, Refusal> {
+    let mut placement = placements::expect_placement(cluster, request)?.clone();
+    if let Some(network) = leaves {
+        remember(&mut placement.disconnected_from, network);
     }
+    put_changed(cluster, placement);
+    Ok(Change::Placement(request))
+}
 
-    /// Stores a create spec, unless the container has changed again.
-    pub(super) fn set_create_spec(&mut self, new: &NewCreateSpec) -> Result<Change, Refusal> {
-        let mut placement = self.expect_placement(new.request)?.clone();
-        if placement.lacks_create_spec() && placement.create_spec_outdated == new.outdated {
-            placement.recipe = Some(new.recipe);
-            placement.create_spec_outdated = 0;
-            placement.disconnected_from.clear();
-            placement.if_lost.restarts = new.restarts;
-            placement.if_lost.asked = new.asked;
-            placement.if_lost.exclusive = new.exclusive;
-            self.put(placement);
-        }
-        Ok(Change::Placement(new.request))
+/// Stores a create spec, unless the container has changed again.
+pub(super) fn set_create_spec(
+    cluster: &mut Cluster,
+    new: &NewCreateSpec,
+) -> Result<Change, Refusal> {
+    let mut placement = placements::expect_placement(cluster, new.request)?.clone();
+    if placement.lacks_create_spec() && placement.create_spec_outdated == new.outdated {
+        placement.recipe = Some(new.recipe);
+        placement.create_spec_outdated = 0;
+        placement.disconnected_from.clear();
+        placement.if_lost.restarts = new.restarts;
+        placement.if_lost.asked = new.asked;
+        placement.if_lost.exclusive = new.exclusive;
+        cluster.put(placement);
     }
+    Ok(Change::Placement(new.request))
+}
 
-    /// Assigns a new request ID to an unbound placement. If the first attempt creates a container after all, the
-    /// tombstone causes its removal.
-    pub(super) fn retry_create(
-        &mut self,
-        request: RequestId,
-        again: RequestId,
-        recipe: BlobId,
-    ) -> Result<Change, Refusal> {
-        if self.placement(again).is_some() {
-            return Ok(Change::Placement(again));
-        }
-        self.check_no_tombstone(again)?;
-        let placement = self.placement(request).cloned();
-        let placement = placement.ok_or(Refusal::NoSuchPlacement { request })?;
-        if placement.container.is_some() || !placement.is_created_by_cluster() {
-            return Ok(Change::Placement(request));
-        }
-        self.forget_disconnects(&placement);
-        let tombstone = Tombstone {
-            request,
-            node: placement.node,
-            container: None,
-            name: placement.name.clone(),
-            cause: Cause::Released,
-            until: self.now,
-        };
-        self.watch_volumes_of(&placement);
-        self.rename_request(&placement, again, recipe);
-        self.reassign_task(&placement.owner, again);
-        self.tombstones.add(self.now, tombstone);
-        Ok(Change::Placement(again))
+/// Assigns a new request ID to an unbound placement. If the first attempt creates a container after all, the
+/// tombstone causes its removal.
+pub(super) fn retry_create(
+    cluster: &mut Cluster,
+    request: RequestId,
+    again: RequestId,
+    recipe: BlobId,
+) -> Result<Change, Refusal> {
+    if cluster.placement(again).is_some() {
+        return Ok(Change::Placement(again));
     }
-
-    pub(super) fn move_all(
-        &mut self,
-        realm: Realm,
-        because: MoveReason,
-        moves: Vec<Move>,
-        volumes: Option<RequestId>,
-    ) -> Result<Change, Refusal> {
-        let new = moves.iter().filter_map(|one| one.reservation.as_ref());
-        let recipes: Vec<_> = new.map(|new| (new.request, new.recipe)).collect();
-        let mut moved = self.clone();
-        let outcome = moved.try_move_all(realm, because, moves, volumes);
-        if outcome.is_ok() {
-            *self = moved;
-        }
-        for (request, recipe) in recipes {
-            self.release_if_unused(request, recipe);
-        }
-        outcome
+    placements::check_no_tombstone(cluster, again)?;
+    let placement = cluster.placement(request).cloned();
+    let placement = placement.ok_or(Refusal::NoSuchPlacement { request })?;
+    if placement.container.is_some() || !placement.is_created_by_cluster() {
+        return Ok(Change::Placement(request));
     }
+    deferred::forget_disconnects(cluster, &placement);
+    let tombstone = Tombstone {
+        request,
+        node: placement.node,
+        container: None,
+        name: placement.name.clone(),
+        cause: Cause::Released,
+        until: cluster.now,
+    };
+    stray_volumes::watch_volumes_of(cluster, &placement);
+    cluster.rename_request(&placement, again, recipe);
+    tasks::reassign_task(cluster, &placement.owner, again);
+    cluster.tombstones.add(cluster.now, tombstone);
+    Ok(Change::Placement(again))
+}
 
-    fn try_move_all(
-        &mut self,
-        realm: Realm,
-        because: MoveReason,
-        moves: Vec<Move>,
-        volumes: Option<RequestId>,
-    ) -> Result<Change, Refusal> {
-        if let Some(volumes) = volumes {
-            self.complete_volume_move(volumes)?;
+pub(super) fn move_all(
+    cluster: &mut Cluster,
+    realm: Realm,
+    because: MoveReason,
+    moves: Vec<Move>,
+    volumes: Option<RequestId>,
+) -> Result<Change, Refusal> {
+    let new = moves.iter().filter_map(|one| one.reservation.as_ref());
+    let recipes: Vec<_> = new.map(|new| (new.request, new.recipe)).collect();
+    let mut moved = cluster.clone();
+    let outcome = try_move_all(&mut moved, realm, because, moves, volumes);
+    if outcome.is_ok() {
+        *cluster = moved;
+    }
+    for (request, recipe) in recipes {
+        placements::release_if_unused(cluster, request, recipe);
+    }
+    outcome
+}
+
+fn try_move_all(
+    cluster: &mut Cluster,
+    realm: Realm,
+    because: MoveReason,
+    moves: Vec<Move>,
+    volumes: Option<RequestId>,
+) -> Result<Change, Refusal> {
+    if let Some(volumes) = volumes {
+        volume_moves::complete_volume_move(cluster, volumes)?;
+    }
+    let mut sizes = BTreeMap::<RequestId, usize>::new();
+    let replacing = moves.iter().filter(|one| one.reservation.is_some());
+    for group in replacing.filter_map(|one| one.group) {
+        *sizes.entry(group).or_default() += 1;
+    }
+    let mut arriving = Vec::new();
+    // End all old placements first, to free their names, ports and networks.
+    for Move {
+        replaced,
+        reservation,
+        group,
+    } in moves
+    {
+        let was_moved = |new: &Reservation| cluster.placement(new.request).is_some();
+        if reservation.as_ref().is_some_and(was_moved) {
+            continue;
         }
-        let mut sizes = BTreeMap::<RequestId, usize>::new();
-        let replacing = moves.iter().filter(|one| one.reservation.is_some());
-        for group in replacing.filter_map(|one| one.group) {
-            *sizes.entry(group).or_default() += 1;
-        }
-        let mut arriving = Vec::new();
-        // End all old placements first, to free their names, ports and networks.
-        for Move {
-            replaced,
-            reservation,
-            group,
-        } in moves
-        {
-            let was_moved = |new: &Reservation| self.placement(new.request).is_some();
-            if reservation.as_ref().is_some_and(was_moved) {
-                continue;
-            }
-            match self.placement(replaced).cloned() {
-                Some(placement) => {
-                    // A replacement that moves on before it has started passes on its original.
-                    let original = placement.original.clone().or_else(|| {
-                        let group = group.filter(|_| because == MoveReason::Lost)?;
-                        let size = *sizes.get(&group)?;
-                        self.original_of(&placement, group, size).map(Box::new)
-                    });
-                    self.leave_node(because, &placement)?;
-                    // A container whose volumes move would keep the former copies from being removed.
-                    if reservation.is_some() && volumes.is_none() {
-                        self.keep_replaced(&placement);
-                    }
-                    arriving.extend(reservation.map(|new| (placement, new, original)));
+        match cluster.placement(replaced).cloned() {
+            Some(placement) => {
+                // A replacement that moves on before it has started passes on its original.
+                let original = placement.original.clone().or_else(|| {
+                    let group = group.filter(|_| because == MoveReason::Lost)?;
+                    let size = *sizes.get(&group)?;
+                    cancelled_moves::original_of(cluster, &placement, group, size).map(Box::new)
+                });
+                leave_node(cluster, because, &placement)?;
+                // A container whose volumes move would keep the former copies from being removed.
+                if reservation.is_some() && volumes.is_none() {
+                    replaced::keep_replaced(cluster, &placement);
                 }
-                None if reservation.is_none() => {}
-                None => return Err(Refusal::NoSuchPlacement { request: replaced }),
+                arriving.extend(reservation.map(|new| (placement, new, original)));
             }
+            None if reservation.is_none() => {}
+            None => return Err(Refusal::NoSuchPlacement { request: replaced }),
         }
-        for (replaced, reservation, original) in arriving {
-            self.reserve_replacement(realm, &replaced, reservation, original)?;
-        }
-        if let Some(volumes) = volumes {
-            self.check_users_left(volumes)?;
-        }
-        Ok(Change::Moved)
     }
+    for (replaced, reservation, original) in arriving {
+        reserve_replacement(cluster, realm, &replaced, reservation, original)?;
+    }
+    if let Some(volumes) = volumes {
+        volume_moves::check_users_left(cluster, volumes)?;
+    }
+    Ok(Change::Moved)
+}
 
-    fn leave_node(
-        &mut self,
-        because: MoveReason,
-        placement: &Arc<Placement>,
-    ) -> Result<(), Refusal> {
-        let (node, request) = (placement.node, placement.request);
-        if because == MoveReason::Lost && !self.expect_node(node)?.is_down() {
-            return Err(Refusal::NodeIsBack {
-                name: placement.name.clone(),
-                node: self.node_label(node),
-            });
-        }
-        let is_off = self.expect_node(node)?.confirmed_lost;
-        if because == MoveReason::Lost && placement.needs_fencing() && !is_off {
-            return Err(Refusal::MayRunTwice {
-                name: placement.name.clone(),
-                node: self.node_label(node),
-            });
-        }
-        self.end(request, Cause::RemovalDeferred);
-        self.supersede_volumes_of(placement);
-        self.defer(node, DeferredJob::RemoveContainer { request });
-        Ok(())
+fn leave_node(
+    cluster: &mut Cluster,
+    because: MoveReason,
+    placement: &Arc<Placement>,
+) -> Result<(), Refusal> {
+    let (node, request) = (placement.node, placement.request);
+    if because == MoveReason::Lost && !nodes::expect_node(cluster, node)?.is_down() {
+        return Err(Refusal::NodeIsBack {
+            name: placement.name.clone(),
+            node: cluster.node_label(node),
+        });
     }
+    let is_off = nodes::expect_node(cluster, node)?.confirmed_lost;
+    if because == MoveReason::Lost && placement.needs_fencing() && !is_off {
+        return Err(Refusal::MayRunTwice {
+            name: placement.name.clone(),
+            node: cluster.node_label(node),
+        });
+    }
+    placements::end(cluster, request, Cause::RemovalDeferred);
+    superseded::supersede_volumes_of(cluster, placement);
+    deferred::defer(cluster, node, DeferredJob::RemoveContainer { request });
+    Ok(())
+}
 
-    /// Reserves resources for a rescheduled container. A stopped one holds none. The reservation can request a start
-    /// for a container that would not have moved on its own.
-    fn reserve_replacement(
-        &mut self,
-        realm: Realm,
-        replaced: &Placement,
-        reservation: Reservation,
-        original: Option<Box<Original>>,
-    ) -> Result<(), Refusal> {
-        let (request, node) = (reservation.request, reservation.node);
-        let is_needed = reservation.if_lost.was_started && replaced.holds_resources;
-        let runs = replaced.should_be_running() || is_needed;
-        self.check_no_tombstone(request)?;
-        self.check_schedulable(node)?;
-        self.check_reservation(realm, &reservation)?;
-        self.check_chosen_unique(request, &reservation.ports)?;
-        let ports = reservation.ports.iter();
-        self.check_ports_free(node, request, ports.filter(|claim| is_held(claim, runs)))?;
-        if runs {
-            self.check_capacity(node, reservation.claim)?;
-            self.check_generic(node, &reservation.generic)?;
-        }
-        self.hold(realm, reservation, None, runs);
-        let mut placement = self.expect_placement(request)?.clone();
-        placement.generation = replaced.generation.saturating_add(1);
-        placement.past.clone_from(&replaced.past);
-        placement.past.extend(replaced.container);
-        let too_many = placement.past.len().saturating_sub(MAX_PAST_IDS);
-        placement.past.drain(..too_many);
-        placement.if_lost.was_started = runs;
-        if let Some(original) = &original {
-            let recipe = original.placement.recipe;
-            self.released.retain(|blob| Some(*blob) != recipe);
-        }
-        placement.original = original;
-        self.put(placement);
-        Ok(())
+/// Reserves resources for a rescheduled container. A stopped one holds none. The reservation can request a start
+/// for a container that would not have moved on its own.
+fn reserve_replacement(
+    cluster: &mut Cluster,
+    realm: Realm,
+    replaced: &Placement,
+    reservation: Reservation,
+    original: Option<Box<Original>>,
+) -> Result<(), Refusal> {
+    let (request, node) = (reservation.request, reservation.node);
+    let is_needed = reservation.if_lost.was_started && replaced.holds_resources;
+    let runs = replaced.should_be_running() || is_needed;
+    placements::check_no_tombstone(cluster, request)?;
+    placements::check_schedulable(cluster, node)?;
+    placements::check_reservation(cluster, realm, &reservation)?;
+    placements::check_chosen_unique(cluster, request, &reservation.ports)?;
+    let ports = reservation.ports.iter();
+    placements::check_ports_free(
+        cluster,
+        node,
+        request,
+        ports.filter(|claim| is_held(claim, runs)),
+    )?;
+    if runs {
+        placements::check_capacity(cluster, node, reservation.claim)?;
+        placements::check_generic(cluster, node, &reservation.generic)?;
     }
+    placements::hold(cluster, realm, reservation, None, runs);
+    let mut placement = placements::expect_placement(cluster, request)?.clone();
+    placement.generation = replaced.generation.saturating_add(1);
+    placement.past.clone_from(&replaced.past);
+    placement.past.extend(replaced.container);
+    let too_many = placement.past.len().saturating_sub(MAX_PAST_IDS);
+    placement.past.drain(..too_many);
+    placement.if_lost.was_started = runs;
+    if let Some(original) = &original {
+        let recipe = original.placement.recipe;
+        cluster.released.retain(|blob| Some(*blob) != recipe);
+    }
+    placement.original = original;
+    cluster.put(placement);
+    Ok(())
 }

@@ -17,7 +17,9 @@ use flotilla_model::{
 
 use crate::node_numbers::{assign_number, next_number};
 use crate::refusal::{Change, Refusal};
-use crate::{Cluster, DeferredJob, SAFE_MOVES, removals};
+use crate::{
+    Cluster, DeferredJob, SAFE_MOVES, deferred, moves, node_numbers, nodes, placements, removals,
+};
 
 /// The number of disconnects that a placement remembers.
 const MAX_DISCONNECTS: usize = 16;
@@ -33,297 +35,10 @@ pub(super) struct NewNetwork {
 }
 
 impl Cluster {
-    /// Adds a network. If it exists, only adopts the node numbers found on the engines' copies.
-    pub(super) fn add_network(
-        &mut self,
-        realm: Realm,
-        mut new: NewNetwork,
-    ) -> Result<Change, Refusal> {
-        let overlay = new.overlay.as_mut();
-        let reported = overlay.map(|overlay| std::mem::take(&mut overlay.numbers));
-        let reported = reported.unwrap_or_default();
-        let NewNetwork { id, name, .. } = &new;
-        if let Some(before) = self.networks.get(id)
-            && before.name != *name
-        {
-            return Err(Refusal::NetworkReused {
-                network: *id,
-                name: before.name.clone(),
-            });
-        }
-        match self.holder(&Name::network(realm, name)) {
-            Some(NameHolder::Network(holder)) if holder == *id => {
-                self.adopt_numbers(holder, &reported);
-                return Ok(Change::Network(holder));
-            }
-            Some(NameHolder::Network(_) | NameHolder::Placement(_)) => {
-                return Err(Refusal::NameTaken {
-                    kind: NameKind::Network,
-                    name: name.clone(),
-                    holder: "another network".to_owned(),
-                    request: None,
-                    container: None,
-                });
-            }
-            None => {}
-        }
-        if let Some(overlay) = &new.overlay {
-            self.check_addresses(overlay)?;
-        }
-        let realised = match new.node {
-            _ if new.overlay.is_some() => NetworkBinding::Fabric,
-            Some(node) => NetworkBinding::On {
-                node: self.expect_node(node)?.id,
-                engine_id: None,
-            },
-            None => NetworkBinding::Unbound,
-        };
-        let NewNetwork {
-            id,
-            name,
-            spec,
-            group,
-            node,
-            overlay,
-        } = new;
-        self.put_network(Network {
-            id,
-            realm,
-            name,
-            spec,
-            created: self.now,
-            group,
-            pinned: node.is_some() && overlay.is_none(),
-            realised,
-            overlay,
-            deleting: false,
-            unmanaged_use: BTreeMap::new(),
-        });
-        self.adopt_numbers(id, &reported);
-        Ok(Change::Network(id))
-    }
-
-    /// Returns an error if another overlay network has an overlapping subnet or the same VNI.
-    fn check_addresses(&self, new: &Overlay) -> Result<(), Refusal> {
-        if SubnetLayout::of(new).is_none() {
-            return Err(Refusal::SubnetTooSmall { subnet: new.subnet });
-        }
-        for network in self.networks.values() {
-            let other = network.overlay.as_ref();
-            if other.is_some_and(|it| it.subnet.overlaps(new.subnet) || it.vni == new.vni) {
-                return Err(Refusal::SubnetTaken {
-                    subnet: new.subnet,
-                    network: network.name.clone(),
-                });
-            }
-        }
-        Ok(())
-    }
-
-    pub(super) fn renumber_network(
-        &mut self,
-        id: NetworkId,
-        from: u32,
-        to: u32,
-    ) -> Result<Change, Refusal> {
-        let overlay = self.expect_network(id)?.overlay.clone();
-        if let Some(overlay) = overlay.filter(|it| it.vni == from && !self.has_vni(to)) {
-            self.change_overlay(id, Overlay { vni: to, ..overlay });
-        }
-        Ok(Change::Network(id))
-    }
-
     /// Returns true if a network uses this VNI.
     pub fn has_vni(&self, vni: u32) -> bool {
         let mut overlays = self.networks.values().filter_map(|it| it.overlay.as_ref());
         overlays.any(|overlay| overlay.vni == vni)
-    }
-
-    pub(super) fn realise_network(
-        &mut self,
-        id: NetworkId,
-        node: NodeId,
-        engine_id: NetworkId,
-    ) -> Result<Change, Refusal> {
-        let wanted = self.expect_node(node)?.name.clone();
-        let network = self.expect_network(id)?;
-        self.check_not_elsewhere(network, node)?;
-        if network.node() != Some(node) {
-            return Err(Refusal::NetworkNotThere {
-                network: network.name.clone(),
-                node: wanted,
-            });
-        }
-        let realised = NetworkBinding::On {
-            node,
-            engine_id: Some(engine_id),
-        };
-        self.put_network(Network {
-            realised,
-            ..network.clone()
-        });
-        Ok(Change::Network(id))
-    }
-
-    pub(super) fn set_unmanaged_use(
-        &mut self,
-        id: NetworkId,
-        node: NodeId,
-        engine_id: NetworkId,
-        in_use: bool,
-    ) -> Result<Change, Refusal> {
-        let mut network = self.expect_network(id)?.clone();
-        let copies = &mut network.unmanaged_use;
-        copies.retain(|node, _| self.node(*node).is_some());
-        if in_use {
-            copies.insert(self.expect_node(node)?.id, engine_id);
-        } else if copies.get(&node) == Some(&engine_id) {
-            copies.remove(&node);
-        }
-        self.put_network(network);
-        Ok(Change::Network(id))
-    }
-
-    pub(super) fn join_network(
-        &mut self,
-        request: RequestId,
-        id: NetworkId,
-        aliases: Vec<String>,
-        observed: bool,
-    ) -> Result<Change, Refusal> {
-        let placement = self.expect_placement(request)?;
-        if !placement.networks.contains(&id) {
-            let node = placement.node;
-            self.check_joinable(id, node)?;
-            self.bind_network(id, node);
-        }
-        // The new connection replaces a deferred disconnect.
-        self.forget_disconnect(request, id)?;
-        self.change_networks(request, |placement| {
-            add(&mut placement.networks, id);
-            placement.former_networks.retain(|former| *former != id);
-            let former = placement.former_aliases.remove(&id);
-            let aliases = former.filter(|_| observed).unwrap_or(aliases);
-            if !aliases.is_empty() {
-                placement.aliases.insert(id, aliases);
-            }
-        })
-    }
-
-    pub(super) fn leave_network(
-        &mut self,
-        request: RequestId,
-        id: NetworkId,
-    ) -> Result<Change, Refusal> {
-        let name = self.networks.get(&id).map(|network| network.name.clone());
-        let name = name.filter(|_| self.feature_level() >= SAFE_MOVES);
-        self.change_networks(request, |placement| {
-            let aliases = placement.aliases.remove_entry(&id);
-            if take(placement, id)
-                && let Some(name) = name
-            {
-                remember(&mut placement.former_networks, id);
-                remember(&mut placement.disconnected_from, name);
-                let former = &placement.former_networks;
-                placement.former_aliases.extend(aliases);
-                placement.former_aliases.retain(|id, _| former.contains(id));
-            }
-        })
-    }
-
-    /// Takes the container out of the network and defers the engine's part. Until then nodes may still report the
-    /// container in the network, which binds nothing.
-    pub(super) fn leave_network_later(
-        &mut self,
-        request: RequestId,
-        id: NetworkId,
-    ) -> Result<Change, Refusal> {
-        let placement = self.expect_placement(request)?;
-        let node = placement.node;
-        let was_attached =
-            placement.networks.contains(&id) || placement.former_networks.contains(&id);
-        self.leave_network(request, id)?;
-        if was_attached {
-            let network = id;
-            self.defer(node, DeferredJob::Disconnect { request, network });
-        }
-        Ok(Change::Placement(request))
-    }
-
-    fn forget_disconnect(&mut self, request: RequestId, network: NetworkId) -> Result<(), Refusal> {
-        let node = self.expect_placement(request)?.node;
-        let job = DeferredJob::Disconnect { request, network };
-        self.deferred.remove(&(node, job));
-        Ok(())
-    }
-
-    /// Changes the networks that a placement joins.
-    fn change_networks(
-        &mut self,
-        request: RequestId,
-        change: impl FnOnce(&mut Placement),
-    ) -> Result<Change, Refusal> {
-        let before = self.expect_placement(request)?;
-        let mut placement = before.clone();
-        change(&mut placement);
-        if placement != *before {
-            self.put_changed(placement);
-        }
-        Ok(Change::Placement(request))
-    }
-
-    pub(super) fn begin_remove_network(&mut self, id: NetworkId) -> Result<Change, Refusal> {
-        let network = self.expect_network(id)?;
-        let users = self.network_users(id);
-        if users > 0 {
-            return Err(Refusal::NetworkInUse {
-                network: network.name.clone(),
-                users,
-            });
-        }
-        self.put_network(Network {
-            deleting: true,
-            ..network.clone()
-        });
-        Ok(Change::Network(id))
-    }
-
-    pub(super) fn remove_network(
-        &mut self,
-        id: NetworkId,
-        at_rest: &BTreeSet<RequestId>,
-    ) -> Result<Change, Refusal> {
-        let Some(network) = self.networks.get(&id).cloned() else {
-            return Ok(Change::NetworkRemoved(id));
-        };
-        let joins = |request: &RequestId| {
-            let placement = self.placement(*request);
-            placement.is_some_and(|placement| placement.networks.contains(&id))
-        };
-        let at_rest: Vec<RequestId> = at_rest.iter().copied().filter(joins).collect();
-        let users = self.network_users(id);
-        if usize::try_from(users).unwrap_or(usize::MAX) > at_rest.len() {
-            return Err(Refusal::NetworkInUse {
-                network: network.name.clone(),
-                users,
-            });
-        }
-        // No client disconnected these containers, so their create specs keep the network's name.
-        for request in at_rest {
-            self.change_networks(request, |placement| {
-                take(placement, id);
-            })?;
-        }
-        // The last placement that left has unbound the network.
-        let Some(network) = self.networks.get(&id).cloned() else {
-            return Ok(Change::NetworkRemoved(id));
-        };
-        self.index.remove_network(&network);
-        self.networks.remove(&id);
-        if self.feature_level() >= SAFE_MOVES {
-            removals::record(&mut self.removed_networks, id, self.now);
-        }
-        Ok(Change::NetworkRemoved(id))
     }
 
     /// Returns true if the network is one of the last that were removed.
@@ -348,116 +63,416 @@ impl Cluster {
         };
         is_stale && !placement.former_networks.contains(&id) && !self.is_leaving(placement, id)
     }
+}
 
-    /// Returns an error if a placement on `node` may not join the network.
-    pub(super) fn check_joinable(&self, id: NetworkId, node: NodeId) -> Result<(), Refusal> {
-        let network = self.expect_network(id)?;
-        if network.deleting {
-            return Err(Refusal::NetworkDeleting {
+/// Adds a network. If it exists, only adopts the node numbers found on the engines' copies.
+pub(super) fn add_network(
+    cluster: &mut Cluster,
+    realm: Realm,
+    mut new: NewNetwork,
+) -> Result<Change, Refusal> {
+    let overlay = new.overlay.as_mut();
+    let reported = overlay.map(|overlay| std::mem::take(&mut overlay.numbers));
+    let reported = reported.unwrap_or_default();
+    let NewNetwork { id, name, .. } = &new;
+    if let Some(before) = cluster.networks.get(id)
+        && before.name != *name
+    {
+        return Err(Refusal::NetworkReused {
+            network: *id,
+            name: before.name.clone(),
+        });
+    }
+    match cluster.holder(&Name::network(realm, name)) {
+        Some(NameHolder::Network(holder)) if holder == *id => {
+            node_numbers::adopt_numbers(cluster, holder, &reported);
+            return Ok(Change::Network(holder));
+        }
+        Some(NameHolder::Network(_) | NameHolder::Placement(_)) => {
+            return Err(Refusal::NameTaken {
+                kind: NameKind::Network,
+                name: name.clone(),
+                holder: "another network".to_owned(),
+                request: None,
+                container: None,
+            });
+        }
+        None => {}
+    }
+    if let Some(overlay) = &new.overlay {
+        check_addresses(cluster, overlay)?;
+    }
+    let realised = match new.node {
+        _ if new.overlay.is_some() => NetworkBinding::Fabric,
+        Some(node) => NetworkBinding::On {
+            node: nodes::expect_node(cluster, node)?.id,
+            engine_id: None,
+        },
+        None => NetworkBinding::Unbound,
+    };
+    let NewNetwork {
+        id,
+        name,
+        spec,
+        group,
+        node,
+        overlay,
+    } = new;
+    cluster.put_network(Network {
+        id,
+        realm,
+        name,
+        spec,
+        created: cluster.now,
+        group,
+        pinned: node.is_some() && overlay.is_none(),
+        realised,
+        overlay,
+        deleting: false,
+        unmanaged_use: BTreeMap::new(),
+    });
+    node_numbers::adopt_numbers(cluster, id, &reported);
+    Ok(Change::Network(id))
+}
+
+/// Returns an error if another overlay network has an overlapping subnet or the same VNI.
+fn check_addresses(cluster: &Cluster, new: &Overlay) -> Result<(), Refusal> {
+    if SubnetLayout::of(new).is_none() {
+        return Err(Refusal::SubnetTooSmall { subnet: new.subnet });
+    }
+    for network in cluster.networks.values() {
+        let other = network.overlay.as_ref();
+        if other.is_some_and(|it| it.subnet.overlaps(new.subnet) || it.vni == new.vni) {
+            return Err(Refusal::SubnetTaken {
+                subnet: new.subnet,
                 network: network.name.clone(),
             });
         }
-        if network
-            .overlay
-            .as_ref()
-            .is_some_and(|it| next_number(it, node).is_none())
+    }
+    Ok(())
+}
+
+pub(super) fn renumber_network(
+    cluster: &mut Cluster,
+    id: NetworkId,
+    from: u32,
+    to: u32,
+) -> Result<Change, Refusal> {
+    let overlay = expect_network(cluster, id)?.overlay.clone();
+    if let Some(overlay) = overlay.filter(|it| it.vni == from && !cluster.has_vni(to)) {
+        change_overlay(cluster, id, Overlay { vni: to, ..overlay });
+    }
+    Ok(Change::Network(id))
+}
+
+pub(super) fn realise_network(
+    cluster: &mut Cluster,
+    id: NetworkId,
+    node: NodeId,
+    engine_id: NetworkId,
+) -> Result<Change, Refusal> {
+    let wanted = nodes::expect_node(cluster, node)?.name.clone();
+    let network = expect_network(cluster, id)?;
+    check_not_elsewhere(cluster, network, node)?;
+    if network.node() != Some(node) {
+        return Err(Refusal::NetworkNotThere {
+            network: network.name.clone(),
+            node: wanted,
+        });
+    }
+    let realised = NetworkBinding::On {
+        node,
+        engine_id: Some(engine_id),
+    };
+    cluster.put_network(Network {
+        realised,
+        ..network.clone()
+    });
+    Ok(Change::Network(id))
+}
+
+pub(super) fn set_unmanaged_use(
+    cluster: &mut Cluster,
+    id: NetworkId,
+    node: NodeId,
+    engine_id: NetworkId,
+    in_use: bool,
+) -> Result<Change, Refusal> {
+    let mut network = expect_network(cluster, id)?.clone();
+    let copies = &mut network.unmanaged_use;
+    copies.retain(|node, _| cluster.node(*node).is_some());
+    if in_use {
+        copies.insert(nodes::expect_node(cluster, node)?.id, engine_id);
+    } else if copies.get(&node) == Some(&engine_id) {
+        copies.remove(&node);
+    }
+    cluster.put_network(network);
+    Ok(Change::Network(id))
+}
+
+pub(super) fn join_network(
+    cluster: &mut Cluster,
+    request: RequestId,
+    id: NetworkId,
+    aliases: Vec<String>,
+    observed: bool,
+) -> Result<Change, Refusal> {
+    let placement = placements::expect_placement(cluster, request)?;
+    if !placement.networks.contains(&id) {
+        let node = placement.node;
+        check_joinable(cluster, id, node)?;
+        bind_network(cluster, id, node);
+    }
+    // The new connection replaces a deferred disconnect.
+    forget_disconnect(cluster, request, id)?;
+    change_networks(cluster, request, |placement| {
+        add(&mut placement.networks, id);
+        placement.former_networks.retain(|former| *former != id);
+        let former = placement.former_aliases.remove(&id);
+        let aliases = former.filter(|_| observed).unwrap_or(aliases);
+        if !aliases.is_empty() {
+            placement.aliases.insert(id, aliases);
+        }
+    })
+}
+
+pub(super) fn leave_network(
+    cluster: &mut Cluster,
+    request: RequestId,
+    id: NetworkId,
+) -> Result<Change, Refusal> {
+    let name = cluster
+        .networks
+        .get(&id)
+        .map(|network| network.name.clone());
+    let name = name.filter(|_| cluster.feature_level() >= SAFE_MOVES);
+    change_networks(cluster, request, |placement| {
+        let aliases = placement.aliases.remove_entry(&id);
+        if take(placement, id)
+            && let Some(name) = name
         {
-            return Err(Refusal::NetworkFull {
-                network: network.name.clone(),
-                node: self.expect_node(node)?.name.clone(),
-            });
+            remember(&mut placement.former_networks, id);
+            remember(&mut placement.disconnected_from, name);
+            let former = &placement.former_networks;
+            placement.former_aliases.extend(aliases);
+            placement.former_aliases.retain(|id, _| former.contains(id));
         }
-        self.check_not_elsewhere(network, node)
-    }
+    })
+}
 
-    fn check_not_elsewhere(&self, network: &Network, node: NodeId) -> Result<(), Refusal> {
-        match network.node() {
-            Some(bound) if bound != node => Err(Refusal::NetworkElsewhere {
-                network: network.name.clone(),
-                bound: self.node_label(bound),
-                node: self.expect_node(node)?.name.clone(),
-            }),
-            Some(_) | None => Ok(()),
-        }
+/// Takes the container out of the network and defers the engine's part. Until then nodes may still report the
+/// container in the network, which binds nothing.
+pub(super) fn leave_network_later(
+    cluster: &mut Cluster,
+    request: RequestId,
+    id: NetworkId,
+) -> Result<Change, Refusal> {
+    let placement = placements::expect_placement(cluster, request)?;
+    let node = placement.node;
+    let was_attached = placement.networks.contains(&id) || placement.former_networks.contains(&id);
+    leave_network(cluster, request, id)?;
+    if was_attached {
+        let network = id;
+        deferred::defer(cluster, node, DeferredJob::Disconnect { request, network });
     }
+    Ok(Change::Placement(request))
+}
 
-    /// Binds an unbound network to the node of its first container. In an overlay network, the node gets a number.
-    pub(super) fn bind_network(&mut self, id: NetworkId, node: NodeId) {
-        let unbound = self.networks.get(&id).cloned();
-        if let Some(mut overlay) = unbound.as_ref().and_then(|network| network.overlay.clone()) {
-            if !overlay.numbers.contains_key(&node)
-                && let Some(number) = next_number(&overlay, node)
-            {
-                assign_number(&mut overlay, node, number);
-                self.change_overlay(id, overlay);
-            }
-            return;
-        }
-        if let Some(network) = unbound.filter(|network| network.realised == NetworkBinding::Unbound)
+fn forget_disconnect(
+    cluster: &mut Cluster,
+    request: RequestId,
+    network: NetworkId,
+) -> Result<(), Refusal> {
+    let node = placements::expect_placement(cluster, request)?.node;
+    let job = DeferredJob::Disconnect { request, network };
+    cluster.deferred.remove(&(node, job));
+    Ok(())
+}
+
+/// Changes the networks that a placement joins.
+fn change_networks(
+    cluster: &mut Cluster,
+    request: RequestId,
+    change: impl FnOnce(&mut Placement),
+) -> Result<Change, Refusal> {
+    let before = placements::expect_placement(cluster, request)?;
+    let mut placement = before.clone();
+    change(&mut placement);
+    if placement != *before {
+        moves::put_changed(cluster, placement);
+    }
+    Ok(Change::Placement(request))
+}
+
+pub(super) fn begin_remove_network(
+    cluster: &mut Cluster,
+    id: NetworkId,
+) -> Result<Change, Refusal> {
+    let network = expect_network(cluster, id)?;
+    let users = cluster.network_users(id);
+    if users > 0 {
+        return Err(Refusal::NetworkInUse {
+            network: network.name.clone(),
+            users,
+        });
+    }
+    cluster.put_network(Network {
+        deleting: true,
+        ..network.clone()
+    });
+    Ok(Change::Network(id))
+}
+
+pub(super) fn remove_network(
+    cluster: &mut Cluster,
+    id: NetworkId,
+    at_rest: &BTreeSet<RequestId>,
+) -> Result<Change, Refusal> {
+    let Some(network) = cluster.networks.get(&id).cloned() else {
+        return Ok(Change::NetworkRemoved(id));
+    };
+    let joins = |request: &RequestId| {
+        let placement = cluster.placement(*request);
+        placement.is_some_and(|placement| placement.networks.contains(&id))
+    };
+    let at_rest: Vec<RequestId> = at_rest.iter().copied().filter(joins).collect();
+    let users = cluster.network_users(id);
+    if usize::try_from(users).unwrap_or(usize::MAX) > at_rest.len() {
+        return Err(Refusal::NetworkInUse {
+            network: network.name.clone(),
+            users,
+        });
+    }
+    // No client disconnected these containers, so their create specs keep the network's name.
+    for request in at_rest {
+        change_networks(cluster, request, |placement| {
+            take(placement, id);
+        })?;
+    }
+    // The last placement that left has unbound the network.
+    let Some(network) = cluster.networks.get(&id).cloned() else {
+        return Ok(Change::NetworkRemoved(id));
+    };
+    cluster.index.remove_network(&network);
+    cluster.networks.remove(&id);
+    if cluster.feature_level() >= SAFE_MOVES {
+        removals::record(&mut cluster.removed_networks, id, cluster.now);
+    }
+    Ok(Change::NetworkRemoved(id))
+}
+
+/// Returns an error if a placement on `node` may not join the network.
+pub(super) fn check_joinable(
+    cluster: &Cluster,
+    id: NetworkId,
+    node: NodeId,
+) -> Result<(), Refusal> {
+    let network = expect_network(cluster, id)?;
+    if network.deleting {
+        return Err(Refusal::NetworkDeleting {
+            network: network.name.clone(),
+        });
+    }
+    if network
+        .overlay
+        .as_ref()
+        .is_some_and(|it| next_number(it, node).is_none())
+    {
+        return Err(Refusal::NetworkFull {
+            network: network.name.clone(),
+            node: nodes::expect_node(cluster, node)?.name.clone(),
+        });
+    }
+    check_not_elsewhere(cluster, network, node)
+}
+
+fn check_not_elsewhere(cluster: &Cluster, network: &Network, node: NodeId) -> Result<(), Refusal> {
+    match network.node() {
+        Some(bound) if bound != node => Err(Refusal::NetworkElsewhere {
+            network: network.name.clone(),
+            bound: cluster.node_label(bound),
+            node: nodes::expect_node(cluster, node)?.name.clone(),
+        }),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Binds an unbound network to the node of its first container. In an overlay network, the node gets a number.
+pub(super) fn bind_network(cluster: &mut Cluster, id: NetworkId, node: NodeId) {
+    let unbound = cluster.networks.get(&id).cloned();
+    if let Some(mut overlay) = unbound.as_ref().and_then(|network| network.overlay.clone()) {
+        if !overlay.numbers.contains_key(&node)
+            && let Some(number) = next_number(&overlay, node)
         {
-            let realised = NetworkBinding::On {
-                node,
-                engine_id: None,
-            };
-            self.put_network(Network {
-                realised,
-                ..network.as_ref().clone()
-            });
+            assign_number(&mut overlay, node, number);
+            change_overlay(cluster, id, overlay);
         }
+        return;
     }
-
-    /// Unbinds networks that no placement joins any more, so that their nodes remove them.
-    pub(super) fn unbind_unused(&mut self, networks: &[NetworkId]) {
-        for id in networks {
-            let unused = self
-                .networks
-                .get(id)
-                .filter(|network| !network.pinned && self.network_users(*id) == 0)
-                .filter(|network| network.node().is_some())
-                .cloned();
-            if let Some(network) = unused {
-                self.put_network(Network {
-                    realised: NetworkBinding::Unbound,
-                    ..network.as_ref().clone()
-                });
-            }
-        }
+    if let Some(network) = unbound.filter(|network| network.realised == NetworkBinding::Unbound) {
+        let realised = NetworkBinding::On {
+            node,
+            engine_id: None,
+        };
+        cluster.put_network(Network {
+            realised,
+            ..network.as_ref().clone()
+        });
     }
+}
 
-    pub(super) fn change_overlay(&mut self, id: NetworkId, overlay: Overlay) {
-        if let Some(network) = self.networks.get(&id).cloned() {
-            self.put_network(Network {
-                overlay: Some(overlay),
-                ..network.as_ref().clone()
-            });
-        }
-    }
-
-    /// Unbinds all networks of a node that leaves the cluster. Scans all networks: they are few, and nodes leave
-    /// seldom.
-    pub(super) fn unbind_networks_of(&mut self, gone: NodeId) {
-        self.retire_numbers(gone);
-        let bound: Vec<_> = self
+/// Unbinds networks that no placement joins any more, so that their nodes remove them.
+pub(super) fn unbind_unused(cluster: &mut Cluster, networks: &[NetworkId]) {
+    for id in networks {
+        let unused = cluster
             .networks
-            .values()
-            .filter(|network| network.node() == Some(gone))
-            .cloned()
-            .collect();
-        for network in bound {
-            self.put_network(Network {
+            .get(id)
+            .filter(|network| !network.pinned && cluster.network_users(*id) == 0)
+            .filter(|network| network.node().is_some())
+            .cloned();
+        if let Some(network) = unused {
+            cluster.put_network(Network {
                 realised: NetworkBinding::Unbound,
-                pinned: false,
                 ..network.as_ref().clone()
             });
         }
     }
+}
 
-    pub(super) fn expect_network(&self, id: NetworkId) -> Result<&Network, Refusal> {
-        self.networks
-            .get(&id)
-            .map(AsRef::as_ref)
-            .ok_or(Refusal::NoSuchNetwork { network: id })
+pub(super) fn change_overlay(cluster: &mut Cluster, id: NetworkId, overlay: Overlay) {
+    if let Some(network) = cluster.networks.get(&id).cloned() {
+        cluster.put_network(Network {
+            overlay: Some(overlay),
+            ..network.as_ref().clone()
+        });
     }
+}
+
+/// Unbinds all networks of a node that leaves the cluster. Scans all networks: they are few, and nodes leave
+/// seldom.
+pub(super) fn unbind_networks_of(cluster: &mut Cluster, gone: NodeId) {
+    node_numbers::retire_numbers(cluster, gone);
+    let bound: Vec<_> = cluster
+        .networks
+        .values()
+        .filter(|network| network.node() == Some(gone))
+        .cloned()
+        .collect();
+    for network in bound {
+        cluster.put_network(Network {
+            realised: NetworkBinding::Unbound,
+            pinned: false,
+            ..network.as_ref().clone()
+        });
+    }
+}
+
+pub(super) fn expect_network(cluster: &Cluster, id: NetworkId) -> Result<&Network, Refusal> {
+    cluster
+        .networks
+        .get(&id)
+        .map(AsRef::as_ref)
+        .ok_or(Refusal::NoSuchNetwork { network: id })
 }
 
 /// Inserts an ID into a sorted list.

@@ -11,41 +11,43 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::{NetworkId, NodeId, Overlay, SubnetLayout};
 
-use crate::Cluster;
+use crate::{Cluster, networks};
 
 /// The maximum number of retired node numbers per network. Switches need a rule for each.
 pub(super) const MAX_RETIRED_NUMBERS: usize = 100;
 
-impl Cluster {
-    /// Adopts the numbers of the nodes' existing copies, so that their containers keep their addresses.
-    pub(super) fn adopt_numbers(&mut self, id: NetworkId, reported: &BTreeMap<NodeId, u32>) {
-        let record = self.networks.get(&id);
-        let Some(mut overlay) = record.and_then(|network| network.overlay.clone()) else {
-            return;
-        };
-        let mut is_changed = false;
-        for (node, number) in reported {
-            if self.node(*node).is_some() && is_number_free(&overlay, *node, *number) {
-                assign_number(&mut overlay, *node, *number);
-                is_changed = true;
-            }
-        }
-        if is_changed {
-            self.change_overlay(id, overlay);
+/// Adopts the numbers of the nodes' existing copies, so that their containers keep their addresses.
+pub(super) fn adopt_numbers(
+    cluster: &mut Cluster,
+    id: NetworkId,
+    reported: &BTreeMap<NodeId, u32>,
+) {
+    let record = cluster.networks.get(&id);
+    let Some(mut overlay) = record.and_then(|network| network.overlay.clone()) else {
+        return;
+    };
+    let mut is_changed = false;
+    for (node, number) in reported {
+        if cluster.node(*node).is_some() && is_number_free(&overlay, *node, *number) {
+            assign_number(&mut overlay, *node, *number);
+            is_changed = true;
         }
     }
+    if is_changed {
+        networks::change_overlay(cluster, id, overlay);
+    }
+}
 
-    /// Retires the numbers of a removed node.
-    pub(super) fn retire_numbers(&mut self, gone: NodeId) {
-        let overlays = self.networks.values();
-        let overlays = overlays.filter_map(|network| Some((network.id, network.overlay.clone()?)));
-        for (id, mut overlay) in overlays.collect::<Vec<_>>() {
-            if let Some(number) = overlay.numbers.remove(&gone) {
-                overlay.former.push(number);
-                let too_many = overlay.former.len().saturating_sub(MAX_RETIRED_NUMBERS);
-                overlay.former.drain(..too_many);
-                self.change_overlay(id, overlay);
-            }
+/// Retires the numbers of a removed node.
+pub(super) fn retire_numbers(cluster: &mut Cluster, gone: NodeId) {
+    let overlays = cluster.networks.values();
+    let overlays = overlays.filter_map(|network| Some((network.id, network.overlay.clone()?)));
+    for (id, mut overlay) in overlays.collect::<Vec<_>>() {
+        if let Some(number) = overlay.numbers.remove(&gone) {
+            overlay.former.push(number);
+            let too_many = overlay.former.len().saturating_sub(MAX_RETIRED_NUMBERS);
+            overlay.former.drain(..too_many);
+            networks::change_overlay(cluster, id, overlay);
         }
     }
 }

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::refusal::Change;
-use crate::{Cluster, DeferredJob, SAFE_MOVES};
+use crate::{Cluster, DeferredJob, SAFE_MOVES, deferred};
 
 /// A container that was rescheduled and is kept on its former node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,65 +39,65 @@ impl Cluster {
         from.map(|(_, one)| one)
             .take_while(move |one| one.node == node)
     }
+}
 
-    /// Records that a container that leaves its node is to be kept there. An exclusive container is removed instead: a delayed
-    /// start request could make it run beside its replacement.
-    pub(super) fn keep_replaced(&mut self, placement: &Placement) {
-        let is_wanted = self.feature_level() >= SAFE_MOVES
-            && !self.policy().keep_replaced.is_zero()
-            && placement.if_lost.exclusive.is_none();
-        if let Some(container) = placement.container.filter(|_| is_wanted) {
-            let (node, request) = (placement.node, placement.request);
-            let record = Replaced {
-                node,
-                request,
-                container,
-                since: None,
-            };
-            self.replaced.insert((node, request), record);
-        }
-    }
-
-    /// Starts the retention time of a replaced container. Returns false if the container is not kept.
-    pub(super) fn begin_retention(&mut self, node: NodeId, request: RequestId) -> bool {
-        let Some(mut record) = self.replaced(node, request).copied() else {
-            return false;
+/// Records that a container that leaves its node is to be kept there. An exclusive container is removed instead: a delayed
+/// start request could make it run beside its replacement.
+pub(super) fn keep_replaced(cluster: &mut Cluster, placement: &Placement) {
+    let is_wanted = cluster.feature_level() >= SAFE_MOVES
+        && !cluster.policy().keep_replaced.is_zero()
+        && placement.if_lost.exclusive.is_none();
+    if let Some(container) = placement.container.filter(|_| is_wanted) {
+        let (node, request) = (placement.node, placement.request);
+        let record = Replaced {
+            node,
+            request,
+            container,
+            since: None,
         };
-        record.since.get_or_insert(self.now);
-        self.replaced.insert((node, request), record);
-        true
+        cluster.replaced.insert((node, request), record);
     }
+}
 
-    /// Deletes the record. If the container still exists, nothing removes it any more.
-    pub(super) fn forget_replaced(&mut self, node: NodeId, request: RequestId) -> Change {
-        if self.replaced(node, request).is_some() {
-            self.job_done(node, DeferredJob::RemoveContainer { request });
-            self.replaced.remove(&(node, request));
-        }
-        Change::Node(node)
+/// Starts the retention time of a replaced container. Returns false if the container is not kept.
+pub(super) fn begin_retention(cluster: &mut Cluster, node: NodeId, request: RequestId) -> bool {
+    let Some(mut record) = cluster.replaced(node, request).copied() else {
+        return false;
+    };
+    record.since.get_or_insert(cluster.now);
+    cluster.replaced.insert((node, request), record);
+    true
+}
+
+/// Deletes the record. If the container still exists, nothing removes it any more.
+pub(super) fn forget_replaced(cluster: &mut Cluster, node: NodeId, request: RequestId) -> Change {
+    if cluster.replaced(node, request).is_some() {
+        deferred::job_done(cluster, node, DeferredJob::RemoveContainer { request });
+        cluster.replaced.remove(&(node, request));
     }
+    Change::Node(node)
+}
 
-    /// Separates a replaced container from its replacement, because it has a placement of its own again.
-    pub(super) fn take_back_replaced(
-        &mut self,
-        node: NodeId,
-        request: RequestId,
-        container: ContainerId,
-    ) {
-        self.replaced.remove(&(node, request));
-        let replacement = self.replacement_of(container).cloned();
-        if let Some(replacement) = replacement.filter(|_| self.feature_level() >= SAFE_MOVES) {
-            let mut replacement = Placement::clone(&replacement);
-            replacement.past.retain(|id| *id != container);
-            self.put(replacement);
-        }
+/// Separates a replaced container from its replacement, because it has a placement of its own again.
+pub(super) fn take_back_replaced(
+    cluster: &mut Cluster,
+    node: NodeId,
+    request: RequestId,
+    container: ContainerId,
+) {
+    cluster.replaced.remove(&(node, request));
+    let replacement = cluster.replacement_of(container).cloned();
+    if let Some(replacement) = replacement.filter(|_| cluster.feature_level() >= SAFE_MOVES) {
+        let mut replacement = Placement::clone(&replacement);
+        replacement.past.retain(|id| *id != container);
+        cluster.put(replacement);
     }
+}
 
-    /// Deletes the records of a node that leaves the cluster. Its engine keeps the containers.
-    pub(super) fn forget_replaced_on(&mut self, node: NodeId) {
-        let all: Vec<_> = self.replaced_on(node).map(|one| one.request).collect();
-        for request in all {
-            self.replaced.remove(&(node, request));
-        }
+/// Deletes the records of a node that leaves the cluster. Its engine keeps the containers.
+pub(super) fn forget_replaced_on(cluster: &mut Cluster, node: NodeId) {
+    let all: Vec<_> = cluster.replaced_on(node).map(|one| one.request).collect();
+    for request in all {
+        cluster.replaced.remove(&(node, request));
     }
 }

@@ -8,8 +8,8 @@ use api_compat::containers::restart_policy::RestartPolicy;
 use flotilla_model::{ContainerId, NodeId, Placement, RequestId, Restarts};
 use serde::{Deserialize, Serialize};
 
-use crate::Cluster;
 use crate::refusal::{Change, Refusal};
+use crate::{Cluster, deferred, moves, nodes, placements};
 
 /// A lifecycle event of a container that the cluster restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,71 +34,75 @@ pub fn exclusive_conflict_message(what: &str, node: &str) -> String {
 }
 
 impl Cluster {
-    pub(super) fn restart(
-        &mut self,
-        request: RequestId,
-        run: u32,
-        step: RestartStep,
-    ) -> Result<Change, Refusal> {
-        let now = self.now;
-        let mut placement = self.expect_placement(request)?.clone();
-        let before = placement.restarts;
-        let is_of_this_run = placement.run == run && placement.holds_resources;
-        match step {
-            RestartStep::Ended if is_of_this_run && before.due.is_none() => {
-                placement.restarts = before.ended(now);
-            }
-            RestartStep::RunsAgain if is_of_this_run && before.due.is_some() => {
-                placement.restarts = before.runs_again(now);
-                placement.run = placement.run.saturating_add(1);
-            }
-            RestartStep::Stopped if placement.holds_resources => {
-                placement.restarts.is_stopped = true;
-            }
-            RestartStep::Policy(policy) => {
-                set_policy(&mut placement, policy);
-                self.put_changed(placement);
-                return Ok(Change::Placement(request));
-            }
-            RestartStep::Ended | RestartStep::RunsAgain | RestartStep::Stopped => {}
-        }
-        if placement.restarts != before {
-            self.put(placement);
-        }
-        Ok(Change::Placement(request))
-    }
-
-    /// Sets or clears an operator's confirmation that a node is powered off.
-    pub(super) fn confirm_lost(&mut self, node: NodeId, is_off: bool) -> Result<Change, Refusal> {
-        let mut changed = self.expect_node(node)?.clone();
-        changed.confirmed_lost = is_off;
-        self.put_node(changed);
-        Ok(Change::Node(node))
-    }
-
     /// Returns the node whose engine has yet to remove the container, and may run it until then.
     pub fn node_to_remove_from(&self, container: ContainerId) -> Option<NodeId> {
         let nodes = self.nodes().filter(|node| !node.confirmed_lost);
-        let mut due = nodes.flat_map(|node| self.deferred_removals_on(node.id));
+        let mut due = nodes.flat_map(|node| deferred::deferred_removals_on(self, node.id));
         let tombstone = due.find(|tombstone| tombstone.container == Some(container))?;
         Some(tombstone.node)
     }
+}
 
-    /// Returns an error if the node may still run an exclusive container whose replacement is waiting.
-    pub(super) fn check_no_waiting_replacement(&self, id: NodeId) -> Result<(), Refusal> {
-        let node = self.expect_node(id)?;
-        let mut due = self.deferred_removals_on(id);
-        let waits = due.find_map(|tombstone| {
-            let new = self.replacement_of(tombstone.container?)?;
-            new.if_lost.exclusive.map(|_| new.name.clone())
-        });
-        match waits.filter(|_| !node.confirmed_lost) {
-            Some(name) => Err(Refusal::MayRunTwice {
-                name,
-                node: node.name.to_string(),
-            }),
-            None => Ok(()),
+pub(super) fn restart(
+    cluster: &mut Cluster,
+    request: RequestId,
+    run: u32,
+    step: RestartStep,
+) -> Result<Change, Refusal> {
+    let now = cluster.now;
+    let mut placement = placements::expect_placement(cluster, request)?.clone();
+    let before = placement.restarts;
+    let is_of_this_run = placement.run == run && placement.holds_resources;
+    match step {
+        RestartStep::Ended if is_of_this_run && before.due.is_none() => {
+            placement.restarts = before.ended(now);
         }
+        RestartStep::RunsAgain if is_of_this_run && before.due.is_some() => {
+            placement.restarts = before.runs_again(now);
+            placement.run = placement.run.saturating_add(1);
+        }
+        RestartStep::Stopped if placement.holds_resources => {
+            placement.restarts.is_stopped = true;
+        }
+        RestartStep::Policy(policy) => {
+            set_policy(&mut placement, policy);
+            moves::put_changed(cluster, placement);
+            return Ok(Change::Placement(request));
+        }
+        RestartStep::Ended | RestartStep::RunsAgain | RestartStep::Stopped => {}
+    }
+    if placement.restarts != before {
+        cluster.put(placement);
+    }
+    Ok(Change::Placement(request))
+}
+
+/// Sets or clears an operator's confirmation that a node is powered off.
+pub(super) fn confirm_lost(
+    cluster: &mut Cluster,
+    node: NodeId,
+    is_off: bool,
+) -> Result<Change, Refusal> {
+    let mut changed = nodes::expect_node(cluster, node)?.clone();
+    changed.confirmed_lost = is_off;
+    cluster.put_node(changed);
+    Ok(Change::Node(node))
+}
+
+/// Returns an error if the node may still run an exclusive container whose replacement is waiting.
+pub(super) fn check_no_waiting_replacement(cluster: &Cluster, id: NodeId) -> Result<(), Refusal> {
+    let node = nodes::expect_node(cluster, id)?;
+    let mut due = deferred::deferred_removals_on(cluster, id);
+    let waits = due.find_map(|tombstone| {
+        let new = cluster.replacement_of(tombstone.container?)?;
+        new.if_lost.exclusive.map(|_| new.name.clone())
+    });
+    match waits.filter(|_| !node.confirmed_lost) {
+        Some(name) => Err(Refusal::MayRunTwice {
+            name,
+            node: node.name.to_string(),
+        }),
+        None => Ok(()),
     }
 }
 

@@ -12,101 +12,112 @@ use api_compat::swarm::file_spec::Kind;
 use flotilla_model::{FileId, Service, ServiceFile, ServiceId, VersionedSpec};
 
 use crate::refusal::{Change, Refusal};
-use crate::{Cluster, DesiredService, NewFile, ServiceChange};
+use crate::{Cluster, DesiredService, NewFile, ServiceChange, files, services};
 
 impl Cluster {
     /// Returns the services that use any generation of a secret or config.
     pub fn users_of_file(&self, kind: Kind, name: &str) -> impl Iterator<Item = &Arc<Service>> {
-        let ids = self.file_generations(kind, name);
+        let ids = file_generations(self, kind, name);
         self.services()
             .filter(move |one| !one.spec.files.is_disjoint(&ids))
     }
+}
 
-    /// Returns the current and retired objects with this name.
-    pub(super) fn file_generations(&self, kind: Kind, name: &str) -> BTreeSet<FileId> {
-        let named = self
-            .files()
-            .filter(|one| one.kind == kind && one.name == name);
-        named.map(|one| one.id).collect()
+/// Returns the current and retired objects with this name.
+pub(super) fn file_generations(cluster: &Cluster, kind: Kind, name: &str) -> BTreeSet<FileId> {
+    let named = cluster
+        .files()
+        .filter(|one| one.kind == kind && one.name == name);
+    named.map(|one| one.id).collect()
+}
+
+pub(super) fn rotate_file(
+    cluster: &mut Cluster,
+    from: FileId,
+    new: NewFile,
+    rolling: &BTreeSet<ServiceId>,
+) -> Result<Change, Refusal> {
+    let known = cluster
+        .file(from)
+        .filter(|known| !known.is_retired)
+        .cloned();
+    let known = known.ok_or(Refusal::OutOfSequence)?;
+    let mut old = file_generations(cluster, known.kind, &known.name);
+    old.remove(&new.id);
+    let swap = Swap { old, new: new.id };
+    let users = cluster.services().filter(|one| swap.changes(&one.spec));
+    let (updated, others): (Vec<_>, Vec<_>) =
+        users.cloned().partition(|one| rolling.contains(&one.id));
+    // Nothing after this check can be rejected.
+    updated
+        .iter()
+        .try_for_each(|one| files::check_files(cluster, &one.spec.files))?;
+    if new.id != from {
+        retire_file(cluster, &known);
+        files::add_new_file(cluster, new)?;
     }
-
-    pub(super) fn rotate_file(
-        &mut self,
-        from: FileId,
-        new: NewFile,
-        rolling: &BTreeSet<ServiceId>,
-    ) -> Result<Change, Refusal> {
-        let known = self.file(from).filter(|known| !known.is_retired).cloned();
-        let known = known.ok_or(Refusal::OutOfSequence)?;
-        let mut old = self.file_generations(known.kind, &known.name);
-        old.remove(&new.id);
-        let swap = Swap { old, new: new.id };
-        let users = self.services().filter(|one| swap.changes(&one.spec));
-        let (updated, others): (Vec<_>, Vec<_>) =
-            users.cloned().partition(|one| rolling.contains(&one.id));
-        // Nothing after this check can be rejected.
-        updated
-            .iter()
-            .try_for_each(|one| self.check_files(&one.spec.files))?;
-        if new.id != from {
-            self.retire_file(&known);
-            self.add_new_file(new)?;
-        }
-        for service in updated {
-            self.update_service(service.id, service.version, swap.update(&service))?;
-        }
-        for service in others {
-            self.swap_in_place(service.id, &swap);
-        }
-        self.forget_retired_files();
-        Ok(Change::File(swap.new))
+    for service in updated {
+        services::update_service(cluster, service.id, service.version, swap.update(&service))?;
     }
+    for service in others {
+        swap_in_place(cluster, service.id, &swap);
+    }
+    forget_retired_files(cluster);
+    Ok(Change::File(swap.new))
+}
 
-    fn retire_file(&mut self, file: &ServiceFile) {
-        self.index.remove_file(file);
-        self.put_file(ServiceFile {
+fn retire_file(cluster: &mut Cluster, file: &ServiceFile) {
+    cluster.index.remove_file(file);
+    files::put_file(
+        cluster,
+        ServiceFile {
             is_retired: true,
             ..file.clone()
-        });
-    }
+        },
+    );
+}
 
-    /// Changes all specs of a service, and keeps its tasks.
-    fn swap_in_place(&mut self, id: ServiceId, swap: &Swap) {
-        let (version, now) = (self.next_change(), self.now);
-        self.edit_service(id, |service| {
-            service.version = version;
-            service.updated_at = now;
-            service.spec = swap.spec(&service.spec);
-            service.previous = service.previous.as_ref().map(|spec| swap.spec(spec));
-        });
-        let old = self.old_specs.range((id, 0)..=(id, u64::MAX));
-        let old: Vec<_> = old.map(|(key, text)| (*key, swap.text(text))).collect();
-        for (key, text) in old {
-            self.old_specs.insert(key, Arc::new(text));
-        }
+/// Changes all specs of a service, and keeps its tasks.
+fn swap_in_place(cluster: &mut Cluster, id: ServiceId, swap: &Swap) {
+    let (version, now) = (services::next_change(cluster), cluster.now);
+    services::edit_service(cluster, id, |service| {
+        service.version = version;
+        service.updated_at = now;
+        service.spec = swap.spec(&service.spec);
+        service.previous = service.previous.as_ref().map(|spec| swap.spec(spec));
+    });
+    let old = cluster.old_specs.range((id, 0)..=(id, u64::MAX));
+    let old: Vec<_> = old.map(|(key, text)| (*key, swap.text(text))).collect();
+    for (key, text) in old {
+        cluster.old_specs.insert(key, Arc::new(text));
     }
+}
 
-    /// Removes retired objects that no service, rollback or task still needs.
-    pub(super) fn forget_retired_files(&mut self) {
-        let is_needed = |id: &FileId| {
-            let mut specs = self
-                .services()
-                .flat_map(|one| one.previous.iter().chain([&one.spec]));
-            specs.any(|spec| spec.files.contains(id)) || self.is_of_old_task(*id)
-        };
-        let retired = self.files().filter(|one| one.is_retired).map(|one| one.id);
-        let unused: Vec<_> = retired.filter(|id| !is_needed(id)).collect();
-        unused.into_iter().for_each(|id| self.take_file(id));
-    }
+/// Removes retired objects that no service, rollback or task still needs.
+pub(super) fn forget_retired_files(cluster: &mut Cluster) {
+    let is_needed = |id: &FileId| {
+        let mut specs = cluster
+            .services()
+            .flat_map(|one| one.previous.iter().chain([&one.spec]));
+        specs.any(|spec| spec.files.contains(id)) || is_of_old_task(cluster, *id)
+    };
+    let retired = cluster
+        .files()
+        .filter(|one| one.is_retired)
+        .map(|one| one.id);
+    let unused: Vec<_> = retired.filter(|id| !is_needed(id)).collect();
+    unused
+        .into_iter()
+        .for_each(|id| files::take_file(cluster, id));
+}
 
-    /// Returns true if a task that no update has replaced yet has the file. It may have yet to start, and a reload reads all its files.
-    fn is_of_old_task(&self, file: FileId) -> bool {
-        let id = quoted(file);
-        self.old_specs.iter().any(|((service, version), text)| {
-            let mut tasks = self.tasks_of(*service);
-            text.contains(&id) && tasks.any(|task| task.spec_version == *version && task.is_live())
-        })
-    }
+/// Returns true if a task that no update has replaced yet has the file. It may have yet to start, and a reload reads all its files.
+fn is_of_old_task(cluster: &Cluster, file: FileId) -> bool {
+    let id = quoted(file);
+    cluster.old_specs.iter().any(|((service, version), text)| {
+        let mut tasks = cluster.tasks_of(*service);
+        text.contains(&id) && tasks.any(|task| task.spec_version == *version && task.is_live())
+    })
 }
 
 /// The replacement of IDs in specs.

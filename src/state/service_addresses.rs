@@ -8,59 +8,60 @@ use std::sync::Arc;
 
 use flotilla_model::{NetworkId, Service, ServiceId};
 
-use crate::{Cluster, key};
+use crate::{Cluster, key, services};
 
-impl Cluster {
-    /// Returns the services with a virtual IP in a network, sorted by address.
-    pub fn services_in(
-        &self,
-        network: NetworkId,
-    ) -> impl Iterator<Item = (Ipv4Addr, &Arc<Service>)> {
-        let first = (network, Ipv4Addr::UNSPECIFIED);
-        let all = self.index.service_addresses.range(first..);
-        all.take_while(move |((of, _), _)| *of == network)
-            .filter_map(|((_, address), id)| Some((*address, self.service(*id)?)))
-    }
+/// Returns the services with a virtual IP in a network, sorted by address.
+pub fn services_in(
+    cluster: &Cluster,
+    network: NetworkId,
+) -> impl Iterator<Item = (Ipv4Addr, &Arc<Service>)> {
+    let first = (network, Ipv4Addr::UNSPECIFIED);
+    let all = cluster.index.service_addresses.range(first..);
+    all.take_while(move |((of, _), _)| *of == network)
+        .filter_map(|((_, address), id)| Some((*address, cluster.service(*id)?)))
+}
 
-    /// Returns true if a service has this address in a network.
-    pub fn is_service_address(&self, network: NetworkId, address: Ipv4Addr) -> bool {
-        let taken = &self.index.service_addresses;
-        taken.contains_key(&(network, address))
-    }
+/// Returns true if a service has this address in a network.
+pub fn is_service_address(cluster: &Cluster, network: NetworkId, address: Ipv4Addr) -> bool {
+    let taken = &cluster.index.service_addresses;
+    taken.contains_key(&(network, address))
+}
 
-    /// Returns the networks in which the address of a service, or a task behind it, may have changed since `before`.
-    /// Linear in the number of changes.
-    pub(super) fn service_networks_changed_since(&self, before: &Self) -> BTreeSet<NetworkId> {
-        let services = before.services.diff(&self.services);
-        let tasks = before.tasks.diff(&self.tasks).map(|item| key(&item).0);
-        let changed: BTreeSet<_> = services.map(|item| key(&item)).chain(tasks).collect();
-        let known = |id| [before, self].map(|cluster| cluster.service(id));
-        let known = changed.into_iter().flat_map(known).flatten();
-        known
-            .flat_map(|service| service.addresses.keys().copied())
-            .collect()
-    }
+/// Returns the networks in which the address of a service, or a task behind it, may have changed since `before`.
+/// Linear in the number of changes.
+pub(super) fn service_networks_changed_since(
+    cluster: &Cluster,
+    before: &Cluster,
+) -> BTreeSet<NetworkId> {
+    let services = before.services.diff(&cluster.services);
+    let tasks = before.tasks.diff(&cluster.tasks).map(|item| key(&item).0);
+    let changed: BTreeSet<_> = services.map(|item| key(&item)).chain(tasks).collect();
+    let known = |id| [before, cluster].map(|cluster| cluster.service(id));
+    let known = changed.into_iter().flat_map(known).flatten();
+    known
+        .flat_map(|service| service.addresses.keys().copied())
+        .collect()
+}
 
-    /// Assigns or releases a virtual IP. An assignment is ignored if the service has one, or the address is taken.
-    pub(super) fn set_address(
-        &mut self,
-        id: ServiceId,
-        network: NetworkId,
-        address: Option<Ipv4Addr>,
-    ) {
-        let Some(service) = self.service(id) else {
-            return;
-        };
-        let has_one = service.addresses.contains_key(&network);
-        let is_taken = |address| self.is_service_address(network, address);
-        if address.is_some_and(|address| has_one || is_taken(address)) {
-            return;
-        }
-        let mut service = Service::clone(service);
-        match address {
-            Some(address) => service.addresses.insert(network, address),
-            None => service.addresses.remove(&network),
-        };
-        self.put_service(service);
+/// Assigns or releases a virtual IP. An assignment is ignored if the service has one, or the address is taken.
+pub(super) fn set_address(
+    cluster: &mut Cluster,
+    id: ServiceId,
+    network: NetworkId,
+    address: Option<Ipv4Addr>,
+) {
+    let Some(service) = cluster.service(id) else {
+        return;
+    };
+    let has_one = service.addresses.contains_key(&network);
+    let is_taken = |address| is_service_address(cluster, network, address);
+    if address.is_some_and(|address| has_one || is_taken(address)) {
+        return;
     }
+    let mut service = Service::clone(service);
+    match address {
+        Some(address) => service.addresses.insert(network, address),
+        None => service.addresses.remove(&network),
+    };
+    services::put_service(cluster, service);
 }

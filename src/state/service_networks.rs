@@ -12,21 +12,19 @@ use flotilla_model::{NetworkId, Service, ServiceId, UpdateState, VersionedSpec};
 
 use crate::Cluster;
 
-impl Cluster {
-    /// Returns a service that prevents the removal of a network.
-    pub fn service_using_network(&self, network: NetworkId) -> Option<&Arc<Service>> {
-        let first = (network, ServiceId::from_number(0));
-        let from = self.index.service_networks.range(first..);
-        from.take_while(|(of, _)| *of == network)
-            .filter_map(|(_, id)| self.service(*id))
-            .find(|service| needs(service, network))
-    }
+/// Returns a service that prevents the removal of a network.
+pub fn service_using_network(cluster: &Cluster, network: NetworkId) -> Option<&Arc<Service>> {
+    let first = (network, ServiceId::from_number(0));
+    let from = cluster.index.service_networks.range(first..);
+    from.take_while(|(of, _)| *of == network)
+        .filter_map(|(_, id)| cluster.service(*id))
+        .find(|service| needs(service, network))
+}
 
-    /// Returns the networks of a spec that no longer exist.
-    pub fn missing_networks(&self, spec: &VersionedSpec) -> Vec<NetworkId> {
-        let missing = network_ids(spec).filter(|id| self.network(*id).is_none());
-        missing.collect()
-    }
+/// Returns the networks of a spec that no longer exist.
+pub fn missing_networks(cluster: &Cluster, spec: &VersionedSpec) -> Vec<NetworkId> {
+    let missing = network_ids(spec).filter(|id| cluster.network(*id).is_none());
+    missing.collect()
 }
 
 /// Returns the networks of a service's current and previous spec.

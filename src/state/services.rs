@@ -9,14 +9,13 @@ use std::sync::Arc;
 
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{
-    FileId, JoinedNetwork, NodeId, Owner, Protocol, Scaling, Sealed, Service, ServiceFile,
-    ServiceId, ServicePort, Slot, SwarmMode, Task, TaskId, Update, UpdateState, VersionedSpec,
+    FileId, JoinedNetwork, NodeId, Protocol, Scaling, Sealed, Service, ServiceFile, ServiceId,
+    ServicePort, Slot, SwarmMode, Task, TaskId, Update, UpdateState, VersionedSpec,
 };
-use imbl::ordmap::DiffItem;
 use serde::{Deserialize, Serialize};
 
 use crate::refusal::{Change, Refusal};
-use crate::{Cluster, SAFE_MOVES, removals};
+use crate::{Cluster, SAFE_MOVES, files, removals, rotation, tasks};
 
 /// The desired state of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,7 +72,6 @@ pub(super) struct ServiceRecords {
     files: Vec<ServiceFile>,
 }
 
-/// Queries.
 impl Cluster {
     /// Returns the swarm, if swarm mode is enabled.
     pub fn swarm(&self) -> Option<&Arc<SwarmMode>> {
@@ -141,40 +139,6 @@ impl Cluster {
         self.tasks.get(&(service, id))
     }
 
-    /// Returns the services that need reconciling because they, their tasks or nodes changed since `before`. Linear in
-    /// the number of changes, and in the number of services if a node changed.
-    pub fn services_changed_since(&self, before: &Self) -> BTreeSet<ServiceId> {
-        let services = before.services.diff(&self.services);
-        let mut changed: BTreeSet<_> = services.map(|item| crate::key(&item)).collect();
-        let tasks = before.tasks.diff(&self.tasks);
-        changed.extend(tasks.map(|item| crate::key(&item).0));
-        for placement in self.placements_changed_since(before) {
-            if let Owner::Task { service, .. } = &placement.owner {
-                changed.insert(*service);
-            }
-        }
-        let affects_all =
-            || self.policy() != before.policy() || !self.nodes_updated_since(before).is_empty();
-        if !self.services.is_empty() && affects_all() {
-            changed.extend(self.services.keys());
-        }
-        changed
-    }
-
-    /// Returns the old and new value of each task that was modified since `before`.
-    pub fn tasks_updated_since<'a>(
-        &'a self,
-        before: &'a Self,
-    ) -> impl Iterator<Item = (&'a Arc<Task>, &'a Arc<Task>)> {
-        before
-            .tasks
-            .diff(&self.tasks)
-            .filter_map(|item| match item {
-                DiffItem::Update { old, new } => Some((old.1, new.1)),
-                DiffItem::Add(..) | DiffItem::Remove(..) => None,
-            })
-    }
-
     /// Returns the spec of the service from which a task was created.
     pub fn spec_of(&self, task: &Task) -> Option<&str> {
         let service = self.service(task.service);
@@ -186,253 +150,7 @@ impl Cluster {
     }
 }
 
-/// Mutations.
 impl Cluster {
-    pub(super) fn set_swarm(
-        &mut self,
-        spec: String,
-        version: Option<u64>,
-    ) -> Result<Change, Refusal> {
-        let known = self.swarm.as_deref();
-        match (known, version) {
-            (Some(_), None) => return Ok(Change::Swarm),
-            (None, Some(_)) => return Err(Refusal::NoSwarm),
-            (Some(known), Some(version)) if known.version != version => {
-                return Err(Refusal::OutOfSequence);
-            }
-            (None, None) | (Some(_), Some(_)) => {}
-        }
-        let created_at = known.map_or(self.now, |known| known.created_at);
-        self.swarm = Some(Arc::new(SwarmMode {
-            spec,
-            version: self.next_change(),
-            created_at,
-            updated_at: self.now,
-        }));
-        Ok(Change::Swarm)
-    }
-
-    pub(super) fn leave_swarm(&mut self, force: bool) -> Result<Change, Refusal> {
-        if self.swarm.is_none() {
-            return Err(Refusal::NoSwarm);
-        }
-        if !force && !self.services.is_empty() {
-            let services = self.services.len();
-            return Err(Refusal::SwarmInUse { services });
-        }
-        for service in self.services.keys().copied().collect::<Vec<_>>() {
-            self.remove_service(service);
-        }
-        self.remove_files();
-        self.swarm = None;
-        Ok(Change::Swarm)
-    }
-
-    pub(super) fn add_service(
-        &mut self,
-        id: ServiceId,
-        name: String,
-        wanted: DesiredService,
-    ) -> Result<Change, Refusal> {
-        if self.swarm.is_none() {
-            return Err(Refusal::NoSwarm);
-        }
-        if self.services.contains_key(&id) || self.removed_services.contains_key(&id) {
-            return Ok(Change::Service(id));
-        }
-        if self.service_named(&name).is_some() {
-            return Err(Refusal::ServiceNameTaken { name });
-        }
-        self.check_published_free(id, &wanted.ports)?;
-        self.check_files(&wanted.files)?;
-        let version = self.next_change();
-        self.put_service(Service {
-            id,
-            version,
-            created_at: self.now,
-            updated_at: self.now,
-            name,
-            spec: versioned(wanted, version),
-            previous: None,
-            addresses: Default::default(),
-            update: None,
-            job_iteration: 0,
-            job_began: Some(self.now),
-            job_planned: None,
-            is_in_run: false,
-            tasks_created: 0,
-        });
-        Ok(Change::Service(id))
-    }
-
-    pub(super) fn update_service(
-        &mut self,
-        id: ServiceId,
-        version: u64,
-        change: ServiceChange,
-    ) -> Result<Change, Refusal> {
-        let before = Service::clone(self.expect_service(id)?);
-        if before.version != version {
-            return Err(Refusal::OutOfSequence);
-        }
-        let next = self.changes + 1;
-        let mut service = before.clone();
-        let mut rollback = None;
-        let mut is_kept = true;
-        let runs_now = matches!(change, ServiceChange::JobRun(_));
-        service.spec = match change {
-            ServiceChange::Settings(wanted) => versioned(wanted, before.spec.version),
-            ServiceChange::Tasks(wanted) => versioned(wanted, next),
-            ServiceChange::JobRun(wanted) | ServiceChange::NextJobRun(wanted) => {
-                service.job_iteration = before.job_iteration.saturating_add(1);
-                service.job_began = Some(self.now);
-                versioned(wanted, next)
-            }
-            ServiceChange::Rollback { why, is_automatic } => {
-                rollback = Some(why);
-                is_kept = !is_automatic;
-                let service = id;
-                let previous = before.previous.clone();
-                previous
-                    .ok_or(Refusal::NoPreviousSpec { service })?
-                    .restored_after(&before.spec)
-            }
-        };
-        self.check_published_free(id, &service.spec.ports)?;
-        // An automatic rollback proceeds even if files are missing. The new tasks then report them.
-        if is_kept {
-            self.check_files(&service.spec.files)?;
-        }
-        self.changes = next;
-        if service.spec.version != before.spec.version {
-            service.is_in_run = runs_now;
-        }
-        service.previous = Some(before.spec).filter(|_| is_kept);
-        service.update = match service.job_iteration == before.job_iteration {
-            true => self.new_update(&service, rollback),
-            false => None,
-        };
-        service.version = next;
-        service.updated_at = self.now;
-        self.put_service(service);
-        self.forget_retired_files();
-        Ok(Change::Service(id))
-    }
-
-    pub(super) fn scale_service(
-        &mut self,
-        id: ServiceId,
-        version: u64,
-        replicas: u64,
-        why: String,
-    ) -> Result<Change, Refusal> {
-        if self.expect_service(id)?.version != version {
-            return Err(Refusal::OutOfSequence);
-        }
-        let (version, now) = (self.next_change(), self.now);
-        self.edit_service(id, |service| {
-            service.version = version;
-            service.updated_at = now;
-            service.spec.scale_to(replicas, why);
-        });
-        Ok(Change::Service(id))
-    }
-
-    /// Returns the rolling update for tasks with another spec, or `None` if none is needed.
-    fn new_update(&self, service: &Service, rollback: Option<String>) -> Option<Update> {
-        // Tasks that exited on their own keep their desired state. Only the latest in each slot counts.
-        let mut slots = BTreeMap::new();
-        for task in self.tasks_of(service.id).filter(|task| task.is_wanted()) {
-            let newest = slots.entry(task.slot).or_insert(task);
-            if task.number > newest.number {
-                *newest = task;
-            }
-        }
-        slots.retain(|_, task| task.spec_version != service.spec.version);
-        let state = match rollback {
-            Some(_) => UpdateState::RollbackStarted,
-            None => UpdateState::Updating,
-        };
-        (!slots.is_empty() || rollback.is_some()).then(|| Update {
-            state,
-            started_at: self.now,
-            completed_at: None,
-            message: rollback.unwrap_or_else(|| "update in progress".to_owned()),
-            slots: slots.len() as u64,
-            failures: 0,
-        })
-    }
-
-    /// Removes a service. Its tasks are removed once their containers are.
-    pub(super) fn remove_service(&mut self, id: ServiceId) -> Change {
-        if let Some(service) = self.services.remove(&id) {
-            if self.feature_level() >= SAFE_MOVES {
-                removals::record(&mut self.removed_services, id, self.now);
-            }
-            self.index.remove_service(&service);
-            self.keep_old_spec(&service);
-            let tasks: Vec<_> = self.tasks_of(id).cloned().collect();
-            for task in tasks {
-                self.set_desired_state(&task, TaskState::Remove);
-            }
-            self.forget_old_specs(id);
-            self.forget_retired_files();
-        }
-        Change::Service(id)
-    }
-
-    /// Inserts or replaces a service. All such changes must go through here to keep the index consistent.
-    pub(super) fn put_service(&mut self, service: Service) {
-        let service = Arc::new(service);
-        if let Some(old) = self.services.insert(service.id, Arc::clone(&service)) {
-            self.index.remove_service(&old);
-            if old.spec.version != service.spec.version {
-                self.keep_old_spec(&old);
-                self.forget_old_specs(old.id);
-            }
-        }
-        self.index.add_service(&service);
-    }
-
-    /// Changes a service, if it still exists.
-    pub(super) fn edit_service(&mut self, id: ServiceId, edit: impl FnOnce(&mut Service)) {
-        if let Some(mut service) = self.service(id).map(|known| Service::clone(known)) {
-            edit(&mut service);
-            self.put_service(service);
-        }
-    }
-
-    fn keep_old_spec(&mut self, service: &Service) {
-        let key = (service.id, service.spec.version);
-        let text = service.spec.text.clone();
-        self.old_specs.insert(key, Arc::new(text));
-    }
-
-    /// Deletes the earlier specs that no task refers to.
-    pub(super) fn forget_old_specs(&mut self, id: ServiceId) {
-        let old = self.old_specs.range((id, 0)..);
-        let old = old.map(|(key, _)| key).take_while(|(of, _)| *of == id);
-        let current = self.service(id).map(|service| service.spec.version);
-        let is_used = |version: u64| {
-            let mut tasks = self.tasks_of(id);
-            current != Some(version) && tasks.any(|task| task.spec_version == version)
-        };
-        let unused = old.filter(|(_, version)| !is_used(*version));
-        for key in unused.cloned().collect::<Vec<_>>() {
-            self.old_specs.remove(&key);
-        }
-    }
-
-    pub(super) fn next_change(&mut self) -> u64 {
-        self.changes += 1;
-        self.changes
-    }
-
-    pub(super) fn expect_service(&self, id: ServiceId) -> Result<&Service, Refusal> {
-        let service = self.services.get(&id).map(AsRef::as_ref);
-        service.ok_or(Refusal::NoSuchService { service: id })
-    }
-
     /// Returns an error if a port conflicts with another service. Services may share a host-mode port unless it is also
     /// an ingress port. Only routed services may share an ingress port.
     pub fn check_published_free(
@@ -471,37 +189,282 @@ impl Cluster {
     }
 }
 
-/// Snapshots.
-impl Cluster {
-    pub(super) fn service_records(&self) -> ServiceRecords {
-        let old = self.old_specs.iter();
-        ServiceRecords {
-            swarm: self.swarm.as_deref().cloned(),
-            services: self.services().map(|one| Service::clone(one)).collect(),
-            tasks: self.tasks().map(|task| Task::clone(task)).collect(),
-            old_specs: old
-                .map(|((id, version), text)| (*id, *version, String::clone(text)))
-                .collect(),
-            changes: self.changes,
-            files: self.files().map(|one| ServiceFile::clone(one)).collect(),
+pub(super) fn set_swarm(
+    cluster: &mut Cluster,
+    spec: String,
+    version: Option<u64>,
+) -> Result<Change, Refusal> {
+    let known = cluster.swarm.as_deref();
+    match (known, version) {
+        (Some(_), None) => return Ok(Change::Swarm),
+        (None, Some(_)) => return Err(Refusal::NoSwarm),
+        (Some(known), Some(version)) if known.version != version => {
+            return Err(Refusal::OutOfSequence);
         }
+        (None, None) | (Some(_), Some(_)) => {}
     }
+    let created_at = known.map_or(cluster.now, |known| known.created_at);
+    cluster.swarm = Some(Arc::new(SwarmMode {
+        spec,
+        version: next_change(cluster),
+        created_at,
+        updated_at: cluster.now,
+    }));
+    Ok(Change::Swarm)
+}
 
-    pub(super) fn restore_services(&mut self, records: ServiceRecords) {
-        self.swarm = records.swarm.map(Arc::new);
-        for service in records.services {
-            self.index.add_service(&service);
-            self.services.insert(service.id, Arc::new(service));
-        }
-        for task in records.tasks {
-            self.put_task(task);
-        }
-        for (id, version, text) in records.old_specs {
-            self.old_specs.insert((id, version), Arc::new(text));
-        }
-        self.changes = records.changes;
-        self.restore_files(records.files);
+pub(super) fn leave_swarm(cluster: &mut Cluster, force: bool) -> Result<Change, Refusal> {
+    if cluster.swarm.is_none() {
+        return Err(Refusal::NoSwarm);
     }
+    if !force && !cluster.services.is_empty() {
+        let services = cluster.services.len();
+        return Err(Refusal::SwarmInUse { services });
+    }
+    for service in cluster.services.keys().copied().collect::<Vec<_>>() {
+        remove_service(cluster, service);
+    }
+    files::remove_files(cluster);
+    cluster.swarm = None;
+    Ok(Change::Swarm)
+}
+
+pub(super) fn add_service(
+    cluster: &mut Cluster,
+    id: ServiceId,
+    name: String,
+    wanted: DesiredService,
+) -> Result<Change, Refusal> {
+    if cluster.swarm.is_none() {
+        return Err(Refusal::NoSwarm);
+    }
+    if cluster.services.contains_key(&id) || cluster.removed_services.contains_key(&id) {
+        return Ok(Change::Service(id));
+    }
+    if cluster.service_named(&name).is_some() {
+        return Err(Refusal::ServiceNameTaken { name });
+    }
+    cluster.check_published_free(id, &wanted.ports)?;
+    files::check_files(cluster, &wanted.files)?;
+    let version = next_change(cluster);
+    put_service(
+        cluster,
+        Service {
+            id,
+            version,
+            created_at: cluster.now,
+            updated_at: cluster.now,
+            name,
+            spec: versioned(wanted, version),
+            previous: None,
+            addresses: Default::default(),
+            update: None,
+            job_iteration: 0,
+            job_began: Some(cluster.now),
+            job_planned: None,
+            is_in_run: false,
+            tasks_created: 0,
+        },
+    );
+    Ok(Change::Service(id))
+}
+
+pub(super) fn update_service(
+    cluster: &mut Cluster,
+    id: ServiceId,
+    version: u64,
+    change: ServiceChange,
+) -> Result<Change, Refusal> {
+    let before = Service::clone(expect_service(cluster, id)?);
+    if before.version != version {
+        return Err(Refusal::OutOfSequence);
+    }
+    let next = cluster.changes + 1;
+    let mut service = before.clone();
+    let mut rollback = None;
+    let mut is_kept = true;
+    let runs_now = matches!(change, ServiceChange::JobRun(_));
+    service.spec = match change {
+        ServiceChange::Settings(wanted) => versioned(wanted, before.spec.version),
+        ServiceChange::Tasks(wanted) => versioned(wanted, next),
+        ServiceChange::JobRun(wanted) | ServiceChange::NextJobRun(wanted) => {
+            service.job_iteration = before.job_iteration.saturating_add(1);
+            service.job_began = Some(cluster.now);
+            versioned(wanted, next)
+        }
+        ServiceChange::Rollback { why, is_automatic } => {
+            rollback = Some(why);
+            is_kept = !is_automatic;
+            let service = id;
+            let previous = before.previous.clone();
+            previous
+                .ok_or(Refusal::NoPreviousSpec { service })?
+                .restored_after(&before.spec)
+        }
+    };
+    cluster.check_published_free(id, &service.spec.ports)?;
+    // An automatic rollback proceeds even if files are missing. The new tasks then report them.
+    if is_kept {
+        files::check_files(cluster, &service.spec.files)?;
+    }
+    cluster.changes = next;
+    if service.spec.version != before.spec.version {
+        service.is_in_run = runs_now;
+    }
+    service.previous = Some(before.spec).filter(|_| is_kept);
+    service.update = match service.job_iteration == before.job_iteration {
+        true => new_update(cluster, &service, rollback),
+        false => None,
+    };
+    service.version = next;
+    service.updated_at = cluster.now;
+    put_service(cluster, service);
+    rotation::forget_retired_files(cluster);
+    Ok(Change::Service(id))
+}
+
+pub(super) fn scale_service(
+    cluster: &mut Cluster,
+    id: ServiceId,
+    version: u64,
+    replicas: u64,
+    why: String,
+) -> Result<Change, Refusal> {
+    if expect_service(cluster, id)?.version != version {
+        return Err(Refusal::OutOfSequence);
+    }
+    let (version, now) = (next_change(cluster), cluster.now);
+    edit_service(cluster, id, |service| {
+        service.version = version;
+        service.updated_at = now;
+        service.spec.scale_to(replicas, why);
+    });
+    Ok(Change::Service(id))
+}
+
+/// Returns the rolling update for tasks with another spec, or `None` if none is needed.
+fn new_update(cluster: &Cluster, service: &Service, rollback: Option<String>) -> Option<Update> {
+    // Tasks that exited on their own keep their desired state. Only the latest in each slot counts.
+    let mut slots = BTreeMap::new();
+    for task in cluster.tasks_of(service.id).filter(|task| task.is_wanted()) {
+        let newest = slots.entry(task.slot).or_insert(task);
+        if task.number > newest.number {
+            *newest = task;
+        }
+    }
+    slots.retain(|_, task| task.spec_version != service.spec.version);
+    let state = match rollback {
+        Some(_) => UpdateState::RollbackStarted,
+        None => UpdateState::Updating,
+    };
+    (!slots.is_empty() || rollback.is_some()).then(|| Update {
+        state,
+        started_at: cluster.now,
+        completed_at: None,
+        message: rollback.unwrap_or_else(|| "update in progress".to_owned()),
+        slots: slots.len() as u64,
+        failures: 0,
+    })
+}
+
+/// Removes a service. Its tasks are removed once their containers are.
+pub(super) fn remove_service(cluster: &mut Cluster, id: ServiceId) -> Change {
+    if let Some(service) = cluster.services.remove(&id) {
+        if cluster.feature_level() >= SAFE_MOVES {
+            removals::record(&mut cluster.removed_services, id, cluster.now);
+        }
+        cluster.index.remove_service(&service);
+        keep_old_spec(cluster, &service);
+        let tasks: Vec<_> = cluster.tasks_of(id).cloned().collect();
+        for task in tasks {
+            tasks::set_desired_state(cluster, &task, TaskState::Remove);
+        }
+        forget_old_specs(cluster, id);
+        rotation::forget_retired_files(cluster);
+    }
+    Change::Service(id)
+}
+
+/// Inserts or replaces a service. All such changes must go through here to keep the index consistent.
+pub(super) fn put_service(cluster: &mut Cluster, service: Service) {
+    let service = Arc::new(service);
+    if let Some(old) = cluster.services.insert(service.id, Arc::clone(&service)) {
+        cluster.index.remove_service(&old);
+        if old.spec.version != service.spec.version {
+            keep_old_spec(cluster, &old);
+            forget_old_specs(cluster, old.id);
+        }
+    }
+    cluster.index.add_service(&service);
+}
+
+/// Changes a service, if it still exists.
+pub(super) fn edit_service(cluster: &mut Cluster, id: ServiceId, edit: impl FnOnce(&mut Service)) {
+    if let Some(mut service) = cluster.service(id).map(|known| Service::clone(known)) {
+        edit(&mut service);
+        put_service(cluster, service);
+    }
+}
+
+fn keep_old_spec(cluster: &mut Cluster, service: &Service) {
+    let key = (service.id, service.spec.version);
+    let text = service.spec.text.clone();
+    cluster.old_specs.insert(key, Arc::new(text));
+}
+
+/// Deletes the earlier specs that no task refers to.
+pub(super) fn forget_old_specs(cluster: &mut Cluster, id: ServiceId) {
+    let old = cluster.old_specs.range((id, 0)..);
+    let old = old.map(|(key, _)| key).take_while(|(of, _)| *of == id);
+    let current = cluster.service(id).map(|service| service.spec.version);
+    let is_used = |version: u64| {
+        let mut tasks = cluster.tasks_of(id);
+        current != Some(version) && tasks.any(|task| task.spec_version == version)
+    };
+    let unused = old.filter(|(_, version)| !is_used(*version));
+    for key in unused.cloned().collect::<Vec<_>>() {
+        cluster.old_specs.remove(&key);
+    }
+}
+
+pub(super) fn next_change(cluster: &mut Cluster) -> u64 {
+    cluster.changes += 1;
+    cluster.changes
+}
+
+pub(super) fn expect_service(cluster: &Cluster, id: ServiceId) -> Result<&Service, Refusal> {
+    let service = cluster.services.get(&id).map(AsRef::as_ref);
+    service.ok_or(Refusal::NoSuchService { service: id })
+}
+
+pub(super) fn service_records(cluster: &Cluster) -> ServiceRecords {
+    let old = cluster.old_specs.iter();
+    ServiceRecords {
+        swarm: cluster.swarm.as_deref().cloned(),
+        services: cluster.services().map(|one| Service::clone(one)).collect(),
+        tasks: cluster.tasks().map(|task| Task::clone(task)).collect(),
+        old_specs: old
+            .map(|((id, version), text)| (*id, *version, String::clone(text)))
+            .collect(),
+        changes: cluster.changes,
+        files: cluster.files().map(|one| ServiceFile::clone(one)).collect(),
+    }
+}
+
+pub(super) fn restore_services(cluster: &mut Cluster, records: ServiceRecords) {
+    cluster.swarm = records.swarm.map(Arc::new);
+    for service in records.services {
+        cluster.index.add_service(&service);
+        cluster.services.insert(service.id, Arc::new(service));
+    }
+    for task in records.tasks {
+        tasks::put_task(cluster, task);
+    }
+    for (id, version, text) in records.old_specs {
+        cluster.old_specs.insert((id, version), Arc::new(text));
+    }
+    cluster.changes = records.changes;
+    files::restore_files(cluster, records.files);
 }
 
 fn versioned(wanted: DesiredService, version: u64) -> VersionedSpec {

@@ -21,6 +21,7 @@ use crate::services::ServiceRecords;
 use crate::tombstones::Tombstones;
 use crate::{
     Authority, Cluster, DeferredJob, Initialisation, Replaced, Retired, Tombstone, VolumeWatch,
+    services, volumes,
 };
 
 /// The layout of snapshots that this binary writes.
@@ -113,39 +114,6 @@ impl Cluster {
         recipes.chain(self.files().map(|file| file.data))
     }
 
-    /// Encodes the whole cluster.
-    pub(super) fn to_snapshot(&self) -> Bytes {
-        let written = SnapshotRef {
-            format: FORMAT,
-            founding: &self.founding,
-            now: self.now,
-            nodes: self.nodes.values().map(Arc::as_ref).collect(),
-            placements: self.placements.values().map(Arc::as_ref).collect(),
-            networks: self.networks.values().map(Arc::as_ref).collect(),
-            removed_networks: self.removed_networks.iter().collect(),
-            removed_services: self.removed_services.iter().collect(),
-            removed_files: self.removed_files.iter().collect(),
-            tags: self.tags.values().map(Arc::as_ref).collect(),
-            volumes: self.volumes.values().map(Arc::as_ref).collect(),
-            volume_moves: self.volume_moves.values().map(Arc::as_ref).collect(),
-            deferred: self.deferred.iter().collect(),
-            superseded_volumes: self.superseded_volumes.iter().collect(),
-            replaced: self.replaced.values().collect(),
-            watched_volumes: self.watched_volumes.iter().collect(),
-            retired: self
-                .retired
-                .iter()
-                .map(|(endpoint, retired)| (endpoint.as_str(), retired))
-                .collect(),
-            tombstones: self.tombstones.all().collect(),
-            authority: self.authority.as_deref(),
-            certificates: self.certificates.values().map(Arc::as_ref).collect(),
-            join_generation: self.join_generation,
-            services: self.service_records(),
-        };
-        Bytes::from(serde_json::to_vec(&written).expect("a cluster is plain data"))
-    }
-
     /// Restores the cluster from a snapshot. Refuses a snapshot of a newer binary.
     pub(super) fn from_snapshot(snapshot: &[u8]) -> Result<Self, RestoreError> {
         let header: Header = serde_json::from_slice(snapshot)?;
@@ -224,10 +192,43 @@ impl Cluster {
         for volume in read.volumes {
             cluster.put_volume(volume);
         }
-        cluster.record_mounted_volumes();
-        cluster.restore_services(read.services);
+        volumes::record_mounted_volumes(&mut cluster);
+        services::restore_services(&mut cluster, read.services);
         Ok(cluster)
     }
+}
+
+/// Encodes the whole cluster.
+pub(super) fn to_snapshot(cluster: &Cluster) -> Bytes {
+    let written = SnapshotRef {
+        format: FORMAT,
+        founding: &cluster.founding,
+        now: cluster.now,
+        nodes: cluster.nodes.values().map(Arc::as_ref).collect(),
+        placements: cluster.placements.values().map(Arc::as_ref).collect(),
+        networks: cluster.networks.values().map(Arc::as_ref).collect(),
+        removed_networks: cluster.removed_networks.iter().collect(),
+        removed_services: cluster.removed_services.iter().collect(),
+        removed_files: cluster.removed_files.iter().collect(),
+        tags: cluster.tags.values().map(Arc::as_ref).collect(),
+        volumes: cluster.volumes.values().map(Arc::as_ref).collect(),
+        volume_moves: cluster.volume_moves.values().map(Arc::as_ref).collect(),
+        deferred: cluster.deferred.iter().collect(),
+        superseded_volumes: cluster.superseded_volumes.iter().collect(),
+        replaced: cluster.replaced.values().collect(),
+        watched_volumes: cluster.watched_volumes.iter().collect(),
+        retired: cluster
+            .retired
+            .iter()
+            .map(|(endpoint, retired)| (endpoint.as_str(), retired))
+            .collect(),
+        tombstones: cluster.tombstones.all().collect(),
+        authority: cluster.authority.as_deref(),
+        certificates: cluster.certificates.values().map(Arc::as_ref).collect(),
+        join_generation: cluster.join_generation,
+        services: services::service_records(cluster),
+    };
+    Bytes::from(serde_json::to_vec(&written).expect("a cluster is plain data"))
 }
 
 fn newer(what: &str, found: u32, known: u32) -> RestoreError {

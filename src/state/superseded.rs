@@ -10,112 +10,117 @@ use std::collections::BTreeSet;
 
 use flotilla_model::{ContainerId, Name, NodeId, Placement, RequestId, VolumeLocation};
 
-use crate::Cluster;
 use crate::refusal::{Change, Refusal};
 use crate::tombstones::{Cause, Tombstone};
+use crate::{Cluster, nodes, placements, volume_moves};
 
-impl Cluster {
-    /// Returns true if the node's volume of this name is superseded. Only a request that names the node resolves to it.
-    pub fn is_superseded_volume(&self, node: NodeId, name: &str) -> bool {
-        !self.superseded_volumes.is_empty()
-            && self.superseded_volumes.contains(&(node, name.to_owned()))
-    }
+/// Returns true if the node's volume of this name is superseded. Only a request that names the node resolves to it.
+pub fn is_superseded_volume(cluster: &Cluster, node: NodeId, name: &str) -> bool {
+    !cluster.superseded_volumes.is_empty()
+        && cluster
+            .superseded_volumes
+            .contains(&(node, name.to_owned()))
+}
 
-    /// Returns the superseded volumes of a node.
-    pub fn superseded_volumes_on(&self, node: NodeId) -> impl Iterator<Item = &str> {
-        self.superseded_volumes
-            .range((node, String::new())..)
-            .take_while(move |(on, _)| *on == node)
-            .map(|(_, name)| name.as_str())
-    }
+/// Returns the superseded volumes of a node.
+pub fn superseded_volumes_on(cluster: &Cluster, node: NodeId) -> impl Iterator<Item = &str> {
+    cluster
+        .superseded_volumes
+        .range((node, String::new())..)
+        .take_while(move |(on, _)| *on == node)
+        .map(|(_, name)| name.as_str())
+}
 
-    /// Returns true if any node has superseded volumes.
-    pub fn has_superseded_volumes(&self) -> bool {
-        !self.superseded_volumes.is_empty()
-    }
+/// Returns true if any node has superseded volumes.
+pub fn has_superseded_volumes(cluster: &Cluster) -> bool {
+    !cluster.superseded_volumes.is_empty()
+}
 
-    /// Stops managing a container despite its cluster labels. Its placement, if any, ends, which frees the name. Its
-    /// volumes are superseded too, unless other placements mount them.
-    pub(super) fn supersede(
-        &mut self,
-        request: RequestId,
-        container: ContainerId,
-        node: NodeId,
-        name: String,
-    ) -> Result<Change, Refusal> {
-        self.expect_node(node)?;
-        let placement = self.placements.get(&request).cloned();
-        if let Some(placement) = &placement {
-            if placement.container != Some(container) {
-                return Err(Refusal::ContainerTaken { container, request });
-            }
-            self.take(request);
-            self.supersede_volumes_of(placement);
-            self.transfer_to_successor(placement);
+/// Stops managing a container despite its cluster labels. Its placement, if any, ends, which frees the name. Its
+/// volumes are superseded too, unless other placements mount them.
+pub(super) fn supersede(
+    cluster: &mut Cluster,
+    request: RequestId,
+    container: ContainerId,
+    node: NodeId,
+    name: String,
+) -> Result<Change, Refusal> {
+    nodes::expect_node(cluster, node)?;
+    let placement = cluster.placements.get(&request).cloned();
+    if let Some(placement) = &placement {
+        if placement.container != Some(container) {
+            return Err(Refusal::ContainerTaken { container, request });
         }
-        let tombstone = Tombstone {
-            request,
-            node,
-            container: Some(container),
-            name,
-            cause: Cause::Superseded,
-            until: self.now,
-        };
-        self.tombstones.add(self.now, tombstone);
-        Ok(Change::Removed {
-            request,
-            deferred: false,
-        })
+        cluster.take(request);
+        supersede_volumes_of(cluster, placement);
+        placements::transfer_to_successor(cluster, placement);
     }
+    let tombstone = Tombstone {
+        request,
+        node,
+        container: Some(container),
+        name,
+        cause: Cause::Superseded,
+        until: cluster.now,
+    };
+    cluster.tombstones.add(cluster.now, tombstone);
+    Ok(Change::Removed {
+        request,
+        deferred: false,
+    })
+}
 
-    /// Deletes the tombstone of a superseded container, which its name now identifies. A user can rename it to have it
-    /// adopted again.
-    pub(super) fn forget_tombstone(&mut self, request: RequestId) -> Change {
-        let tombstone = self.tombstones.get(request);
-        if tombstone.is_some_and(|tombstone| tombstone.cause == Cause::Superseded) {
-            self.tombstones.remove(request);
-        }
-        Change::Removed {
-            request,
-            deferred: false,
+/// Deletes the tombstone of a superseded container, which its name now identifies. A user can rename it to have it
+/// adopted again.
+pub(super) fn forget_tombstone(cluster: &mut Cluster, request: RequestId) -> Change {
+    let tombstone = cluster.tombstones.get(request);
+    if tombstone.is_some_and(|tombstone| tombstone.cause == Cause::Superseded) {
+        cluster.tombstones.remove(request);
+    }
+    Change::Removed {
+        request,
+        deferred: false,
+    }
+}
+
+pub(super) fn supersede_volumes_of(cluster: &mut Cluster, placement: &Placement) {
+    for name in &placement.volumes {
+        let is_on_node = cluster.volume(placement.realm, name).is_some_and(|volume| {
+            matches!(volume.residence, VolumeLocation::On { node, .. } if node == placement.node)
+        });
+        let stays = volume_moves::check_not_moving(cluster, placement.realm, name).is_ok();
+        if is_on_node && stays && cluster.volume_users(placement.realm, name) == 0 {
+            cluster.take_volume(&Name::volume(placement.realm, name));
+            cluster
+                .superseded_volumes
+                .insert((placement.node, name.clone()));
         }
     }
+}
 
-    pub(super) fn supersede_volumes_of(&mut self, placement: &Placement) {
-        for name in &placement.volumes {
-            let is_on_node = self.volume(placement.realm, name).is_some_and(|volume| {
-                matches!(volume.residence, VolumeLocation::On { node, .. } if node == placement.node)
-            });
-            let stays = self.check_not_moving(placement.realm, name).is_ok();
-            if is_on_node && stays && self.volume_users(placement.realm, name) == 0 {
-                self.take_volume(&Name::volume(placement.realm, name));
-                self.superseded_volumes
-                    .insert((placement.node, name.clone()));
-            }
-        }
-    }
+/// Marks a node's volumes as superseded, except those recorded on that node.
+pub(super) fn supersede_volumes(
+    cluster: &mut Cluster,
+    node: NodeId,
+    names: Vec<String>,
+) -> Result<Change, Refusal> {
+    nodes::expect_node(cluster, node)?;
+    let recorded: BTreeSet<_> = cluster
+        .volumes_on(node)
+        .map(|v| v.spec.name.clone())
+        .collect();
+    let others = names.into_iter().filter(|name| !recorded.contains(name));
+    cluster
+        .superseded_volumes
+        .extend(others.map(|name| (node, name)));
+    Ok(Change::Node(node))
+}
 
-    /// Marks a node's volumes as superseded, except those recorded on that node.
-    pub(super) fn supersede_volumes(
-        &mut self,
-        node: NodeId,
-        names: Vec<String>,
-    ) -> Result<Change, Refusal> {
-        self.expect_node(node)?;
-        let recorded: BTreeSet<_> = self.volumes_on(node).map(|v| v.spec.name.clone()).collect();
-        let others = names.into_iter().filter(|name| !recorded.contains(name));
-        self.superseded_volumes
-            .extend(others.map(|name| (node, name)));
-        Ok(Change::Node(node))
-    }
-
-    pub(super) fn forget_superseded_volumes_of(&mut self, node: NodeId) {
-        let all: Vec<_> = self
-            .superseded_volumes_on(node)
-            .map(str::to_owned)
-            .collect();
-        for name in all {
-            self.superseded_volumes.remove(&(node, name));
-        }
+pub(super) fn forget_superseded_volumes_of(cluster: &mut Cluster, node: NodeId) {
+    let all: Vec<_> = superseded_volumes_on(cluster, node)
+        .map(str::to_owned)
+        .collect();
+    for name in all {
+        cluster.superseded_volumes.remove(&(node, name));
     }
 }

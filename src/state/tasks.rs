@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::Reservation;
 use crate::refusal::{Change, Refusal};
-use crate::{Cluster, SAFE_MOVES};
+use crate::{Cluster, SAFE_MOVES, placements, rotation, service_addresses, services};
 
 /// A transition of a task or of a rolling update.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,130 +132,136 @@ impl TaskStep {
     }
 }
 
-impl Cluster {
-    pub(super) fn step_tasks(
-        &mut self,
-        id: ServiceId,
-        made: u64,
-        steps: Vec<TaskStep>,
-    ) -> Result<Change, Refusal> {
-        let adds = |step: &TaskStep| matches!(step, TaskStep::Add { .. });
-        if steps.iter().any(adds) && self.expect_service(id)?.tasks_created != made {
-            return Err(Refusal::StaleTasks { service: id });
-        }
-        let had_old_tasks = self
-            .old_specs
-            .range((id, 0)..=(id, u64::MAX))
-            .next()
-            .is_some();
-        for step in steps {
-            self.step(id, step);
-        }
-        self.forget_old_specs(id);
-        if had_old_tasks {
-            self.forget_retired_files();
-        }
-        Ok(Change::Service(id))
+pub(super) fn step_tasks(
+    cluster: &mut Cluster,
+    id: ServiceId,
+    made: u64,
+    steps: Vec<TaskStep>,
+) -> Result<Change, Refusal> {
+    let adds = |step: &TaskStep| matches!(step, TaskStep::Add { .. });
+    if steps.iter().any(adds) && services::expect_service(cluster, id)?.tasks_created != made {
+        return Err(Refusal::StaleTasks { service: id });
     }
+    let had_old_tasks = cluster
+        .old_specs
+        .range((id, 0)..=(id, u64::MAX))
+        .next()
+        .is_some();
+    for step in steps {
+        apply_step(cluster, id, step);
+    }
+    services::forget_old_specs(cluster, id);
+    if had_old_tasks {
+        rotation::forget_retired_files(cluster);
+    }
+    Ok(Change::Service(id))
+}
 
-    fn step(&mut self, id: ServiceId, step: TaskStep) {
-        let known = |task| self.task(id, task).cloned();
-        match step {
-            TaskStep::Add {
-                slot,
-                desired,
-                not_before,
-                attempts,
-                moved,
-            } => self.add_task(id, slot, desired, not_before, attempts, moved),
-            TaskStep::Cancel { task } => {
-                if let Some(task) = known(task).filter(|task| task.desired == TaskState::Ready) {
-                    let cancelled = Task {
-                        moved: Some(TaskMove::Cancelled),
-                        ..Task::clone(&task)
-                    };
-                    self.set_desired_state(&cancelled, TaskState::Remove);
-                }
+fn apply_step(cluster: &mut Cluster, id: ServiceId, step: TaskStep) {
+    let known = |task| cluster.task(id, task).cloned();
+    match step {
+        TaskStep::Add {
+            slot,
+            desired,
+            not_before,
+            attempts,
+            moved,
+        } => add_task(cluster, id, slot, desired, not_before, attempts, moved),
+        TaskStep::Cancel { task } => {
+            if let Some(task) = known(task).filter(|task| task.desired == TaskState::Ready) {
+                let cancelled = Task {
+                    moved: Some(TaskMove::Cancelled),
+                    ..Task::clone(&task)
+                };
+                set_desired_state(cluster, &cancelled, TaskState::Remove);
             }
-            TaskStep::Settle { task } => {
-                if let Some(task) = known(task).filter(|task| task.home().is_some()) {
-                    self.put_task(Task {
+        }
+        TaskStep::Settle { task } => {
+            if let Some(task) = known(task).filter(|task| task.home().is_some()) {
+                put_task(
+                    cluster,
+                    Task {
                         moved: None,
                         ..Task::clone(&task)
-                    });
-                }
+                    },
+                );
             }
-            TaskStep::Want { task, desired } => {
-                if let Some(task) = known(task) {
-                    self.set_desired_state(&task, desired);
-                }
-            }
-            TaskStep::Runs { task } => {
-                if let Some(task) = known(task).filter(|task| task.state < TaskState::Running) {
-                    let mut next = self.next(&task, TaskState::Running);
-                    next.ran_at = Some(self.now);
-                    self.put_task(next);
-                }
-            }
-            TaskStep::Ended {
-                task,
-                state,
-                error,
-                exit_code,
-                fails_update,
-                still_runs,
-                is_observed,
-            } => {
-                if let Some(task) = known(task).filter(|task| !task.has_ended()) {
-                    let mut next = self.next(&task, state);
-                    (next.error, next.exit_code) = (error, exit_code);
-                    self.put_task(next);
-                    self.release_task(&task, still_runs, is_observed);
-                    self.count_failure(id, fails_update);
-                }
-            }
-            TaskStep::Forget { task } => self.take_task(id, task),
-            TaskStep::Address { network, address } => self.set_address(id, network, address),
-            TaskStep::BeginRun { planned } => self.begin_run(id, planned),
-            TaskStep::SkipRun { planned } => {
-                self.edit_service(id, |job| job.job_planned = Some(planned))
-            }
-            TaskStep::EndRun => self.edit_service(id, |job| job.is_in_run = false),
-            TaskStep::Update { state, message } => self.step_update(id, state, message),
         }
+        TaskStep::Want { task, desired } => {
+            if let Some(task) = known(task) {
+                set_desired_state(cluster, &task, desired);
+            }
+        }
+        TaskStep::Runs { task } => {
+            if let Some(task) = known(task).filter(|task| task.state < TaskState::Running) {
+                let mut next = next(cluster, &task, TaskState::Running);
+                next.ran_at = Some(cluster.now);
+                put_task(cluster, next);
+            }
+        }
+        TaskStep::Ended {
+            task,
+            state,
+            error,
+            exit_code,
+            fails_update,
+            still_runs,
+            is_observed,
+        } => {
+            if let Some(task) = known(task).filter(|task| !task.has_ended()) {
+                let mut next = next(cluster, &task, state);
+                (next.error, next.exit_code) = (error, exit_code);
+                put_task(cluster, next);
+                release_task(cluster, &task, still_runs, is_observed);
+                count_failure(cluster, id, fails_update);
+            }
+        }
+        TaskStep::Forget { task } => take_task(cluster, id, task),
+        TaskStep::Address { network, address } => {
+            service_addresses::set_address(cluster, id, network, address)
+        }
+        TaskStep::BeginRun { planned } => begin_run(cluster, id, planned),
+        TaskStep::SkipRun { planned } => {
+            services::edit_service(cluster, id, |job| job.job_planned = Some(planned))
+        }
+        TaskStep::EndRun => services::edit_service(cluster, id, |job| job.is_in_run = false),
+        TaskStep::Update { state, message } => step_update(cluster, id, state, message),
     }
+}
 
-    fn begin_run(&mut self, id: ServiceId, planned: Timestamp) {
-        let (version, now) = (self.next_change(), self.now);
-        self.edit_service(id, |job| {
-            job.version = version;
-            job.updated_at = now;
-            job.job_iteration = job.job_iteration.saturating_add(1);
-            job.job_began = Some(now);
-            job.job_planned = Some(planned);
-            job.is_in_run = true;
-        });
-    }
+fn begin_run(cluster: &mut Cluster, id: ServiceId, planned: Timestamp) {
+    let (version, now) = (services::next_change(cluster), cluster.now);
+    services::edit_service(cluster, id, |job| {
+        job.version = version;
+        job.updated_at = now;
+        job.job_iteration = job.job_iteration.saturating_add(1);
+        job.job_began = Some(now);
+        job.job_planned = Some(planned);
+        job.is_in_run = true;
+    });
+}
 
-    fn add_task(
-        &mut self,
-        id: ServiceId,
-        slot: Slot,
-        desired: TaskState,
-        not_before: Option<Timestamp>,
-        attempts: Attempts,
-        moved: Option<TaskMove>,
-    ) {
-        let Some(service) = self.service(id).cloned() else {
-            return;
-        };
-        let version = self.next_change();
-        let number = service.tasks_created + 1;
-        self.put_task(Task {
+fn add_task(
+    cluster: &mut Cluster,
+    id: ServiceId,
+    slot: Slot,
+    desired: TaskState,
+    not_before: Option<Timestamp>,
+    attempts: Attempts,
+    moved: Option<TaskMove>,
+) {
+    let Some(service) = cluster.service(id).cloned() else {
+        return;
+    };
+    let version = services::next_change(cluster);
+    let number = service.tasks_created + 1;
+    put_task(
+        cluster,
+        Task {
             id: TaskId::nth(id, number),
             version,
-            created_at: self.now,
-            updated_at: self.now,
+            created_at: cluster.now,
+            updated_at: cluster.now,
             service: id,
             number,
             slot,
@@ -263,10 +269,10 @@ impl Cluster {
             spec_version: service.spec.version,
             job_iteration: service.job_iteration,
             desired,
-            desired_since: self.now,
+            desired_since: cluster.now,
             not_before,
             state: TaskState::Pending,
-            state_since: self.now,
+            state_since: cluster.now,
             ran_at: None,
             error: None,
             exit_code: None,
@@ -276,173 +282,181 @@ impl Cluster {
             },
             request: None,
             moved,
-        });
-        // The client-visible service version does not change.
-        self.put_service(Service {
+        },
+    );
+    // The client-visible service version does not change.
+    services::put_service(
+        cluster,
+        Service {
             tasks_created: number,
             ..Service::clone(&service)
-        });
-    }
+        },
+    );
+}
 
-    /// Advances a task's desired state. Earlier states are ignored.
-    pub(super) fn set_desired_state(&mut self, task: &Task, desired: TaskState) {
-        if desired <= task.desired {
-            return;
-        }
-        let version = self.next_change();
-        let next = Task {
-            version,
-            updated_at: self.now,
-            desired,
-            desired_since: self.now,
-            ..task.clone()
-        };
-        let starts = next.is_live() && desired >= TaskState::Running;
-        self.set_should_run(&next, starts);
-        self.put_task(next);
+/// Advances a task's desired state. Earlier states are ignored.
+pub(super) fn set_desired_state(cluster: &mut Cluster, task: &Task, desired: TaskState) {
+    if desired <= task.desired {
+        return;
     }
+    let version = services::next_change(cluster);
+    let next = Task {
+        version,
+        updated_at: cluster.now,
+        desired,
+        desired_since: cluster.now,
+        ..task.clone()
+    };
+    let starts = next.is_live() && desired >= TaskState::Running;
+    set_should_run(cluster, &next, starts);
+    put_task(cluster, next);
+}
 
-    /// Reserves capacity for a container. If it is a task's, the task gets the node in the same step.
-    pub(super) fn reserve_for_owner(
-        &mut self,
-        realm: Realm,
-        reservation: Reservation,
-    ) -> Result<Change, Refusal> {
-        let request = reservation.request;
-        let Owner::Task { service, task, .. } = reservation.owner else {
-            return self.reserve(realm, reservation);
-        };
-        if self.placement(request).is_some() {
-            return self.reserve(realm, reservation);
-        }
-        let known = self.task(service, task).cloned();
-        // If the reservation was decided for a task whose commit failed, another task may have that ID.
-        let is_same =
-            |task: &Task| task.owner() == reservation.owner || self.feature_level() < SAFE_MOVES;
-        let waiting = known.filter(|task| task.is_waiting() && is_same(task));
-        let task = waiting.ok_or(Refusal::StaleTasks { service })?;
-        let node = reservation.node;
-        let change = self.reserve(realm, reservation)?;
-        let mut next = self.next(&task, TaskState::Assigned);
-        (next.node, next.request) = (Some(node), Some(request));
-        self.set_should_run(&next, task.desired >= TaskState::Running);
-        self.put_task(next);
-        Ok(change)
+/// Reserves capacity for a container. If it is a task's, the task gets the node in the same step.
+pub(super) fn reserve_for_owner(
+    cluster: &mut Cluster,
+    realm: Realm,
+    reservation: Reservation,
+) -> Result<Change, Refusal> {
+    let request = reservation.request;
+    let Owner::Task { service, task, .. } = reservation.owner else {
+        return placements::reserve(cluster, realm, reservation);
+    };
+    if cluster.placement(request).is_some() {
+        return placements::reserve(cluster, realm, reservation);
     }
+    let known = cluster.task(service, task).cloned();
+    // If the reservation was decided for a task whose commit failed, another task may have that ID.
+    let is_same =
+        |task: &Task| task.owner() == reservation.owner || cluster.feature_level() < SAFE_MOVES;
+    let waiting = known.filter(|task| task.is_waiting() && is_same(task));
+    let task = waiting.ok_or(Refusal::StaleTasks { service })?;
+    let node = reservation.node;
+    let change = placements::reserve(cluster, realm, reservation)?;
+    let mut next = next(cluster, &task, TaskState::Assigned);
+    (next.node, next.request) = (Some(node), Some(request));
+    set_should_run(cluster, &next, task.desired >= TaskState::Running);
+    put_task(cluster, next);
+    Ok(change)
+}
 
-    /// Records the new request ID under which a task's create is retried.
-    pub(super) fn reassign_task(&mut self, owner: &Owner, again: RequestId) {
-        let Owner::Task { service, task, .. } = owner else {
-            return;
-        };
-        if let Some(task) = self.task(*service, *task).cloned() {
-            self.put_task(Task {
+/// Records the new request ID under which a task's create is retried.
+pub(super) fn reassign_task(cluster: &mut Cluster, owner: &Owner, again: RequestId) {
+    let Owner::Task { service, task, .. } = owner else {
+        return;
+    };
+    if let Some(task) = cluster.task(*service, *task).cloned() {
+        put_task(
+            cluster,
+            Task {
                 request: Some(again),
                 ..Task::clone(&task)
-            });
-        }
-    }
-
-    /// Releases a terminated task's resources. A container on a lost node is removed when the node returns.
-    fn release_task(&mut self, task: &Task, still_runs: bool, is_observed: bool) {
-        let Some(placement) = task.request.and_then(|request| self.placement(request)) else {
-            return;
-        };
-        let placement = Placement::clone(placement);
-        let request = placement.request;
-        let is_down = self.node(placement.node).is_some_and(|node| node.is_down());
-        if (is_down && !is_observed) || placement.container.is_none() {
-            // Cannot be rejected, since bound and unbound placements are handled separately. A container that an
-            // unresponsive node created unnoticed was never started, and is removed when it is listed.
-            let _ = match placement.container {
-                Some(_) => self.remove(request),
-                None => self.release(request),
-            };
-            return;
-        }
-        if still_runs {
-            return self.set_should_run(task, false);
-        }
-        let mut ended = placement.clone();
-        ended.if_lost.was_started = false;
-        self.put(Placement {
-            holds_resources: false,
-            successor: None,
-            restarts: Restarts::default(),
-            ..ended
-        });
-        self.transfer_to_successor(&placement);
-    }
-
-    fn set_should_run(&mut self, task: &Task, runs: bool) {
-        let placement = task.request.and_then(|request| self.placement(request));
-        let Some(placement) = placement.filter(|one| one.if_lost.was_started != runs) else {
-            return;
-        };
-        let mut placement = Placement::clone(placement);
-        placement.if_lost.was_started = runs;
-        self.put(placement);
-    }
-
-    /// Returns the task in its next state.
-    fn next(&mut self, task: &Task, state: TaskState) -> Task {
-        Task {
-            version: self.next_change(),
-            updated_at: self.now,
-            state,
-            state_since: self.now,
-            ..task.clone()
-        }
-    }
-
-    /// Inserts or replaces a task. All such changes must go through here to keep the index consistent.
-    pub(super) fn put_task(&mut self, task: Task) {
-        let (key, task) = ((task.service, task.id), Arc::new(task));
-        let old = self.tasks.insert(key, Arc::clone(&task));
-        self.index.put_task(&task, old.as_deref());
-    }
-
-    fn take_task(&mut self, service: ServiceId, id: TaskId) {
-        if let Some(old) = self.tasks.remove(&(service, id)) {
-            self.index.remove_task(&old);
-        }
-    }
-
-    fn count_failure(&mut self, id: ServiceId, fails_update: bool) {
-        let service = self.service(id).filter(|_| fails_update).cloned();
-        let Some(service) = service else {
-            return;
-        };
-        let mut service = Service::clone(&service);
-        if let Some(update) = &mut service.update {
-            update.failures = update.failures.saturating_add(1);
-            self.put_service(service);
-        }
-    }
-
-    fn step_update(&mut self, id: ServiceId, state: UpdateState, message: String) {
-        let Some(service) = self.service(id).cloned() else {
-            return;
-        };
-        let Some(update) = service.update.clone() else {
-            return;
-        };
-        let is_over = matches!(
-            state,
-            UpdateState::Completed | UpdateState::RollbackCompleted
+            },
         );
-        let version = self.next_change();
-        let service = Service {
-            version,
-            updated_at: self.now,
-            update: Some(Update {
-                state,
-                message,
-                completed_at: is_over.then_some(self.now),
-                ..update
-            }),
-            ..Service::clone(&service)
-        };
-        self.put_service(service);
     }
+}
+
+/// Releases a terminated task's resources. A container on a lost node is removed when the node returns.
+fn release_task(cluster: &mut Cluster, task: &Task, still_runs: bool, is_observed: bool) {
+    let Some(placement) = task.request.and_then(|request| cluster.placement(request)) else {
+        return;
+    };
+    let placement = Placement::clone(placement);
+    let request = placement.request;
+    let is_down = cluster
+        .node(placement.node)
+        .is_some_and(|node| node.is_down());
+    if (is_down && !is_observed) || placement.container.is_none() {
+        // Cannot be rejected, since bound and unbound placements are handled separately. A container that an
+        // unresponsive node created unnoticed was never started, and is removed when it is listed.
+        let _ = match placement.container {
+            Some(_) => placements::remove(cluster, request),
+            None => placements::release(cluster, request),
+        };
+        return;
+    }
+    if still_runs {
+        return set_should_run(cluster, task, false);
+    }
+    let mut ended = placement.clone();
+    ended.if_lost.was_started = false;
+    cluster.put(Placement {
+        holds_resources: false,
+        successor: None,
+        restarts: Restarts::default(),
+        ..ended
+    });
+    placements::transfer_to_successor(cluster, &placement);
+}
+
+fn set_should_run(cluster: &mut Cluster, task: &Task, runs: bool) {
+    let placement = task.request.and_then(|request| cluster.placement(request));
+    let Some(placement) = placement.filter(|one| one.if_lost.was_started != runs) else {
+        return;
+    };
+    let mut placement = Placement::clone(placement);
+    placement.if_lost.was_started = runs;
+    cluster.put(placement);
+}
+
+/// Returns the task in its next state.
+fn next(cluster: &mut Cluster, task: &Task, state: TaskState) -> Task {
+    Task {
+        version: services::next_change(cluster),
+        updated_at: cluster.now,
+        state,
+        state_since: cluster.now,
+        ..task.clone()
+    }
+}
+
+/// Inserts or replaces a task. All such changes must go through here to keep the index consistent.
+pub(super) fn put_task(cluster: &mut Cluster, task: Task) {
+    let (key, task) = ((task.service, task.id), Arc::new(task));
+    let old = cluster.tasks.insert(key, Arc::clone(&task));
+    cluster.index.put_task(&task, old.as_deref());
+}
+
+fn take_task(cluster: &mut Cluster, service: ServiceId, id: TaskId) {
+    if let Some(old) = cluster.tasks.remove(&(service, id)) {
+        cluster.index.remove_task(&old);
+    }
+}
+
+fn count_failure(cluster: &mut Cluster, id: ServiceId, fails_update: bool) {
+    let service = cluster.service(id).filter(|_| fails_update).cloned();
+    let Some(service) = service else {
+        return;
+    };
+    let mut service = Service::clone(&service);
+    if let Some(update) = &mut service.update {
+        update.failures = update.failures.saturating_add(1);
+        services::put_service(cluster, service);
+    }
+}
+
+fn step_update(cluster: &mut Cluster, id: ServiceId, state: UpdateState, message: String) {
+    let Some(service) = cluster.service(id).cloned() else {
+        return;
+    };
+    let Some(update) = service.update.clone() else {
+        return;
+    };
+    let is_over = matches!(
+        state,
+        UpdateState::Completed | UpdateState::RollbackCompleted
+    );
+    let version = services::next_change(cluster);
+    let service = Service {
+        version,
+        updated_at: cluster.now,
+        update: Some(Update {
+            state,
+            message,
+            completed_at: is_over.then_some(cluster.now),
+            ..update
+        }),
+        ..Service::clone(&service)
+    };
+    services::put_service(cluster, service);
 }

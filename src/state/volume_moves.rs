@@ -8,17 +8,15 @@
 //!
 //! **Invariant**: a volume in an open move cannot be newly mounted or removed.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_model::{
     NodeId, Placement, Realm, RequestId, Volume, VolumeLocation, VolumeMove, VolumeMovePhase,
 };
-use imbl::ordmap::DiffItem;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::refusal::{Change, Refusal};
-use crate::{Cluster, DeferredJob};
+use crate::{Cluster, DeferredJob, deferred, nodes, placements};
 
 /// How long a finished move is retained.
 const RETENTION: SignedDuration = SignedDuration::from_hours(24);
@@ -36,245 +34,237 @@ impl Cluster {
     pub fn volume_move(&self, id: RequestId) -> Option<&Arc<VolumeMove>> {
         self.volume_moves.get(&id)
     }
+}
 
-    /// Returns the latest move of a volume.
-    pub fn volume_move_of(&self, realm: Realm, volume: &str) -> Option<&Arc<VolumeMove>> {
-        let moves = self.volume_moves();
-        let matching = moves.filter(|one| one.realm == realm && one.volumes.contains(volume));
-        matching.max_by_key(|one| (one.is_open(), one.since))
+/// Returns the latest move of a volume.
+pub fn volume_move_of<'a>(
+    cluster: &'a Cluster,
+    realm: Realm,
+    volume: &str,
+) -> Option<&'a Arc<VolumeMove>> {
+    let moves = cluster.volume_moves();
+    let matching = moves.filter(|one| one.realm == realm && one.volumes.contains(volume));
+    matching.max_by_key(|one| (one.is_open(), one.since))
+}
+
+/// Returns the open move that a container waits for.
+pub fn waits_for_volumes(cluster: &Cluster, request: RequestId) -> Option<&Arc<VolumeMove>> {
+    let mut moves = cluster.volume_moves();
+    moves.find(|one| one.is_open() && one.running.contains_key(&request))
+}
+
+/// Returns the open move of a volume that a container mounts.
+pub fn open_volume_move_of<'a>(
+    cluster: &'a Cluster,
+    placement: &Placement,
+) -> Option<&'a Arc<VolumeMove>> {
+    let mounts = |one: &&Arc<VolumeMove>| {
+        let mut volumes = placement.volumes.iter();
+        one.running.contains_key(&placement.request)
+            || one.realm == placement.realm && volumes.any(|name| one.volumes.contains(name))
+    };
+    let mut open = cluster.volume_moves().filter(|one| one.is_open());
+    open.find(mounts)
+}
+
+/// Returns the earliest time at which a node may remove the source copy of a volume. `None` means immediately.
+pub fn source_copy_kept_until(cluster: &Cluster, node: NodeId, volume: &str) -> Option<Timestamp> {
+    let moves = cluster.volume_moves().filter(|one| {
+        one.phase == VolumeMovePhase::Moved && one.from == node && one.volumes.contains(volume)
+    });
+    let since = moves.map(|one| one.since).max()?;
+    since.checked_add(WRITEBACK_DELAY).ok()
+}
+
+pub(super) fn begin_volume_move(
+    cluster: &mut Cluster,
+    mut new: VolumeMove,
+) -> Result<Change, Refusal> {
+    if cluster.volume_moves.contains_key(&new.id) {
+        return Ok(Change::VolumeMove(new.id));
     }
-
-    /// Returns the open move that a container waits for.
-    pub fn waits_for_volumes(&self, request: RequestId) -> Option<&Arc<VolumeMove>> {
-        let mut moves = self.volume_moves();
-        moves.find(|one| one.is_open() && one.running.contains_key(&request))
+    nodes::expect_node(cluster, new.from)?;
+    placements::check_schedulable(cluster, new.to)?;
+    if new.from == new.to || new.volumes.is_empty() {
+        return Err(Refusal::NoSuchVolumeMove);
     }
-
-    /// Returns the open move of a volume that a container mounts.
-    pub fn open_volume_move_of(&self, placement: &Placement) -> Option<&Arc<VolumeMove>> {
-        let mounts = |one: &&Arc<VolumeMove>| {
-            let mut volumes = placement.volumes.iter();
-            one.running.contains_key(&placement.request)
-                || one.realm == placement.realm && volumes.any(|name| one.volumes.contains(name))
-        };
-        let mut open = self.volume_moves().filter(|one| one.is_open());
-        open.find(mounts)
-    }
-
-    /// Returns the earliest time at which a node may remove the source copy of a volume. `None` means immediately.
-    pub fn source_copy_kept_until(&self, node: NodeId, volume: &str) -> Option<Timestamp> {
-        let moves = self.volume_moves().filter(|one| {
-            one.phase == VolumeMovePhase::Moved && one.from == node && one.volumes.contains(volume)
-        });
-        let since = moves.map(|one| one.since).max()?;
-        since.checked_add(WRITEBACK_DELAY).ok()
-    }
-
-    /// Returns the volume moves that differ from `before`.
-    pub fn volume_moves_changed_since<'a>(
-        &'a self,
-        before: &'a Self,
-    ) -> impl Iterator<Item = &'a Arc<VolumeMove>> {
-        let changed = before.volume_moves.diff(&self.volume_moves);
-        changed.map(|item| match item {
-            DiffItem::Add(_, one) | DiffItem::Remove(_, one) => one,
-            DiffItem::Update { new: (_, one), .. } => one,
-        })
-    }
-
-    /// Returns the containers whose volume moves differ from `before`.
-    pub fn waiting_changed_since(&self, before: &Self) -> BTreeSet<RequestId> {
-        let changed = self.volume_moves_changed_since(before);
-        changed
-            .flat_map(|one| one.running.keys().copied())
-            .collect()
-    }
-
-    pub(super) fn begin_volume_move(&mut self, mut new: VolumeMove) -> Result<Change, Refusal> {
-        if self.volume_moves.contains_key(&new.id) {
-            return Ok(Change::VolumeMove(new.id));
+    for name in &new.volumes {
+        check_not_moving(cluster, new.realm, name)?;
+        let record = cluster.volume(new.realm, name);
+        let bound = record.and_then(|record| record.residence.bound());
+        let (node, made) = (new.from, true);
+        if record.is_none_or(|record| record.residence != VolumeLocation::On { node, made }) {
+            return Err(Refusal::VolumeElsewhere {
+                volume: name.clone(),
+                bound: bound.map_or_else(|| "none".to_owned(), |node| cluster.node_label(node)),
+                node: nodes::expect_node(cluster, new.from)?.name.clone(),
+            });
         }
-        self.expect_node(new.from)?;
-        self.check_schedulable(new.to)?;
-        if new.from == new.to || new.volumes.is_empty() {
+    }
+    // Keep successful moves, which protect their source copies.
+    forget_volume_moves(cluster, |one| {
+        one.has_any(&new.volumes) && one.failure().is_some()
+    });
+    new.since = cluster.now;
+    new.phase = VolumeMovePhase::Copying;
+    let id = new.id;
+    cluster.volume_moves.insert(id, Arc::new(new));
+    Ok(Change::VolumeMove(id))
+}
+
+/// Aborts a move that is still copying, and schedules the removal of the partial copies.
+pub(super) fn abort_volume_move(
+    cluster: &mut Cluster,
+    id: RequestId,
+    why: String,
+) -> Result<Change, Refusal> {
+    let known = cluster.volume_moves.get(&id).cloned();
+    let Some(known) = known.filter(|known| known.is_copying()) else {
+        return Ok(Change::VolumeMove(id));
+    };
+    for name in &known.volumes {
+        let name = name.clone();
+        defer_if_member(cluster, known.to, DeferredJob::RemoveVolume { name });
+    }
+    remove_move_helpers(cluster, &known);
+    set_phase(cluster, &known, VolumeMovePhase::Aborted { why });
+    Ok(Change::VolumeMove(id))
+}
+
+/// Marks an aborted move as failed, which unblocks its containers.
+pub(super) fn end_volume_move(cluster: &mut Cluster, id: RequestId) -> Change {
+    let known = cluster.volume_moves.get(&id).cloned();
+    if let Some(known) = known
+        && let VolumeMovePhase::Aborted { why } = &known.phase
+    {
+        let why = why.clone();
+        set_phase(cluster, &known, VolumeMovePhase::Failed { why });
+    }
+    Change::VolumeMove(id)
+}
+
+/// Binds a move's volumes to the destination, and schedules the removal of the source copies.
+pub(super) fn complete_volume_move(cluster: &mut Cluster, id: RequestId) -> Result<(), Refusal> {
+    let known = cluster.volume_moves.get(&id).cloned();
+    let known = known.ok_or(Refusal::NoSuchVolumeMove)?;
+    match known.phase {
+        VolumeMovePhase::Copying => {}
+        VolumeMovePhase::Moved => return Ok(()),
+        VolumeMovePhase::Aborted { .. } | VolumeMovePhase::Failed { .. } => {
             return Err(Refusal::NoSuchVolumeMove);
         }
-        for name in &new.volumes {
-            self.check_not_moving(new.realm, name)?;
-            let record = self.volume(new.realm, name);
-            let bound = record.and_then(|record| record.residence.bound());
-            let (node, made) = (new.from, true);
-            if record.is_none_or(|record| record.residence != VolumeLocation::On { node, made }) {
-                return Err(Refusal::VolumeElsewhere {
-                    volume: name.clone(),
-                    bound: bound.map_or_else(|| "none".to_owned(), |node| self.node_label(node)),
-                    node: self.expect_node(new.from)?.name.clone(),
-                });
-            }
-        }
-        // Keep successful moves, which protect their source copies.
-        self.forget_volume_moves(|one| one.has_any(&new.volumes) && one.failure().is_some());
-        new.since = self.now;
-        new.phase = VolumeMovePhase::Copying;
-        let id = new.id;
-        self.volume_moves.insert(id, Arc::new(new));
-        Ok(Change::VolumeMove(id))
     }
-
-    /// Aborts a move that is still copying, and schedules the removal of the partial copies.
-    pub(super) fn abort_volume_move(
-        &mut self,
-        id: RequestId,
-        why: String,
-    ) -> Result<Change, Refusal> {
-        let known = self.volume_moves.get(&id).cloned();
-        let Some(known) = known.filter(|known| known.is_copying()) else {
-            return Ok(Change::VolumeMove(id));
+    placements::check_schedulable(cluster, known.to)?;
+    for name in &known.volumes {
+        let Some(volume) = cluster.volume(known.realm, name) else {
+            return Err(Refusal::NoSuchVolumeMove);
         };
-        for name in &known.volumes {
-            let name = name.clone();
-            self.defer_if_member(known.to, DeferredJob::RemoveVolume { name });
-        }
-        self.remove_move_helpers(&known);
-        self.set_phase(&known, VolumeMovePhase::Aborted { why });
-        Ok(Change::VolumeMove(id))
-    }
-
-    /// Marks an aborted move as failed, which unblocks its containers.
-    pub(super) fn end_volume_move(&mut self, id: RequestId) -> Change {
-        let known = self.volume_moves.get(&id).cloned();
-        if let Some(known) = known
-            && let VolumeMovePhase::Aborted { why } = &known.phase
-        {
-            let why = why.clone();
-            self.set_phase(&known, VolumeMovePhase::Failed { why });
-        }
-        Change::VolumeMove(id)
-    }
-
-    /// Binds a move's volumes to the destination, and schedules the removal of the source copies.
-    pub(super) fn complete_volume_move(&mut self, id: RequestId) -> Result<(), Refusal> {
-        let known = self.volume_moves.get(&id).cloned();
-        let known = known.ok_or(Refusal::NoSuchVolumeMove)?;
-        match known.phase {
-            VolumeMovePhase::Copying => {}
-            VolumeMovePhase::Moved => return Ok(()),
-            VolumeMovePhase::Aborted { .. } | VolumeMovePhase::Failed { .. } => {
-                return Err(Refusal::NoSuchVolumeMove);
-            }
-        }
-        self.check_schedulable(known.to)?;
-        for name in &known.volumes {
-            let Some(volume) = self.volume(known.realm, name) else {
-                return Err(Refusal::NoSuchVolumeMove);
-            };
-            let (node, made) = (known.to, true);
-            let moved = Volume {
-                residence: VolumeLocation::On { node, made },
-                ..Volume::clone(volume)
-            };
-            self.put_volume(moved);
-            let name = name.clone();
-            self.defer_if_member(known.from, DeferredJob::RemoveVolume { name });
-        }
-        self.remove_move_helpers(&known);
-        self.set_phase(&known, VolumeMovePhase::Moved);
-        Ok(())
-    }
-
-    /// Returns an error if a container left on the source node mounts one of the move's volumes.
-    pub(super) fn check_users_left(&self, id: RequestId) -> Result<(), Refusal> {
-        let Some(known) = self.volume_moves.get(&id) else {
-            return Ok(());
+        let (node, made) = (known.to, true);
+        let moved = Volume {
+            residence: VolumeLocation::On { node, made },
+            ..Volume::clone(volume)
         };
-        let mut users = self.placements_on(known.from);
-        let left = users.find_map(|user| {
-            let mut volumes = user.volumes.iter();
-            volumes.find(|name| user.realm == known.realm && known.volumes.contains(*name))
-        });
-        match left {
-            Some(volume) => Err(Refusal::VolumeInUse {
-                volume: volume.clone(),
-                users: self.volume_users(known.realm, volume),
-            }),
-            None => Ok(()),
-        }
+        cluster.put_volume(moved);
+        let name = name.clone();
+        defer_if_member(cluster, known.from, DeferredJob::RemoveVolume { name });
     }
+    remove_move_helpers(cluster, &known);
+    set_phase(cluster, &known, VolumeMovePhase::Moved);
+    Ok(())
+}
 
-    /// Returns an error if the volume is being moved.
-    pub(super) fn check_not_moving(&self, realm: Realm, name: &str) -> Result<(), Refusal> {
-        let moving = self.volume_move_of(realm, name);
-        match moving.filter(|moving| moving.is_open()) {
-            Some(moving) => Err(Refusal::VolumeMoves {
-                volume: name.to_owned(),
-                node: self.node_label(moving.to),
-            }),
-            None => Ok(()),
-        }
+/// Returns an error if a container left on the source node mounts one of the move's volumes.
+pub(super) fn check_users_left(cluster: &Cluster, id: RequestId) -> Result<(), Refusal> {
+    let Some(known) = cluster.volume_moves.get(&id) else {
+        return Ok(());
+    };
+    let mut users = cluster.placements_on(known.from);
+    let left = users.find_map(|user| {
+        let mut volumes = user.volumes.iter();
+        volumes.find(|name| user.realm == known.realm && known.volumes.contains(*name))
+    });
+    match left {
+        Some(volume) => Err(Refusal::VolumeInUse {
+            volume: volume.clone(),
+            users: cluster.volume_users(known.realm, volume),
+        }),
+        None => Ok(()),
     }
+}
 
-    /// Handles a change of availability: aborts the drain's moves if it has ended, and lets failed moves be retried.
-    pub(super) fn reconsider_volume_moves(&mut self, node: NodeId, is_drained: bool) {
-        let from = |one: &&Arc<VolumeMove>| one.from == node && one.is_drain && one.is_copying();
-        let begun: Vec<_> = self.volume_moves().filter(from).cloned().collect();
-        for one in begun.iter().filter(|_| !is_drained) {
-            let why = format!("node {} is drained no more", self.node_label(node));
-            // It was copying a moment ago, so this cannot fail.
-            let _ = self.abort_volume_move(one.id, why);
-        }
-        self.forget_volume_moves(|one| one.from == node && one.failure().is_some());
+/// Returns an error if the volume is being moved.
+pub(super) fn check_not_moving(cluster: &Cluster, realm: Realm, name: &str) -> Result<(), Refusal> {
+    let moving = volume_move_of(cluster, realm, name);
+    match moving.filter(|moving| moving.is_open()) {
+        Some(moving) => Err(Refusal::VolumeMoves {
+            volume: name.to_owned(),
+            node: cluster.node_label(moving.to),
+        }),
+        None => Ok(()),
     }
+}
 
-    /// Ends the moves from and to a removed node.
-    pub(super) fn end_volume_moves_of(&mut self, node: NodeId) {
-        let name = self.node_label(node);
-        let concerned: Vec<_> = self.volume_moves().cloned().collect();
-        for one in concerned {
-            if one.from == node {
-                // The copy on the destination is incomplete.
-                for name in one.volumes.iter().filter(|_| one.is_copying()) {
-                    let name = name.clone();
-                    self.defer_if_member(one.to, DeferredJob::RemoveVolume { name });
-                }
-                self.defer_if_member(one.to, DeferredJob::RemoveHelpers);
-                self.volume_moves.remove(&one.id);
-            } else if one.to == node {
-                let why = format!("node {name} has left the cluster");
-                // It is in the list, so this cannot fail.
-                let _ = self.abort_volume_move(one.id, why);
+/// Handles a change of availability: aborts the drain's moves if it has ended, and lets failed moves be retried.
+pub(super) fn reconsider_volume_moves(cluster: &mut Cluster, node: NodeId, is_drained: bool) {
+    let from = |one: &&Arc<VolumeMove>| one.from == node && one.is_drain && one.is_copying();
+    let begun: Vec<_> = cluster.volume_moves().filter(from).cloned().collect();
+    for one in begun.iter().filter(|_| !is_drained) {
+        let why = format!("node {} is drained no more", cluster.node_label(node));
+        // It was copying a moment ago, so this cannot fail.
+        let _ = abort_volume_move(cluster, one.id, why);
+    }
+    forget_volume_moves(cluster, |one| one.from == node && one.failure().is_some());
+}
+
+/// Ends the moves from and to a removed node.
+pub(super) fn end_volume_moves_of(cluster: &mut Cluster, node: NodeId) {
+    let name = cluster.node_label(node);
+    let concerned: Vec<_> = cluster.volume_moves().cloned().collect();
+    for one in concerned {
+        if one.from == node {
+            // The copy on the destination is incomplete.
+            for name in one.volumes.iter().filter(|_| one.is_copying()) {
+                let name = name.clone();
+                defer_if_member(cluster, one.to, DeferredJob::RemoveVolume { name });
             }
+            defer_if_member(cluster, one.to, DeferredJob::RemoveHelpers);
+            cluster.volume_moves.remove(&one.id);
+        } else if one.to == node {
+            let why = format!("node {name} has left the cluster");
+            // It is in the list, so this cannot fail.
+            let _ = abort_volume_move(cluster, one.id, why);
         }
     }
+}
 
-    /// Deletes finished moves that have expired or match `is_over`.
-    fn forget_volume_moves(&mut self, is_over: impl Fn(&VolumeMove) -> bool) {
-        let is_old = |one: &VolumeMove| self.now.duration_since(one.since) > RETENTION;
-        let ended = self.volume_moves().filter(|one| !one.is_open());
-        let ended = ended.filter(|one| is_old(one) || is_over(one));
-        for id in ended.map(|one| one.id).collect::<Vec<_>>() {
-            self.volume_moves.remove(&id);
-        }
+/// Deletes finished moves that have expired or match `is_over`.
+fn forget_volume_moves(cluster: &mut Cluster, is_over: impl Fn(&VolumeMove) -> bool) {
+    let is_old = |one: &VolumeMove| cluster.now.duration_since(one.since) > RETENTION;
+    let ended = cluster.volume_moves().filter(|one| !one.is_open());
+    let ended = ended.filter(|one| is_old(one) || is_over(one));
+    for id in ended.map(|one| one.id).collect::<Vec<_>>() {
+        cluster.volume_moves.remove(&id);
     }
+}
 
-    /// Schedules the removal of the copy helpers on both nodes.
-    fn remove_move_helpers(&mut self, known: &VolumeMove) {
-        for node in [known.from, known.to] {
-            self.defer_if_member(node, DeferredJob::RemoveHelpers);
-        }
+/// Schedules the removal of the copy helpers on both nodes.
+fn remove_move_helpers(cluster: &mut Cluster, known: &VolumeMove) {
+    for node in [known.from, known.to] {
+        defer_if_member(cluster, node, DeferredJob::RemoveHelpers);
     }
+}
 
-    fn defer_if_member(&mut self, node: NodeId, job: DeferredJob) {
-        if self.nodes.contains_key(&node) {
-            self.defer(node, job);
-        }
+fn defer_if_member(cluster: &mut Cluster, node: NodeId, job: DeferredJob) {
+    if cluster.nodes.contains_key(&node) {
+        deferred::defer(cluster, node, job);
     }
+}
 
-    fn set_phase(&mut self, known: &VolumeMove, phase: VolumeMovePhase) {
-        let changed = VolumeMove {
-            phase,
-            since: self.now,
-            ..known.clone()
-        };
-        self.volume_moves.insert(known.id, Arc::new(changed));
-    }
+fn set_phase(cluster: &mut Cluster, known: &VolumeMove, phase: VolumeMovePhase) {
+    let changed = VolumeMove {
+        phase,
+        since: cluster.now,
+        ..known.clone()
+    };
+    cluster.volume_moves.insert(known.id, Arc::new(changed));
 }

@@ -16,130 +16,9 @@ use flotilla_model::{
 
 use crate::command::NewVolume;
 use crate::refusal::{Change, Refusal};
-use crate::{Cluster, DeferredJob, SAFE_MOVES};
+use crate::{Cluster, DeferredJob, SAFE_MOVES, deferred, nodes, volume_moves};
 
 impl Cluster {
-    pub(super) fn add_volume(
-        &mut self,
-        realm: Realm,
-        spec: VolumeSpec,
-        on: Option<NodeId>,
-        made: bool,
-    ) -> Result<Change, Refusal> {
-        let name = spec.name.clone();
-        if let Some(node) = on {
-            self.expect_node(node)?;
-            self.check_mountable(realm, &name, node)?;
-        }
-        let before = self.volume(realm, &name);
-        if let Some(before) = before.filter(|before| before.spec.driver != spec.driver) {
-            return Err(Refusal::VolumeOfAnotherDriver {
-                volume: name,
-                driver: before.spec.driver.clone(),
-            });
-        }
-        let volume = before.map_or_else(
-            || self.new_volume(realm, spec, VolumeOrigin::Asked),
-            |before| Volume {
-                origin: VolumeOrigin::Asked,
-                ..Volume::clone(before)
-            },
-        );
-        self.put_volume(match on {
-            Some(node) => placed(volume, node, made),
-            None => volume,
-        });
-        Ok(Change::Volume(name))
-    }
-
-    pub(super) fn remove_volume(
-        &mut self,
-        realm: Realm,
-        name: String,
-        on: Option<NodeId>,
-        due: Vec<NodeId>,
-    ) -> Result<Change, Refusal> {
-        for node in &due {
-            self.expect_node(*node)?;
-        }
-        self.check_not_moving(realm, &name)?;
-        let users = self.volume_users(realm, &name);
-        let key = Name::volume(realm, &name);
-        let volume = self.volumes.get(&key).cloned();
-        match (volume, on) {
-            (None, _) => {}
-            (Some(volume), Some(node)) if !volume.residence.nodes().any(|at| at == node) => {}
-            (Some(volume), Some(node)) => {
-                let is_used_there = match volume.residence {
-                    VolumeLocation::Unbound => false,
-                    VolumeLocation::On { .. } => users > 0,
-                    VolumeLocation::Shared { .. } | VolumeLocation::PerNode { .. } => {
-                        users > 0 && self.is_mounted_on(realm, &name, node)
-                    }
-                };
-                if is_used_there {
-                    return Err(Refusal::VolumeInUse {
-                        volume: name,
-                        users,
-                    });
-                }
-                self.leave(&volume, node);
-            }
-            (Some(_), None) if users > 0 => {
-                return Err(Refusal::VolumeInUse {
-                    volume: name,
-                    users,
-                });
-            }
-            (Some(_), None) => self.take_volume(&key),
-        }
-        if let Some(node) = on {
-            self.superseded_volumes.remove(&(node, name.clone()));
-        }
-        for node in due {
-            self.superseded_volumes.remove(&(node, name.clone()));
-            let name = name.clone();
-            self.defer(node, DeferredJob::RemoveVolume { name });
-        }
-        Ok(Change::VolumeRemoved(name))
-    }
-
-    /// Returns an error if a container on this node cannot mount the volume.
-    pub(super) fn check_mountable(
-        &self,
-        realm: Realm,
-        name: &str,
-        node: NodeId,
-    ) -> Result<(), Refusal> {
-        self.check_not_moving(realm, name)?;
-        let bound = self
-            .volume(realm, name)
-            .and_then(|volume| volume.residence.bound());
-        match bound {
-            Some(bound) if bound != node => Err(Refusal::VolumeElsewhere {
-                volume: name.to_owned(),
-                bound: self.node_label(bound),
-                node: self.expect_node(node)?.name.clone(),
-            }),
-            Some(_) | None => Ok(()),
-        }
-    }
-
-    /// Records that a container on this node mounts the volume.
-    pub(super) fn mount(&mut self, realm: Realm, name: &str, node: NodeId, new: &[NewVolume]) {
-        let known = new.iter().find(|new| new.spec.name == name);
-        let made = known.is_some_and(|known| known.made);
-        let volume = self.volume(realm, name).map_or_else(
-            || {
-                let spec =
-                    known.map_or_else(|| VolumeSpec::plain(name), |known| known.spec.clone());
-                self.new_volume(realm, spec, VolumeOrigin::Mounted)
-            },
-            |volume| Volume::clone(volume),
-        );
-        self.put_volume(placed(volume, node, made));
-    }
-
     /// Returns true if a reservation mounts a volume that its node is not yet known to have.
     pub fn has_unconfirmed_volumes(&self, request: RequestId) -> bool {
         self.placement(request).is_some_and(|placement| {
@@ -148,112 +27,242 @@ impl Cluster {
             volumes.any(|volume| matches!(volume.residence, VolumeLocation::On { made: false, .. }))
         })
     }
+}
 
-    /// Marks a container's volumes as created, since the engine creates them with the container.
-    pub(super) fn mark_volumes_created(&mut self, placement: &Placement) {
-        for name in &placement.volumes {
-            let volume = self.volume(placement.realm, name).map(|v| Volume::clone(v));
-            if let Some(volume) = volume {
-                self.put_volume(placed(volume, placement.node, true));
-            }
-        }
+pub(super) fn add_volume(
+    cluster: &mut Cluster,
+    realm: Realm,
+    spec: VolumeSpec,
+    on: Option<NodeId>,
+    made: bool,
+) -> Result<Change, Refusal> {
+    let name = spec.name.clone();
+    if let Some(node) = on {
+        nodes::expect_node(cluster, node)?;
+        check_mountable(cluster, realm, &name, node)?;
     }
-
-    /// Marks a replacement's pending volumes as user-created, so that they outlive it. The original had volumes with
-    /// these names, and removing a container must not remove volumes.
-    pub(super) fn keep_volumes_of_replacement(&mut self, placement: &Placement) {
-        if !placement.is_rescheduled()
-            || placement.belongs_to_task()
-            || self.feature_level() < SAFE_MOVES
-        {
-            return;
-        }
-        for name in &placement.volumes {
-            let volume = self.volume(placement.realm, name).map(|v| Volume::clone(v));
-            let is_pending =
-                |it: &Volume| matches!(it.residence, VolumeLocation::On { made: false, .. });
-            if let Some(volume) = volume.filter(is_pending) {
-                let origin = VolumeOrigin::Asked;
-                self.put_volume(Volume { origin, ..volume });
-            }
-        }
+    let before = cluster.volume(realm, &name);
+    if let Some(before) = before.filter(|before| before.spec.driver != spec.driver) {
+        return Err(Refusal::VolumeOfAnotherDriver {
+            volume: name,
+            driver: before.spec.driver.clone(),
+        });
     }
+    let volume = before.map_or_else(
+        || new_volume(cluster, realm, spec, VolumeOrigin::Asked),
+        |before| Volume {
+            origin: VolumeOrigin::Asked,
+            ..Volume::clone(before)
+        },
+    );
+    cluster.put_volume(match on {
+        Some(node) => placed(volume, node, made),
+        None => volume,
+    });
+    Ok(Change::Volume(name))
+}
 
-    /// Undoes the binding of volumes that only the ended placement mounted and that no engine has created.
-    pub(super) fn release_volumes(&mut self, placement: &Placement) {
-        for name in &placement.volumes {
-            let volume = self.volume(placement.realm, name).cloned();
-            let Some(volume) = volume.filter(|_| self.volume_users(placement.realm, name) == 0)
-            else {
-                continue;
+pub(super) fn remove_volume(
+    cluster: &mut Cluster,
+    realm: Realm,
+    name: String,
+    on: Option<NodeId>,
+    due: Vec<NodeId>,
+) -> Result<Change, Refusal> {
+    for node in &due {
+        nodes::expect_node(cluster, *node)?;
+    }
+    volume_moves::check_not_moving(cluster, realm, &name)?;
+    let users = cluster.volume_users(realm, &name);
+    let key = Name::volume(realm, &name);
+    let volume = cluster.volumes.get(&key).cloned();
+    match (volume, on) {
+        (None, _) => {}
+        (Some(volume), Some(node)) if !volume.residence.nodes().any(|at| at == node) => {}
+        (Some(volume), Some(node)) => {
+            let is_used_there = match volume.residence {
+                VolumeLocation::Unbound => false,
+                VolumeLocation::On { .. } => users > 0,
+                VolumeLocation::Shared { .. } | VolumeLocation::PerNode { .. } => {
+                    users > 0 && is_mounted_on(cluster, realm, &name, node)
+                }
             };
-            if matches!(volume.residence, VolumeLocation::On { made: false, .. }) {
-                self.leave(&volume, placement.node);
+            if is_used_there {
+                return Err(Refusal::VolumeInUse {
+                    volume: name,
+                    users,
+                });
             }
+            leave(cluster, &volume, node);
+        }
+        (Some(_), None) if users > 0 => {
+            return Err(Refusal::VolumeInUse {
+                volume: name,
+                users,
+            });
+        }
+        (Some(_), None) => cluster.take_volume(&key),
+    }
+    if let Some(node) = on {
+        cluster.superseded_volumes.remove(&(node, name.clone()));
+    }
+    for node in due {
+        cluster.superseded_volumes.remove(&(node, name.clone()));
+        let name = name.clone();
+        deferred::defer(cluster, node, DeferredJob::RemoveVolume { name });
+    }
+    Ok(Change::VolumeRemoved(name))
+}
+
+/// Returns an error if a container on this node cannot mount the volume.
+pub(super) fn check_mountable(
+    cluster: &Cluster,
+    realm: Realm,
+    name: &str,
+    node: NodeId,
+) -> Result<(), Refusal> {
+    volume_moves::check_not_moving(cluster, realm, name)?;
+    let bound = cluster
+        .volume(realm, name)
+        .and_then(|volume| volume.residence.bound());
+    match bound {
+        Some(bound) if bound != node => Err(Refusal::VolumeElsewhere {
+            volume: name.to_owned(),
+            bound: cluster.node_label(bound),
+            node: nodes::expect_node(cluster, node)?.name.clone(),
+        }),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Records that a container on this node mounts the volume.
+pub(super) fn mount(
+    cluster: &mut Cluster,
+    realm: Realm,
+    name: &str,
+    node: NodeId,
+    new: &[NewVolume],
+) {
+    let known = new.iter().find(|new| new.spec.name == name);
+    let made = known.is_some_and(|known| known.made);
+    let volume = cluster.volume(realm, name).map_or_else(
+        || {
+            let spec = known.map_or_else(|| VolumeSpec::plain(name), |known| known.spec.clone());
+            new_volume(cluster, realm, spec, VolumeOrigin::Mounted)
+        },
+        |volume| Volume::clone(volume),
+    );
+    cluster.put_volume(placed(volume, node, made));
+}
+
+/// Marks a container's volumes as created, since the engine creates them with the container.
+pub(super) fn mark_volumes_created(cluster: &mut Cluster, placement: &Placement) {
+    for name in &placement.volumes {
+        let volume = cluster
+            .volume(placement.realm, name)
+            .map(|v| Volume::clone(v));
+        if let Some(volume) = volume {
+            cluster.put_volume(placed(volume, placement.node, true));
         }
     }
+}
 
-    /// Drops a removed node from all its volumes.
-    pub(super) fn forget_volumes_of(&mut self, node: NodeId) {
-        let had: Vec<_> = self.volumes_on(node).cloned().collect();
-        for volume in had {
-            if matches!(volume.residence, VolumeLocation::On { made: true, .. }) {
-                self.take_volume(&key_of(&volume));
-            } else {
-                self.leave(&volume, node);
-            }
+/// Marks a replacement's pending volumes as user-created, so that they outlive it. The original had volumes with
+/// these names, and removing a container must not remove volumes.
+pub(super) fn keep_volumes_of_replacement(cluster: &mut Cluster, placement: &Placement) {
+    if !placement.is_rescheduled()
+        || placement.belongs_to_task()
+        || cluster.feature_level() < SAFE_MOVES
+    {
+        return;
+    }
+    for name in &placement.volumes {
+        let volume = cluster
+            .volume(placement.realm, name)
+            .map(|v| Volume::clone(v));
+        let is_pending =
+            |it: &Volume| matches!(it.residence, VolumeLocation::On { made: false, .. });
+        if let Some(volume) = volume.filter(is_pending) {
+            let origin = VolumeOrigin::Asked;
+            cluster.put_volume(Volume { origin, ..volume });
         }
     }
+}
 
-    /// Adds missing volume records. Snapshots of early versions have none for mounted volumes.
-    pub(super) fn record_mounted_volumes(&mut self) {
-        let placements: Vec<_> = self.placements.values().cloned().collect();
-        for placement in placements {
-            for name in &placement.volumes {
-                if self.volume(placement.realm, name).is_none() {
-                    self.mount(placement.realm, name, placement.node, &[]);
-                    if placement.container.is_some() {
-                        self.mark_volumes_created(&placement);
-                    }
+/// Undoes the binding of volumes that only the ended placement mounted and that no engine has created.
+pub(super) fn release_volumes(cluster: &mut Cluster, placement: &Placement) {
+    for name in &placement.volumes {
+        let volume = cluster.volume(placement.realm, name).cloned();
+        let Some(volume) = volume.filter(|_| cluster.volume_users(placement.realm, name) == 0)
+        else {
+            continue;
+        };
+        if matches!(volume.residence, VolumeLocation::On { made: false, .. }) {
+            leave(cluster, &volume, placement.node);
+        }
+    }
+}
+
+/// Drops a removed node from all its volumes.
+pub(super) fn forget_volumes_of(cluster: &mut Cluster, node: NodeId) {
+    let had: Vec<_> = cluster.volumes_on(node).cloned().collect();
+    for volume in had {
+        if matches!(volume.residence, VolumeLocation::On { made: true, .. }) {
+            cluster.take_volume(&key_of(&volume));
+        } else {
+            leave(cluster, &volume, node);
+        }
+    }
+}
+
+/// Adds missing volume records. Snapshots of early versions have none for mounted volumes.
+pub(super) fn record_mounted_volumes(cluster: &mut Cluster) {
+    let placements: Vec<_> = cluster.placements.values().cloned().collect();
+    for placement in placements {
+        for name in &placement.volumes {
+            if cluster.volume(placement.realm, name).is_none() {
+                mount(cluster, placement.realm, name, placement.node, &[]);
+                if placement.container.is_some() {
+                    mark_volumes_created(cluster, &placement);
                 }
             }
         }
     }
+}
 
-    /// Removes a node from a volume's record. Deletes the record if the volume existed only there, or is on no node and
-    /// not user-created.
-    fn leave(&mut self, volume: &Volume, node: NodeId) {
-        let was_created = matches!(volume.residence, VolumeLocation::On { made: true, .. });
-        let residence = volume.residence.without(node);
-        let is_nowhere = residence.nodes().next().is_none();
-        let is_kept = !was_created
-            && (volume.origin == VolumeOrigin::Asked
-                || !is_nowhere
-                || self.volume_users(volume.realm, &volume.spec.name) > 0);
-        if is_kept {
-            self.put_volume(Volume {
-                residence,
-                ..volume.clone()
-            });
-        } else {
-            self.take_volume(&key_of(volume));
-        }
+/// Removes a node from a volume's record. Deletes the record if the volume existed only there, or is on no node and
+/// not user-created.
+fn leave(cluster: &mut Cluster, volume: &Volume, node: NodeId) {
+    let was_created = matches!(volume.residence, VolumeLocation::On { made: true, .. });
+    let residence = volume.residence.without(node);
+    let is_nowhere = residence.nodes().next().is_none();
+    let is_kept = !was_created
+        && (volume.origin == VolumeOrigin::Asked
+            || !is_nowhere
+            || cluster.volume_users(volume.realm, &volume.spec.name) > 0);
+    if is_kept {
+        cluster.put_volume(Volume {
+            residence,
+            ..volume.clone()
+        });
+    } else {
+        cluster.take_volume(&key_of(volume));
     }
+}
 
-    fn is_mounted_on(&self, realm: Realm, name: &str, node: NodeId) -> bool {
-        self.placements_on(node).any(|placement| {
-            placement.realm == realm && placement.volumes.iter().any(|volume| volume == name)
-        })
-    }
+fn is_mounted_on(cluster: &Cluster, realm: Realm, name: &str, node: NodeId) -> bool {
+    cluster.placements_on(node).any(|placement| {
+        placement.realm == realm && placement.volumes.iter().any(|volume| volume == name)
+    })
+}
 
-    fn new_volume(&self, realm: Realm, spec: VolumeSpec, origin: VolumeOrigin) -> Volume {
-        Volume {
-            realm,
-            residence: VolumeLocation::nowhere(spec.kind()),
-            spec,
-            origin,
-            created: self.now,
-        }
+fn new_volume(cluster: &Cluster, realm: Realm, spec: VolumeSpec, origin: VolumeOrigin) -> Volume {
+    Volume {
+        realm,
+        residence: VolumeLocation::nowhere(spec.kind()),
+        spec,
+        origin,
+        created: cluster.now,
     }
 }
 

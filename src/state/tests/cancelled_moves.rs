@@ -1,6 +1,7 @@
 //! Moves that are cancelled or confirmed, and the records of replaced containers.
 
 use super::*;
+use crate::{cancelled_moves, deferred, snapshot};
 
 fn blob(number: u8) -> BlobId {
     BlobId::from_bytes([number; 32])
@@ -96,11 +97,11 @@ fn a_cancelled_move_restores_the_whole_group() {
     assert_eq!(db.container, Some(container(2)));
     assert!(cluster.volumes().eq(before.volumes()));
     assert!(cluster.networks().eq(before.networks()));
-    assert_eq!(cluster.deferred_on(node(1)).count(), 0);
+    assert_eq!(deferred::deferred_on(cluster, node(1)).count(), 0);
     assert_eq!(cluster.replaced_on(node(1)).count(), 0);
     let (request, name) = (request(12), "data".to_owned());
     assert_eq!(
-        Vec::from_iter(cluster.deferred_on(node(2)).cloned()),
+        Vec::from_iter(deferred::deferred_on(cluster, node(2)).cloned()),
         [
             DeferredJob::RemoveContainer { request },
             DeferredJob::RemoveVolume { name }
@@ -155,7 +156,7 @@ fn a_move_is_final_after_any_change_that_concerns_its_group() {
     ];
     for change in changes {
         let mut world = moved();
-        assert!(world.cluster.can_cancel_move(request(1)));
+        assert!(cancelled_moves::can_cancel_move(&world.cluster, request(1)));
         world.ok(change.clone());
         for number in [1, 2] {
             assert!(world.apply(cancel(number)).is_err(), "{change:?}");
@@ -177,7 +178,7 @@ fn retention_begins_once_the_replaced_container_is_stopped() {
     world.ok(Command::JobDone { node, job });
     assert_eq!(since(&world), Some(Some(second(500))));
     drop(world.cluster.released());
-    let restored = Cluster::from_snapshot(&world.cluster.to_snapshot());
+    let restored = Cluster::from_snapshot(&snapshot::to_snapshot(&world.cluster));
     assert!(restored.is_ok_and(|restored| restored == world.cluster));
     world.ok(Command::ForgetReplaced { node, request });
     assert_eq!(since(&world), None);
@@ -188,5 +189,8 @@ fn nothing_is_kept_while_an_older_manager_could_lead() {
     let mut world = running(MOVES);
     lose(&mut world);
     assert_eq!(world.cluster.replaced_on(node(1)).count(), 0);
-    assert!(!world.cluster.can_cancel_move(request(1)));
+    assert!(!cancelled_moves::can_cancel_move(
+        &world.cluster,
+        request(1)
+    ));
 }

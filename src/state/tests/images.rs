@@ -1,6 +1,7 @@
 //! Tag resolution and deferred image removals.
 
 use super::*;
+use crate::deferred;
 
 pub(super) fn defer_image(image: &str, nodes: &[NodeId]) -> Command {
     Command::DeferImageRemoval {
@@ -17,7 +18,7 @@ pub(super) fn defer_image(image: &str, nodes: &[NodeId]) -> Command {
 fn deferred_image_removal_is_cancelled_by_reuse() {
     let mut world = World::new();
     let due = |world: &World, number| {
-        let due = world.cluster.deferred_images_on(node(number));
+        let due = deferred::deferred_images_on(&world.cluster, node(number));
         due.map(|(image, _)| image.to_owned()).collect::<Vec<_>>()
     };
     world.ok(defer_image("a:1", &[node(1), node(2)]));

@@ -26,6 +26,7 @@ use proptest::prelude::*;
 use raft_store::Machine as _;
 
 use super::*;
+use crate::{apply, deferred};
 
 const GIB: u64 = 1 << 30;
 
@@ -177,7 +178,7 @@ impl World {
     fn apply(&mut self, command: Command) -> Result<Change, Refusal> {
         let at = second(self.now);
         let mut before = self.cluster.clone();
-        before.advance_time(at);
+        apply::advance_time(&mut before, at);
         let envelope = Envelope::new(request(0), Caller::local(), at, command.clone());
         let outcome = self.cluster.apply(envelope);
         if outcome.is_err() {
@@ -715,9 +716,7 @@ fn a_removal_on_a_lost_node_waits_for_it() {
     world.ok(Command::Reserve(reservation(2, "web", 2)));
     world.now = 24 * 3600;
     world.ok(Command::MarkNodeReady { node: node(1) });
-    let due: Vec<_> = world
-        .cluster
-        .deferred_removals_on(node(1))
+    let due: Vec<_> = deferred::deferred_removals_on(&world.cluster, node(1))
         .map(|due| due.container)
         .collect();
     assert_eq!(due, [Some(container(1))]);
@@ -726,7 +725,10 @@ fn a_removal_on_a_lost_node_waits_for_it() {
         node: node(1),
         job: DeferredJob::RemoveContainer { request },
     });
-    assert_eq!(world.cluster.deferred_removals_on(node(1)).count(), 0);
+    assert_eq!(
+        deferred::deferred_removals_on(&world.cluster, node(1)).count(),
+        0
+    );
 }
 
 #[test]

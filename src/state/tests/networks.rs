@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use flotilla_model::Overlay;
 
 use super::*;
+use crate::deferred;
 
 #[test]
 fn first_container_binds_the_network() {
@@ -203,7 +204,7 @@ fn disconnect_is_deferred_until_the_node_returns() {
         let placement = world.cluster.placement(request).expect("exists");
         (
             placement.networks.len(),
-            world.cluster.deferred_on(node(1)).count(),
+            deferred::deferred_on(&world.cluster, node(1)).count(),
         )
     };
     world.ok(with(1, 1));

@@ -4,6 +4,7 @@ use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Attempts, ServicePort, Slot, Task};
 
 use super::*;
+use crate::{connections, deferred};
 
 pub(super) fn service(number: u8) -> ServiceId {
     ServiceId::from_number(number.into())
@@ -261,7 +262,10 @@ fn a_task_that_has_ended_holds_nothing() {
     });
     world.steps(ended.to_vec());
     assert!(world.cluster.placement(request(2)).is_none());
-    assert_eq!(world.cluster.deferred_removals_on(node(1)).count(), 1);
+    assert_eq!(
+        deferred::deferred_removals_on(&world.cluster, node(1)).count(),
+        1
+    );
     let unseen = world.cluster.tombstone(request(3)).expect("known");
     assert_eq!(unseen.cause, Cause::Released);
 }
@@ -283,19 +287,22 @@ fn stopping_task_drains_its_connections() {
     let task = world.add_bound_task(1);
     let seconds = |world: &World| {
         let task = world.cluster.task(service(1), task).expect("exists");
-        let until = world.cluster.drains_until(task)?;
+        let until = connections::drains_until(&world.cluster, task)?;
         Some(until.duration_since(task.desired_since).as_secs())
     };
     assert!(world.cluster.accepts_connections(container(1)));
-    let soon = world.cluster.startup_deadline(service(1));
+    let soon = connections::startup_deadline(&world.cluster, service(1));
     assert_eq!(soon, Some(Timestamp::MAX));
     assert_eq!(seconds(&world), None);
     let desired = TaskState::Shutdown;
     world.steps(vec![TaskStep::Runs { task }]);
-    assert!(world.cluster.startup_deadline(service(1)) < soon);
+    assert!(connections::startup_deadline(&world.cluster, service(1)) < soon);
     world.steps(vec![TaskStep::Want { task, desired }]);
     assert!(!world.cluster.accepts_connections(container(1)));
-    assert_eq!(world.cluster.startup_deadline(service(1)), None);
+    assert_eq!(
+        connections::startup_deadline(&world.cluster, service(1)),
+        None
+    );
     assert_eq!(seconds(&world), Some(20));
     world
         .update(ServiceChange::Settings(spec("5s")))

@@ -2,6 +2,7 @@
 
 use super::volumes::{remove_volume, volume_spec};
 use super::*;
+use crate::superseded;
 
 fn supersede(number: u8, on: u8) -> Command {
     Command::Supersede {
@@ -29,7 +30,7 @@ fn adopt(number: u8, on: u8, volumes: &[&str]) -> Command {
 }
 
 fn superseded(world: &World, on: u8) -> Vec<String> {
-    let all = world.cluster.superseded_volumes_on(node(on));
+    let all = superseded::superseded_volumes_on(&world.cluster, node(on));
     all.map(str::to_owned).collect()
 }
 

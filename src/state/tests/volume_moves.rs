@@ -4,6 +4,7 @@ use flotilla_model::{VolumeMove, VolumeMovePhase};
 
 use super::volumes::remove_volume;
 use super::*;
+use crate::{deferred, volume_moves};
 
 pub(super) fn begin(number: u8, volume: &str, from: u8, to: u8) -> Command {
     Command::BeginVolumeMove(VolumeMove {
@@ -73,15 +74,10 @@ fn a_volume_moves_with_its_containers_in_one_commit() {
         reservation: Some(mounts(3, "db", 2)),
     }]));
     assert_eq!(place(&world), Some(node(2)));
-    let due: Vec<_> = world.cluster.deferred_volumes_on(node(1)).collect();
+    let due: Vec<_> = deferred::deferred_volumes_on(&world.cluster, node(1)).collect();
     assert_eq!(due, ["data"]);
-    assert!(
-        world
-            .cluster
-            .source_copy_kept_until(node(1), "data")
-            .is_some()
-    );
-    assert!(world.cluster.waits_for_volumes(request(1)).is_none());
+    assert!(volume_moves::source_copy_kept_until(&world.cluster, node(1), "data").is_some());
+    assert!(volume_moves::waits_for_volumes(&world.cluster, request(1)).is_none());
     world.ok(Command::Reserve(mounts(4, "other", 2)));
 }
 
@@ -91,14 +87,14 @@ fn aborted_move_keeps_the_source_node() {
     let (id, why) = (request(101), "no room".to_owned());
     world.ok(Command::AbortVolumeMove { id, why });
     assert_eq!(place(&world), Some(node(1)));
-    assert!(world.cluster.waits_for_volumes(request(1)).is_some());
-    let due: Vec<_> = world.cluster.deferred_volumes_on(node(2)).collect();
+    assert!(volume_moves::waits_for_volumes(&world.cluster, request(1)).is_some());
+    let due: Vec<_> = deferred::deferred_volumes_on(&world.cluster, node(2)).collect();
     assert_eq!(due, ["data"]);
     assert_eq!(
         world.refused(switch(Vec::new())),
         "the volume move is no longer in progress"
     );
     world.ok(Command::EndVolumeMove { id });
-    assert!(world.cluster.waits_for_volumes(request(1)).is_none());
+    assert!(volume_moves::waits_for_volumes(&world.cluster, request(1)).is_none());
     world.ok(Command::Reserve(mounts(2, "other", 1)));
 }

@@ -1,6 +1,7 @@
 //! Volumes, and how they constrain placements.
 
 use super::*;
+use crate::{deferred, snapshot, stray_volumes, superseded};
 
 #[test]
 fn pending_volume_is_bound_only_while_reserved() {
@@ -119,7 +120,7 @@ fn first_container_binds_the_volume() {
     assert_eq!(world.refused(mounting(3, 2, &["data"])), elsewhere);
     world.ok(remove_volume("data", None, &[1]));
     world.ok(mounting(3, 2, &["data"]));
-    let due: Vec<_> = world.cluster.deferred_volumes_on(node(1)).collect();
+    let due: Vec<_> = deferred::deferred_volumes_on(&world.cluster, node(1)).collect();
     assert_eq!(due, ["data"]);
     world.ok(Command::JobDone {
         node: node(1),
@@ -127,7 +128,10 @@ fn first_container_binds_the_volume() {
             name: "data".to_owned(),
         },
     });
-    assert_eq!(world.cluster.deferred_volumes_on(node(1)).count(), 0);
+    assert_eq!(
+        deferred::deferred_volumes_on(&world.cluster, node(1)).count(),
+        0
+    );
 }
 
 #[test]
@@ -222,16 +226,21 @@ fn an_abandoned_create_makes_unrecorded_volumes_strays() {
     let release = |number| Command::Release {
         request: request(number),
     };
-    let is_stray = |world: &World| world.cluster.is_stray_volume(node(1), "data");
+    let is_stray = |world: &World| stray_volumes::is_stray_volume(&world.cluster, node(1), "data");
     let mut world = World::new();
     world.ok(Command::RaiseFeatureLevel { level: SAFE_MOVES });
     world.ok(mounting(1, 1, &["data"]));
     assert!(!is_stray(&world), "the create is in progress");
     world.ok(release(1));
     assert!(is_stray(&world));
-    assert!(!world.cluster.is_stray_volume(node(2), "data"));
-    let restored = Cluster::from_snapshot(&world.cluster.to_snapshot()).expect("restores");
-    assert!(restored.is_stray_volume(node(1), "data"));
+    assert!(!stray_volumes::is_stray_volume(
+        &world.cluster,
+        node(2),
+        "data"
+    ));
+    let restored =
+        Cluster::from_snapshot(&snapshot::to_snapshot(&world.cluster)).expect("restores");
+    assert!(stray_volumes::is_stray_volume(&restored, node(1), "data"));
 
     world.ok(mounting(2, 1, &["data"]));
     assert!(!is_stray(&world), "another create mounts it");
@@ -249,7 +258,11 @@ fn an_abandoned_create_makes_unrecorded_volumes_strays() {
         spec: Some(VolumeSpec::plain("data")),
     });
     assert!(!is_stray(&world));
-    assert!(world.cluster.is_superseded_volume(node(1), "data"));
+    assert!(superseded::is_superseded_volume(
+        &world.cluster,
+        node(1),
+        "data"
+    ));
 }
 
 #[test]

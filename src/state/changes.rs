@@ -1,0 +1,202 @@
+//! Comparisons of two states. They skip the parts that both states share.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use flotilla_model::{
+    Availability, FileId, Network, NetworkId, NodeId, Owner, Placement, RequestId, ServiceId, Task,
+    VolumeMove,
+};
+use imbl::ordmap::DiffItem;
+use imbl::ordset::DiffItem as SetDiffItem;
+
+use crate::{Cluster, Replaced, key, service_addresses};
+
+/// Returns true if certificates were signed or revoked between these two states.
+pub fn certificates_differ(cluster: &Cluster, other: &Cluster) -> bool {
+    !cluster.certificates.ptr_eq(&other.certificates)
+}
+
+/// Returns the nodes that were added, changed or removed since `before`. Linear in the number of changes.
+pub fn updated_nodes(cluster: &Cluster, before: &Cluster) -> Vec<NodeId> {
+    let nodes = before.nodes.diff(&cluster.nodes);
+    nodes.map(|item| key(&item)).collect()
+}
+
+/// Returns the secrets and configs that differ from `before`.
+pub fn files(cluster: &Cluster, before: &Cluster) -> Vec<FileId> {
+    let files = before.files.diff(&cluster.files);
+    files.map(|item| key(&item)).collect()
+}
+
+/// Returns the nodes that differ from `before`, in themselves or in the resources that their placements hold.
+/// Linear in the number of changes.
+pub fn nodes(cluster: &Cluster, before: &Cluster) -> BTreeSet<NodeId> {
+    if cluster.policy() != before.policy() {
+        return cluster
+            .nodes
+            .keys()
+            .chain(before.nodes.keys())
+            .copied()
+            .collect();
+    }
+    let nodes = before.nodes.diff(&cluster.nodes).map(|item| key(&item));
+    let totals = before.index.totals.diff(&cluster.index.totals);
+    let generic = before.index.generic.diff(&cluster.index.generic);
+    nodes
+        .chain(totals.map(|item| key(&item)))
+        .chain(generic.map(|item| key(&item).0))
+        .collect()
+}
+
+/// Returns the placements that differ from `before`. Removed placements appear as they were. Linear in the number
+/// of changes.
+pub fn placements<'a>(
+    cluster: &'a Cluster,
+    before: &'a Cluster,
+) -> impl Iterator<Item = &'a Arc<Placement>> {
+    let changed = before.placements.diff(&cluster.placements);
+    changed.map(|item| match item {
+        DiffItem::Add(_, placement) | DiffItem::Remove(_, placement) => placement,
+        DiffItem::Update { new: (_, now), .. } => now,
+    })
+}
+
+/// Returns the records of replaced containers that differ from `before`. Linear in the number of changes.
+pub fn replaced<'a>(
+    cluster: &'a Cluster,
+    before: &'a Cluster,
+) -> impl Iterator<Item = &'a Replaced> {
+    let changed = before.replaced.diff(&cluster.replaced);
+    changed.map(|item| match item {
+        DiffItem::Add(_, record) | DiffItem::Remove(_, record) => record,
+        DiffItem::Update { new: (_, now), .. } => now,
+    })
+}
+
+/// Returns the networks that differ from `before`. Linear in the number of changes.
+pub fn networks<'a>(
+    cluster: &'a Cluster,
+    before: &'a Cluster,
+) -> impl Iterator<Item = &'a Arc<Network>> {
+    let changed = before.networks.diff(&cluster.networks);
+    changed.map(|item| match item {
+        DiffItem::Add(_, network) | DiffItem::Remove(_, network) => network,
+        DiffItem::Update { new: (_, now), .. } => now,
+    })
+}
+
+/// Returns the nodes that need reconciling because of changes since `before`. Linear in the number of changes.
+pub fn nodes_to_reconcile(cluster: &Cluster, before: &Cluster) -> BTreeSet<NodeId> {
+    let mut nodes: BTreeSet<_> = before
+        .nodes
+        .diff(&cluster.nodes)
+        .map(|item| key(&item))
+        .collect();
+    if cluster.policy() != before.policy() {
+        nodes.extend(cluster.nodes.keys());
+    }
+    let deferred = before.deferred.diff(&cluster.deferred);
+    nodes.extend(deferred.map(|item| match item {
+        SetDiffItem::Add((node, _)) | SetDiffItem::Remove((node, _)) => *node,
+    }));
+    let watched = before.watched_volumes.diff(&cluster.watched_volumes);
+    nodes.extend(watched.map(|item| key(&item).0));
+    for placement in placements(cluster, before) {
+        let node = cluster.node(placement.node);
+        let is_drained = node.is_some_and(|node| node.availability == Availability::Drain);
+        // A container on a drained node may just have become movable: it was started, or its create spec was
+        // stored.
+        if is_drained || !placement.networks.is_empty() || !placement.volumes.is_empty() {
+            nodes.insert(placement.node);
+        }
+    }
+    nodes.extend(volume_moves(cluster, before).map(|one| one.from));
+    for item in before.networks.diff(&cluster.networks) {
+        let id = key(&item);
+        let bound = [before, cluster].map(|cluster| cluster.network(id).and_then(|n| n.node()));
+        nodes.extend(bound.into_iter().flatten());
+    }
+    nodes
+}
+
+/// Returns the overlay networks that may have changed since `before`: their records, their containers' placements,
+/// or their nodes.
+pub fn overlays(cluster: &Cluster, before: &Cluster) -> BTreeSet<NetworkId> {
+    let records = before.networks.diff(&cluster.networks);
+    let mut changed: BTreeSet<_> = records.map(|item| key(&item)).collect();
+    for placement in placements(cluster, before) {
+        changed.extend(&placement.networks);
+    }
+    changed.extend(service_addresses::service_networks_changed_since(
+        cluster, before,
+    ));
+    for item in before.nodes.diff(&cluster.nodes) {
+        let node = key(&item);
+        let has_it = |network: &&Arc<Network>| {
+            let overlay = network.overlay.as_ref();
+            overlay.is_some_and(|overlay| overlay.numbers.contains_key(&node))
+        };
+        changed.extend(cluster.networks().filter(has_it).map(|network| network.id));
+    }
+    changed.retain(|id| {
+        cluster
+            .network(*id)
+            .is_some_and(|network| network.is_overlay())
+    });
+    changed
+}
+
+/// Returns the services that need reconciling because they, their tasks or nodes changed since `before`. Linear in
+/// the number of changes, and in the number of services if a node changed.
+pub fn services(cluster: &Cluster, before: &Cluster) -> BTreeSet<ServiceId> {
+    let services = before.services.diff(&cluster.services);
+    let mut changed: BTreeSet<_> = services.map(|item| key(&item)).collect();
+    let tasks = before.tasks.diff(&cluster.tasks);
+    changed.extend(tasks.map(|item| key(&item).0));
+    for placement in placements(cluster, before) {
+        if let Owner::Task { service, .. } = &placement.owner {
+            changed.insert(*service);
+        }
+    }
+    let affects_all =
+        || cluster.policy() != before.policy() || !updated_nodes(cluster, before).is_empty();
+    if !cluster.services.is_empty() && affects_all() {
+        changed.extend(cluster.services.keys());
+    }
+    changed
+}
+
+/// Returns the old and new value of each task that was modified since `before`.
+pub fn updated_tasks<'a>(
+    cluster: &'a Cluster,
+    before: &'a Cluster,
+) -> impl Iterator<Item = (&'a Arc<Task>, &'a Arc<Task>)> {
+    before
+        .tasks
+        .diff(&cluster.tasks)
+        .filter_map(|item| match item {
+            DiffItem::Update { old, new } => Some((old.1, new.1)),
+            DiffItem::Add(..) | DiffItem::Remove(..) => None,
+        })
+}
+
+/// Returns the volume moves that differ from `before`.
+pub fn volume_moves<'a>(
+    cluster: &'a Cluster,
+    before: &'a Cluster,
+) -> impl Iterator<Item = &'a Arc<VolumeMove>> {
+    let changed = before.volume_moves.diff(&cluster.volume_moves);
+    changed.map(|item| match item {
+        DiffItem::Add(_, one) | DiffItem::Remove(_, one) => one,
+        DiffItem::Update { new: (_, one), .. } => one,
+    })
+}
+
+/// Returns the containers whose volume moves differ from `before`.
+pub fn waiting_containers(cluster: &Cluster, before: &Cluster) -> BTreeSet<RequestId> {
+    let changed = volume_moves(cluster, before);
+    changed
+        .flat_map(|one| one.running.keys().copied())
+        .collect()
+}
