@@ -7,6 +7,7 @@ use flotilla_model::{
     VolumeMovePhase,
 };
 use flotilla_state::Cluster;
+use flotilla_state::changes;
 
 use super::{Entry, Kind, Subject};
 
@@ -18,12 +19,12 @@ pub fn changes(
     placement_reason: impl Fn(RequestId) -> Option<String>,
 ) -> Vec<Entry> {
     let diff = StateDiff { before, now };
-    let nodes = now.nodes_updated_since(before).into_iter();
+    let nodes = changes::updated_nodes(now, before).into_iter();
     let mut entries: Vec<_> = nodes.flat_map(|node| diff.node(node)).collect();
     entries.extend(diff.services());
-    let volumes = now.volume_moves_changed_since(before);
+    let volumes = changes::volume_moves(now, before);
     entries.extend(volumes.filter_map(|one| diff.volume_move(one)));
-    let mut placements: Vec<_> = now.placements_changed_since(before).collect();
+    let mut placements: Vec<_> = changes::placements(now, before).collect();
     placements.sort_by_key(|one| one.at);
     entries.extend(
         placements
@@ -132,7 +133,7 @@ impl StateDiff<'_> {
 
     fn moved(&self, old: &Placement, new: &Placement) -> Entry {
         let (from, to) = (self.node_name(old.node), self.node_name(new.node));
-        let mut volumes = self.now.volume_moves_changed_since(self.before);
+        let mut volumes = changes::volume_moves(self.now, self.before);
         let planned = match volumes.any(|one| (one.from, one.to) == (old.node, new.node)) {
             true => "volumes that it needs moved there",
             false => "the cluster was rebalanced",

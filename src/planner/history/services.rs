@@ -5,6 +5,7 @@
 use api_compat::swarm::service_spec::Mode;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Service, ServiceId, Slot, Task, UpdateState};
+use flotilla_state::changes;
 
 use super::changes::StateDiff;
 use super::{Entry, Kind, Subject};
@@ -15,8 +16,8 @@ type Event = (String, String);
 impl StateDiff<'_> {
     /// Returns the entries about services, then those about tasks.
     pub(super) fn services(&self) -> impl Iterator<Item = Entry> {
-        let services = self.now.services_changed_since(self.before).into_iter();
-        let tasks = self.now.tasks_updated_since(self.before);
+        let services = changes::services(&self.now, self.before).into_iter();
+        let tasks = changes::updated_tasks(&self.now, self.before);
         let tasks = tasks.filter_map(|(old, new)| self.task(old, new));
         services.flat_map(|id| self.service(id)).chain(tasks)
     }

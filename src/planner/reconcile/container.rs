@@ -10,12 +10,17 @@ use flotilla_model::{
     ContainerId, Network, NetworkId, NodeId, OnNodeLoss, Overlay, Owner, Placement, PortOrigin,
     Realm, RequestId, Resources,
 };
+use flotilla_state::service_networks;
+use flotilla_state::volume_moves;
 use flotilla_state::{
     Cause, Cluster, Command, Keep, MOVES, NewVolume, Reservation, Tombstone, is_number_free,
 };
 
 use super::{Action, Job, PREDECESSOR_POLL_INTERVAL, Progress, restart};
+use crate::scheduler;
 use crate::scheduler::exposed_claim;
+use crate::view::moves;
+use crate::view::networks;
 use crate::view::{View, is_anonymous};
 
 /// Returns the actions for all placements on a node.
@@ -65,7 +70,8 @@ fn without_container(view: &View<'_>, placement: &Placement) -> Action {
 }
 
 fn has_to_wait(view: &View<'_>, placement: &Placement) -> bool {
-    view.waits_for_predecessor(placement) || view.cluster.open_volume_move_of(placement).is_some()
+    moves::waits_for_predecessor(view, placement)
+        || volume_moves::open_volume_move_of(view.cluster, placement).is_some()
 }
 
 /// Reconciles an unrecorded container that could not be adopted while its name was taken.
@@ -140,14 +146,16 @@ fn bound(
         return Vec::new();
     }
     // Precedes any commit: a container that is recorded as running could be rescheduled without the network.
-    if view.must_revert_start(container) {
+    if moves::must_revert_start(view, container) {
         return vec![Action::Run(placement.node, Job::RevertStart(container.id))];
     }
     if let Some(command) = failed_connect(view, progress, container, placement) {
         return vec![Action::Commit(command)];
     }
     // It keeps its reservation so that it can restart, here or on its volumes' new node.
-    if has_ended(container) && view.cluster.waits_for_volumes(placement.request).is_some() {
+    if has_ended(container)
+        && volume_moves::waits_for_volumes(view.cluster, placement.request).is_some()
+    {
         return Vec::new();
     }
     if has_ended(container) && placement.holds_resources {
@@ -174,7 +182,7 @@ fn failed_connect(
     if container.state.is_up() || !view.is_observable(placement.node) {
         return None;
     }
-    let network = view.unconnected_network(container, placement)?;
+    let network = networks::unconnected_network(view, container, placement)?;
     let (request, container, run) = (placement.request, container.id, placement.run);
     let starts = [Job::Start(container), Job::Restart { container, run }];
     let keeps_failing = |job| (progress.was_tried)(placement.node, job);
@@ -253,7 +261,7 @@ fn listed(view: &View<'_>, container: &Container, placement: &Placement) -> Opti
 /// Starts a container that the cluster created.
 fn first_start(view: &View<'_>, container: &Container, placement: &Placement) -> Option<Action> {
     let is_due = container.state == RunState::Created && placement.should_be_running();
-    is_due.then(|| match view.must_not_start(placement) {
+    is_due.then(|| match moves::must_not_start(view, placement) {
         true => Action::Requeue(PREDECESSOR_POLL_INTERVAL),
         // From here on the replacement may run, so the move must not be cancelled.
         false if placement.original.is_some() => Action::Commit(Command::ConfirmMove {
@@ -544,7 +552,7 @@ fn adoption(view: &View<'_>, container: &Container, request: RequestId) -> Optio
             node,
             owner: Owner::Plain,
             claim: view.policy().claim(details.claim),
-            generic: view.generic_claim(&details.generic, node),
+            generic: scheduler::generic_claim(view, &details.generic, node),
             ports: details.exposed.iter().copied().map(exposed_claim).collect(),
             networks: networks.filter(|id| may_join(view, *id, node)).collect(),
             volumes: new_volumes
@@ -628,7 +636,7 @@ pub(super) fn adopt_network(view: &View<'_>, container: &Container) -> Option<Co
         if let Some(other) = view.cluster.network_named(Realm::DEFAULT, &own.name) {
             let is_unused = other.node().is_none()
                 && view.cluster.network_users(other.id) == 0
-                && view.cluster.service_using_network(other.id).is_none();
+                && service_networks::service_using_network(view.cluster, other.id).is_none();
             return is_unused.then(|| Command::RemoveNetwork {
                 network: other.id,
                 at_rest: Default::default(),

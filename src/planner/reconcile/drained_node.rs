@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use flotilla_model::inventory::RunState;
 use flotilla_model::{NodeId, OnNodeLoss};
+use flotilla_state::deferred;
 use flotilla_state::{DeferredJob, MoveReason};
 
 use super::Action;
 use crate::view::View;
+use crate::view::moves;
 
 /// Requeue interval for a node whose containers are waiting for their replacements.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -20,7 +22,7 @@ pub(super) fn moving(view: &View<'_>, node: NodeId) -> Vec<Action> {
     if view.cluster.is_drained(node) && on_node.any(|placement| placement.moves(OnNodeLoss::Move)) {
         actions.push(Action::Evacuate(node, MoveReason::Planned));
     }
-    let mut jobs = view.cluster.deferred_on(node);
+    let mut jobs = deferred::deferred_on(view.cluster, node);
     if jobs.any(|job| must_keep_running(view, node, job)) {
         actions.push(Action::Requeue(POLL_INTERVAL));
     }
@@ -42,6 +44,6 @@ pub(super) fn must_keep_running(view: &View<'_>, node: NodeId, job: &DeferredJob
     is_ready
         && !never_ran
         && new.is_some_and(|new| {
-            new.should_be_running() && !view.predecessor_stops_first(new) && !view.runs(new)
+            new.should_be_running() && !moves::predecessor_stops_first(view, new) && !view.runs(new)
         })
 }

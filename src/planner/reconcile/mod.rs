@@ -33,6 +33,7 @@ use std::time::Duration;
 use flotilla_model::{
     ContainerId, Key, NetworkId, NodeId, Owner, Placement, RequestId, ServiceId, TaskId,
 };
+use flotilla_state::changes;
 use flotilla_state::{Cluster, Command, DeferredJob, MoveReason};
 
 use crate::view::View;
@@ -244,23 +245,22 @@ fn service_of(placement: &Placement) -> Option<ServiceId> {
 
 /// Returns the objects whose records have changed. Takes time in proportion to the changes.
 pub fn changed_keys(before: &Cluster, now: &Cluster) -> BTreeSet<Key> {
-    let mut keys: BTreeSet<_> = now
-        .nodes_to_reconcile(before)
+    let mut keys: BTreeSet<_> = changes::nodes_to_reconcile(now, before)
         .into_iter()
         .map(Key::Node)
         .collect();
     keys.extend(
-        now.waiting_changed_since(before)
+        changes::waiting_containers(now, before)
             .into_iter()
             .map(Key::Request),
     );
-    for placement in now.placements_changed_since(before) {
+    for placement in changes::placements(now, before) {
         keys.insert(Key::Request(placement.request));
         keys.extend(placement.container.map(Key::Container));
     }
-    let overlays = now.overlays_changed_since(before);
+    let overlays = changes::overlays(now, before);
     keys.extend(overlays.into_iter().map(Key::Network));
-    let services = now.services_changed_since(before);
+    let services = changes::services(now, before);
     keys.extend(services.into_iter().map(Key::Service));
     keys
 }

@@ -6,10 +6,12 @@ use api_compat::extensions::labels;
 use api_compat::json::view as json_view;
 use flotilla_model::inventory::{ClusterNetwork, Container, RunState};
 use flotilla_model::{NetworkId, NodeId};
+use flotilla_state::deferred;
 use serde_json::value::RawValue;
 
 use super::{Action, Job};
 use crate::view::View;
+use crate::view::overlay;
 
 /// Removes orphaned networks from a node.
 pub(super) fn orphans(view: &View<'_>, node: NodeId) -> Vec<Action> {
@@ -44,7 +46,8 @@ fn lone_switches(view: &View<'_>, node: NodeId) -> impl Iterator<Item = NetworkI
     let of = switches.filter_map(|switch| switch.switch_of);
     of.filter(move |id| {
         let network = view.cluster.network(*id);
-        let is_needed = network.is_some_and(|network| view.is_network_needed_on(network, node));
+        let is_needed =
+            network.is_some_and(|network| overlay::is_network_needed_on(view, network, node));
         !is_needed && here.is_some_and(|here| here.of(*id).is_none())
     })
 }
@@ -63,10 +66,10 @@ pub(super) fn parts(view: &View<'_>, id: NetworkId) -> Vec<Action> {
 /// disconnected, and a new switch that fails to run halts the upgrade.
 fn next_switch_upgrade(view: &View<'_>, id: NetworkId) -> Option<Action> {
     let mut next = None;
-    let nodes = view.overlay_nodes(view.cluster.network(id)?).into_iter();
+    let nodes = overlay::overlay_nodes(view, view.cluster.network(id)?).into_iter();
     for node in nodes.filter(|node| view.is_up(*node)) {
         let switch = view.inventory.switches.of(node, id)?;
-        let Ok(image) = view.switch_image(view.inventory.node(node)?) else {
+        let Ok(image) = overlay::switch_image(view, view.inventory.node(node)?) else {
             continue;
         };
         if !switch.is_switch_from(&image.name()) {
@@ -76,7 +79,7 @@ fn next_switch_upgrade(view: &View<'_>, id: NetworkId) -> Option<Action> {
         }
     }
     // The new switch starts with the names that this manager knows.
-    next.filter(|_| view.knows_members(id))
+    next.filter(|_| overlay::knows_members(view, id))
 }
 
 /// Creates missing bridges and switches on all nodes that have containers in the overlay network.
@@ -85,9 +88,13 @@ fn missing_parts(view: &View<'_>, id: NetworkId) -> Vec<Action> {
         return Vec::new();
     };
     let lacks_it = |node: &NodeId| {
-        view.is_listed(*node) && network.is_overlay() && view.network_part(network, *node).is_none()
+        view.is_listed(*node)
+            && network.is_overlay()
+            && overlay::network_part(view, network, *node).is_none()
     };
-    let nodes = view.overlay_nodes(network).into_iter().filter(lacks_it);
+    let nodes = overlay::overlay_nodes(view, network)
+        .into_iter()
+        .filter(lacks_it);
     nodes
         .map(|node| Action::Run(node, Job::EnsureOverlay(id)))
         .collect()
@@ -103,7 +110,8 @@ pub fn is_orphaned(
     name_is_needed: bool,
 ) -> bool {
     let network = view.cluster.network(own.id);
-    let is_needed = network.is_some_and(|network| view.is_network_needed_on(network, node));
+    let is_needed =
+        network.is_some_and(|network| overlay::is_network_needed_on(view, network, node));
     let joined = view.inventory.joined(&node, own.id);
     let needs_it = |container: &Arc<Container>| {
         let is_committed = |request| view.cluster.placement(request).is_some();
@@ -126,6 +134,8 @@ pub fn is_orphaned(
     // adopted, and containers with a deferred removal are still attached.
     let is_listed = view.is_listed(node);
     let was_ready = view.cluster.node(node).is_some_and(|node| node.was_ready);
-    let nothing_is_due = view.cluster.deferred_removals_on(node).next().is_none();
+    let nothing_is_due = deferred::deferred_removals_on(view.cluster, node)
+        .next()
+        .is_none();
     is_listed && was_ready && nothing_is_due && !is_needed && !is_joined
 }

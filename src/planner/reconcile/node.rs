@@ -2,6 +2,7 @@
 
 use flotilla_model::inventory::{Container, Facts, Liveness};
 use flotilla_model::{ApiRange, EngineFacts, Node, NodeId, Platform, Policy};
+use flotilla_state::deferred;
 use flotilla_state::{Command, DeferredJob};
 
 use super::{
@@ -71,8 +72,10 @@ pub(super) fn node(view: &View<'_>, progress: &Progress<'_>, id: NodeId) -> Vec<
 fn due(view: &View<'_>, id: NodeId) -> Vec<Action> {
     let mut actions = superseded::naming(view, id);
     // An engine refuses to remove a volume or image that is in use, and the removal is not retried.
-    let mut jobs = view.cluster.deferred_on(id);
-    let has_containers = view.cluster.deferred_removals_on(id).next().is_some()
+    let mut jobs = deferred::deferred_on(view.cluster, id);
+    let has_containers = deferred::deferred_removals_on(view.cluster, id)
+        .next()
+        .is_some()
         || jobs.any(|job| *job == DeferredJob::RemoveHelpers);
     let must_wait = |job: &DeferredJob| match job {
         DeferredJob::RemoveVolume { .. } | DeferredJob::RemoveImage { .. } => {
@@ -82,7 +85,7 @@ fn due(view: &View<'_>, id: NodeId) -> Vec<Action> {
         | DeferredJob::Disconnect { .. }
         | DeferredJob::RemoveHelpers => false,
     };
-    let jobs = view.cluster.deferred_on(id);
+    let jobs = deferred::deferred_on(view.cluster, id);
     let jobs =
         jobs.filter(|job| !must_wait(job) && !drained_node::must_keep_running(view, id, job));
     for job in jobs {

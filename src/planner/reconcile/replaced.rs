@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use flotilla_model::NodeId;
 use flotilla_state::Command;
+use flotilla_state::cancelled_moves;
+use flotilla_state::deferred;
 
 use super::{Action, Job};
 use crate::view::View;
@@ -22,15 +24,15 @@ pub(super) fn cancellations(view: &View<'_>, node: NodeId) -> Vec<Action> {
     }
     let mut groups = BTreeSet::new();
     let mut actions = Vec::new();
-    for request in cluster.deferred_removals_on(node).map(|it| it.request) {
-        let Some(replacement) = cluster.unconfirmed_replacement(request) else {
+    for request in deferred::deferred_removals_on(cluster, node).map(|it| it.request) {
+        let Some(replacement) = cancelled_moves::unconfirmed_replacement(cluster, request) else {
             continue;
         };
         let group = replacement.original.as_ref().map(|original| original.group);
-        let mut members = cluster.moved_together(replacement);
+        let mut members = cancelled_moves::moved_together(cluster, replacement);
         if groups.insert(group)
             && members.all(|member| view.is_original_intact(member))
-            && cluster.can_cancel_move(request)
+            && cancelled_moves::can_cancel_move(cluster, request)
         {
             actions.push(Action::Commit(Command::CancelMove { request }));
         }

@@ -15,6 +15,7 @@ use flotilla_state::{Command, RestartStep};
 
 use super::{Action, Job};
 use crate::view::View;
+use crate::view::moves;
 
 /// Returns the actions for an exited container that still holds resources, or `None` if it will not restart. The list
 /// is empty until the node is listed, because the observation may be stale.
@@ -31,7 +32,7 @@ pub(super) fn of_ended(
         _ if !view.is_observable(placement.node) => return Some(Vec::new()),
         None => step(placement, RestartStep::Ended),
         Some(left) if !left.is_zero() => Action::Requeue(left),
-        Some(_) if view.must_not_start(placement) => {
+        Some(_) if moves::must_not_start(view, placement) => {
             Action::Requeue(super::PREDECESSOR_POLL_INTERVAL)
         }
         Some(_) => start(container, placement),

@@ -4,6 +4,8 @@
 
 use flotilla_model::inventory::Container;
 use flotilla_model::{LOCAL_DRIVER, Node, NodeId, Realm, VolumeLocation, VolumeOrigin, VolumeSpec};
+use flotilla_state::deferred;
+use flotilla_state::stray_volumes;
 use flotilla_state::{Cluster, Command, VolumeWatch};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
@@ -29,7 +31,7 @@ pub enum StrayVerdict {
 
 /// Returns the actions for the watched volumes of a ready node.
 pub(super) fn actions(view: &View<'_>, node: &Node) -> Vec<Action> {
-    let watched = view.cluster.watched_volumes_on(node.id);
+    let watched = stray_volumes::watched_volumes_on(view.cluster, node.id);
     watched
         .filter_map(|(name, watch)| action(view, node, name, watch))
         .collect()
@@ -39,7 +41,7 @@ fn action(view: &View<'_>, known: &Node, name: &str, watch: VolumeWatch) -> Opti
     let node = known.id;
     let listed = &view.inventory.node(node)?.volumes;
     let has_expired = view.now.duration_since(watch.abandoned.max(known.since)) >= WATCH_PERIOD;
-    if !listed.has(name) || !view.cluster.is_stray_volume(node, name) {
+    if !listed.has(name) || !stray_volumes::is_stray_volume(view.cluster, node, name) {
         return has_expired.then(|| {
             Action::Commit(Command::UnwatchVolume {
                 node,
@@ -76,7 +78,7 @@ pub fn replaced_stray<'a>(
     node: NodeId,
     name: &str,
 ) -> Option<&'a VolumeSpec> {
-    let watch = cluster.volume_watch(node, name)?;
+    let watch = stray_volumes::volume_watch(cluster, node, name)?;
     let volume = cluster.volume(Realm::DEFAULT, name)?;
     let is_at_risk = volume.origin == VolumeOrigin::Asked
         && volume.residence == VolumeLocation::On { node, made: true }
@@ -88,7 +90,7 @@ pub fn replaced_stray<'a>(
 fn is_being_removed(view: &View<'_>, container: &Container) -> bool {
     let tombstone = container.request.and_then(|it| view.cluster.tombstone(it));
     tombstone.is_some_and(|tombstone| {
-        let mut deferred = view.cluster.deferred_removals_on(container.host.id);
+        let mut deferred = deferred::deferred_removals_on(view.cluster, container.host.id);
         is_late_create(container, tombstone)
             || tombstone.container == Some(container.id)
             || deferred.any(|due| due.request == tombstone.request)

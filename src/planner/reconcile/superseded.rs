@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 
 use flotilla_model::inventory::RunState;
 use flotilla_model::{NodeId, Realm};
+use flotilla_state::superseded;
 use flotilla_state::{Cause, Command};
 
 use super::{Action, Job, Progress};
@@ -83,7 +84,7 @@ fn left_behind(view: &View<'_>, node: NodeId) -> BTreeSet<String> {
     let all = brought
         .map(String::as_str)
         .chain(mounted.map(AsRef::as_ref));
-    all.filter(|name| !is_anonymous(name) && !cluster.is_superseded_volume(node, name))
+    all.filter(|name| !is_anonymous(name) && !superseded::is_superseded_volume(cluster, node, name))
         .map(str::to_owned)
         .collect()
 }

@@ -10,6 +10,7 @@ use flotilla_model::inventory::{
     NodeInfo, Volumes,
 };
 use flotilla_model::{BlobId, Caller, ClusterId, Owner, Policy, Realm, Resources};
+use flotilla_state::deferred;
 use flotilla_state::{
     Envelope, MOVES, Move, NewCreateSpec, NewVolume, OVERLAYS, Reservation, RestartStep, SAFE_MOVES,
 };
@@ -579,7 +580,7 @@ fn a_late_connect_to_a_removed_network_is_undone() {
     // The container has never left this network, whose record may have been lost.
     assert!(!disconnects(&mut world, &[3]));
     world.apply(Command::LeaveNetworkLater { request, network });
-    assert_eq!(world.cluster.deferred_on(node(1)).count(), 1);
+    assert_eq!(deferred::deferred_on(&world.cluster, node(1)).count(), 1);
     assert!(!disconnects(&mut world, &[2]));
 }
 

@@ -1,6 +1,7 @@
 //! Handles volumes that were removed on a node's engine itself, and deferred removals.
 
 use flotilla_model::{NodeId, Realm, Volume, VolumeLocation};
+use flotilla_state::superseded;
 use flotilla_state::{Cluster, DeferredJob};
 
 use super::{Action, Job};
@@ -22,7 +23,7 @@ pub fn missing_volumes(cluster: &Cluster, node: NodeId, has: impl Fn(&str) -> bo
     };
     let gone = cluster.volumes_on(node).filter(|volume| is_gone(volume));
     let gone = gone.map(|volume| volume.spec.name.as_str());
-    let superseded = cluster.superseded_volumes_on(node);
+    let superseded = superseded::superseded_volumes_on(cluster, node);
     let superseded = superseded.filter(|name| !has(name));
     gone.chain(superseded).map(str::to_owned).collect()
 }

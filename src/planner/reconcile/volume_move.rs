@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use flotilla_model::NodeId;
 use flotilla_state::DeferredJob;
+use flotilla_state::deferred;
+use flotilla_state::volume_moves;
 
 use super::{Action, Job};
 use crate::view::View;
@@ -17,7 +19,7 @@ pub(super) fn leaving(view: &View<'_>, node: NodeId) -> Vec<Action> {
     let mut actions: Vec<_> = open
         .map(|one| Action::Run(node, Job::MoveVolumes(one.id)))
         .collect();
-    let due = view.cluster.deferred_volumes_on(node);
+    let due = deferred::deferred_volumes_on(view.cluster, node);
     let remaining = due.filter_map(|name| kept_for(view, node, name)).min();
     actions.extend(remaining.map(Action::Requeue));
     actions
@@ -29,7 +31,7 @@ pub(super) fn is_kept(view: &View<'_>, node: NodeId, job: &DeferredJob) -> bool 
 }
 
 fn kept_for(view: &View<'_>, node: NodeId, name: &str) -> Option<Duration> {
-    let until = view.cluster.source_copy_kept_until(node, name)?;
+    let until = volume_moves::source_copy_kept_until(view.cluster, node, name)?;
     let remaining = Duration::try_from(until.duration_since(view.now)).ok();
     remaining.filter(|remaining| !remaining.is_zero())
 }

@@ -90,101 +90,103 @@ impl PendingContainer {
     }
 }
 
-impl View<'_> {
-    /// Returns the affinities, each with the nodes that have a match. The container that the new one replaces does not
-    /// count for affinities that keep containers apart.
-    pub(crate) fn near(
-        &self,
-        affinities: &[Affinity],
-        pending: &PendingContainers,
-        replaced: Option<&Placement>,
-    ) -> Vec<Near> {
-        let read = |affinity: &Affinity| {
-            let excluded = replaced.filter(|_| affinity.is_negated());
-            let mut nodes = self.nodes_with(affinity, excluded);
-            nodes.extend(pending.nodes(affinity));
-            Near {
-                text: affinity.to_string(),
-                negated: affinity.is_negated(),
-                soft: affinity.is_soft(),
-                nodes,
-            }
-        };
-        affinities.iter().map(read).collect()
-    }
-
-    fn nodes_with(&self, affinity: &Affinity, excluded: Option<&Placement>) -> BTreeSet<NodeId> {
-        let (committed, mut containers) = match affinity.subject() {
-            Subject::Container => self.containers_named(affinity),
-            Subject::Image => return self.with_image(affinity),
-            Subject::HasLabel(key) => (None, self.inventory.labelled(key, None)),
-            Subject::Label(key) => (None, self.labelled(key, affinity)),
-        };
-        if let Some(excluded) = excluded {
-            containers.retain(|container| excluded.container != Some(container.id));
+/// Returns the affinities, each with the nodes that have a match. The container that the new one replaces does not
+/// count for affinities that keep containers apart.
+pub(crate) fn near(
+    view: &View<'_>,
+    affinities: &[Affinity],
+    pending: &PendingContainers,
+    replaced: Option<&Placement>,
+) -> Vec<Near> {
+    let read = |affinity: &Affinity| {
+        let excluded = replaced.filter(|_| affinity.is_negated());
+        let mut nodes = nodes_with(view, affinity, excluded);
+        nodes.extend(pending.nodes(affinity));
+        Near {
+            text: affinity.to_string(),
+            negated: affinity.is_negated(),
+            soft: affinity.is_soft(),
+            nodes,
         }
-        let is_excluded =
-            |committed: &Placement| excluded.is_some_and(|one| one.request == committed.request);
-        let committed = committed.filter(|committed| !is_excluded(committed));
-        let committed = committed.map(|committed| committed.node);
-        let seen = containers.iter().map(|container| container.host.id);
-        committed.into_iter().chain(seen).collect()
-    }
+    };
+    affinities.iter().map(read).collect()
+}
 
-    /// Returns the placement and the observed containers with the name.
-    fn containers_named(
-        &self,
-        affinity: &Affinity,
-    ) -> (Option<Arc<Placement>>, Vec<Arc<Container>>) {
-        let Some(name) = affinity.exact() else {
-            let is_match = |container: &Arc<Container>| {
-                let mut names = container.names.iter();
-                names.any(|name| affinity.names(name)) || affinity.names(&container.id.to_string())
-            };
-            let mut all = self.inventory.list(false);
-            all.retain(is_match);
-            return (None, all);
-        };
-        let committed = self.cluster.placement_named(Realm::DEFAULT, name).cloned();
-        let seen = match self.inventory.find(name) {
-            Found::One(container) => vec![container],
-            Found::SameName(containers) => containers,
-            Found::None | Found::SamePrefix => Vec::new(),
-        };
-        (committed, seen)
+fn nodes_with(
+    view: &View<'_>,
+    affinity: &Affinity,
+    excluded: Option<&Placement>,
+) -> BTreeSet<NodeId> {
+    let (committed, mut containers) = match affinity.subject() {
+        Subject::Container => containers_named(view, affinity),
+        Subject::Image => return with_image(view, affinity),
+        Subject::HasLabel(key) => (None, view.inventory.labelled(key, None)),
+        Subject::Label(key) => (None, labelled(view, key, affinity)),
+    };
+    if let Some(excluded) = excluded {
+        containers.retain(|container| excluded.container != Some(container.id));
     }
+    let is_excluded =
+        |committed: &Placement| excluded.is_some_and(|one| one.request == committed.request);
+    let committed = committed.filter(|committed| !is_excluded(committed));
+    let committed = committed.map(|committed| committed.node);
+    let seen = containers.iter().map(|container| container.host.id);
+    committed.into_iter().chain(seen).collect()
+}
 
-    fn labelled(&self, key: &str, affinity: &Affinity) -> Vec<Arc<Container>> {
-        if let Some(value) = affinity.exact() {
-            return self.inventory.labelled(key, Some(value));
-        }
+/// Returns the placement and the observed containers with the name.
+fn containers_named(
+    view: &View<'_>,
+    affinity: &Affinity,
+) -> (Option<Arc<Placement>>, Vec<Arc<Container>>) {
+    let Some(name) = affinity.exact() else {
         let is_match = |container: &Arc<Container>| {
-            let mut item = Vec::new();
-            container.render(&mut item, ApiVersion::MAX, "", "");
-            let head = ItemFields::parse(&item);
-            let value = head.as_ref().ok().and_then(|head| head.label(key));
-            value.is_some_and(|value| affinity.names(value))
+            let mut names = container.names.iter();
+            names.any(|name| affinity.names(name)) || affinity.names(&container.id.to_string())
         };
-        let mut all = self.inventory.labelled(key, None);
+        let mut all = view.inventory.list(false);
         all.retain(is_match);
-        all
-    }
+        return (None, all);
+    };
+    let committed = view.cluster.placement_named(Realm::DEFAULT, name).cloned();
+    let seen = match view.inventory.find(name) {
+        Found::One(container) => vec![container],
+        Found::SameName(containers) => containers,
+        Found::None | Found::SamePrefix => Vec::new(),
+    };
+    (committed, seen)
+}
 
-    fn with_image(&self, affinity: &Affinity) -> BTreeSet<NodeId> {
-        let has = |node: &&Arc<Node>| {
-            let images = &node.images;
-            let found = affinity
-                .exact()
-                .and_then(|reference| images.find(reference));
-            found.is_some()
-                || images.all().iter().any(|image| {
-                    let mut tags = image.tags.iter().flat_map(|tag| image_names(tag));
-                    affinity.names(&image.id) || tags.any(|name| affinity.names(name))
-                })
-        };
-        let with = self.inventory.nodes().filter(has);
-        with.map(|node| node.info.id).collect()
+fn labelled(view: &View<'_>, key: &str, affinity: &Affinity) -> Vec<Arc<Container>> {
+    if let Some(value) = affinity.exact() {
+        return view.inventory.labelled(key, Some(value));
     }
+    let is_match = |container: &Arc<Container>| {
+        let mut item = Vec::new();
+        container.render(&mut item, ApiVersion::MAX, "", "");
+        let head = ItemFields::parse(&item);
+        let value = head.as_ref().ok().and_then(|head| head.label(key));
+        value.is_some_and(|value| affinity.names(value))
+    };
+    let mut all = view.inventory.labelled(key, None);
+    all.retain(is_match);
+    all
+}
+
+fn with_image(view: &View<'_>, affinity: &Affinity) -> BTreeSet<NodeId> {
+    let has = |node: &&Arc<Node>| {
+        let images = &node.images;
+        let found = affinity
+            .exact()
+            .and_then(|reference| images.find(reference));
+        found.is_some()
+            || images.all().iter().any(|image| {
+                let mut tags = image.tags.iter().flat_map(|tag| image_names(tag));
+                affinity.names(&image.id) || tags.any(|name| affinity.names(name))
+            })
+    };
+    let with = view.inventory.nodes().filter(has);
+    with.map(|node| node.info.id).collect()
 }
 
 /// Returns the names of an image: as written, and without its tag.

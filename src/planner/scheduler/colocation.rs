@@ -19,6 +19,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Pin, Scheduler};
+use crate::view::networks;
 use crate::view::{Joins, View};
 
 /// Lifetime of a lookup. Clients pull images between the lookup and the first create.
@@ -112,7 +113,7 @@ fn is_fresh(now: Timestamp, noted: Timestamp) -> bool {
 
 fn node_of(view: &View<'_>, shared: &Shared) -> Option<NodeId> {
     match shared {
-        Shared::Network(id) => view.node_of_network(view.cluster.network(*id)?),
+        Shared::Network(id) => networks::node_of_network(view, view.cluster.network(*id)?),
         Shared::Volume(name) => match view.cluster.volume(Realm::DEFAULT, name)?.residence {
             VolumeLocation::On { node, .. } => Some(node),
             VolumeLocation::Unbound

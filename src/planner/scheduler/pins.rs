@@ -14,115 +14,18 @@ use flotilla_model::{
     LOCAL_DRIVER, NodeId, Placement, Realm, Volume, VolumeKind, VolumeLocation, VolumeSpec,
 };
 use flotilla_state::NewVolume;
+use flotilla_state::deferred;
+use flotilla_state::stray_volumes;
+use flotilla_state::superseded;
 
 use super::ports::host::{address, publishes};
 use super::{Pin, Unplaceable};
+use crate::view::networks;
+use crate::view::overlay;
+use crate::view::volumes;
 use crate::view::{Joins, ProjectHome, View, project_of};
 
 impl View<'_> {
-    /// Returns all pins of a new container.
-    pub(super) fn pins(&self, wanted: &Create<'_>, joins: &Joins) -> Result<Vec<Pin>, Unplaceable> {
-        let mut pins = self.network_pins(joins);
-        for need in &wanted.needs {
-            if let Some(container) = self.needed(&need.container)? {
-                let node = &container.host;
-                pins.push(Pin {
-                    nodes: BTreeSet::from([node.id]),
-                    why: format!("container {}, which is on {}", need.container, node.name),
-                });
-            }
-        }
-        pins.extend(self.volume_pins(wanted)?);
-        pins.extend(self.project_pin(wanted)?);
-        pins.extend(self.address_pins(wanted));
-        let unmanaged = wanted.networks.iter();
-        let unmanaged = unmanaged.filter(|network| !joins.contains(network));
-        pins.extend(unmanaged.filter_map(|network| self.unmanaged_network_pin(network)));
-        Ok(pins)
-    }
-
-    /// Returns the pins from the cluster's networks that a container joins.
-    pub(super) fn network_pins(&self, joins: &Joins) -> Vec<Pin> {
-        let networks = joins.ids().into_iter();
-        let networks = networks.filter_map(|id| self.cluster.network(id));
-        let pins = networks.filter_map(|network| {
-            let node = self.node_of_network(network)?;
-            let name = &network.name;
-            Some(Pin {
-                nodes: BTreeSet::from([node]),
-                why: format!("network {name}, which is on {}", self.node_name(node)),
-            })
-        });
-        pins.chain(self.overlay_pins(joins)).collect()
-    }
-
-    /// Excludes the nodes that cannot join overlay networks.
-    fn overlay_pins(&self, joins: &Joins) -> Vec<Pin> {
-        let networks = joins.ids().into_iter();
-        let networks = networks.filter_map(|id| self.cluster.network(id));
-        let overlays = networks.filter(|network| network.is_overlay());
-        let pins = overlays.flat_map(|network| {
-            let obstacles = self.overlay_obstacles(network).into_iter();
-            obstacles.map(|(why, unable)| {
-                let nodes = self.inventory.nodes().map(|node| node.info.id);
-                Pin {
-                    nodes: nodes.filter(|node| !unable.contains(node)).collect(),
-                    why: format!("overlay network {}: {why}", network.name),
-                }
-            })
-        });
-        pins.collect()
-    }
-
-    /// Returns the pin for an unmanaged network.
-    pub(super) fn unmanaged_network_pin(&self, network: &str) -> Option<Pin> {
-        if let Some((node, name)) = self.network_of_node(network) {
-            return Some(Pin {
-                nodes: BTreeSet::from([node.info.id]),
-                why: format!("network {name}, which is on {}", node.info.name),
-            });
-        }
-        if self.bridge_by_id(network).is_some() {
-            return None;
-        }
-        let holders = self.holders(|node| node.networks.has_unmanaged(network));
-        // Several nodes have built-in networks, or networks of the same name. Any of these nodes will do.
-        let is_tied = !holders.is_empty() && holders.len() < self.inventory.nodes().count();
-        is_tied.then(|| pin_to(&holders, format!("network {network}")))
-    }
-
-    /// Returns the pins for host addresses, since only the machine with an address can bind it. Loopback and unknown
-    /// addresses yield no pin.
-    fn address_pins(&self, wanted: &Create<'_>) -> Vec<Pin> {
-        if !publishes(wanted) {
-            return Vec::new();
-        }
-        let requested: BTreeSet<_> = wanted.host_ports.iter().filter_map(address).collect();
-        let requested = requested
-            .into_iter()
-            .filter(|address| !address.is_loopback());
-        let pins = requested.filter_map(|address| {
-            let holders = self.holders(|node| node.info.has(address));
-            (!holders.is_empty()).then(|| pin_to(&holders, format!("address {address}")))
-        });
-        pins.collect()
-    }
-
-    fn holders(&self, has: impl Fn(&Node) -> bool) -> Vec<&Arc<Node>> {
-        let mut holders = self.inventory.nodes_by_name();
-        holders.retain(|node| has(node));
-        holders
-    }
-
-    /// Returns the container that a create refers to, if it exists.
-    pub(super) fn needed(&self, reference: &str) -> Result<Option<Arc<Container>>, Ambiguous> {
-        if let Some(moved) = self.moved(reference) {
-            let now = moved.container.and_then(|id| self.inventory.get(&id));
-            return Ok(now.cloned());
-        }
-        self.inventory.find(reference).sole(reference)
-    }
-
     /// Resolves a former container ID to the rescheduled placement. Names take precedence, since `cafe` may be one. A
     /// superseded container that still has the ID does not, because a sidecar's create spec refers to its dependency by
     /// that ID.
@@ -132,185 +35,292 @@ impl View<'_> {
             || !self.inventory.named(name).is_empty();
         (!is_name).then(|| self.cluster.placement_by_past_id(name))?
     }
+}
 
-    /// Returns the name or ID that the engine of `node` knows for a container, where it does not know the client's own
-    /// reference: `node/name`, or the ID of an earlier container whose node was lost.
-    pub fn needed_on(&self, node: NodeId, reference: &str) -> Option<String> {
-        if let Some(moved) = self.moved(reference) {
-            return moved.container.map(|container| container.to_string());
-        }
-        let (node_name, name) = reference.trim_start_matches('/').split_once('/')?;
-        match self.inventory.find(reference) {
-            // A prefix other than the node's name is part of a link alias.
-            Found::One(container) if container.host.id == node => {
-                let is_named = container.host.is(node_name);
-                is_named.then(|| name.to_owned())
-            }
-            Found::One(_) | Found::None | Found::SameName(_) | Found::SamePrefix => None,
+/// Returns all pins of a new container.
+pub(super) fn pins(
+    view: &View<'_>,
+    wanted: &Create<'_>,
+    joins: &Joins,
+) -> Result<Vec<Pin>, Unplaceable> {
+    let mut pins = network_pins(view, joins);
+    for need in &wanted.needs {
+        if let Some(container) = needed(view, &need.container)? {
+            let node = &container.host;
+            pins.push(Pin {
+                nodes: BTreeSet::from([node.id]),
+                why: format!("container {}, which is on {}", need.container, node.name),
+            });
         }
     }
+    pins.extend(volume_pins(view, wanted)?);
+    pins.extend(project_pin(view, wanted)?);
+    pins.extend(address_pins(view, wanted));
+    let unmanaged = wanted.networks.iter();
+    let unmanaged = unmanaged.filter(|network| !joins.contains(network));
+    pins.extend(unmanaged.filter_map(|network| unmanaged_network_pin(view, network)));
+    Ok(pins)
+}
 
-    /// Returns a command to suggest if the containers that the new one needs are on different nodes.
-    pub(super) fn colocation_advice(&self, wanted: &Create<'_>) -> Option<String> {
-        let needs = wanted.needs.iter().filter_map(|need| {
-            let container = self.needed(&need.container).ok()??;
-            Some(Dependency {
-                name: container.name(),
-                node: container.host.id,
-                has_data: need.kind == DependencyKind::VolumesFrom,
-            })
+/// Returns the pins from the cluster's networks that a container joins.
+pub(super) fn network_pins(view: &View<'_>, joins: &Joins) -> Vec<Pin> {
+    let networks = joins.ids().into_iter();
+    let networks = networks.filter_map(|id| view.cluster.network(id));
+    let pins = networks.filter_map(|network| {
+        let node = networks::node_of_network(view, network)?;
+        let name = &network.name;
+        Some(Pin {
+            nodes: BTreeSet::from([node]),
+            why: format!("network {name}, which is on {}", view.node_name(node)),
+        })
+    });
+    pins.chain(overlay_pins(view, joins)).collect()
+}
+
+/// Excludes the nodes that cannot join overlay networks.
+fn overlay_pins(view: &View<'_>, joins: &Joins) -> Vec<Pin> {
+    let networks = joins.ids().into_iter();
+    let networks = networks.filter_map(|id| view.cluster.network(id));
+    let overlays = networks.filter(|network| network.is_overlay());
+    let pins = overlays.flat_map(|network| {
+        let obstacles = overlay::overlay_obstacles(view, network).into_iter();
+        obstacles.map(|(why, unable)| {
+            let nodes = view.inventory.nodes().map(|node| node.info.id);
+            Pin {
+                nodes: nodes.filter(|node| !unable.contains(node)).collect(),
+                why: format!("overlay network {}: {why}", network.name),
+            }
+        })
+    });
+    pins.collect()
+}
+
+/// Returns the pin for an unmanaged network.
+pub(super) fn unmanaged_network_pin(view: &View<'_>, network: &str) -> Option<Pin> {
+    if let Some((node, name)) = networks::network_of_node(view, network) {
+        return Some(Pin {
+            nodes: BTreeSet::from([node.info.id]),
+            why: format!("network {name}, which is on {}", node.info.name),
         });
-        let needs: Vec<_> = needs.collect();
-        let other_pins = Create {
-            needs: Vec::new(),
-            ..wanted.clone()
-        };
-        let other_pins = self.pins(&other_pins, &self.joins(wanted)).ok()?;
-        let (node, again) = to_recreate(&needs, &other_pins)?;
-        let node = self.inventory.node(node).filter(|node| node.is_up())?;
-        Some(format!(
-            "to put them on one node, recreate {} there: docker run --name {} -e constraint:node=={} ...",
-            again.join(" and "),
-            again.first()?,
-            node.info.name
-        ))
     }
+    if networks::bridge_by_id(view, network).is_some() {
+        return None;
+    }
+    let holders = holders(view, |node| node.networks.has_unmanaged(network));
+    // Several nodes have built-in networks, or networks of the same name. Any of these nodes will do.
+    let is_tied = !holders.is_empty() && holders.len() < view.inventory.nodes().count();
+    is_tied.then(|| pin_to(&holders, format!("network {network}")))
+}
 
-    /// Returns the pin from the container's Compose project.
-    fn project_pin(&self, wanted: &Create<'_>) -> Result<Option<Pin>, Unplaceable> {
-        let Some(project) = project_of(wanted) else {
-            return Ok(None);
-        };
-        match self.project_home(project) {
-            ProjectHome::Anywhere => Ok(None),
-            ProjectHome::Node(node) => Ok(Some(Pin {
-                nodes: BTreeSet::from([node]),
-                why: format!("project {project}, which is on {}", self.node_name(node)),
-            })),
-            // The client got this error before, unless a node has joined since.
-            ProjectHome::Several(nodes) => {
-                let nodes: Vec<_> = nodes.into_iter().map(|node| self.node_name(node)).collect();
-                Err(Unplaceable::Conflict(format!(
-                    "project {project} exists on {}",
-                    nodes.join(" and ")
-                )))
-            }
+/// Returns the pins for host addresses, since only the machine with an address can bind it. Loopback and unknown
+/// addresses yield no pin.
+fn address_pins(view: &View<'_>, wanted: &Create<'_>) -> Vec<Pin> {
+    if !publishes(wanted) {
+        return Vec::new();
+    }
+    let requested: BTreeSet<_> = wanted.host_ports.iter().filter_map(address).collect();
+    let requested = requested
+        .into_iter()
+        .filter(|address| !address.is_loopback());
+    let pins = requested.filter_map(|address| {
+        let holders = holders(view, |node| node.info.has(address));
+        (!holders.is_empty()).then(|| pin_to(&holders, format!("address {address}")))
+    });
+    pins.collect()
+}
+
+fn holders<'a>(view: &'a View<'a>, has: impl Fn(&Node) -> bool) -> Vec<&'a Arc<Node>> {
+    let mut holders = view.inventory.nodes_by_name();
+    holders.retain(|node| has(node));
+    holders
+}
+
+/// Returns the container that a create refers to, if it exists.
+pub(super) fn needed(
+    view: &View<'_>,
+    reference: &str,
+) -> Result<Option<Arc<Container>>, Ambiguous> {
+    if let Some(moved) = view.moved(reference) {
+        let now = moved.container.and_then(|id| view.inventory.get(&id));
+        return Ok(now.cloned());
+    }
+    view.inventory.find(reference).sole(reference)
+}
+
+/// Returns the name or ID that the engine of `node` knows for a container, where it does not know the client's own
+/// reference: `node/name`, or the ID of an earlier container whose node was lost.
+pub fn needed_on(view: &View<'_>, node: NodeId, reference: &str) -> Option<String> {
+    if let Some(moved) = view.moved(reference) {
+        return moved.container.map(|container| container.to_string());
+    }
+    let (node_name, name) = reference.trim_start_matches('/').split_once('/')?;
+    match view.inventory.find(reference) {
+        // A prefix other than the node's name is part of a link alias.
+        Found::One(container) if container.host.id == node => {
+            let is_named = container.host.is(node_name);
+            is_named.then(|| name.to_owned())
+        }
+        Found::One(_) | Found::None | Found::SameName(_) | Found::SamePrefix => None,
+    }
+}
+
+/// Returns a command to suggest if the containers that the new one needs are on different nodes.
+pub(super) fn colocation_advice(view: &View<'_>, wanted: &Create<'_>) -> Option<String> {
+    let needs = wanted.needs.iter().filter_map(|need| {
+        let container = needed(view, &need.container).ok()??;
+        Some(Dependency {
+            name: container.name(),
+            node: container.host.id,
+            has_data: need.kind == DependencyKind::VolumesFrom,
+        })
+    });
+    let needs: Vec<_> = needs.collect();
+    let other_pins = Create {
+        needs: Vec::new(),
+        ..wanted.clone()
+    };
+    let other_pins = pins(view, &other_pins, &view.joins(wanted)).ok()?;
+    let (node, again) = to_recreate(&needs, &other_pins)?;
+    let node = view.inventory.node(node).filter(|node| node.is_up())?;
+    Some(format!(
+        "to put them on one node, recreate {} there: docker run --name {} -e constraint:node=={} ...",
+        again.join(" and "),
+        again.first()?,
+        node.info.name
+    ))
+}
+
+/// Returns the pin from the container's Compose project.
+fn project_pin(view: &View<'_>, wanted: &Create<'_>) -> Result<Option<Pin>, Unplaceable> {
+    let Some(project) = project_of(wanted) else {
+        return Ok(None);
+    };
+    match view.project_home(project) {
+        ProjectHome::Anywhere => Ok(None),
+        ProjectHome::Node(node) => Ok(Some(Pin {
+            nodes: BTreeSet::from([node]),
+            why: format!("project {project}, which is on {}", view.node_name(node)),
+        })),
+        // The client got this error before, unless a node has joined since.
+        ProjectHome::Several(nodes) => {
+            let nodes: Vec<_> = nodes.into_iter().map(|node| view.node_name(node)).collect();
+            Err(Unplaceable::Conflict(format!(
+                "project {project} exists on {}",
+                nodes.join(" and ")
+            )))
         }
     }
 }
 
-/// Pins from volumes.
-impl View<'_> {
-    fn volume_pins(&self, wanted: &Create<'_>) -> Result<Vec<Pin>, Unplaceable> {
-        let mut pins = Vec::new();
-        for volume in &wanted.volumes {
-            pins.extend(self.volume_pin(volume)?);
-            pins.extend(self.not_superseded(&volume.name));
-            pins.extend(self.not_being_removed(&volume.name));
-        }
-        Ok(pins)
+fn volume_pins(view: &View<'_>, wanted: &Create<'_>) -> Result<Vec<Pin>, Unplaceable> {
+    let mut pins = Vec::new();
+    for volume in &wanted.volumes {
+        pins.extend(volume_pin(view, volume)?);
+        pins.extend(not_superseded(view, &volume.name));
+        pins.extend(not_being_removed(view, &volume.name));
     }
+    Ok(pins)
+}
 
-    /// Excludes the nodes that have a superseded volume of this name, because their engines would mount it.
-    fn not_superseded(&self, name: &str) -> Option<Pin> {
-        if !self.cluster.has_superseded_volumes() {
-            return None;
-        }
-        let nodes = self.inventory.nodes_by_name().into_iter();
-        let is_superseded =
-            |node: &&Arc<Node>| self.cluster.is_superseded_volume(node.info.id, name);
-        let (having, others): (Vec<_>, Vec<_>) = nodes.partition(is_superseded);
-        let node = &having.first()?.info.name;
-        Some(Pin {
-            nodes: others.iter().map(|node| node.info.id).collect(),
-            why: format!(
-                "volume {name}, of which it has a superseded one: `docker volume rm {node}/{name}` removes that, `docker \
-                 volume create {node}/{name}` reuses it"
-            ),
-        })
+/// Excludes the nodes that have a superseded volume of this name, because their engines would mount it.
+fn not_superseded(view: &View<'_>, name: &str) -> Option<Pin> {
+    if !superseded::has_superseded_volumes(view.cluster) {
+        return None;
     }
+    let nodes = view.inventory.nodes_by_name().into_iter();
+    let is_superseded =
+        |node: &&Arc<Node>| superseded::is_superseded_volume(view.cluster, node.info.id, name);
+    let (having, others): (Vec<_>, Vec<_>) = nodes.partition(is_superseded);
+    let node = &having.first()?.info.name;
+    Some(Pin {
+        nodes: others.iter().map(|node| node.info.id).collect(),
+        why: format!(
+            "volume {name}, of which it has a superseded one: `docker volume rm {node}/{name}` removes that, `docker \
+             volume create {node}/{name}` reuses it"
+        ),
+    })
+}
 
-    /// Excludes the nodes that have not removed an earlier volume of this name yet, because their engines would mount
-    /// it with its data.
-    fn not_being_removed(&self, name: &str) -> Option<Pin> {
-        if !self.cluster.has_deferred() {
-            return None;
-        }
-        let nodes = self.inventory.nodes_by_name().into_iter();
-        let is_due = |node: &&Arc<Node>| self.is_volume_due(node.info.id, name);
-        let (due, others): (Vec<_>, Vec<_>) = nodes.partition(is_due);
-        (!due.is_empty()).then(|| Pin {
-            nodes: others.iter().map(|node| node.info.id).collect(),
-            why: format!("volume {name}, of which it has an earlier one that is being removed"),
-        })
+/// Excludes the nodes that have not removed an earlier volume of this name yet, because their engines would mount
+/// it with its data.
+fn not_being_removed(view: &View<'_>, name: &str) -> Option<Pin> {
+    if !deferred::has_deferred(view.cluster) {
+        return None;
     }
+    let nodes = view.inventory.nodes_by_name().into_iter();
+    let is_due = |node: &&Arc<Node>| volumes::is_volume_due(view, node.info.id, name);
+    let (due, others): (Vec<_>, Vec<_>) = nodes.partition(is_due);
+    (!due.is_empty()).then(|| Pin {
+        nodes: others.iter().map(|node| node.info.id).collect(),
+        why: format!("volume {name}, of which it has an earlier one that is being removed"),
+    })
+}
 
-    fn volume_pin(&self, mounted: &Mounted<'_>) -> Result<Option<Pin>, Unplaceable> {
-        let name = &mounted.name;
-        let record = self.cluster.volume(Realm::DEFAULT, name);
-        if let Some(bound) = record.and_then(|record| record.residence.bound()) {
-            return Ok(Some(Pin {
-                nodes: BTreeSet::from([bound]),
-                why: format!("volume {name}, which is on {}", self.node_name(bound)),
-            }));
-        }
-        let spec = record.map_or_else(|| spec_of(mounted), |record| record.spec.clone());
-        if spec.kind() == VolumeKind::OneNode {
-            let mut holders = self.volume_holders(name);
-            if let Some(its_own) = self.holder_by_project(name, &holders) {
-                holders = vec![its_own];
-            }
-            let is_everywhere = |node: &Node| self.is_volume_everywhere(node, name);
-            if let Some(pin) = held_by(name, &holders, is_everywhere)? {
-                return Ok(Some(pin));
-            }
-        }
-        Ok(self.driver_pin(&spec))
+fn volume_pin(view: &View<'_>, mounted: &Mounted<'_>) -> Result<Option<Pin>, Unplaceable> {
+    let name = &mounted.name;
+    let record = view.cluster.volume(Realm::DEFAULT, name);
+    if let Some(bound) = record.and_then(|record| record.residence.bound()) {
+        return Ok(Some(Pin {
+            nodes: BTreeSet::from([bound]),
+            why: format!("volume {name}, which is on {}", view.node_name(bound)),
+        }));
     }
+    let spec = record.map_or_else(|| spec_of(mounted), |record| record.spec.clone());
+    if spec.kind() == VolumeKind::OneNode {
+        let mut holders = volumes::volume_holders(view, name);
+        if let Some(its_own) = view.holder_by_project(name, &holders) {
+            holders = vec![its_own];
+        }
+        let is_everywhere = |node: &Node| volumes::is_volume_everywhere(node, name);
+        if let Some(pin) = held_by(name, &holders, is_everywhere)? {
+            return Ok(Some(pin));
+        }
+    }
+    Ok(driver_pin(view, &spec))
+}
 
-    /// Returns the pin from a volume plugin that only some nodes have. If no node has it, there is no pin: the engine's
-    /// own message is the best.
-    fn driver_pin(&self, spec: &VolumeSpec) -> Option<Pin> {
-        if spec.driver == LOCAL_DRIVER {
-            return None;
-        }
-        let holders = self.holders(|node| node.has_volume_driver(&spec.driver));
-        let names: Vec<_> = holders.iter().map(|node| node.info.name.as_str()).collect();
-        (!holders.is_empty()).then(|| Pin {
-            nodes: holders.iter().map(|node| node.info.id).collect(),
-            why: format!(
-                "volume {}, whose driver {} is on {}",
-                spec.name,
-                spec.driver,
-                names.join(", ")
-            ),
-        })
+/// Returns the pin from a volume plugin that only some nodes have. If no node has it, there is no pin: the engine's
+/// own message is the best.
+fn driver_pin(view: &View<'_>, spec: &VolumeSpec) -> Option<Pin> {
+    if spec.driver == LOCAL_DRIVER {
+        return None;
     }
+    let holders = holders(view, |node| node.has_volume_driver(&spec.driver));
+    let names: Vec<_> = holders.iter().map(|node| node.info.name.as_str()).collect();
+    (!holders.is_empty()).then(|| Pin {
+        nodes: holders.iter().map(|node| node.info.id).collect(),
+        why: format!(
+            "volume {}, whose driver {} is on {}",
+            spec.name,
+            spec.driver,
+            names.join(", ")
+        ),
+    })
+}
 
-    /// Returns the specifications of volumes that are mounted for the first time: as the node has them, or else as the
-    /// request describes them.
-    pub fn new_volumes(&self, wanted: &Create<'_>, node: NodeId) -> Vec<NewVolume> {
-        let is_new = |volume: &&Mounted<'_>| {
-            let record = self.cluster.volume(Realm::DEFAULT, &volume.name);
-            record.is_none_or(|record| record.residence == VolumeLocation::Unbound)
-        };
-        let listed = |name: &str| {
-            let node = self
-                .inventory
-                .node(node)
-                .filter(|_| !self.is_volume_due(node, name))
-                .filter(|_| !self.cluster.is_stray_volume(node, name));
-            node?.volumes.spec(name)
-        };
-        let known = |volume: &Mounted<'_>| {
-            let listed = listed(&volume.name);
-            NewVolume {
-                made: listed.is_some(),
-                spec: listed.unwrap_or_else(|| spec_of(volume)),
-            }
-        };
-        wanted.volumes.iter().filter(is_new).map(known).collect()
-    }
+/// Returns the specifications of volumes that are mounted for the first time: as the node has them, or else as the
+/// request describes them.
+pub fn new_volumes(view: &View<'_>, wanted: &Create<'_>, node: NodeId) -> Vec<NewVolume> {
+    let is_new = |volume: &&Mounted<'_>| {
+        let record = view.cluster.volume(Realm::DEFAULT, &volume.name);
+        record.is_none_or(|record| record.residence == VolumeLocation::Unbound)
+    };
+    let listed = |name: &str| {
+        let node = view
+            .inventory
+            .node(node)
+            .filter(|_| !volumes::is_volume_due(view, node, name))
+            .filter(|_| !stray_volumes::is_stray_volume(view.cluster, node, name));
+        node?.volumes.spec(name)
+    };
+    let known = |volume: &Mounted<'_>| {
+        let listed = listed(&volume.name);
+        NewVolume {
+            made: listed.is_some(),
+            spec: listed.unwrap_or_else(|| spec_of(volume)),
+        }
+    };
+    wanted.volumes.iter().filter(is_new).map(known).collect()
 }
 
 fn pin_to(holders: &[&Arc<Node>], what: String) -> Pin {

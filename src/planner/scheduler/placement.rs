@@ -21,6 +21,11 @@ use super::explain::report::to_report;
 use super::nodes::cache::NodeCache;
 use super::ports::host::{Number, Random, port_claims, waiting};
 use super::{CreateOrder, Pin, Refusal, Request, Survival, explain};
+use crate::scheduler;
+use crate::scheduler::affinities;
+use crate::scheduler::pins;
+use crate::scheduler::ports::host;
+use crate::scheduler::ports::ingress;
 use crate::view::{Image, Joins, View};
 
 /// The scheduler's state between decisions. It holds only caches and hints.
@@ -70,11 +75,11 @@ impl Choice {
             node: self.node,
             owner: Owner::Plain,
             claim: view.claim(wanted),
-            generic: view.generic_claim(&wanted.generic, self.node),
+            generic: scheduler::generic_claim(view, &wanted.generic, self.node),
             ports: self.ports.clone(),
             networks: self.joins.ids().into_iter().collect(),
             volumes: volumes.map(|one| one.name.to_string()).collect(),
-            new_volumes: view.new_volumes(wanted, self.node),
+            new_volumes: scheduler::new_volumes(view, wanted, self.node),
             replaces: view.replaced(order).map(|replaced| replaced.request),
             recipe,
             if_lost: if_lost(view, order),
@@ -187,9 +192,21 @@ impl Scheduler {
                     };
                     let node = chosen.node;
                     let replaced = view.replaced(order).map(|replaced| replaced.request);
-                    let mut numbers =
-                        view.share_ports(order.wanted, node, replaced, &mut ports, random);
-                    numbers.extend(view.choose_numbers(order.wanted, node, &mut ports, random)?);
+                    let mut numbers = ingress::share_ports(
+                        view,
+                        order.wanted,
+                        node,
+                        replaced,
+                        &mut ports,
+                        random,
+                    );
+                    numbers.extend(host::choose_numbers(
+                        view,
+                        order.wanted,
+                        node,
+                        &mut ports,
+                        random,
+                    )?);
                     return Ok(Choice {
                         node,
                         numbers,
@@ -210,7 +227,7 @@ impl Scheduler {
             Some(Refusal::NoImage { image }) => Unplaceable::NoImage {
                 image: with_tag(image),
             },
-            Some(refusal) => match view.colocation_advice(order.wanted) {
+            Some(refusal) => match pins::colocation_advice(view, order.wanted) {
                 Some(advice) => Unplaceable::Apart { refusal, advice },
                 None => Unplaceable::NoNode(refusal),
             },
@@ -240,8 +257,8 @@ impl Scheduler {
             can_transfer_image: true,
             platform: Platform::asked(order.query.text("platform")),
             constraints: order.policies.constraints.clone(),
-            pins: [view.pins(order.wanted, joins)?, order.pins.clone()].concat(),
-            affinities: view.near(affinities, &self.pending, replaced.as_deref()),
+            pins: [pins::pins(view, order.wanted, joins)?, order.pins.clone()].concat(),
+            affinities: affinities::near(view, affinities, &self.pending, replaced.as_deref()),
             features: order.features.clone(),
             strategy,
             seed: random.seed(strategy),

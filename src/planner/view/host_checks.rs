@@ -21,28 +21,8 @@ impl View<'_> {
     pub fn ports_to_check(&self, node: NodeId) -> Vec<(RequestId, Vec<CheckedPort>)> {
         let running = self.cluster.placements_on(node);
         let running = running.filter(|placement| placement.holds_resources);
-        let checks = running.map(|placement| (placement.request, self.tcp_ports(placement)));
+        let checks = running.map(|placement| (placement.request, tcp_ports(self, placement)));
         checks.filter(|(_, ports)| !ports.is_empty()).collect()
-    }
-
-    /// The state knows the ports that the cluster reserved, also after a restart. Only the inventory knows those that
-    /// an engine chose.
-    fn tcp_ports(&self, placement: &Placement) -> Vec<CheckedPort> {
-        let claims = placement.ports.iter();
-        let claims = claims.filter(|claim| claim.origin != PortOrigin::Waiting);
-        let seen = placement.container.and_then(|id| self.inventory.get(&id));
-        let published = seen.into_iter().flat_map(|seen| seen.published.iter());
-        let ports = claims.map(|claim| &claim.port).chain(published);
-        let ports = ports.map(|port| (port.protocol, port.address, port.number));
-        let ingress = seen.into_iter().flat_map(|seen| seen.ingress.iter());
-        let ingress = ingress.flat_map(|ports| ports.iter());
-        let ingress = ingress.map(|port| (port.protocol, None, port.on_node));
-        let ports: BTreeSet<_> = ports
-            .chain(ingress)
-            .filter(|(protocol, _, _)| *protocol == Protocol::Tcp)
-            .map(|(_, address, number)| (address.filter(|it| !it.is_unspecified()), number))
-            .collect();
-        ports.into_iter().take(PORTS_PER_CONTAINER).collect()
     }
 
     /// Returns switches on reachable nodes that exchange probes with a switch of this node.
@@ -61,4 +41,24 @@ impl View<'_> {
             .take(WITNESSES)
             .collect()
     }
+}
+
+/// The state knows the ports that the cluster reserved, also after a restart. Only the inventory knows those that
+/// an engine chose.
+fn tcp_ports(view: &View<'_>, placement: &Placement) -> Vec<CheckedPort> {
+    let claims = placement.ports.iter();
+    let claims = claims.filter(|claim| claim.origin != PortOrigin::Waiting);
+    let seen = placement.container.and_then(|id| view.inventory.get(&id));
+    let published = seen.into_iter().flat_map(|seen| seen.published.iter());
+    let ports = claims.map(|claim| &claim.port).chain(published);
+    let ports = ports.map(|port| (port.protocol, port.address, port.number));
+    let ingress = seen.into_iter().flat_map(|seen| seen.ingress.iter());
+    let ingress = ingress.flat_map(|ports| ports.iter());
+    let ingress = ingress.map(|port| (port.protocol, None, port.on_node));
+    let ports: BTreeSet<_> = ports
+        .chain(ingress)
+        .filter(|(protocol, _, _)| *protocol == Protocol::Tcp)
+        .map(|(_, address, number)| (address.filter(|it| !it.is_unspecified()), number))
+        .collect();
+    ports.into_iter().take(PORTS_PER_CONTAINER).collect()
 }

@@ -100,18 +100,6 @@ impl TagCache {
 const PROPAGATION_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
 impl View<'_> {
-    /// Returns true if the cluster has just pointed the tag at an image that no node is seen to have: another manager
-    /// has built it.
-    pub fn is_tag_ahead(&self, reference: &str) -> bool {
-        let tag = tag_name(reference).and_then(|tag| self.cluster.tag(Realm::DEFAULT, &tag));
-        let Some(tag) = tag.filter(|tag| self.now.duration_since(tag.at) < PROPAGATION_DELAY)
-        else {
-            return false;
-        };
-        let mut nodes = self.inventory.nodes();
-        !nodes.any(|node| tag.ids().any(|id| node.images.with_id(id).is_some()))
-    }
-
     /// Resolves `reference`. Returns `None` if no reachable node has the image. Scans all nodes; [`TagCache`] avoids
     /// that.
     pub fn image(&self, reference: &str) -> Option<Image> {
@@ -122,7 +110,7 @@ impl View<'_> {
         // A single engine is authoritative.
         let is_pool = !self.is_single();
         let known = match is_pool {
-            true => self.image_ids_on(&nodes),
+            true => image_ids_on(self, &nodes),
             false => ImageIds::default(),
         };
         let seen: Vec<_> = nodes
@@ -171,138 +159,152 @@ impl View<'_> {
         Some(Image { holders, ..image })
     }
 
-    /// Finds the image for the replacement of a container that was created from `name` and has the image `id`.
-    pub fn original_image(&self, name: &str, id: &str) -> OriginalImage {
-        let known = self.image_ids();
-        let is_same = |image: Image| known.all(id).any(|id| image.ids.iter().any(|it| it == id));
-        if self.image(name).is_some_and(is_same) {
-            return OriginalImage::ByName;
-        }
-        let found = known.all(id).find_map(|id| self.image(id));
-        match found {
-            Some(image) => OriginalImage::ById(image.id),
-            None if self.name_identifies_image(name) => OriginalImage::ByName,
-            None => OriginalImage::Missing,
-        }
-    }
-
-    /// Returns true if images with this name count as the same although their IDs differ. That holds for a digest. It
-    /// also holds for a tag without a record if nodes have different image stores, since their IDs cannot be compared.
-    pub fn name_identifies_image(&self, name: &str) -> bool {
-        tag_name(name).is_none_or(|tag| {
-            self.cluster.tag(Realm::DEFAULT, &tag).is_none() && self.has_mixed_image_stores()
-        })
-    }
-
-    /// Returns true if some nodes use containerd's image store and others do not.
-    pub fn has_mixed_image_stores(&self) -> bool {
-        let nodes = self.inventory.nodes();
-        let mut stores = nodes.map(|node| node.facts.images_in_containerd);
-        let first = stores.next();
-        stores.any(|store| Some(store) != first)
-    }
-
-    /// Returns the image that `node/reference` names on a node that is up.
-    pub fn image_of_node(&self, reference: &str) -> Option<Image> {
-        let (node, rest) = reference.split_once('/')?;
-        let node = self.inventory.node_by_reference(node)?;
-        let there = node.images.find(rest).filter(|_| node.is_up())?;
-        Some(Image {
-            id: there.id.clone(),
-            ids: vec![there.id.clone()],
-            tag: None,
-            created: there.created,
-            holders: vec![node.info.id],
-        })
-    }
-
-    /// Returns the node to query about an image, and the name to use: the client's reference, if it resolves to the
-    /// same image there.
-    pub fn query_target(&self, image: &Image, reference: &str) -> Option<(NodeId, String)> {
-        let node = self.inventory.node(*image.holders.first()?)?;
-        let name = match image.resolves_on(&node.images, reference) {
-            true => reference.to_owned(),
-            false => image.id_on(&node.images)?,
-        };
-        Some((node.info.id, name))
-    }
-
-    /// Returns the containers of a node that use the image with this ID: those created from it, and those that mount
-    /// it.
-    pub fn image_users(&self, node: &Node, image: &str) -> Vec<Arc<Container>> {
-        let mut users = self.inventory.users_of(&node.info.id, image);
-        users.extend(self.mounting_image(node, image));
-        users
-    }
-
-    /// Returns true if any container of the node uses the image with this ID.
-    pub fn is_image_used(&self, node: &Node, image: &str) -> bool {
-        self.inventory.image_use_count(&node.info.id, image) > 0
-            || self.mounting_image(node, image).next().is_some()
-    }
-
-    fn mounting_image(&self, node: &Node, image: &str) -> impl Iterator<Item = Arc<Container>> {
-        let is_it = move |name: &String| {
-            let found = node.images.find(name);
-            found.is_some_and(|found| found.id == image)
-        };
-        let all = self.inventory.mounting_images(&node.info.id).into_iter();
-        all.filter(move |container| container.mounted_images().iter().any(is_it))
-    }
-
     /// Returns the alternate IDs of all images, from tag records and digests. An image pulled by digest has that digest
     /// as its ID in containerd's image store.
     pub fn image_ids(&self) -> ImageIds {
-        self.image_ids_on(&self.inventory.nodes().collect::<Vec<_>>())
+        image_ids_on(self, &self.inventory.nodes().collect::<Vec<_>>())
     }
+}
 
-    fn image_ids_on(&self, nodes: &[&Arc<Node>]) -> ImageIds {
-        let (containerd, own) = nodes
-            .iter()
-            .copied()
-            .partition::<Vec<&Arc<Node>>, _>(|node| node.facts.images_in_containerd);
-        let own = own.iter().filter(|_| !containerd.is_empty());
-        let pulled = own.flat_map(|node| node.images.all()).flat_map(|image| {
-            let digests = image.digests.iter();
-            let digests = digests.filter_map(|digest| Some(digest.split_once('@')?.1));
-            digests.map(|digest| (digest, &*image.id))
-        });
-        let is_id = |digest: &str| {
-            let mut all = containerd.iter();
-            all.any(|node| node.images.with_id(digest).is_some())
-        };
-        let tags = self.cluster.tags().map(Arc::as_ref);
-        ImageIds::new(tags, pulled.filter(|(digest, _)| is_id(digest)))
-    }
+/// Returns true if the cluster has just pointed the tag at an image that no node is seen to have: another manager
+/// has built it.
+pub fn is_tag_ahead(view: &View<'_>, reference: &str) -> bool {
+    let tag = tag_name(reference).and_then(|tag| view.cluster.tag(Realm::DEFAULT, &tag));
+    let Some(tag) = tag.filter(|tag| view.now.duration_since(tag.at) < PROPAGATION_DELAY) else {
+        return false;
+    };
+    let mut nodes = view.inventory.nodes();
+    !nodes.any(|node| tag.ids().any(|id| node.images.with_id(id).is_some()))
+}
 
-    /// Returns true if a container uses the image that its node has under the name, even if other nodes have another
-    /// one. This is so if the container's project already runs on that image there, or if its data is already there.
-    pub fn keeps_local_image(&self, wanted: &Create<'_>, image: &str, node: NodeId) -> bool {
-        let Some(node) = self.inventory.node(node) else {
-            return false;
-        };
-        let Some(own) = self.own_image(image, node) else {
-            return false;
-        };
-        let runs_on_it = |container: &Arc<Container>| {
-            let image = container.image();
-            container.host.id == node.info.id && image.is_some_and(|(_, id)| *id == *own)
-        };
-        let project = project_of(wanted);
-        let project =
-            project.map(|project| self.inventory.labelled(COMPOSE_PROJECT, Some(project)));
-        let mut volumes = wanted.volumes.iter();
-        project.into_iter().flatten().any(|one| runs_on_it(&one))
-            || volumes.any(|volume| node.volumes.has(&volume.name))
+/// Finds the image for the replacement of a container that was created from `name` and has the image `id`.
+pub fn original_image(view: &View<'_>, name: &str, id: &str) -> OriginalImage {
+    let known = view.image_ids();
+    let is_same = |image: Image| known.all(id).any(|id| image.ids.iter().any(|it| it == id));
+    if view.image(name).is_some_and(is_same) {
+        return OriginalImage::ByName;
     }
+    let found = known.all(id).find_map(|id| view.image(id));
+    match found {
+        Some(image) => OriginalImage::ById(image.id),
+        None if name_identifies_image(view, name) => OriginalImage::ByName,
+        None => OriginalImage::Missing,
+    }
+}
 
-    /// Returns the ID of the node's image with this tag, as long as the cluster has no record of the tag.
-    pub fn own_image(&self, tag: &str, node: &Node) -> Option<String> {
-        let tag = tag_name(tag)?;
-        let is_known = self.cluster.tag(Realm::DEFAULT, &tag).is_some();
-        let own = node.images.named(&tag).filter(|_| !is_known)?;
-        Some(own.id.clone())
-    }
+/// Returns true if images with this name count as the same although their IDs differ. That holds for a digest. It
+/// also holds for a tag without a record if nodes have different image stores, since their IDs cannot be compared.
+pub fn name_identifies_image(view: &View<'_>, name: &str) -> bool {
+    tag_name(name).is_none_or(|tag| {
+        view.cluster.tag(Realm::DEFAULT, &tag).is_none() && has_mixed_image_stores(view)
+    })
+}
+
+/// Returns true if some nodes use containerd's image store and others do not.
+pub fn has_mixed_image_stores(view: &View<'_>) -> bool {
+    let nodes = view.inventory.nodes();
+    let mut stores = nodes.map(|node| node.facts.images_in_containerd);
+    let first = stores.next();
+    stores.any(|store| Some(store) != first)
+}
+
+/// Returns the image that `node/reference` names on a node that is up.
+pub fn image_of_node(view: &View<'_>, reference: &str) -> Option<Image> {
+    let (node, rest) = reference.split_once('/')?;
+    let node = view.inventory.node_by_reference(node)?;
+    let there = node.images.find(rest).filter(|_| node.is_up())?;
+    Some(Image {
+        id: there.id.clone(),
+        ids: vec![there.id.clone()],
+        tag: None,
+        created: there.created,
+        holders: vec![node.info.id],
+    })
+}
+
+/// Returns the node to query about an image, and the name to use: the client's reference, if it resolves to the
+/// same image there.
+pub fn query_target(view: &View<'_>, image: &Image, reference: &str) -> Option<(NodeId, String)> {
+    let node = view.inventory.node(*image.holders.first()?)?;
+    let name = match image.resolves_on(&node.images, reference) {
+        true => reference.to_owned(),
+        false => image.id_on(&node.images)?,
+    };
+    Some((node.info.id, name))
+}
+
+/// Returns the containers of a node that use the image with this ID: those created from it, and those that mount
+/// it.
+pub fn image_users(view: &View<'_>, node: &Node, image: &str) -> Vec<Arc<Container>> {
+    let mut users = view.inventory.users_of(&node.info.id, image);
+    users.extend(mounting_image(view, node, image));
+    users
+}
+
+/// Returns true if any container of the node uses the image with this ID.
+pub fn is_image_used(view: &View<'_>, node: &Node, image: &str) -> bool {
+    view.inventory.image_use_count(&node.info.id, image) > 0
+        || mounting_image(view, node, image).next().is_some()
+}
+
+fn mounting_image(
+    view: &View<'_>,
+    node: &Node,
+    image: &str,
+) -> impl Iterator<Item = Arc<Container>> {
+    let is_it = move |name: &String| {
+        let found = node.images.find(name);
+        found.is_some_and(|found| found.id == image)
+    };
+    let all = view.inventory.mounting_images(&node.info.id).into_iter();
+    all.filter(move |container| container.mounted_images().iter().any(is_it))
+}
+
+fn image_ids_on(view: &View<'_>, nodes: &[&Arc<Node>]) -> ImageIds {
+    let (containerd, own) = nodes
+        .iter()
+        .copied()
+        .partition::<Vec<&Arc<Node>>, _>(|node| node.facts.images_in_containerd);
+    let own = own.iter().filter(|_| !containerd.is_empty());
+    let pulled = own.flat_map(|node| node.images.all()).flat_map(|image| {
+        let digests = image.digests.iter();
+        let digests = digests.filter_map(|digest| Some(digest.split_once('@')?.1));
+        digests.map(|digest| (digest, &*image.id))
+    });
+    let is_id = |digest: &str| {
+        let mut all = containerd.iter();
+        all.any(|node| node.images.with_id(digest).is_some())
+    };
+    let tags = view.cluster.tags().map(Arc::as_ref);
+    ImageIds::new(tags, pulled.filter(|(digest, _)| is_id(digest)))
+}
+
+/// Returns true if a container uses the image that its node has under the name, even if other nodes have another
+/// one. This is so if the container's project already runs on that image there, or if its data is already there.
+pub fn keeps_local_image(view: &View<'_>, wanted: &Create<'_>, image: &str, node: NodeId) -> bool {
+    let Some(node) = view.inventory.node(node) else {
+        return false;
+    };
+    let Some(own) = own_image(view, image, node) else {
+        return false;
+    };
+    let runs_on_it = |container: &Arc<Container>| {
+        let image = container.image();
+        container.host.id == node.info.id && image.is_some_and(|(_, id)| *id == *own)
+    };
+    let project = project_of(wanted);
+    let project = project.map(|project| view.inventory.labelled(COMPOSE_PROJECT, Some(project)));
+    let mut volumes = wanted.volumes.iter();
+    project.into_iter().flatten().any(|one| runs_on_it(&one))
+        || volumes.any(|volume| node.volumes.has(&volume.name))
+}
+
+/// Returns the ID of the node's image with this tag, as long as the cluster has no record of the tag.
+pub fn own_image(view: &View<'_>, tag: &str, node: &Node) -> Option<String> {
+    let tag = tag_name(tag)?;
+    let is_known = view.cluster.tag(Realm::DEFAULT, &tag).is_some();
+    let own = node.images.named(&tag).filter(|_| !is_known)?;
+    Some(own.id.clone())
 }
 
 /// Returns the tags that changed between two lists of one engine's images, each with its new image.
@@ -345,8 +347,8 @@ mod tests {
         let check = |world: &World, reference: &str, expected: Option<(u8, &str)>| {
             let requested = world.view(|view| {
                 let image = view.image(reference);
-                let image = image.or_else(|| view.image_of_node(reference))?;
-                view.query_target(&image, reference)
+                let image = image.or_else(|| super::image_of_node(view, reference))?;
+                super::query_target(view, &image, reference)
             });
             let expected = expected.map(|(number, name)| (node(number), name.to_owned()));
             assert_eq!(requested, expected, "{reference}");
@@ -367,7 +369,8 @@ mod tests {
     #[test]
     fn a_replacement_gets_the_image_of_the_original_or_none() {
         use OriginalImage::{ById, ByName, Missing};
-        let found = |world: &World| world.view(|view| view.original_image("it:1", "sha256:aa"));
+        let found =
+            |world: &World| world.view(|view| super::original_image(view, "it:1", "sha256:aa"));
         let mut world = World::with_images(&["aa=it:1", "bb=it:1"]);
         world.points("it:1", "aa");
         assert_eq!(found(&world), ByName);
@@ -405,8 +408,8 @@ mod tests {
         let users = |image: &str| {
             world.view(|view| {
                 let node = view.inventory.node(node(1)).expect("exists");
-                let users = view.image_users(node, image);
-                assert_eq!(view.is_image_used(node, image), !users.is_empty());
+                let users = super::image_users(view, node, image);
+                assert_eq!(super::is_image_used(view, node, image), !users.is_empty());
                 users.len()
             })
         };

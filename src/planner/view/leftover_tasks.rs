@@ -17,7 +17,7 @@ use super::View;
 impl View<'_> {
     /// Returns the containers of former tasks that a joining node has to stop or remove before it accepts work.
     pub fn leftover_tasks(&self, node: NodeId) -> Vec<&Arc<Container>> {
-        if !self.has_never_been_ready(node) {
+        if !has_never_been_ready(self, node) {
             return Vec::new();
         }
         let all = self.inventory.on_node(&node);
@@ -27,7 +27,7 @@ impl View<'_> {
     /// Returns true for one of the [leftover tasks](Self::leftover_tasks). If it is superseded or its service is
     /// unknown, it counts only until it has stopped, and so is kept.
     pub fn is_leftover_task(&self, container: &Container) -> bool {
-        if !self.has_never_been_ready(container.host.id) {
+        if !has_never_been_ready(self, container.host.id) {
             return false;
         }
         if let Some(superseded) = &container.superseded {
@@ -47,10 +47,10 @@ impl View<'_> {
         service.is_some()
             || (container.state.is_up() && i128::from(container.created_nanos) >= log_started_at)
     }
+}
 
-    fn has_never_been_ready(&self, node: NodeId) -> bool {
-        self.cluster.node(node).is_some_and(|node| !node.was_ready)
-    }
+fn has_never_been_ready(view: &View<'_>, node: NodeId) -> bool {
+    view.cluster.node(node).is_some_and(|node| !node.was_ready)
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use flotilla_model::inventory::{HostStatus, Node};
 use flotilla_model::{Network, NetworkId, NodeId, Placement};
+use flotilla_state::deferred;
 
 use super::View;
 
@@ -35,28 +36,14 @@ impl View<'_> {
             return Some(Duration::try_from(until.duration_since(self.now)).unwrap_or_default());
         }
         let away = Duration::try_from(self.now.duration_since(known.since)).unwrap_or_default();
-        let rest = self.engine_grace(seen).saturating_sub(away);
-        let rest = rest.max(self.outage_remaining(id));
+        let rest = engine_grace(self, seen).saturating_sub(away);
+        let rest = rest.max(outage_remaining(self, id));
         let evidence = &seen.evidence;
         let is_checked = evidence.host != HostStatus::Unknown && evidence.serving.is_some();
         Some(match rest.is_zero() && !is_checked {
             true => CHECK_POLL_INTERVAL,
             false => rest,
         })
-    }
-
-    fn engine_grace(&self, seen: &Node) -> Duration {
-        let grace = self.policy().engine_grace;
-        match seen.evidence.host {
-            _ if seen.health.may_still_run => grace,
-            HostStatus::Running => grace.saturating_mul(2),
-            HostStatus::Unknown | HostStatus::Silent => Duration::ZERO,
-        }
-    }
-
-    fn outage_remaining(&self, id: NodeId) -> Duration {
-        let grace = self.policy().outage_grace;
-        self.inventory.outage.remaining(id, grace, self.now)
     }
 
     /// Returns true if the container's engine does not respond, and the container still accepts connections.
@@ -74,7 +61,7 @@ impl View<'_> {
     pub fn why_containers_stay(&self, id: NodeId) -> Option<String> {
         let known = self.cluster.node(id).filter(|node| !node.confirmed_lost)?;
         let seen = self.inventory.node(id).filter(|node| !node.is_up())?;
-        let rest = self.outage_remaining(id);
+        let rest = outage_remaining(self, id);
         if !rest.is_zero() && self.cluster.nodes().nth(1).is_some() {
             let wait = match self.inventory.outage.is_total() {
                 true => "until a node answers".to_owned(),
@@ -116,8 +103,12 @@ impl View<'_> {
         };
         let may_run = seen.health.may_still_run
             || seen.evidence.host != HostStatus::Silent
-            || !self.outage_remaining(id).is_zero();
-        let has_removed = || self.cluster.deferred_removals_on(id).next().is_some();
+            || !outage_remaining(self, id).is_zero();
+        let has_removed = || {
+            deferred::deferred_removals_on(&self.cluster, id)
+                .next()
+                .is_some()
+        };
         seen.evidence.serving_count() > 0 || (may_run && !has_removed())
     }
 
@@ -132,6 +123,20 @@ impl View<'_> {
         };
         networks.filter(has_it).map(|network| network.id).collect()
     }
+}
+
+fn engine_grace(view: &View<'_>, seen: &Node) -> Duration {
+    let grace = view.policy().engine_grace;
+    match seen.evidence.host {
+        _ if seen.health.may_still_run => grace,
+        HostStatus::Running => grace.saturating_mul(2),
+        HostStatus::Unknown | HostStatus::Silent => Duration::ZERO,
+    }
+}
+
+fn outage_remaining(view: &View<'_>, id: NodeId) -> Duration {
+    let grace = view.policy().outage_grace;
+    view.inventory.outage.remaining(id, grace, view.now)
 }
 
 #[cfg(test)]

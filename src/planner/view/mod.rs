@@ -11,27 +11,27 @@ mod container_names;
 mod containers;
 mod exit_causes;
 mod host_checks;
-mod images;
+pub mod images;
 mod isolation;
 mod leftover_tasks;
 mod lost_nodes;
-mod moves;
+pub mod moves;
 mod name_resolution;
 mod network_check;
-mod networks;
-mod overlay;
+pub mod networks;
+pub mod overlay;
 mod pending_tasks;
 mod projects;
 mod quiet_period;
 mod replaced;
 mod service_addresses;
 mod service_dependencies;
-mod services;
+pub mod services;
 mod settings;
 mod superseded;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
-mod volumes;
+pub mod volumes;
 
 use std::sync::Arc;
 

@@ -14,6 +14,7 @@ use flotilla_model::{Network, NetworkId, NodeId, SubnetLayout};
 use super::{View, address_in, is_internal, members};
 use crate::overlay::protocol::{Client, Resolution, SingleLabels, Upstream, Zone};
 use crate::overlay::{Attached, Attachment};
+use crate::view::overlay;
 
 /// A running container as the switch of one of its networks serves it.
 #[derive(Debug, Clone)]
@@ -38,8 +39,8 @@ impl View<'_> {
     /// are unknown.
     pub fn dns_clients(&self, network: NetworkId) -> Vec<DnsClient> {
         let mut internal = Internal::new();
-        let running = self.running_in(network);
-        let clients = running.filter_map(|one| self.dns_client(one, network, &mut internal));
+        let running = overlay::running_in(self, network);
+        let clients = running.filter_map(|one| dns_client(self, one, network, &mut internal));
         clients.collect()
     }
 
@@ -47,75 +48,75 @@ impl View<'_> {
     pub fn zone(&self, id: NetworkId) -> Option<Zone> {
         Some(Zone {
             network: self.cluster.network(id)?.name.clone(),
-            members: members(&self.located(id)),
+            members: members(&overlay::located(self, id)),
             virtual_addresses: self.virtual_addresses(id),
         })
     }
+}
 
-    /// Returns the DNS part of the configuration of one switch.
-    pub(super) fn resolution(&self, network: NetworkId, node: NodeId) -> Resolution {
-        let mut clients = self.dns_clients(network);
-        clients.retain(|one| one.container.host.id == node);
-        let zones = other_zones(&clients).into_iter();
-        Resolution {
-            zones: zones.filter_map(|id| self.zone(id)).collect(),
-            clients: clients.into_iter().map(|one| one.client).collect(),
-        }
+/// Returns the DNS part of the configuration of one switch.
+pub(super) fn resolution(view: &View<'_>, network: NetworkId, node: NodeId) -> Resolution {
+    let mut clients = view.dns_clients(network);
+    clients.retain(|one| one.container.host.id == node);
+    let zones = other_zones(&clients).into_iter();
+    Resolution {
+        zones: zones.filter_map(|id| view.zone(id)).collect(),
+        clients: clients.into_iter().map(|one| one.client).collect(),
     }
+}
 
-    fn dns_client(
-        &self,
-        container: Arc<Container>,
-        network: NetworkId,
-        internal: &mut Internal,
-    ) -> Option<DnsClient> {
-        let mut is_internal = |network: &Network| {
-            *internal
-                .entry(network.id)
-                .or_insert_with(|| is_internal(network))
-        };
-        let mut networks: Vec<_> = (container.networks.iter())
-            .filter_map(|id| self.cluster.network(*id))
-            .map(|network| (is_internal(network), network))
-            .collect();
-        networks.sort_by_key(|&(is_internal, network)| precedence(is_internal, network));
-        let (overlays, attachments): (Vec<_>, Vec<_>) = (networks.iter())
-            .filter_map(|&(_, network)| Some((network, attachment(network, container.host.id)?)))
-            .unzip();
-        let own = overlays.iter().find(|overlay| overlay.id == network)?;
-        let (defaults, membership) = (ContainerDns::default(), container.crossing.first()?);
-        let dns = container.details.as_ref()?.dns.as_deref();
-        let attached = Attached {
-            dns: dns.unwrap_or(&defaults),
-            overlays: &attachments,
-            has_egress: membership.has_unmanaged_network
-                || networks.iter().any(|(is_internal, _)| !is_internal),
-            has_local_names: membership.has_local_names,
-        };
-        let plan = attached.plan()?;
-        let resolver = overlays.get(plan.resolver)?.id;
-        let (known, upstream, single_labels) = match resolver == network {
-            true => (&overlays[..], plan.upstream, plan.single_labels),
-            false => (
-                std::slice::from_ref(own),
-                Upstream::Refuse,
-                SingleLabels::Refuse,
-            ),
-        };
-        let ids = known.iter().map(|overlay| overlay.id);
-        Some(DnsClient {
-            resolver,
-            zones: ids.filter(|id| *id != network).collect(),
-            client: Client {
-                address: address_in(network, &container)?,
-                networks: known.iter().map(|overlay| overlay.name.clone()).collect(),
-                upstream,
-                single_labels,
-            },
-            redirect: plan.redirect,
-            container,
-        })
-    }
+fn dns_client(
+    view: &View<'_>,
+    container: Arc<Container>,
+    network: NetworkId,
+    internal: &mut Internal,
+) -> Option<DnsClient> {
+    let mut is_internal = |network: &Network| {
+        *internal
+            .entry(network.id)
+            .or_insert_with(|| is_internal(network))
+    };
+    let mut networks: Vec<_> = (container.networks.iter())
+        .filter_map(|id| view.cluster.network(*id))
+        .map(|network| (is_internal(network), network))
+        .collect();
+    networks.sort_by_key(|&(is_internal, network)| precedence(is_internal, network));
+    let (overlays, attachments): (Vec<_>, Vec<_>) = (networks.iter())
+        .filter_map(|&(_, network)| Some((network, attachment(network, container.host.id)?)))
+        .unzip();
+    let own = overlays.iter().find(|overlay| overlay.id == network)?;
+    let (defaults, membership) = (ContainerDns::default(), container.crossing.first()?);
+    let dns = container.details.as_ref()?.dns.as_deref();
+    let attached = Attached {
+        dns: dns.unwrap_or(&defaults),
+        overlays: &attachments,
+        has_egress: membership.has_unmanaged_network
+            || networks.iter().any(|(is_internal, _)| !is_internal),
+        has_local_names: membership.has_local_names,
+    };
+    let plan = attached.plan()?;
+    let resolver = overlays.get(plan.resolver)?.id;
+    let (known, upstream, single_labels) = match resolver == network {
+        true => (&overlays[..], plan.upstream, plan.single_labels),
+        false => (
+            std::slice::from_ref(own),
+            Upstream::Refuse,
+            SingleLabels::Refuse,
+        ),
+    };
+    let ids = known.iter().map(|overlay| overlay.id);
+    Some(DnsClient {
+        resolver,
+        zones: ids.filter(|id| *id != network).collect(),
+        client: Client {
+            address: address_in(network, &container)?,
+            networks: known.iter().map(|overlay| overlay.name.clone()).collect(),
+            upstream,
+            single_labels,
+        },
+        redirect: plan.redirect,
+        container,
+    })
 }
 
 /// Returns the sort key of a container's networks. As in an engine, a name in several of them resolves in the first.

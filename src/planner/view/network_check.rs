@@ -7,6 +7,7 @@ use flotilla_model::{ContainerId, Network, NodeId};
 
 use super::View;
 use super::overlay::address;
+use crate::view::overlay;
 
 /// The switches of a network.
 #[derive(Debug, Clone)]
@@ -21,7 +22,7 @@ impl View<'_> {
     /// Returns the switches of a network, or `None` if it is not an overlay.
     pub fn switches_of(&self, network: &Network) -> Option<Switches> {
         let overlay = network.overlay.as_ref()?;
-        let mut members: Vec<NodeId> = self.overlay_nodes(network).into_iter().collect();
+        let mut members: Vec<NodeId> = overlay::overlay_nodes(self, network).into_iter().collect();
         members.sort_by_key(|node| self.node_name(*node));
         let mut running = Vec::new();
         let nodes = members.iter().map(|node| {
@@ -45,7 +46,7 @@ impl View<'_> {
         });
         let nodes: Vec<_> = nodes.collect();
         let mut devices = members.iter().filter_map(|node| {
-            let configuration = self.configuration_without_members(network, *node, &[])?;
+            let configuration = overlay::configuration_without_members(self, network, *node, &[])?;
             Some(configuration.device)
         });
         Some(Switches {

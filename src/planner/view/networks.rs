@@ -13,6 +13,7 @@ use flotilla_model::{Network, NetworkId, NodeId, Placement, Realm, RequestId};
 use flotilla_state::Cluster;
 
 use super::View;
+use crate::view::overlay;
 
 /// The cluster's networks that a container will join, by the client's references.
 #[derive(Debug, Clone, Default)]
@@ -53,22 +54,6 @@ impl View<'_> {
         Joins(known.collect())
     }
 
-    /// Resolves `reference` to one of the placement's networks. Returns `None` if it resolves to another, which may
-    /// have reused the name.
-    pub fn committed_network(&self, placement: &Placement, reference: &str) -> Option<NetworkId> {
-        let id = self.network(reference)?.id;
-        placement.networks.contains(&id).then_some(id)
-    }
-
-    /// Returns the cluster networks that a recreated container joins: those of its placement.
-    pub fn joins_on_recreate(&self, wanted: &Create<'_>, placement: &Placement) -> Joins {
-        let committed = wanted.networks.iter().filter_map(|reference| {
-            let id = self.committed_network(placement, reference)?;
-            Some((reference.to_string(), id))
-        });
-        Joins(committed.collect())
-    }
-
     /// Returns true if a running container was disconnected from the network that its create spec calls `reference`. A
     /// stopped container may name a network that does not exist yet.
     pub fn has_left(&self, placement: &Placement, reference: &str) -> bool {
@@ -83,221 +68,244 @@ impl View<'_> {
         };
         let is_unmanaged = || {
             let has_it = host.is_some_and(|host| host.networks.has_unmanaged(reference));
-            has_it
-                || self
-                    .unmanaged_network_on(placement.node, reference)
-                    .is_some()
+            has_it || unmanaged_network_on(self, placement.node, reference).is_some()
         };
         placement.should_be_running()
             && (is_known || is_probable())
-            && self.committed_network(placement, reference).is_none()
+            && committed_network(self, placement, reference).is_none()
             && !is_unmanaged()
     }
+}
 
-    /// Returns true if a running container depends on a network that only its own node can have: this manager has never
-    /// listed the networks of that node, and knows no other network by this reference.
-    pub fn has_unlisted_network(&self, placement: &Placement, reference: &str) -> bool {
-        let host = self.inventory.node(placement.node);
-        let mut nodes = self.inventory.nodes();
-        host.is_none_or(|host| host.networks.items.is_empty())
-            && placement.should_be_running()
-            && self.committed_network(placement, reference).is_none()
-            && !self.has_left(placement, reference)
-            && self.bridge_by_id(reference).is_none()
-            && !nodes.any(|node| node.networks.has_unmanaged(reference))
-    }
+/// Resolves `reference` to one of the placement's networks. Returns `None` if it resolves to another, which may
+/// have reused the name.
+pub fn committed_network(
+    view: &View<'_>,
+    placement: &Placement,
+    reference: &str,
+) -> Option<NetworkId> {
+    let id = view.network(reference)?.id;
+    placement.networks.contains(&id).then_some(id)
+}
 
-    /// Splits `node/name` into the node and the name, if the node's engine has an unmanaged network of that name.
-    pub fn network_of_node<'r>(&self, reference: &'r str) -> Option<(&Arc<Node>, &'r str)> {
-        let (node, name) = reference.split_once('/')?;
-        let node = self.inventory.node_by_reference(node)?;
-        node.networks.has_unmanaged(name).then_some((node, name))
-    }
+/// Returns the cluster networks that a recreated container joins: those of its placement.
+pub fn joins_on_recreate(view: &View<'_>, wanted: &Create<'_>, placement: &Placement) -> Joins {
+    let committed = wanted.networks.iter().filter_map(|reference| {
+        let id = committed_network(view, placement, reference)?;
+        Some((reference.to_string(), id))
+    });
+    Joins(committed.collect())
+}
 
-    /// Returns the name that the engine of `node` knows for an unmanaged network. The client called it `node/name`, or
-    /// named `bridge` by the ID that it has on some node.
-    pub fn unmanaged_network_on(&self, node: NodeId, reference: &str) -> Option<EngineNetwork> {
-        if let Some((host, name)) = self.network_of_node(reference) {
-            let is_here = host.info.id == node;
-            return is_here.then(|| EngineNetwork {
-                name: name.to_owned(),
-                // An engine accepts a name in place of an ID.
-                id: name.to_owned(),
-            });
-        }
-        self.bridge_by_id(reference)
-    }
+/// Returns true if a running container depends on a network that only its own node can have: this manager has never
+/// listed the networks of that node, and knows no other network by this reference.
+pub fn has_unlisted_network(view: &View<'_>, placement: &Placement, reference: &str) -> bool {
+    let host = view.inventory.node(placement.node);
+    let mut nodes = view.inventory.nodes();
+    host.is_none_or(|host| host.networks.items.is_empty())
+        && placement.should_be_running()
+        && committed_network(view, placement, reference).is_none()
+        && !view.has_left(placement, reference)
+        && bridge_by_id(view, reference).is_none()
+        && !nodes.any(|node| node.networks.has_unmanaged(reference))
+}
 
-    /// Returns the name `bridge`, if a client gave the ID that `bridge` has on some node. Every engine knows that name.
-    pub fn bridge_by_id(&self, reference: &str) -> Option<EngineNetwork> {
-        let name = self.inventory.builtin_network(reference)?;
-        // A container cannot join the other built-in networks by ID.
-        (name == "bridge").then(|| EngineNetwork {
-            id: name.to_owned(),
+/// Splits `node/name` into the node and the name, if the node's engine has an unmanaged network of that name.
+pub fn network_of_node<'a, 'r>(
+    view: &'a View<'a>,
+    reference: &'r str,
+) -> Option<(&'a Arc<Node>, &'r str)> {
+    let (node, name) = reference.split_once('/')?;
+    let node = view.inventory.node_by_reference(node)?;
+    node.networks.has_unmanaged(name).then_some((node, name))
+}
+
+/// Returns the name that the engine of `node` knows for an unmanaged network. The client called it `node/name`, or
+/// named `bridge` by the ID that it has on some node.
+pub fn unmanaged_network_on(
+    view: &View<'_>,
+    node: NodeId,
+    reference: &str,
+) -> Option<EngineNetwork> {
+    if let Some((host, name)) = network_of_node(view, reference) {
+        let is_here = host.info.id == node;
+        return is_here.then(|| EngineNetwork {
             name: name.to_owned(),
+            // An engine accepts a name in place of an ID.
+            id: name.to_owned(),
+        });
+    }
+    bridge_by_id(view, reference)
+}
+
+/// Returns the name `bridge`, if a client gave the ID that `bridge` has on some node. Every engine knows that name.
+pub fn bridge_by_id(view: &View<'_>, reference: &str) -> Option<EngineNetwork> {
+    let name = view.inventory.builtin_network(reference)?;
+    // A container cannot join the other built-in networks by ID.
+    (name == "bridge").then(|| EngineNetwork {
+        id: name.to_owned(),
+        name: name.to_owned(),
+    })
+}
+
+/// Returns the node that a network is bound to, or else the node where unmanaged containers use it. Returns `None`
+/// for an overlay.
+pub fn node_of_network(view: &View<'_>, network: &Network) -> Option<NodeId> {
+    let mut nodes = view.inventory.nodes().map(|node| node.info.id);
+    let seen = || nodes.find(|node| is_network_on(view, network, *node));
+    match network.is_overlay() {
+        true => None,
+        false => network.node().or_else(seen),
+    }
+}
+
+/// Returns true if the network is on this node: it is bound to the node, or it is unbound and unmanaged containers
+/// are in it there.
+pub fn is_network_on(view: &View<'_>, network: &Network, node: NodeId) -> bool {
+    let joined = || !view.inventory.joined(&node, network.id).is_empty();
+    match network.node() {
+        Some(bound) => bound == node,
+        None => overlay::is_network_needed_on(view, network, node) || joined(),
+    }
+}
+
+/// Returns the containers that nodes report in a network.
+pub fn seen_in(view: &View<'_>, id: NetworkId) -> Vec<Arc<Container>> {
+    let nodes = view.inventory.nodes();
+    nodes
+        .flat_map(|node| view.inventory.joined(&node.info.id, id))
+        .collect()
+}
+
+/// Returns true if a container of the node runs in the network.
+pub fn runs_in(view: &View<'_>, id: NetworkId, node: NodeId) -> bool {
+    let joined = view.inventory.joined(&node, id);
+    joined.iter().any(|container| container.state.is_up())
+}
+
+/// Returns the placements that join the network, whether or not nodes report them there. A node that is down may
+/// have connected them.
+pub fn placements_in_network(view: &View<'_>, id: NetworkId) -> Vec<Arc<Placement>> {
+    let nodes = view.cluster.network_nodes(id);
+    let placements = nodes.flat_map(|node| view.cluster.placements_on(node));
+    placements
+        .filter(|placement| placement.networks.contains(&id))
+        .cloned()
+        .collect()
+}
+
+/// Returns the placements in a network whose containers are stopped and not about to start. An engine removes a
+/// network that has only such containers, and then refuses to start them.
+///
+/// An unresponsive engine may have restarted a container, or may do so when it returns. `silent` lists such nodes
+/// that are not marked down.
+pub fn stopped_in_network(
+    view: &View<'_>,
+    id: NetworkId,
+    silent: &BTreeSet<NodeId>,
+) -> BTreeSet<RequestId> {
+    let may_restart = |placement: &Placement| {
+        placement.if_lost.restarts
+            && (silent.contains(&placement.node) || !view.is_observable(placement.node))
+    };
+    let seen = seen_in(view, id).into_iter();
+    let at_rest = seen.filter(|container| !container.state.is_up());
+    at_rest
+        .filter_map(|container| {
+            let placement = view.cluster.placement(container.request?)?;
+            let is_its = placement.container.is_none_or(|its| its == container.id);
+            let rests =
+                is_its && !is_about_to_start(&container, placement) && !may_restart(placement);
+            (rests && placement.networks.contains(&id)).then_some(placement.request)
         })
-    }
+        .collect()
+}
 
-    /// Returns the node that a network is bound to, or else the node where unmanaged containers use it. Returns `None`
-    /// for an overlay.
-    pub fn node_of_network(&self, network: &Network) -> Option<NodeId> {
-        let mut nodes = self.inventory.nodes().map(|node| node.info.id);
-        let seen = || nodes.find(|node| self.is_network_on(network, *node));
-        match network.is_overlay() {
-            true => None,
-            false => network.node().or_else(seen),
-        }
-    }
+/// Returns true if the cluster is going to start the container, or would restart it.
+pub fn is_started_by_cluster(view: &View<'_>, container: &Container) -> bool {
+    let placement = view.placement_of(container);
+    placement.is_some_and(|placement| is_about_to_start(container, placement))
+}
 
-    /// Returns true if the network is on this node: it is bound to the node, or it is unbound and unmanaged containers
-    /// are in it there.
-    pub fn is_network_on(&self, network: &Network, node: NodeId) -> bool {
-        let joined = || !self.inventory.joined(&node, network.id).is_empty();
-        match network.node() {
-            Some(bound) => bound == node,
-            None => self.is_network_needed_on(network, node) || joined(),
-        }
-    }
+/// Returns a network of the placement that the container is not in, and would not join by name when it starts.
+pub fn unconnected_network(
+    view: &View<'_>,
+    container: &Container,
+    placement: &Placement,
+) -> Option<NetworkId> {
+    let is_named = |id: NetworkId| {
+        let network = view.cluster.network(id);
+        network.is_some_and(|network| lacks_id_of(container, &network.name))
+    };
+    let mut reserved = placement.networks.iter().copied();
+    reserved.find(|id| !container.networks.contains(id) && !is_named(*id))
+}
 
-    /// Returns the containers that nodes report in a network.
-    pub fn seen_in(&self, id: NetworkId) -> Vec<Arc<Container>> {
-        let nodes = self.inventory.nodes();
-        nodes
-            .flat_map(|node| self.inventory.joined(&node.info.id, id))
-            .collect()
+/// Returns a network that was removed or is bound to another node, but that the container's engine still has and
+/// would start the container in. One that the container is about to be disconnected from does not count. Returns
+/// `None` for an unmanaged container, unless it is that of a create that was abandoned.
+pub fn stale_network(view: &View<'_>, container: &Container) -> Option<ClusterNetwork> {
+    let placement = view.placement_of(container);
+    let tombstone = view.cluster.tombstone(container.request?);
+    if placement.is_none() && tombstone.is_none_or(|it| it.container.is_some()) {
+        return None;
     }
+    let is_stale = |own: &ClusterNetwork| {
+        let network = view.cluster.network(own.id);
+        network.is_none_or(|it| it.node().is_some_and(|bound| bound != container.host.id))
+            && placement.is_none_or(|it| !view.cluster.is_leaving(it, own.id))
+    };
+    // The engine may have created its copy after it last listed the container, which then has only the name.
+    let is_joined = |own: &ClusterNetwork| {
+        container.networks.contains(&own.id)
+            || (!container.state.is_up() && lacks_id_of(container, &own.name))
+    };
+    let mut copies = container.host.networks.here().into_iter();
+    copies.find(|own| is_stale(own) && is_joined(own))
+}
 
-    /// Returns true if a container of the node runs in the network.
-    pub fn runs_in(&self, id: NetworkId, node: NodeId) -> bool {
-        let joined = self.inventory.joined(&node, id);
-        joined.iter().any(|container| container.state.is_up())
-    }
+/// Returns true if the container was started in a network that had been removed or bound to another node. No other
+/// network without a record counts: that record may have been lost.
+pub fn runs_in_stale_network(view: &View<'_>, container: &Container) -> bool {
+    let Some(placement) = view.placement_of(container) else {
+        return false;
+    };
+    let is_in_it = |id: &NetworkId| {
+        view.cluster.is_stale_for(placement, *id) && container.host.networks.of(*id).is_some()
+    };
+    container.state.is_up() && container.networks.iter().any(is_in_it)
+}
 
-    /// Returns the placements that join the network, whether or not nodes report them there. A node that is down may
-    /// have connected them.
-    pub fn placements_in_network(&self, id: NetworkId) -> Vec<Arc<Placement>> {
-        let nodes = self.cluster.network_nodes(id);
-        let placements = nodes.flat_map(|node| self.cluster.placements_on(node));
-        placements
-            .filter(|placement| placement.networks.contains(&id))
-            .cloned()
-            .collect()
-    }
+/// Returns true if the container refers to a network that its node has not listed.
+pub fn refers_to_missing_network(view: &View<'_>, container: &Container) -> bool {
+    let Some(node) = view.inventory.node(container.host.id) else {
+        return false;
+    };
+    let mut item = Vec::new();
+    container.render(&mut item, ApiVersion::MAX, "", "");
+    let own = node.info.networks.here();
+    let is_listed = |name: &str| {
+        is_builtin(name)
+            || node.networks.has_unmanaged(name)
+            || own.iter().any(|own| own.name == name)
+    };
+    ItemFields::parse(&item).is_ok_and(|head| head.networks.iter().any(|it| !is_listed(&it.name)))
+}
 
-    /// Returns the placements in a network whose containers are stopped and not about to start. An engine removes a
-    /// network that has only such containers, and then refuses to start them.
-    ///
-    /// An unresponsive engine may have restarted a container, or may do so when it returns. `silent` lists such nodes
-    /// that are not marked down.
-    pub fn stopped_in_network(
-        &self,
-        id: NetworkId,
-        silent: &BTreeSet<NodeId>,
-    ) -> BTreeSet<RequestId> {
-        let may_restart = |placement: &Placement| {
-            placement.if_lost.restarts
-                && (silent.contains(&placement.node) || !self.is_observable(placement.node))
-        };
-        let seen = self.seen_in(id).into_iter();
-        let at_rest = seen.filter(|container| !container.state.is_up());
-        at_rest
-            .filter_map(|container| {
-                let placement = self.cluster.placement(container.request?)?;
-                let is_its = placement.container.is_none_or(|its| its == container.id);
-                let rests =
-                    is_its && !is_about_to_start(&container, placement) && !may_restart(placement);
-                (rests && placement.networks.contains(&id)).then_some(placement.request)
-            })
-            .collect()
-    }
+/// Returns true if any placement or observed container joins the network.
+pub fn is_joined(view: &View<'_>, id: NetworkId) -> bool {
+    view.cluster.network_users(id) > 0 || !seen_in(view, id).is_empty()
+}
 
-    /// Returns true if the cluster is going to start the container, or would restart it.
-    pub fn is_started_by_cluster(&self, container: &Container) -> bool {
-        let placement = self.placement_of(container);
-        placement.is_some_and(|placement| is_about_to_start(container, placement))
+/// Returns true if a container prevents the removal of the network. A container that its node no longer lists
+/// does not count, even if its removal is not committed yet.
+pub fn is_network_in_use(view: &View<'_>, id: NetworkId) -> bool {
+    if seen_in(view, id).iter().any(|one| one.state.is_up()) {
+        return true;
     }
-
-    /// Returns a network of the placement that the container is not in, and would not join by name when it starts.
-    pub fn unconnected_network(
-        &self,
-        container: &Container,
-        placement: &Placement,
-    ) -> Option<NetworkId> {
-        let is_named = |id: NetworkId| {
-            let network = self.cluster.network(id);
-            network.is_some_and(|network| lacks_id_of(container, &network.name))
-        };
-        let mut reserved = placement.networks.iter().copied();
-        reserved.find(|id| !container.networks.contains(id) && !is_named(*id))
-    }
-
-    /// Returns a network that was removed or is bound to another node, but that the container's engine still has and
-    /// would start the container in. One that the container is about to be disconnected from does not count. Returns
-    /// `None` for an unmanaged container, unless it is that of a create that was abandoned.
-    pub fn stale_network(&self, container: &Container) -> Option<ClusterNetwork> {
-        let placement = self.placement_of(container);
-        let tombstone = self.cluster.tombstone(container.request?);
-        if placement.is_none() && tombstone.is_none_or(|it| it.container.is_some()) {
-            return None;
-        }
-        let is_stale = |own: &ClusterNetwork| {
-            let network = self.cluster.network(own.id);
-            network.is_none_or(|it| it.node().is_some_and(|bound| bound != container.host.id))
-                && placement.is_none_or(|it| !self.cluster.is_leaving(it, own.id))
-        };
-        // The engine may have created its copy after it last listed the container, which then has only the name.
-        let is_joined = |own: &ClusterNetwork| {
-            container.networks.contains(&own.id)
-                || (!container.state.is_up() && lacks_id_of(container, &own.name))
-        };
-        let mut copies = container.host.networks.here().into_iter();
-        copies.find(|own| is_stale(own) && is_joined(own))
-    }
-
-    /// Returns true if the container was started in a network that had been removed or bound to another node. No other
-    /// network without a record counts: that record may have been lost.
-    pub fn runs_in_stale_network(&self, container: &Container) -> bool {
-        let Some(placement) = self.placement_of(container) else {
-            return false;
-        };
-        let is_in_it = |id: &NetworkId| {
-            self.cluster.is_stale_for(placement, *id) && container.host.networks.of(*id).is_some()
-        };
-        container.state.is_up() && container.networks.iter().any(is_in_it)
-    }
-
-    /// Returns true if the container refers to a network that its node has not listed.
-    pub fn refers_to_missing_network(&self, container: &Container) -> bool {
-        let Some(node) = self.inventory.node(container.host.id) else {
-            return false;
-        };
-        let mut item = Vec::new();
-        container.render(&mut item, ApiVersion::MAX, "", "");
-        let own = node.info.networks.here();
-        let is_listed = |name: &str| {
-            is_builtin(name)
-                || node.networks.has_unmanaged(name)
-                || own.iter().any(|own| own.name == name)
-        };
-        ItemFields::parse(&item)
-            .is_ok_and(|head| head.networks.iter().any(|it| !is_listed(&it.name)))
-    }
-
-    /// Returns true if any placement or observed container joins the network.
-    pub fn is_joined(&self, id: NetworkId) -> bool {
-        self.cluster.network_users(id) > 0 || !self.seen_in(id).is_empty()
-    }
-
-    /// Returns true if a container prevents the removal of the network. A container that its node no longer lists
-    /// does not count, even if its removal is not committed yet.
-    pub fn is_network_in_use(&self, id: NetworkId) -> bool {
-        if self.seen_in(id).iter().any(|one| one.state.is_up()) {
-            return true;
-        }
-        let at_rest = self.stopped_in_network(id, &BTreeSet::new());
-        let mut committed = self.placements_in_network(id).into_iter();
-        committed.any(|one| !at_rest.contains(&one.request) && !self.is_gone(&one))
-    }
+    let at_rest = stopped_in_network(view, id, &BTreeSet::new());
+    let mut committed = placements_in_network(view, id).into_iter();
+    committed.any(|one| !at_rest.contains(&one.request) && !view.is_gone(&one))
 }
 
 /// Returns true if the container is listed in a network of this name, without an ID.

@@ -15,6 +15,10 @@ use super::View;
 use crate::overlay::SwitchImage;
 use crate::overlay::protocol::configuration::{FORMAT, MAX_SINGLE_ADDRESSES};
 use crate::overlay::protocol::{Configuration, Device, Member, Mode, Peer, Subnet};
+use crate::view::moves;
+use crate::view::name_resolution;
+use crate::view::networks;
+use crate::view::services;
 
 /// The UDP port between hosts, for all networks.
 pub const PORT: u16 = 4793;
@@ -46,184 +50,181 @@ pub struct Located {
     member: Member,
 }
 
-/// New networks.
-impl View<'_> {
-    /// Allocates the addressing of a new network, avoiding the addresses in `managers`. Returns `None` if the pool is
-    /// exhausted.
-    pub fn new_overlay(
-        &self,
-        wanted: &OverlayRequest,
-        managers: &[Ipv4Addr],
-        random: u32,
-    ) -> Option<Overlay> {
-        let others: Vec<&Overlay> = self
-            .cluster
-            .networks()
-            .filter_map(|network| network.overlay.as_ref())
-            .collect();
-        let vni = self.free_vni(random)?;
-        let subnet = match wanted.subnet {
-            Some(subnet) => subnet,
-            None => self.free_subnet(&others, managers)?,
-        };
-        Some(Overlay {
-            subnet,
-            range: wanted
-                .range
-                .or_else(|| SubnetLayout::default_range(wanted.subnet?)),
-            vni,
-            mtu: wanted.mtu,
-            numbers: BTreeMap::new(),
-            former: Vec::new(),
-        })
-    }
+/// Allocates the addressing of a new network, avoiding the addresses in `managers`. Returns `None` if the pool is
+/// exhausted.
+pub fn new_overlay(
+    view: &View<'_>,
+    wanted: &OverlayRequest,
+    managers: &[Ipv4Addr],
+    random: u32,
+) -> Option<Overlay> {
+    let others: Vec<&Overlay> = view
+        .cluster
+        .networks()
+        .filter_map(|network| network.overlay.as_ref())
+        .collect();
+    let vni = free_vni(view, random)?;
+    let subnet = match wanted.subnet {
+        Some(subnet) => subnet,
+        None => free_subnet(view, &others, managers)?,
+    };
+    Some(Overlay {
+        subnet,
+        range: wanted
+            .range
+            .or_else(|| SubnetLayout::default_range(wanted.subnet?)),
+        vni,
+        mtu: wanted.mtu,
+        numbers: BTreeMap::new(),
+        former: Vec::new(),
+    })
+}
 
-    /// Returns an unused VNI.
-    pub fn free_vni(&self, random: u32) -> Option<u32> {
-        let mut numbers = (0..=VNI_MASK).map(|step| random.wrapping_add(step) & VNI_MASK);
-        numbers.find(|vni| *vni > 0 && !self.cluster.has_vni(*vni))
-    }
+/// Returns an unused VNI.
+pub fn free_vni(view: &View<'_>, random: u32) -> Option<u32> {
+    let mut numbers = (0..=VNI_MASK).map(|step| random.wrapping_add(step) & VNI_MASK);
+    numbers.find(|vni| *vni > 0 && !view.cluster.has_vni(*vni))
+}
 
-    /// Returns the first subnet in the pool that overlaps no network and contains no node or manager address.
-    fn free_subnet(&self, others: &[&Overlay], managers: &[Ipv4Addr]) -> Option<Subnet> {
-        let pool = self.policy().overlay_pool;
-        let bits = CHOSEN_BITS.max(pool.bits());
-        let nodes = self.inventory.nodes().filter_map(|node| address(node));
-        let machines: Vec<_> = nodes.chain(managers.iter().copied()).collect();
-        let count = 1_u32 << (bits - pool.bits());
-        let mut subnets = (0..count).filter_map(|number| {
-            let offset = u64::from(number) << (32 - bits);
-            let first = u32::from(pool.first()) + u32::try_from(offset).ok()?;
-            Subnet::around(Ipv4Addr::from(first), bits)
-        });
-        subnets.find(|subnet| {
-            let is_taken = others.iter().any(|other| other.subnet.overlaps(*subnet));
-            !is_taken && !machines.iter().any(|machine| subnet.contains(*machine))
-        })
+/// Returns the first subnet in the pool that overlaps no network and contains no node or manager address.
+fn free_subnet(view: &View<'_>, others: &[&Overlay], managers: &[Ipv4Addr]) -> Option<Subnet> {
+    let pool = view.policy().overlay_pool;
+    let bits = CHOSEN_BITS.max(pool.bits());
+    let nodes = view.inventory.nodes().filter_map(|node| address(node));
+    let machines: Vec<_> = nodes.chain(managers.iter().copied()).collect();
+    let count = 1_u32 << (bits - pool.bits());
+    let mut subnets = (0..count).filter_map(|number| {
+        let offset = u64::from(number) << (32 - bits);
+        let first = u32::from(pool.first()) + u32::try_from(offset).ok()?;
+        Subnet::around(Ipv4Addr::from(first), bits)
+    });
+    subnets.find(|subnet| {
+        let is_taken = others.iter().any(|other| other.subnet.overlaps(*subnet));
+        !is_taken && !machines.iter().any(|machine| subnet.contains(*machine))
+    })
+}
+
+/// Returns the nodes that cannot join a network, grouped by reason. Each reason completes a sentence that names the
+/// network.
+pub fn overlay_obstacles(view: &View<'_>, network: &Network) -> BTreeMap<String, BTreeSet<NodeId>> {
+    let unknown = without_address(view, network);
+    let mut obstacles: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for node in view.inventory.nodes() {
+        if let Some(why) = obstacle(view, network, node, unknown) {
+            obstacles.entry(why).or_default().insert(node.info.id);
+        }
+    }
+    obstacles
+}
+
+/// Returns why a node cannot join a network.
+pub fn overlay_obstacle(view: &View<'_>, network: &Network, node: &Node) -> Option<String> {
+    obstacle(view, network, node, without_address(view, network))
+}
+
+/// Returns a node of the network that others cannot reach.
+fn without_address<'a>(view: &'a View<'a>, network: &Network) -> Option<&'a Node> {
+    let nodes = view.cluster.network_nodes(network.id);
+    let mut nodes = nodes.filter_map(|id| view.inventory.node(id));
+    nodes.find(|node| address(node).is_none()).map(Arc::as_ref)
+}
+
+fn obstacle(
+    view: &View<'_>,
+    network: &Network,
+    node: &Node,
+    unknown: Option<&Node>,
+) -> Option<String> {
+    let engine = &node.facts;
+    let known = |text: &str| !text.is_empty();
+    if known(&engine.os) && engine.os != "linux" {
+        return Some(format!("its engine runs on {}", engine.os));
+    }
+    if let Err(why) = switch_image(view, node) {
+        return Some(why);
+    }
+    if has_security_option(&engine.info, "rootless") {
+        return Some("its engine is rootless, and cannot be reached from other hosts".to_owned());
+    }
+    let overlay = network.overlay.as_ref();
+    if overlay.is_some_and(|overlay| is_full_for(overlay, node.info.id)) {
+        let name = &network.name;
+        return Some(format!(
+            "all addresses of network {name} belong to other nodes: a network with a larger --subnet has more"
+        ));
+    }
+    // The only node needs no address until a second one takes part.
+    if view.is_single() {
+        return None;
+    }
+    let own = Some(node).filter(|node| address(node).is_none());
+    let unknown = own.or(unknown)?;
+    let name = &unknown.info.name;
+    Some(format!(
+        "no IPv4 address of node {name} is known: `flotilla node update {name} --address IP` \
+         sets it"
+    ))
+}
+
+/// Returns the image of a node's switches, or the reason why there is none.
+pub fn switch_image<'a>(view: &'a View<'a>, node: &Node) -> Result<&'a SwitchImage, String> {
+    let (images, architecture) = (&view.settings.switch_images, &*node.facts.arch);
+    let image = match architecture {
+        // The engine has not reported it yet.
+        "" => images.last(),
+        known => SwitchImage::for_node(images, known),
+    };
+    image.ok_or_else(|| {
+        format!(
+            "it is an {architecture} machine, for which every manager needs `flotilla serve --switch-image FILE`"
+        )
+    })
+}
+
+/// Returns true if containers of the network are on the node, or about to be.
+pub fn is_network_needed_on(view: &View<'_>, network: &Network, node: NodeId) -> bool {
+    match network.is_overlay() {
+        true => {
+            view.cluster.network_nodes(network.id).any(|on| on == node)
+                || has_unmanaged_members(view, network, node)
+        }
+        false => network.node() == Some(node),
     }
 }
 
-/// Nodes.
-impl View<'_> {
-    /// Returns the nodes that cannot join a network, grouped by reason. Each reason completes a sentence that names the
-    /// network.
-    pub fn overlay_obstacles(&self, network: &Network) -> BTreeMap<String, BTreeSet<NodeId>> {
-        let unknown = self.without_address(network);
-        let mut obstacles: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-        for node in self.inventory.nodes() {
-            if let Some(why) = self.obstacle(network, node, unknown) {
-                obstacles.entry(why).or_default().insert(node.info.id);
-            }
-        }
-        obstacles
-    }
-
-    /// Returns why a node cannot join a network.
-    pub fn overlay_obstacle(&self, network: &Network, node: &Node) -> Option<String> {
-        self.obstacle(network, node, self.without_address(network))
-    }
-
-    /// Returns a node of the network that others cannot reach.
-    fn without_address(&self, network: &Network) -> Option<&Node> {
-        let nodes = self.cluster.network_nodes(network.id);
-        let mut nodes = nodes.filter_map(|id| self.inventory.node(id));
-        nodes.find(|node| address(node).is_none()).map(Arc::as_ref)
-    }
-
-    fn obstacle(&self, network: &Network, node: &Node, unknown: Option<&Node>) -> Option<String> {
-        let engine = &node.facts;
-        let known = |text: &str| !text.is_empty();
-        if known(&engine.os) && engine.os != "linux" {
-            return Some(format!("its engine runs on {}", engine.os));
-        }
-        if let Err(why) = self.switch_image(node) {
-            return Some(why);
-        }
-        if has_security_option(&engine.info, "rootless") {
-            return Some(
-                "its engine is rootless, and cannot be reached from other hosts".to_owned(),
-            );
-        }
-        let overlay = network.overlay.as_ref();
-        if overlay.is_some_and(|overlay| is_full_for(overlay, node.info.id)) {
-            let name = &network.name;
-            return Some(format!(
-                "all addresses of network {name} belong to other nodes: a network with a larger --subnet has more"
-            ));
-        }
-        // The only node needs no address until a second one takes part.
-        if self.is_single() {
-            return None;
-        }
-        let own = Some(node).filter(|node| address(node).is_none());
-        let unknown = own.or(unknown)?;
-        let name = &unknown.info.name;
-        Some(format!(
-            "no IPv4 address of node {name} is known: `flotilla node update {name} --address IP` \
-             sets it"
-        ))
-    }
-
-    /// Returns the image of a node's switches, or the reason why there is none.
-    pub fn switch_image(&self, node: &Node) -> Result<&SwitchImage, String> {
-        let (images, architecture) = (&self.settings.switch_images, &*node.facts.arch);
-        let image = match architecture {
-            // The engine has not reported it yet.
-            "" => images.last(),
-            known => SwitchImage::for_node(images, known),
-        };
-        image.ok_or_else(|| {
-            format!(
-                "it is an {architecture} machine, for which every manager needs `flotilla serve --switch-image FILE`"
-            )
-        })
-    }
-
-    /// Returns true if containers of the network are on the node, or about to be.
-    pub fn is_network_needed_on(&self, network: &Network, node: NodeId) -> bool {
-        match network.is_overlay() {
-            true => {
-                self.cluster.network_nodes(network.id).any(|on| on == node)
-                    || self.has_unmanaged_members(network, node)
-            }
-            false => network.node() == Some(node),
+/// Returns the nodes that need a bridge for an overlay network: those with placements in it, and those on which
+/// unmanaged containers still run in it.
+pub fn overlay_nodes(view: &View<'_>, network: &Network) -> BTreeSet<NodeId> {
+    let mut nodes: BTreeSet<_> = view.cluster.network_nodes(network.id).collect();
+    for node in network.overlay.iter().flat_map(|it| it.numbers.keys()) {
+        if !nodes.contains(node) && has_unmanaged_members(view, network, *node) {
+            nodes.insert(*node);
         }
     }
+    nodes
+}
 
-    /// Returns the nodes that need a bridge for an overlay network: those with placements in it, and those on which
-    /// unmanaged containers still run in it.
-    pub fn overlay_nodes(&self, network: &Network) -> BTreeSet<NodeId> {
-        let mut nodes: BTreeSet<_> = self.cluster.network_nodes(network.id).collect();
-        for node in network.overlay.iter().flat_map(|it| it.numbers.keys()) {
-            if !nodes.contains(node) && self.has_unmanaged_members(network, *node) {
-                nodes.insert(*node);
-            }
-        }
-        nodes
-    }
+/// Returns true if unmanaged containers run in the node's part of an overlay network, with the addresses that the
+/// node has now.
+fn has_unmanaged_members(view: &View<'_>, network: &Network, node: NodeId) -> bool {
+    let is_member = |container: &Arc<Container>| {
+        container.state.is_up() && container.request.is_none() && container.superseded.is_none()
+    };
+    let seen = view.inventory.node(node);
+    let own = seen.and_then(|seen| seen.info.networks.of(network.id));
+    own.is_some_and(|own| has_current_block(network, &own, node))
+        && view
+            .inventory
+            .joined(&node, network.id)
+            .iter()
+            .any(is_member)
+}
 
-    /// Returns true if unmanaged containers run in the node's part of an overlay network, with the addresses that the
-    /// node has now.
-    fn has_unmanaged_members(&self, network: &Network, node: NodeId) -> bool {
-        let is_member = |container: &Arc<Container>| {
-            container.state.is_up() && container.request.is_none() && container.superseded.is_none()
-        };
-        let seen = self.inventory.node(node);
-        let own = seen.and_then(|seen| seen.info.networks.of(network.id));
-        own.is_some_and(|own| has_current_block(network, &own, node))
-            && self
-                .inventory
-                .joined(&node, network.id)
-                .iter()
-                .any(is_member)
-    }
-
-    /// Returns the node's bridge for an overlay network, if it has the right addresses and a running switch.
-    pub fn network_part(&self, network: &Network, node: NodeId) -> Option<ClusterNetwork> {
-        let own = self.inventory.node(node)?.info.networks.of(network.id)?;
-        let switch = self.inventory.switches.of(node, network.id)?;
-        (switch.state.is_up() && has_current_block(network, &own, node)).then_some(own)
-    }
+/// Returns the node's bridge for an overlay network, if it has the right addresses and a running switch.
+pub fn network_part(view: &View<'_>, network: &Network, node: NodeId) -> Option<ClusterNetwork> {
+    let own = view.inventory.node(node)?.info.networks.of(network.id)?;
+    let switch = view.inventory.switches.of(node, network.id)?;
+    (switch.state.is_up() && has_current_block(network, &own, node)).then_some(own)
 }
 
 /// Returns true if the engine's bridge allocates from the node's current block.
@@ -236,235 +237,225 @@ pub fn has_current_block(network: &Network, own: &ClusterNetwork, node: NodeId) 
     made.is_some() && made == overlay.and_then(|overlay| SubnetLayout::block_of(overlay, node))
 }
 
-/// Switches.
-impl View<'_> {
-    /// Returns the containers that run in a network, on all nodes that may serve others.
-    pub fn located(&self, id: NetworkId) -> Vec<Located> {
-        let running = self.running_in(id);
-        let located = running.filter_map(|container| self.located_one(&container, id));
-        located.collect()
-    }
-
-    /// Returns false while a node that is not lost has containers of the network whose addresses or hostnames are
-    /// unknown: the manager has just started, and has not listed and inspected them yet.
-    pub fn knows_members(&self, id: NetworkId) -> bool {
-        let is_seen = |container| {
-            let Some(seen) = self.inventory.get(&container) else {
-                return false;
-            };
-            let mut memberships = seen.crossing.iter().filter(|its| its.network == id);
-            let is_inspected = seen.details.is_some();
-            memberships.any(|its| (its.address.is_some() && is_inspected) || !seen.state.is_up())
-        };
-        let is_known = |node: NodeId| {
-            let seen = self.inventory.node(node);
-            let is_listed = self.is_listed(node) && seen.is_some_and(|seen| seen.usage_known);
-            let is_lost = self.cluster.node(node).is_none_or(|node| node.is_down());
-            is_listed || is_lost
-        };
-        let committed = self.placements_in_network(id).into_iter();
-        let mut open = committed.filter(|placement| !is_known(placement.node));
-        open.all(|placement| placement.container.is_none_or(is_seen))
-    }
-
-    pub(super) fn running_in(&self, id: NetworkId) -> impl Iterator<Item = Arc<Container>> {
-        let seen = self.seen_in(id).into_iter();
-        seen.filter(move |one| one.state.is_up() && self.may_serve(one.host.id))
-    }
-
-    /// Returns the configuration of a node's switch. `located` lists the network's containers.
-    pub fn switch_configuration(
-        &self,
-        network: &Network,
-        node: NodeId,
-        located: &[Located],
-    ) -> Option<Configuration> {
-        Some(Configuration {
-            members: members(located),
-            virtual_addresses: self.virtual_addresses(network.id),
-            resolution: Some(self.resolution(network.id, node)),
-            ..self.configuration_without_members(network, node, located)?
-        })
-    }
-
-    /// Returns true if a container is in a network that is not internal.
-    fn has_egress(&self, one: &Located) -> bool {
-        let mut networks = one.networks.iter();
-        networks.any(|id| {
-            let network = self.cluster.network(*id);
-            network.is_some_and(|network| !is_internal(network))
-        })
-    }
-
-    /// Returns the configuration of a node's switch without containers and services, which are the same on all nodes.
-    ///
-    /// The revision is the time of the last command, so a switch ignores a deposed leader but accepts one restored from
-    /// a backup.
-    pub fn configuration_without_members(
-        &self,
-        network: &Network,
-        node: NodeId,
-        located: &[Located],
-    ) -> Option<Configuration> {
-        let overlay = network.overlay.as_ref()?;
-        let (division, block) = (
-            SubnetLayout::of(overlay)?,
-            SubnetLayout::block_of(overlay, node)?,
-        );
-        let is_in_use = self.overlay_nodes(network);
-        let others = overlay.numbers.keys().filter(|other| **other != node);
-        let former = overlay.former.iter();
-        let peer = |id: &NodeId| {
-            let known = self.cluster.node(*id)?;
-            Some(Peer {
-                name: known.name.to_string(),
-                address: address(self.inventory.node(*id)?)?,
-                block: SubnetLayout::block_of(overlay, *id)?,
-                // Containers left on a node that no longer uses the network may have been rescheduled.
-                down: !self.may_serve(*id) || !is_in_use.contains(id),
-            })
-        };
-        let addresses = |is_wanted: &dyn Fn(&Located) -> bool| {
-            let wanted = located.iter().filter(|one| is_wanted(one));
-            let addresses = wanted.map(|one| one.member.address);
-            addresses.take(MAX_SINGLE_ADDRESSES / 2).collect()
-        };
-        let is_here = |one: &Located| one.node == node;
-        let is_in_block = |one: &Located| block.contains(one.member.address);
-        Some(Configuration {
-            format: FORMAT,
-            revision: u64::try_from(self.cluster.now().as_millisecond()).unwrap_or_default(),
-            network: network.name.clone(),
-            block,
-            device: Device {
-                vni: overlay.vni,
-                port: PORT,
-                mtu: overlay.mtu,
-                mode: Mode::Host,
-            },
-            peers: others.filter_map(peer).collect(),
-            former: former.filter_map(|number| division.node(*number)).collect(),
-            guests: addresses(&|one| is_here(one) && !is_in_block(one)),
-            departed: addresses(&|one| !is_here(one) && is_in_block(one)),
-            members: Vec::new(),
-            own_servers: addresses(&|one| is_here(one) && one.has_custom_dns),
-            with_way_out: is_internal(network)
-                .then(|| addresses(&|one| is_here(one) && self.has_egress(one))),
-            service_block: Some(division.services()),
-            virtual_addresses: Vec::new(),
-            resolution: None,
-        })
-    }
+/// Returns the containers that run in a network, on all nodes that may serve others.
+pub fn located(view: &View<'_>, id: NetworkId) -> Vec<Located> {
+    let running = running_in(view, id);
+    let located = running.filter_map(|container| located_one(view, &container, id));
+    located.collect()
 }
 
-/// Static addresses.
-impl View<'_> {
-    /// Returns why the address is not a valid static address in the network, whether or not it is in use.
-    pub fn invalid_address_reason(&self, network: &Network, address: Ipv4Addr) -> Option<String> {
-        let overlay = network.overlay.as_ref()?;
-        let name = &network.name;
-        if !overlay.subnet.contains(address) {
-            return Some(format!(
-                "address {address} is not in subnet {} of network {name}",
-                overlay.subnet
-            ));
-        }
-        if SubnetLayout::of(overlay).is_some_and(|division| !division.is_dynamic_address(address)) {
-            return None;
-        }
-        let remedy = match overlay.range {
-            Some(range) => format!("choose one outside of its range {range}"),
-            None => "create the network with a --subnet of /25 or larger, and choose addresses of its lower half"
-                .to_owned(),
+/// Returns false while a node that is not lost has containers of the network whose addresses or hostnames are
+/// unknown: the manager has just started, and has not listed and inspected them yet.
+pub fn knows_members(view: &View<'_>, id: NetworkId) -> bool {
+    let is_seen = |container| {
+        let Some(seen) = view.inventory.get(&container) else {
+            return false;
         };
+        let mut memberships = seen.crossing.iter().filter(|its| its.network == id);
+        let is_inspected = seen.details.is_some();
+        memberships.any(|its| (its.address.is_some() && is_inspected) || !seen.state.is_up())
+    };
+    let is_known = |node: NodeId| {
+        let seen = view.inventory.node(node);
+        let is_listed = view.is_listed(node) && seen.is_some_and(|seen| seen.usage_known);
+        let is_lost = view.cluster.node(node).is_none_or(|node| node.is_down());
+        is_listed || is_lost
+    };
+    let committed = networks::placements_in_network(view, id).into_iter();
+    let mut open = committed.filter(|placement| !is_known(placement.node));
+    open.all(|placement| placement.container.is_none_or(is_seen))
+}
+
+pub(super) fn running_in(view: &View<'_>, id: NetworkId) -> impl Iterator<Item = Arc<Container>> {
+    let seen = networks::seen_in(view, id).into_iter();
+    seen.filter(move |one| one.state.is_up() && view.may_serve(one.host.id))
+}
+
+/// Returns the configuration of a node's switch. `located` lists the network's containers.
+pub fn switch_configuration(
+    view: &View<'_>,
+    network: &Network,
+    node: NodeId,
+    located: &[Located],
+) -> Option<Configuration> {
+    Some(Configuration {
+        members: members(located),
+        virtual_addresses: view.virtual_addresses(network.id),
+        resolution: Some(name_resolution::resolution(view, network.id, node)),
+        ..configuration_without_members(view, network, node, located)?
+    })
+}
+
+/// Returns true if a container is in a network that is not internal.
+fn has_egress(view: &View<'_>, one: &Located) -> bool {
+    let mut networks = one.networks.iter();
+    networks.any(|id| {
+        let network = view.cluster.network(*id);
+        network.is_some_and(|network| !is_internal(network))
+    })
+}
+
+/// Returns the configuration of a node's switch without containers and services, which are the same on all nodes.
+///
+/// The revision is the time of the last command, so a switch ignores a deposed leader but accepts one restored from
+/// a backup.
+pub fn configuration_without_members(
+    view: &View<'_>,
+    network: &Network,
+    node: NodeId,
+    located: &[Located],
+) -> Option<Configuration> {
+    let overlay = network.overlay.as_ref()?;
+    let (division, block) = (
+        SubnetLayout::of(overlay)?,
+        SubnetLayout::block_of(overlay, node)?,
+    );
+    let is_in_use = overlay_nodes(view, network);
+    let others = overlay.numbers.keys().filter(|other| **other != node);
+    let former = overlay.former.iter();
+    let peer = |id: &NodeId| {
+        let known = view.cluster.node(*id)?;
+        Some(Peer {
+            name: known.name.to_string(),
+            address: address(view.inventory.node(*id)?)?,
+            block: SubnetLayout::block_of(overlay, *id)?,
+            // Containers left on a node that no longer uses the network may have been rescheduled.
+            down: !view.may_serve(*id) || !is_in_use.contains(id),
+        })
+    };
+    let addresses = |is_wanted: &dyn Fn(&Located) -> bool| {
+        let wanted = located.iter().filter(|one| is_wanted(one));
+        let addresses = wanted.map(|one| one.member.address);
+        addresses.take(MAX_SINGLE_ADDRESSES / 2).collect()
+    };
+    let is_here = |one: &Located| one.node == node;
+    let is_in_block = |one: &Located| block.contains(one.member.address);
+    Some(Configuration {
+        format: FORMAT,
+        revision: u64::try_from(view.cluster.now().as_millisecond()).unwrap_or_default(),
+        network: network.name.clone(),
+        block,
+        device: Device {
+            vni: overlay.vni,
+            port: PORT,
+            mtu: overlay.mtu,
+            mode: Mode::Host,
+        },
+        peers: others.filter_map(peer).collect(),
+        former: former.filter_map(|number| division.node(*number)).collect(),
+        guests: addresses(&|one| is_here(one) && !is_in_block(one)),
+        departed: addresses(&|one| !is_here(one) && is_in_block(one)),
+        members: Vec::new(),
+        own_servers: addresses(&|one| is_here(one) && one.has_custom_dns),
+        with_way_out: is_internal(network)
+            .then(|| addresses(&|one| is_here(one) && has_egress(view, one))),
+        service_block: Some(division.services()),
+        virtual_addresses: Vec::new(),
+        resolution: None,
+    })
+}
+
+/// Returns why the address is not a valid static address in the network, whether or not it is in use.
+pub fn invalid_address_reason(network: &Network, address: Ipv4Addr) -> Option<String> {
+    let overlay = network.overlay.as_ref()?;
+    let name = &network.name;
+    if !overlay.subnet.contains(address) {
+        return Some(format!(
+            "address {address} is not in subnet {} of network {name}",
+            overlay.subnet
+        ));
+    }
+    if SubnetLayout::of(overlay).is_some_and(|division| !division.is_dynamic_address(address)) {
+        return None;
+    }
+    let remedy = match overlay.range {
+        Some(range) => format!("choose one outside of its range {range}"),
+        None => "create the network with a --subnet of /25 or larger, and choose addresses of its lower half"
+            .to_owned(),
+    };
+    Some(format!(
+        "address {address} of network {name} is reserved for dynamic allocation: {remedy}"
+    ))
+}
+
+/// Returns why a container cannot join a network with this address now. Its engine knows the addresses of its own
+/// containers only.
+pub fn address_conflict(
+    view: &View<'_>,
+    network: &Network,
+    address: Ipv4Addr,
+    container: &Container,
+) -> Option<String> {
+    let is_in_use = || {
+        let has_it = |one: &Arc<Container>| {
+            let mut memberships = one.crossing.iter();
+            memberships.any(|its| its.network == network.id && its.address == Some(address))
+        };
+        let mut others = running_in(view, network.id);
+        let holder = others.find(|one| one.id != container.id && has_it(one))?;
         Some(format!(
-            "address {address} of network {name} is reserved for dynamic allocation: {remedy}"
+            "address {address} of network {} is in use by container {} on node {}",
+            network.name,
+            holder.name(),
+            holder.host.name
         ))
-    }
-
-    /// Returns why a container cannot join a network with this address now. Its engine knows the addresses of its own
-    /// containers only.
-    pub fn address_conflict(
-        &self,
-        network: &Network,
-        address: Ipv4Addr,
-        container: &Container,
-    ) -> Option<String> {
-        let is_in_use = || {
-            let has_it = |one: &Arc<Container>| {
-                let mut memberships = one.crossing.iter();
-                memberships.any(|its| its.network == network.id && its.address == Some(address))
-            };
-            let mut others = self.running_in(network.id);
-            let holder = others.find(|one| one.id != container.id && has_it(one))?;
-            Some(format!(
-                "address {address} of network {} is in use by container {} on node {}",
-                network.name,
-                holder.name(),
-                holder.host.name
-            ))
-        };
-        self.invalid_address_reason(network, address)
-            .or_else(is_in_use)
-    }
-
-    /// Returns why a container cannot start with the addresses and ports that its client chose.
-    pub fn why_not_started(&self, container: &Container) -> Option<String> {
-        let mut memberships = container.crossing.iter();
-        let taken = memberships.find_map(|its| {
-            let network = self.cluster.network(its.network)?;
-            self.address_conflict(network, its.chosen?, container)
-        });
-        let reserved = || {
-            let name = &self.replacement_needing_port(container)?.name;
-            Some(format!(
-                "a host port of this container is reserved for container {name}, which is being rescheduled"
-            ))
-        };
-        taken
-            .or_else(|| self.port_of_a_service(container))
-            .or_else(reserved)
-    }
+    };
+    invalid_address_reason(network, address).or_else(is_in_use)
 }
 
-/// Containers.
-impl View<'_> {
-    fn located_one(&self, container: &Container, network: NetworkId) -> Option<Located> {
-        let mut memberships = container.crossing.iter();
-        let membership = memberships.find(|membership| membership.network == network)?;
-        // Engines also resolve a container's short ID.
-        let short_id = container.id.to_string()[..12].to_owned();
-        let given = membership.aliases.iter().map(|alias| alias.to_string());
-        let joined_as = self.cluster.placement_of(container.id);
-        let joined_as = joined_as.and_then(|placement| placement.aliases.get(&network));
-        // The aliases of a connect replace those of the create.
-        let is_replaced = joined_as.is_some();
-        let given = given.filter(|_| !is_replaced);
-        let joined_as = joined_as.into_iter().flatten().cloned();
-        // A task has its service's name and aliases, and each of them resolves with `tasks.` before it too.
-        let of_service = membership.aliases.iter().filter(|_| container.is_task());
-        let of_service = of_service.filter(|alias| !alias.starts_with("tasks."));
-        let of_service = of_service.map(|alias| format!("tasks.{alias}"));
-        let dns = container.details.as_ref().and_then(|it| it.dns.as_ref());
-        let hostname = dns.and_then(|dns| dns.hostname.clone());
-        let mut names = vec![container.name()];
-        let aliases = given.chain(joined_as).chain(of_service);
-        for name in aliases.chain([short_id]).chain(hostname) {
-            if !names.contains(&name) {
-                names.push(name);
-            }
+/// Returns why a container cannot start with the addresses and ports that its client chose.
+pub fn why_not_started(view: &View<'_>, container: &Container) -> Option<String> {
+    let mut memberships = container.crossing.iter();
+    let taken = memberships.find_map(|its| {
+        let network = view.cluster.network(its.network)?;
+        address_conflict(view, network, its.chosen?, container)
+    });
+    let reserved = || {
+        let name = &moves::replacement_needing_port(view, container)?.name;
+        Some(format!(
+            "a host port of this container is reserved for container {name}, which is being rescheduled"
+        ))
+    };
+    taken
+        .or_else(|| services::port_of_a_service(view, container))
+        .or_else(reserved)
+}
+
+fn located_one(view: &View<'_>, container: &Container, network: NetworkId) -> Option<Located> {
+    let mut memberships = container.crossing.iter();
+    let membership = memberships.find(|membership| membership.network == network)?;
+    // Engines also resolve a container's short ID.
+    let short_id = container.id.to_string()[..12].to_owned();
+    let given = membership.aliases.iter().map(|alias| alias.to_string());
+    let joined_as = view.cluster.placement_of(container.id);
+    let joined_as = joined_as.and_then(|placement| placement.aliases.get(&network));
+    // The aliases of a connect replace those of the create.
+    let is_replaced = joined_as.is_some();
+    let given = given.filter(|_| !is_replaced);
+    let joined_as = joined_as.into_iter().flatten().cloned();
+    // A task has its service's name and aliases, and each of them resolves with `tasks.` before it too.
+    let of_service = membership.aliases.iter().filter(|_| container.is_task());
+    let of_service = of_service.filter(|alias| !alias.starts_with("tasks."));
+    let of_service = of_service.map(|alias| format!("tasks.{alias}"));
+    let dns = container.details.as_ref().and_then(|it| it.dns.as_ref());
+    let hostname = dns.and_then(|dns| dns.hostname.clone());
+    let mut names = vec![container.name()];
+    let aliases = given.chain(joined_as).chain(of_service);
+    for name in aliases.chain([short_id]).chain(hostname) {
+        if !names.contains(&name) {
+            names.push(name);
         }
-        Some(Located {
-            node: container.host.id,
-            has_custom_dns: membership.has_custom_dns,
-            networks: container.networks.clone(),
-            member: Member {
-                address: membership.address?,
-                names,
-                healthy: self.accepts_connections(container),
-            },
-        })
     }
+    Some(Located {
+        node: container.host.id,
+        has_custom_dns: membership.has_custom_dns,
+        networks: container.networks.clone(),
+        member: Member {
+            address: membership.address?,
+            names,
+            healthy: view.accepts_connections(container),
+        },
+    })
 }
 
 /// Returns true if the network has no external connectivity.
@@ -528,7 +519,7 @@ mod tests {
                 range: None,
                 mtu: DEFAULT_MTU,
             };
-            view.new_overlay(&wanted, &[], 7)
+            super::new_overlay(view, &wanted, &[], 7)
         });
         world.adds_network(1, "ov", spec, overlay);
         for number in [1, 2] {
@@ -549,8 +540,8 @@ mod tests {
     fn configuration(world: &World, number: u8) -> Option<Configuration> {
         world.view(|view| {
             let record = view.cluster.network(network(1)).expect("exists");
-            let located = view.located(record.id);
-            view.switch_configuration(record, node(number), &located)
+            let located = super::located(view, record.id);
+            super::switch_configuration(view, record, node(number), &located)
         })
     }
 
@@ -641,7 +632,7 @@ mod tests {
             request: committed.request,
             container: committed.id,
         });
-        let knows = |world: &World| world.view(|view| view.knows_members(network(1)));
+        let knows = |world: &World| world.view(|view| super::knows_members(view, network(1)));
         assert!(knows(&world));
         world.sees(2, |node| node.is_listed = false);
         assert!(!knows(&world));
@@ -686,7 +677,7 @@ mod tests {
                 mtu: DEFAULT_MTU,
             };
             let next = world
-                .view(|view| view.new_overlay(&wanted, &managers, 7))
+                .view(|view| super::new_overlay(view, &wanted, &managers, 7))
                 .expect("free");
             assert_eq!(format!("{} {}", next.subnet, next.vni), expected);
         };
@@ -706,7 +697,7 @@ mod tests {
             });
             let obstacles = world.view(|view| {
                 let record = view.cluster.network(network(1)).expect("exists");
-                view.overlay_obstacles(record)
+                super::overlay_obstacles(view, record)
             });
             let obstacles = obstacles.into_keys().collect::<Vec<_>>().join(" ");
             assert!(obstacles.starts_with(expected), "{obstacles}");
@@ -729,7 +720,7 @@ mod tests {
         });
         let why = world.view(|view| {
             let seen = view.inventory.node(node(3)).expect("exists");
-            view.switch_image(seen).expect_err("another architecture")
+            super::switch_image(view, seen).expect_err("another architecture")
         });
         assert!(why.contains("--switch-image"), "{why}");
     }
@@ -740,7 +731,7 @@ mod tests {
         let check = |world: &World, number: u8, address: &str, expected: &str| {
             let why = world.view(|view| {
                 let record = view.cluster.network(network(number)).expect("exists");
-                view.invalid_address_reason(record, address.parse().expect("an address"))
+                super::invalid_address_reason(record, address.parse().expect("an address"))
             });
             let why = why.unwrap_or_default();
             assert!(
@@ -776,7 +767,7 @@ mod tests {
                     "NetworkID": network(0x80 + number), "IPAddress": address, "IPAMConfig": {"IPv4Address": "10.9.0.9"},
                 }}},
             }));
-            let why = world.view(|view| view.why_not_started(&container));
+            let why = world.view(|view| super::why_not_started(view, &container));
             why.unwrap_or_default()
         };
         assert_eq!(lists(1, "created"), "");

@@ -6,6 +6,7 @@ use flotilla_model::Task;
 use jiff::SignedDuration;
 
 use super::View;
+use crate::view::services;
 
 /// Tasks are normally assigned within this time. Clients show a reason as an error, so there is none before.
 const NORMAL_DELAY: SignedDuration = SignedDuration::from_secs(2);
@@ -17,7 +18,8 @@ impl View<'_> {
             return None;
         }
         let mut same_slot = self.cluster.tasks_in(task.service, task.slot);
-        let stopping = same_slot.find(|other| !other.is_live() && self.sight(other).may_run());
+        let stopping =
+            same_slot.find(|other| !other.is_live() && services::sight(self, other).may_run());
         if let Some((other, node)) = stopping.and_then(|other| Some((other.id, other.node?))) {
             let node = self.node_name(node);
             return Some(format!("waiting for task {other} to stop on node {node}"));

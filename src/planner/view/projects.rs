@@ -12,6 +12,7 @@ use api_compat::containers::create::Create;
 use api_compat::extensions::labels::COMPOSE_PROJECT;
 use flotilla_model::inventory::Node;
 use flotilla_model::{NodeId, Realm};
+use flotilla_state::superseded;
 
 use super::View;
 
@@ -81,44 +82,12 @@ fn home(footprint: &Footprint) -> ProjectHome {
 impl View<'_> {
     /// Locates the Compose project with this name.
     pub fn project_home(&self, project: &str) -> ProjectHome {
-        home(&self.footprint(project))
+        home(&footprint(self, project))
     }
 
     /// Returns the nodes whose unmanaged volumes and networks belong to the project, or `None` for all nodes.
     pub fn project_nodes(&self, project: &str) -> Option<BTreeSet<NodeId>> {
-        owning_nodes(&self.footprint(project))
-    }
-
-    fn footprint(&self, project: &str) -> Footprint {
-        let mut footprint = Footprint::default();
-        for container in self.inventory.labelled(COMPOSE_PROJECT, Some(project)) {
-            let nodes = match container.request {
-                Some(_) => &mut footprint.cluster,
-                None => &mut footprint.containers,
-            };
-            nodes.insert(container.host.id);
-        }
-        let networks = self.cluster.networks_of_group(project);
-        let bound = networks.filter_map(|network| network.node());
-        footprint.cluster.extend(bound);
-        for node in self.inventory.nodes() {
-            let id = node.info.id;
-            if node.networks.has_group(project) {
-                footprint.remains.insert(id);
-            }
-            let volumes = node.volumes.of_group(project);
-            for volume in volumes.filter(|name| !self.cluster.is_superseded_volume(id, name)) {
-                let record = self.cluster.volume(Realm::DEFAULT, volume);
-                let is_recorded =
-                    record.is_some_and(|record| record.residence.nodes().any(|at| at == id));
-                let nodes = match is_recorded {
-                    true => &mut footprint.cluster,
-                    false => &mut footprint.remains,
-                };
-                nodes.insert(id);
-            }
-        }
-        footprint
+        owning_nodes(&footprint(self, project))
     }
 
     /// Chooses among nodes that all have a volume of this name: returns the one that the volume's project is on.
@@ -136,6 +105,40 @@ impl View<'_> {
         let mut holders = holders.iter();
         holders.find(|holder| holder.info.id == home).copied()
     }
+}
+
+fn footprint(view: &View<'_>, project: &str) -> Footprint {
+    let mut footprint = Footprint::default();
+    for container in view.inventory.labelled(COMPOSE_PROJECT, Some(project)) {
+        let nodes = match container.request {
+            Some(_) => &mut footprint.cluster,
+            None => &mut footprint.containers,
+        };
+        nodes.insert(container.host.id);
+    }
+    let networks = view.cluster.networks_of_group(project);
+    let bound = networks.filter_map(|network| network.node());
+    footprint.cluster.extend(bound);
+    for node in view.inventory.nodes() {
+        let id = node.info.id;
+        if node.networks.has_group(project) {
+            footprint.remains.insert(id);
+        }
+        let volumes = node.volumes.of_group(project);
+        for volume in
+            volumes.filter(|name| !superseded::is_superseded_volume(view.cluster, id, name))
+        {
+            let record = view.cluster.volume(Realm::DEFAULT, volume);
+            let is_recorded =
+                record.is_some_and(|record| record.residence.nodes().any(|at| at == id));
+            let nodes = match is_recorded {
+                true => &mut footprint.cluster,
+                false => &mut footprint.remains,
+            };
+            nodes.insert(id);
+        }
+    }
+    footprint
 }
 
 /// Returns the Compose project of a create.

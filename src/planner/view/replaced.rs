@@ -9,6 +9,7 @@ use flotilla_state::Replaced;
 use jiff::Timestamp;
 
 use super::View;
+use crate::view::overlay;
 
 /// The time for which a kept container that gets another name on its engine is renamed back. A rename that was sent
 /// before the move may still arrive.
@@ -25,12 +26,12 @@ impl View<'_> {
     /// Returns true if a container was kept so recently that requests from before its move may still arrive.
     pub fn is_newly_kept(&self, container: &Container) -> bool {
         let since = self.kept(container).and_then(|record| record.since);
-        since.is_some_and(|since| self.age(since) < LATE_RENAMES)
+        since.is_some_and(|since| age(self, since) < LATE_RENAMES)
     }
 
     /// Returns the time until a kept container is removed, or `None` if it has not been stopped yet.
     pub fn expires_in(&self, record: &Replaced) -> Option<Duration> {
-        let age = self.age(record.since?);
+        let age = age(self, record.since?);
         Some(self.policy().keep_replaced.saturating_sub(age))
     }
 
@@ -50,11 +51,11 @@ impl View<'_> {
             .is_some_and(|seen| {
                 seen.name() == replacement.name
                     && (seen.state.is_up() || !replacement.should_be_running())
-                    && self.why_not_started(seen).is_none()
+                    && overlay::why_not_started(self, seen).is_none()
             })
     }
+}
 
-    fn age(&self, since: Timestamp) -> Duration {
-        Duration::try_from(self.now.duration_since(since)).unwrap_or_default()
-    }
+fn age(view: &View<'_>, since: Timestamp) -> Duration {
+    Duration::try_from(view.now.duration_since(since)).unwrap_or_default()
 }

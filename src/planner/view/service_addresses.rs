@@ -8,6 +8,7 @@ use std::sync::Arc;
 use api_compat::swarm::service_spec::{EndpointMode, ServiceSpec};
 use flotilla_model::inventory::Container;
 use flotilla_model::{Network, NetworkId, Owner, Placement, Realm, Service, Task};
+use flotilla_state::service_addresses;
 
 use super::View;
 use crate::overlay::protocol::VirtualAddress;
@@ -20,76 +21,74 @@ impl View<'_> {
     ) -> impl Iterator<Item = &'a Arc<Network>> {
         let is_wanted = spec.endpoint_mode == EndpointMode::VirtualIp;
         let joined = spec.task.networks.iter().filter(move |_| is_wanted);
-        let joined = joined.filter_map(|joined| self.network_joined(&joined.target));
+        let joined = joined.filter_map(|joined| network_joined(self, &joined.target));
         joined.filter(|network| network.is_overlay() && !network.deleting)
-    }
-
-    /// Returns the network that a service joins. Clients give its ID or its name.
-    fn network_joined(&self, target: &str) -> Option<&Arc<Network>> {
-        let id = target.parse().ok();
-        let by_id = id.and_then(|id| self.cluster.network(id));
-        by_id.or_else(|| self.cluster.network_named(Realm::DEFAULT, target))
     }
 
     /// Returns the virtual IPs in a network.
     pub fn virtual_addresses(&self, network: NetworkId) -> Vec<VirtualAddress> {
-        let services = self.cluster.services_in(network);
+        let services = service_addresses::services_in(&self.cluster, network);
         let addresses = services.map(|(address, service)| VirtualAddress {
             address,
-            names: self.names_in(network, service),
-            members: self.backend_addresses(network, service),
+            names: names_in(self, network, service),
+            members: backend_addresses(self, network, service),
         });
         addresses.collect()
-    }
-
-    /// Returns the service's name, followed by its aliases in the network.
-    fn names_in(&self, network: NetworkId, service: &Service) -> Vec<String> {
-        let mut names = vec![service.name.clone()];
-        for joined in &service.spec.networks {
-            let is_there = self
-                .network_joined(&joined.target)
-                .is_some_and(|one| one.id == network);
-            let more = joined.aliases.iter().filter(|_| is_there);
-            names.extend(more.filter(|alias| **alias != service.name).cloned());
-        }
-        names
-    }
-
-    /// Returns the addresses of the tasks that accept new connections. Falls back to tasks whose engine may only be
-    /// restarting.
-    fn backend_addresses(&self, network: NetworkId, service: &Service) -> Vec<Ipv4Addr> {
-        let tasks = self.cluster.tasks_of(service.id);
-        let containers = tasks.filter(|task| task.is_live());
-        let containers = containers.filter_map(|task| self.container_of_task(task));
-        let able: Vec<_> = containers.filter(|one| self.can_serve(one)).collect();
-        let best = able.iter().filter(|one| self.accepts_connections(one));
-        let best: Vec<_> = best.copied().collect();
-        let chosen = if best.is_empty() { able } else { best };
-        let addresses = chosen.into_iter().map(|one| address_in(network, one));
-        addresses.flatten().collect()
     }
 
     /// Returns true if the container is running, healthy and not a stopping task.
     pub fn accepts_connections(&self, container: &Container) -> bool {
         let node = self.cluster.node(container.host.id);
-        self.can_serve(container) && node.is_some_and(|node| !node.is_down())
+        can_serve(self, container) && node.is_some_and(|node| !node.is_down())
     }
+}
 
-    fn can_serve(&self, container: &Container) -> bool {
-        let placement = self.cluster.placement_of(container.id);
-        let is_leaving = placement.is_some_and(|placement| self.is_stopping(placement));
-        let may_serve = self.may_serve(container.host.id);
-        container.state.is_up() && container.is_healthy() && may_serve && !is_leaving
-    }
+/// Returns the network that a service joins. Clients give its ID or its name.
+fn network_joined<'a>(view: &'a View<'a>, target: &str) -> Option<&'a Arc<Network>> {
+    let id = target.parse().ok();
+    let by_id = id.and_then(|id| view.cluster.network(id));
+    by_id.or_else(|| view.cluster.network_named(Realm::DEFAULT, target))
+}
 
-    /// Returns true if the placement belongs to a task that should stop.
-    fn is_stopping(&self, placement: &Placement) -> bool {
-        let Owner::Task { service, task, .. } = &placement.owner else {
-            return false;
-        };
-        let task = self.cluster.task(*service, *task);
-        !task.is_some_and(|task| Task::is_live(task))
+/// Returns the service's name, followed by its aliases in the network.
+fn names_in(view: &View<'_>, network: NetworkId, service: &Service) -> Vec<String> {
+    let mut names = vec![service.name.clone()];
+    for joined in &service.spec.networks {
+        let is_there = network_joined(view, &joined.target).is_some_and(|one| one.id == network);
+        let more = joined.aliases.iter().filter(|_| is_there);
+        names.extend(more.filter(|alias| **alias != service.name).cloned());
     }
+    names
+}
+
+/// Returns the addresses of the tasks that accept new connections. Falls back to tasks whose engine may only be
+/// restarting.
+fn backend_addresses(view: &View<'_>, network: NetworkId, service: &Service) -> Vec<Ipv4Addr> {
+    let tasks = view.cluster.tasks_of(service.id);
+    let containers = tasks.filter(|task| task.is_live());
+    let containers = containers.filter_map(|task| view.container_of_task(task));
+    let able: Vec<_> = containers.filter(|one| can_serve(view, one)).collect();
+    let best = able.iter().filter(|one| view.accepts_connections(one));
+    let best: Vec<_> = best.copied().collect();
+    let chosen = if best.is_empty() { able } else { best };
+    let addresses = chosen.into_iter().map(|one| address_in(network, one));
+    addresses.flatten().collect()
+}
+
+fn can_serve(view: &View<'_>, container: &Container) -> bool {
+    let placement = view.cluster.placement_of(container.id);
+    let is_leaving = placement.is_some_and(|placement| is_stopping(view, placement));
+    let may_serve = view.may_serve(container.host.id);
+    container.state.is_up() && container.is_healthy() && may_serve && !is_leaving
+}
+
+/// Returns true if the placement belongs to a task that should stop.
+fn is_stopping(view: &View<'_>, placement: &Placement) -> bool {
+    let Owner::Task { service, task, .. } = &placement.owner else {
+        return false;
+    };
+    let task = view.cluster.task(*service, *task);
+    !task.is_some_and(|task| Task::is_live(task))
 }
 
 /// Returns the container's address in a network.

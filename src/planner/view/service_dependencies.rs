@@ -12,64 +12,63 @@ use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Service, Slot, Task};
 
 use super::{TaskObservation, View};
+use crate::view::services;
 
 impl View<'_> {
     /// Returns why the tasks of a service get no nodes yet, or `None` if it waits for no other service.
     pub fn unmet_dependency(&self, service: &Service, spec: &ServiceSpec) -> Option<String> {
         let dependencies = spec.dependencies();
-        if dependencies.is_empty() || self.has_had_a_node(service) {
+        if dependencies.is_empty() || has_had_a_node(self, service) {
             return None;
         }
         dependencies.iter().find_map(|dependency| {
-            let (name, missing) = (&dependency.service, self.missing_of(dependency)?);
+            let (name, missing) = (&dependency.service, missing_of(self, dependency)?);
             Some(format!(
                 "waits for service {name} to {missing} ({DEPENDS_ON})"
             ))
         })
     }
+}
 
-    /// Returns true once a task of the current spec has had a node.
-    fn has_had_a_node(&self, service: &Service) -> bool {
-        let mut tasks = self.cluster.tasks_of(service.id);
-        tasks.any(|task| {
-            service.is_current(task) && (task.request.is_some() || task.attempts.all > 0)
-        })
-    }
+/// Returns true once a task of the current spec has had a node.
+fn has_had_a_node(view: &View<'_>, service: &Service) -> bool {
+    let mut tasks = view.cluster.tasks_of(service.id);
+    tasks.any(|task| service.is_current(task) && (task.request.is_some() || task.attempts.all > 0))
+}
 
-    /// Returns the step that a dependency has yet to take, as a verb.
-    fn missing_of(&self, dependency: &Dependency) -> Option<&'static str> {
-        let Some(service) = self.cluster.service_named(&dependency.service) else {
-            return Some("be created");
-        };
-        let mut tasks = self.cluster.tasks_of(service.id);
-        let has_started =
-            |task: &Task| task.state == TaskState::Complete || self.sight(task).is_up();
-        let is_healthy =
-            |task: &Task| task.is_live() && self.sight(task) == TaskObservation::Running;
-        let (is_met, missing) = match dependency.condition {
-            Condition::Started => (tasks.any(|task| has_started(task)), "start"),
-            Condition::Healthy => (tasks.any(|task| is_healthy(task)), "be healthy"),
-            Condition::Completed => (self.has_completed(service), "complete"),
-        };
-        (!is_met).then_some(missing)
-    }
+/// Returns the step that a dependency has yet to take, as a verb.
+fn missing_of(view: &View<'_>, dependency: &Dependency) -> Option<&'static str> {
+    let Some(service) = view.cluster.service_named(&dependency.service) else {
+        return Some("be created");
+    };
+    let mut tasks = view.cluster.tasks_of(service.id);
+    let has_started =
+        |task: &Task| task.state == TaskState::Complete || services::sight(view, task).is_up();
+    let is_healthy =
+        |task: &Task| task.is_live() && services::sight(view, task) == TaskObservation::Running;
+    let (is_met, missing) = match dependency.condition {
+        Condition::Started => (tasks.any(|task| has_started(task)), "start"),
+        Condition::Healthy => (tasks.any(|task| is_healthy(task)), "be healthy"),
+        Condition::Completed => (has_completed(view, service), "complete"),
+    };
+    (!is_met).then_some(missing)
+}
 
-    /// Returns true if a job has all its completions, or if the last task of each slot has ended with 0.
-    fn has_completed(&self, service: &Service) -> bool {
-        let mode = service.spec.read().map(|spec| spec.mode);
-        if let Ok(Mode::ReplicatedJob { total, .. }) = mode {
-            return self.service_status(service, None).completed >= total;
-        }
-        let mut last: BTreeMap<Slot, (u64, TaskState)> = BTreeMap::new();
-        let tasks = self.cluster.tasks_of(service.id);
-        for task in tasks.filter(|task| service.is_current(task) && !self.is_spared(task)) {
-            let this = (task.number, task.state);
-            let known = last.entry(task.slot).or_insert(this);
-            *known = this.max(*known);
-        }
-        !last.is_empty()
-            && last
-                .values()
-                .all(|(_, state)| *state == TaskState::Complete)
+/// Returns true if a job has all its completions, or if the last task of each slot has ended with 0.
+fn has_completed(view: &View<'_>, service: &Service) -> bool {
+    let mode = service.spec.read().map(|spec| spec.mode);
+    if let Ok(Mode::ReplicatedJob { total, .. }) = mode {
+        return services::service_status(view, service, None).completed >= total;
     }
+    let mut last: BTreeMap<Slot, (u64, TaskState)> = BTreeMap::new();
+    let tasks = view.cluster.tasks_of(service.id);
+    for task in tasks.filter(|task| service.is_current(task) && !services::is_spared(view, task)) {
+        let this = (task.number, task.state);
+        let known = last.entry(task.slot).or_insert(this);
+        *known = this.max(*known);
+    }
+    !last.is_empty()
+        && last
+            .values()
+            .all(|(_, state)| *state == TaskState::Complete)
 }

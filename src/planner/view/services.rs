@@ -89,223 +89,218 @@ impl View<'_> {
         let placement = self.placement_of_task(task)?;
         self.inventory.get(&placement.container?)
     }
+}
 
-    /// Returns the image of tasks created from this digest reference. Only an engine that pulled an image knows its
-    /// digest; one that received a copy does not.
-    pub fn image_of_tasks(&self, reference: &str) -> Option<Image> {
-        let (_, digest) = reference.split_once('@')?;
-        let names_it = |spec: &str| {
-            spec.contains(digest)
-                && ServiceSpec::parse(spec).is_ok_and(|spec| spec.task.container.image == reference)
-        };
-        let services = self.cluster.services();
-        services
-            .filter(|service| service.spec.text.contains(digest))
-            .flat_map(|service| self.cluster.tasks_of(service.id))
-            .filter_map(|task| Some((self.container_of_task(task)?, self.cluster.spec_of(task)?)))
-            .filter(|(_, spec)| names_it(spec))
-            .find_map(|(container, _)| self.image(&container.image()?.1))
+/// Returns the image of tasks created from this digest reference. Only an engine that pulled an image knows its
+/// digest; one that received a copy does not.
+pub fn image_of_tasks(view: &View<'_>, reference: &str) -> Option<Image> {
+    let (_, digest) = reference.split_once('@')?;
+    let names_it = |spec: &str| {
+        spec.contains(digest)
+            && ServiceSpec::parse(spec).is_ok_and(|spec| spec.task.container.image == reference)
+    };
+    let services = view.cluster.services();
+    services
+        .filter(|service| service.spec.text.contains(digest))
+        .flat_map(|service| view.cluster.tasks_of(service.id))
+        .filter_map(|task| Some((view.container_of_task(task)?, view.cluster.spec_of(task)?)))
+        .filter(|(_, spec)| names_it(spec))
+        .find_map(|(container, _)| view.image(&container.image()?.1))
+}
+
+/// Returns the observed state of a task's container.
+pub fn sight(view: &View<'_>, task: &Task) -> TaskObservation {
+    if task.request.is_none() {
+        return TaskObservation::Unplaced;
     }
-
-    /// Returns the observed state of a task's container.
-    pub fn sight(&self, task: &Task) -> TaskObservation {
-        if task.request.is_none() {
-            return TaskObservation::Unplaced;
-        }
-        let Some(placement) = self.placement_of_task(task) else {
-            return TaskObservation::Gone;
-        };
-        if self.lost_in(placement.node) == Some(Duration::ZERO)
-            && !self.is_pinned_to_node(placement)
-            && !self.still_serves(placement)
-            && !self.awaits_confirmed_loss(task)
-        {
-            return TaskObservation::Lost;
-        }
-        let node = self.inventory.node(placement.node);
-        if !node.is_some_and(|node| node.is_up() && node.is_listed) {
-            return TaskObservation::Unseen;
-        }
-        let Some(id) = placement.container else {
-            return TaskObservation::NotCreated;
-        };
-        match self.inventory.get(&id) {
-            Some(container) => seen(container),
-            // The engine has yet to confirm that it is gone.
-            None => TaskObservation::Unseen,
-        }
+    let Some(placement) = view.placement_of_task(task) else {
+        return TaskObservation::Gone;
+    };
+    if view.lost_in(placement.node) == Some(Duration::ZERO)
+        && !is_pinned_to_node(view, placement)
+        && !view.still_serves(placement)
+        && !awaits_confirmed_loss(view, task)
+    {
+        return TaskObservation::Lost;
     }
-
-    /// Returns true if the task must wait for its node, because it has a volume there or its service is global.
-    pub fn is_pinned_to_node(&self, placement: &Placement) -> bool {
-        let is_there = |name: &String| {
-            let volume = self.cluster.volume(placement.realm, name);
-            volume.is_some_and(|volume| volume.residence.bound().is_some())
-        };
-        placement.is_of_global_service() || placement.volumes.iter().any(is_there)
+    let node = view.inventory.node(placement.node);
+    if !node.is_some_and(|node| node.is_up() && node.is_listed) {
+        return TaskObservation::Unseen;
     }
-
-    /// Returns true if the task belongs to an exclusive service and may run on a node that is down. It is replaced only
-    /// once the node returns or an operator confirms that its machine is off.
-    pub fn awaits_confirmed_loss(&self, task: &Task) -> bool {
-        let is_in_doubt = self.placement_of_task(task).is_some_and(|placement| {
-            let node = self.cluster.node(placement.node);
-            placement.container.is_some()
-                && node.is_some_and(|node| node.is_down() && !node.confirmed_lost)
-        });
-        let may_have_started =
-            task.desired > TaskState::Ready && task.moved != Some(TaskMove::Cancelled);
-        is_in_doubt && may_have_started && self.is_exclusive_task(task)
+    let Some(id) = placement.container else {
+        return TaskObservation::NotCreated;
+    };
+    match view.inventory.get(&id) {
+        Some(container) => seen(container),
+        // The engine has yet to confirm that it is gone.
+        None => TaskObservation::Unseen,
     }
+}
 
-    /// Returns the node that has yet to remove the task's container and may run it until then, unless it is confirmed
-    /// lost.
-    pub fn node_with_leftover(&self, task: &Task) -> Option<NodeId> {
-        let tombstone = self.cluster.tombstone(task.request?)?;
-        let may_run = tombstone.cause == Cause::RemovalDeferred
-            && task.exit_code.is_none()
-            && task.desired > TaskState::Ready
-            && !self.cluster.node(tombstone.node)?.confirmed_lost;
-        may_run.then_some(tombstone.node)
-    }
+/// Returns true if the task must wait for its node, because it has a volume there or its service is global.
+pub fn is_pinned_to_node(view: &View<'_>, placement: &Placement) -> bool {
+    let is_there = |name: &String| {
+        let volume = view.cluster.volume(placement.realm, name);
+        volume.is_some_and(|volume| volume.residence.bound().is_some())
+    };
+    placement.is_of_global_service() || placement.volumes.iter().any(is_there)
+}
 
-    /// Returns true if the task's service is exclusive by its current spec.
-    pub(super) fn is_exclusive_task(&self, task: &Task) -> bool {
-        let service = self.cluster.service(task.service);
-        service.is_some_and(|service| service.spec.read().is_ok_and(|spec| spec.is_exclusive()))
-    }
+/// Returns true if the task belongs to an exclusive service and may run on a node that is down. It is replaced only
+/// once the node returns or an operator confirms that its machine is off.
+pub fn awaits_confirmed_loss(view: &View<'_>, task: &Task) -> bool {
+    let is_in_doubt = view.placement_of_task(task).is_some_and(|placement| {
+        let node = view.cluster.node(placement.node);
+        placement.container.is_some()
+            && node.is_some_and(|node| node.is_down() && !node.confirmed_lost)
+    });
+    let may_have_started =
+        task.desired > TaskState::Ready && task.moved != Some(TaskMove::Cancelled);
+    is_in_doubt && may_have_started && is_exclusive_task(view, task)
+}
 
-    /// Returns an error message if a standalone container publishes a port that a service holds on all managers.
-    pub(super) fn port_of_a_service(&self, container: &Container) -> Option<String> {
-        let placement = self.cluster.placement(container.request?)?;
-        let mut ports = placement.ports.iter();
-        ports.find_map(|claim| {
-            let PublishedPort {
-                protocol, number, ..
-            } = claim.port;
-            let is_match = claim.port.address.is_none() && claim.origin != PortOrigin::Exposed;
-            let service = self.cluster.service_at(protocol, number)?;
-            (is_match && !placement.belongs_to_task()).then(|| {
-                format!(
-                    "port {number}/{protocol} is already in use by service {}, on all managers: publish another port",
-                    service.name
-                )
-            })
+/// Returns the node that has yet to remove the task's container and may run it until then, unless it is confirmed
+/// lost.
+pub fn node_with_leftover(view: &View<'_>, task: &Task) -> Option<NodeId> {
+    let tombstone = view.cluster.tombstone(task.request?)?;
+    let may_run = tombstone.cause == Cause::RemovalDeferred
+        && task.exit_code.is_none()
+        && task.desired > TaskState::Ready
+        && !view.cluster.node(tombstone.node)?.confirmed_lost;
+    may_run.then_some(tombstone.node)
+}
+
+/// Returns true if the task's service is exclusive by its current spec.
+pub(super) fn is_exclusive_task(view: &View<'_>, task: &Task) -> bool {
+    let service = view.cluster.service(task.service);
+    service.is_some_and(|service| service.spec.read().is_ok_and(|spec| spec.is_exclusive()))
+}
+
+/// Returns an error message if a standalone container publishes a port that a service holds on all managers.
+pub(super) fn port_of_a_service(view: &View<'_>, container: &Container) -> Option<String> {
+    let placement = view.cluster.placement(container.request?)?;
+    let mut ports = placement.ports.iter();
+    ports.find_map(|claim| {
+        let PublishedPort {
+            protocol, number, ..
+        } = claim.port;
+        let is_match = claim.port.address.is_none() && claim.origin != PortOrigin::Exposed;
+        let service = view.cluster.service_at(protocol, number)?;
+        (is_match && !placement.belongs_to_task()).then(|| {
+            format!(
+                "port {number}/{protocol} is already in use by service {}, on all managers: publish another port",
+                service.name
+            )
         })
-    }
+    })
+}
 
-    /// Returns a task as clients see it, without the scheduler's reason for leaving it pending.
-    pub fn displayed_task(&self, task: &Task) -> DisplayedTask {
-        let state = self.shown_state(task);
-        let message = match task.respread_target() {
-            Some(_) => format!("{} ({RESPREAD})", state.message()),
-            None => state.message().to_owned(),
-        };
-        let error = task.error.clone();
-        let error = error.or_else(|| self.waits_for_confirmed_loss(task));
-        DisplayedTask {
-            state,
-            message,
-            error: error.or_else(|| self.waits_for_node(task)),
-        }
+/// Returns a task as clients see it, without the scheduler's reason for leaving it pending.
+pub fn displayed_task(view: &View<'_>, task: &Task) -> DisplayedTask {
+    let state = shown_state(view, task);
+    let message = match task.respread_target() {
+        Some(_) => format!("{} ({RESPREAD})", state.message()),
+        None => state.message().to_owned(),
+    };
+    let error = task.error.clone();
+    let error = error.or_else(|| waits_for_confirmed_loss(view, task));
+    DisplayedTask {
+        state,
+        message,
+        error: error.or_else(|| waits_for_node(view, task)),
     }
+}
 
-    fn shown_state(&self, task: &Task) -> TaskState {
-        if task.has_ended() {
-            return task.state;
-        }
-        match self.sight(task) {
-            TaskObservation::Unplaced => TaskState::Pending,
-            TaskObservation::NotCreated => TaskState::Preparing,
-            TaskObservation::Made if task.desired < TaskState::Running => TaskState::Ready,
-            TaskObservation::Made | TaskObservation::Starting => {
-                TaskState::Starting.max(task.state)
-            }
-            TaskObservation::Running => TaskState::Running,
-            TaskObservation::Unhealthy
-            | TaskObservation::Ended(_)
-            | TaskObservation::Gone
-            | TaskObservation::Unseen
-            | TaskObservation::Lost => task.state,
-        }
+fn shown_state(view: &View<'_>, task: &Task) -> TaskState {
+    if task.has_ended() {
+        return task.state;
     }
-
-    /// Returns the desired state that clients see. Ended tasks, and global tasks on down nodes, are shown as shut down.
-    pub fn displayed_desired_state(&self, task: &Task) -> TaskState {
-        let has_completed =
-            task.desired == TaskState::Complete && task.state == TaskState::Complete;
-        match (task.has_ended() && !has_completed) || self.is_spared(task) {
-            true => TaskState::Shutdown.max(task.desired),
-            false => task.desired,
-        }
+    match sight(view, task) {
+        TaskObservation::Unplaced => TaskState::Pending,
+        TaskObservation::NotCreated => TaskState::Preparing,
+        TaskObservation::Made if task.desired < TaskState::Running => TaskState::Ready,
+        TaskObservation::Made | TaskObservation::Starting => TaskState::Starting.max(task.state),
+        TaskObservation::Running => TaskState::Running,
+        TaskObservation::Unhealthy
+        | TaskObservation::Ended(_)
+        | TaskObservation::Gone
+        | TaskObservation::Unseen
+        | TaskObservation::Lost => task.state,
     }
+}
 
-    /// Returns true for a global task on a down node. Nothing waits for such a task.
-    pub fn is_spared(&self, task: &Task) -> bool {
-        matches!(task.slot, Slot::OnNode(_)) && self.is_away(task)
+/// Returns the desired state that clients see. Ended tasks, and global tasks on down nodes, are shown as shut down.
+pub fn displayed_desired_state(view: &View<'_>, task: &Task) -> TaskState {
+    let has_completed = task.desired == TaskState::Complete && task.state == TaskState::Complete;
+    match (task.has_ended() && !has_completed) || is_spared(view, task) {
+        true => TaskState::Shutdown.max(task.desired),
+        false => task.desired,
     }
+}
 
-    /// Returns true if the task has not ended, and its node is down.
-    fn is_away(&self, task: &Task) -> bool {
-        let node = task.node.and_then(|node| self.cluster.node(node));
-        !task.has_ended() && node.is_some_and(|node| node.is_down())
-    }
+/// Returns true for a global task on a down node. Nothing waits for such a task.
+pub fn is_spared(view: &View<'_>, task: &Task) -> bool {
+    matches!(task.slot, Slot::OnNode(_)) && is_away(view, task)
+}
 
-    /// Returns why a task of an exclusive service is not replaced, or does not start.
-    pub fn waits_for_confirmed_loss(&self, task: &Task) -> Option<String> {
-        let node = if task.has_ended() {
-            None
-        } else if self.awaits_confirmed_loss(task) {
-            // Confirming the loss would not move a task that needs its node.
-            let placement = self.placement_of_task(task)?;
-            task.node.filter(|_| !self.is_pinned_to_node(placement))
-        } else if task.is_live() && task.state < TaskState::Running {
-            let slot = self.cluster.tasks_in(task.service, task.slot);
-            let mut former = slot.filter(|former| former.number < task.number);
-            let in_doubt = former.find(|former| self.blocks_exclusive_slot(former));
-            in_doubt?.node
-        } else {
-            None
-        };
-        let name = self.node_name(node?);
-        Some(format!(
-            "node {name} is down and may still run this exclusive task: it waits until the node is back, or for \
-             `flotilla node confirm-lost {name}`"
-        ))
-    }
+/// Returns true if the task has not ended, and its node is down.
+fn is_away(view: &View<'_>, task: &Task) -> bool {
+    let node = task.node.and_then(|node| view.cluster.node(node));
+    !task.has_ended() && node.is_some_and(|node| node.is_down())
+}
 
-    /// Returns true if the successors of an exclusive task wait for its node, which is down.
-    fn blocks_exclusive_slot(&self, task: &Task) -> bool {
-        let Some(placement) = self.placement_of_task(task) else {
-            let node = self.node_with_leftover(task);
-            return node.is_some_and(|node| self.cluster.is_down(node))
-                && self.is_exclusive_task(task);
-        };
-        let has_run = task.ran_at.is_some() || task.exit_code.is_some();
-        (placement.holds_resources || !has_run) && self.awaits_confirmed_loss(task)
-    }
+/// Returns why a task of an exclusive service is not replaced, or does not start.
+pub fn waits_for_confirmed_loss(view: &View<'_>, task: &Task) -> Option<String> {
+    let node = if task.has_ended() {
+        None
+    } else if awaits_confirmed_loss(view, task) {
+        // Confirming the loss would not move a task that needs its node.
+        let placement = view.placement_of_task(task)?;
+        task.node.filter(|_| !is_pinned_to_node(view, placement))
+    } else if task.is_live() && task.state < TaskState::Running {
+        let slot = view.cluster.tasks_in(task.service, task.slot);
+        let mut former = slot.filter(|former| former.number < task.number);
+        let in_doubt = former.find(|former| blocks_exclusive_slot(view, former));
+        in_doubt?.node
+    } else {
+        None
+    };
+    let name = view.node_name(node?);
+    Some(format!(
+        "node {name} is down and may still run this exclusive task: it waits until the node is back, or for \
+         `flotilla node confirm-lost {name}`"
+    ))
+}
 
-    /// Returns a message if a live task's node is down.
-    fn waits_for_node(&self, task: &Task) -> Option<String> {
-        let node = task.node.filter(|_| task.is_live())?;
-        let known = self.cluster.node(node).filter(|node| node.is_down())?;
-        Some(format!("node {} is {}", known.name, known.status))
-    }
+/// Returns true if the successors of an exclusive task wait for its node, which is down.
+fn blocks_exclusive_slot(view: &View<'_>, task: &Task) -> bool {
+    let Some(placement) = view.placement_of_task(task) else {
+        let node = node_with_leftover(view, task);
+        return node.is_some_and(|node| view.cluster.is_down(node))
+            && is_exclusive_task(view, task);
+    };
+    let has_run = task.ran_at.is_some() || task.exit_code.is_some();
+    (placement.holds_resources || !has_run) && awaits_confirmed_loss(view, task)
+}
 
-    /// Counts a service's tasks from the committed state. `desired` is the count in the spec; global services use their
-    /// live tasks instead.
-    pub fn service_status(&self, service: &Service, desired: Option<u64>) -> ServiceStatus {
-        let tasks = || self.cluster.tasks_of(service.id);
-        let count = |is_counted: &dyn Fn(&Task) -> bool| {
-            tasks().filter(|task| is_counted(task)).count() as u64
-        };
-        let is_of_this_run = |task: &Task| task.job_iteration == service.job_iteration;
-        ServiceStatus {
-            running: count(&|task| task.state == TaskState::Running && !self.is_away(task)),
-            desired: desired
-                .unwrap_or_else(|| count(&|task| task.is_live() && !self.is_spared(task))),
-            completed: count(&|task| is_of_this_run(task) && task.state == TaskState::Complete),
-        }
+/// Returns a message if a live task's node is down.
+fn waits_for_node(view: &View<'_>, task: &Task) -> Option<String> {
+    let node = task.node.filter(|_| task.is_live())?;
+    let known = view.cluster.node(node).filter(|node| node.is_down())?;
+    Some(format!("node {} is {}", known.name, known.status))
+}
+
+/// Counts a service's tasks from the committed state. `desired` is the count in the spec; global services use their
+/// live tasks instead.
+pub fn service_status(view: &View<'_>, service: &Service, desired: Option<u64>) -> ServiceStatus {
+    let tasks = || view.cluster.tasks_of(service.id);
+    let count =
+        |is_counted: &dyn Fn(&Task) -> bool| tasks().filter(|task| is_counted(task)).count() as u64;
+    let is_of_this_run = |task: &Task| task.job_iteration == service.job_iteration;
+    ServiceStatus {
+        running: count(&|task| task.state == TaskState::Running && !is_away(view, task)),
+        desired: desired.unwrap_or_else(|| count(&|task| task.is_live() && !is_spared(view, task))),
+        completed: count(&|task| is_of_this_run(task) && task.state == TaskState::Complete),
     }
 }
 

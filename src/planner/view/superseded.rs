@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use flotilla_model::inventory::{Container, Standing, superseded};
 use flotilla_model::{ContainerId, NodeId, Placement, Realm};
+use flotilla_state::cancelled_moves;
 use flotilla_state::{Cause, Cluster};
 
 use super::View;
@@ -18,7 +19,7 @@ type CreatedAt<'a> = dyn Fn(ContainerId) -> Option<i64> + 'a;
 impl View<'_> {
     /// Classifies a container with labels of the cluster.
     pub fn standing(&self, container: &Container) -> Standing {
-        let standing = standing(container, self.cluster, &|id| self.created_at(id));
+        let standing = standing(container, self.cluster, &|id| created_at(self, id));
         let record = |request| self.cluster.replaced(container.host.id, request);
         let is_kept =
             standing == Standing::Superseded && container.request.and_then(record).is_some();
@@ -27,12 +28,12 @@ impl View<'_> {
 
     /// Returns true if the inventory classified the container on an earlier state, and the result would differ now.
     pub fn is_misclassified(&self, container: &Container) -> bool {
-        is_misclassified(container, self.cluster, &|id| self.created_at(id))
+        is_misclassified(container, self.cluster, &|id| created_at(self, id))
     }
 
     /// Returns true if another container now has this one's name or a volume that it mounts.
     pub fn is_replaced(&self, container: &Container) -> bool {
-        is_replaced(container, self.cluster, &|id| self.created_at(id))
+        is_replaced(container, self.cluster, &|id| created_at(self, id))
     }
 
     /// Returns true if the container is leaving its node, and its replacement has been renamed. Its own name is free
@@ -43,11 +44,6 @@ impl View<'_> {
         replacement.is_some_and(|new| new.name != container.name())
             && container.superseded.is_none()
             && container.request.is_some_and(is_leaving)
-    }
-
-    /// Returns the creation time of a container, in nanoseconds since 1970.
-    fn created_at(&self, id: ContainerId) -> Option<i64> {
-        Some(self.inventory.get(&id)?.created_nanos)
     }
 
     /// Returns why a superseded container cannot belong to the cluster again under this name.
@@ -69,6 +65,11 @@ impl View<'_> {
              volume rm {volume}`)"
         ))
     }
+}
+
+/// Returns the creation time of a container, in nanoseconds since 1970.
+fn created_at(view: &View<'_>, id: ContainerId) -> Option<i64> {
+    Some(view.inventory.get(&id)?.created_nanos)
 }
 
 /// Returns the volumes of a container whose records name other nodes, with those nodes.
@@ -115,7 +116,8 @@ fn standing(container: &Container, cluster: &Cluster, made: &CreatedAt<'_>) -> S
         }
         // Its move may yet be cancelled.
         Some((Cause::RemovalDeferred, on))
-            if on == node && cluster.unconfirmed_replacement(request).is_some() =>
+            if on == node
+                && cancelled_moves::unconfirmed_replacement(cluster, request).is_some() =>
         {
             return Standing::AsLabelled;
         }
@@ -158,7 +160,9 @@ fn is_replaced(container: &Container, cluster: &Cluster, made: &CreatedAt<'_>) -
     if others.is_empty() {
         let mut volumes = container.volumes.iter();
         return !elsewhere.is_empty()
-            || volumes.any(|volume| cluster.is_superseded_volume(node, volume));
+            || volumes.any(|volume| {
+                flotilla_state::superseded::is_superseded_volume(cluster, node, volume)
+            });
     }
     let began = i64::try_from(cluster.log_started_at().as_nanosecond()).unwrap_or(i64::MAX);
     let is_older = |other: &&Arc<Placement>| {

@@ -5,6 +5,10 @@ use std::sync::Arc;
 
 use flotilla_model::inventory::Node;
 use flotilla_model::{LOCAL_DRIVER, NodeId, Placement, Realm, VolumeKind, VolumeSpec};
+use flotilla_state::deferred;
+use flotilla_state::stray_volumes;
+use flotilla_state::superseded;
+use flotilla_state::volume_moves;
 
 use super::View;
 
@@ -13,138 +17,134 @@ pub fn is_anonymous(name: &str) -> bool {
     name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-impl View<'_> {
-    /// Returns the nodes that list a volume of this name, ordered by name. Omits nodes that still have to remove it,
-    /// and nodes where it is superseded.
-    pub fn volume_holders(&self, name: &str) -> Vec<&Arc<Node>> {
-        let is_match = |node: &&Arc<Node>| {
-            let id = node.info.id;
-            self.has_volume(id, name) && !self.cluster.is_superseded_volume(id, name)
-        };
-        let mut nodes = self.inventory.nodes_by_name();
-        nodes.retain(is_match);
-        nodes
-    }
+/// Returns the nodes that list a volume of this name, ordered by name. Omits nodes that still have to remove it,
+/// and nodes where it is superseded.
+pub fn volume_holders<'a>(view: &'a View<'a>, name: &str) -> Vec<&'a Arc<Node>> {
+    let is_match = |node: &&Arc<Node>| {
+        let id = node.info.id;
+        has_volume(view, id, name) && !superseded::is_superseded_volume(view.cluster, id, name)
+    };
+    let mut nodes = view.inventory.nodes_by_name();
+    nodes.retain(is_match);
+    nodes
+}
 
-    /// Returns true if a node lists a volume of this name, superseded or not, that is neither due for removal nor a
-    /// stray.
-    pub fn has_volume(&self, node: NodeId, name: &str) -> bool {
-        let lists = self
-            .inventory
-            .node(node)
-            .is_some_and(|node| node.volumes.has(name));
-        lists
-            && !self.is_volume_due(node, name)
-            && !self.is_volume_arriving(node, name)
-            && !self.cluster.is_stray_volume(node, name)
-    }
+/// Returns true if a node lists a volume of this name, superseded or not, that is neither due for removal nor a
+/// stray.
+pub fn has_volume(view: &View<'_>, node: NodeId, name: &str) -> bool {
+    let lists = view
+        .inventory
+        .node(node)
+        .is_some_and(|node| node.volumes.has(name));
+    lists
+        && !is_volume_due(view, node, name)
+        && !is_volume_arriving(view, node, name)
+        && !stray_volumes::is_stray_volume(view.cluster, node, name)
+}
 
-    /// Returns true if a node has a volume of this name that is not the copy of a move, or has to remove one.
-    pub fn has_any_volume(&self, node: NodeId, name: &str) -> bool {
-        let listed = self.inventory.node(node);
-        let lists = listed.is_some_and(|node| node.volumes.has(name));
-        self.is_volume_due(node, name) || lists && !self.is_volume_arriving(node, name)
-    }
+/// Returns true if a node has a volume of this name that is not the copy of a move, or has to remove one.
+pub fn has_any_volume(view: &View<'_>, node: NodeId, name: &str) -> bool {
+    let listed = view.inventory.node(node);
+    let lists = listed.is_some_and(|node| node.volumes.has(name));
+    is_volume_due(view, node, name) || lists && !is_volume_arriving(view, node, name)
+}
 
-    /// Returns true if the volume is being copied to this node. A partial copy does not count as a volume.
-    fn is_volume_arriving(&self, node: NodeId, name: &str) -> bool {
-        let moving = self.cluster.volume_move_of(Realm::DEFAULT, name);
-        moving.is_some_and(|moving| moving.is_copying() && moving.to == node)
-    }
+/// Returns true if the volume is being copied to this node. A partial copy does not count as a volume.
+fn is_volume_arriving(view: &View<'_>, node: NodeId, name: &str) -> bool {
+    let moving = volume_moves::volume_move_of(view.cluster, Realm::DEFAULT, name);
+    moving.is_some_and(|moving| moving.is_copying() && moving.to == node)
+}
 
-    /// Returns true if a node has a deferred removal of the volume.
-    pub fn is_volume_due(&self, node: NodeId, name: &str) -> bool {
-        self.cluster
-            .deferred_volumes_on(node)
-            .any(|due| due == name)
-    }
+/// Returns true if a node has a deferred removal of the volume.
+pub fn is_volume_due(view: &View<'_>, node: NodeId, name: &str) -> bool {
+    deferred::deferred_volumes_on(view.cluster, node).any(|due| due == name)
+}
 
-    /// Returns true if the node's volume of this name has the same data on every node.
-    pub fn is_volume_everywhere(&self, node: &Node, name: &str) -> bool {
-        let spec = node.volumes.spec(name);
-        spec.is_some_and(|spec| spec.kind() != VolumeKind::OneNode)
-    }
+/// Returns true if the node's volume of this name has the same data on every node.
+pub fn is_volume_everywhere(node: &Node, name: &str) -> bool {
+    let spec = node.volumes.spec(name);
+    spec.is_some_and(|spec| spec.kind() != VolumeKind::OneNode)
+}
 
-    /// Returns the local volumes that must move with a container, or describes one that cannot move.
-    pub fn volumes_to_take(&self, placement: &Placement) -> Result<BTreeSet<String>, String> {
-        let seen = placement.container;
-        let seen = seen.and_then(|id| self.inventory.get(&id));
-        let besides = seen.iter().flat_map(|seen| seen.volumes.iter());
-        let named = placement.volumes.iter().map(String::as_str);
-        let mut taken = BTreeSet::new();
-        for name in named.chain(besides.map(AsRef::as_ref)) {
-            if is_anonymous(name) {
-                return Err("an anonymous volume".to_owned());
-            }
-            let spec = self.volume_spec(placement.node, name);
-            if spec.is_none_or(|spec| spec.kind() == VolumeKind::OneNode) {
-                self.check_volume_can_leave(placement.node, name)?;
-                taken.insert(name.to_owned());
-            }
+/// Returns the local volumes that must move with a container, or describes one that cannot move.
+pub fn volumes_to_take(view: &View<'_>, placement: &Placement) -> Result<BTreeSet<String>, String> {
+    let seen = placement.container;
+    let seen = seen.and_then(|id| view.inventory.get(&id));
+    let besides = seen.iter().flat_map(|seen| seen.volumes.iter());
+    let named = placement.volumes.iter().map(String::as_str);
+    let mut taken = BTreeSet::new();
+    for name in named.chain(besides.map(AsRef::as_ref)) {
+        if is_anonymous(name) {
+            return Err("an anonymous volume".to_owned());
         }
-        Ok(taken)
-    }
-
-    /// Returns why a volume of a node cannot be copied to another one.
-    pub fn check_volume_can_leave(&self, node: NodeId, name: &str) -> Result<(), String> {
-        let Some(spec) = self.volume_spec(node, name) else {
-            return Err(format!("volume {name}, which is not there yet,"));
-        };
-        if spec.kind() != VolumeKind::OneNode {
-            return Err(format!(
-                "volume {name}, which is shared or per-node, is never moved, and its local mount"
-            ));
-        }
-        if spec.driver != LOCAL_DRIVER {
-            let driver = &spec.driver;
-            return Err(format!("volume {name}, whose driver is {driver},"));
-        }
-        let options = spec.options.unwrap_or_default();
-        if let Some(device) = options.get("device") {
-            return Err(format!("volume {name}, which is {device} of its host,"));
-        }
-        let mounting = self.inventory.mounting(&node, name);
-        let mut unmanaged = mounting
-            .iter()
-            .filter(|one| one.request.is_none() && self.kept(one).is_none());
-        match unmanaged.next() {
-            Some(other) => Err(format!(
-                "volume {name}, which the unmanaged container {} mounts,",
-                other.name()
-            )),
-            None => Ok(()),
+        let spec = volume_spec(view, placement.node, name);
+        if spec.is_none_or(|spec| spec.kind() == VolumeKind::OneNode) {
+            check_volume_can_leave(view, placement.node, name)?;
+            taken.insert(name.to_owned());
         }
     }
+    Ok(taken)
+}
 
-    /// Returns the spec of a volume by its record, or as its node lists it.
-    fn volume_spec(&self, node: NodeId, name: &str) -> Option<VolumeSpec> {
-        let record = self.cluster.volume(Realm::DEFAULT, name);
-        let record = record.map(|record| record.spec.clone());
-        record.or_else(|| self.inventory.node(node)?.volumes.spec(name))
+/// Returns why a volume of a node cannot be copied to another one.
+pub fn check_volume_can_leave(view: &View<'_>, node: NodeId, name: &str) -> Result<(), String> {
+    let Some(spec) = volume_spec(view, node, name) else {
+        return Err(format!("volume {name}, which is not there yet,"));
+    };
+    if spec.kind() != VolumeKind::OneNode {
+        return Err(format!(
+            "volume {name}, which is shared or per-node, is never moved, and its local mount"
+        ));
     }
+    if spec.driver != LOCAL_DRIVER {
+        let driver = &spec.driver;
+        return Err(format!("volume {name}, whose driver is {driver},"));
+    }
+    let options = spec.options.unwrap_or_default();
+    if let Some(device) = options.get("device") {
+        return Err(format!("volume {name}, which is {device} of its host,"));
+    }
+    let mounting = view.inventory.mounting(&node, name);
+    let mut unmanaged = mounting
+        .iter()
+        .filter(|one| one.request.is_none() && view.kept(one).is_none());
+    match unmanaged.next() {
+        Some(other) => Err(format!(
+            "volume {name}, which the unmanaged container {} mounts,",
+            other.name()
+        )),
+        None => Ok(()),
+    }
+}
 
-    /// Describes the first volume that pins a container to its node.
-    pub fn pinned_by(&self, placement: &Placement) -> Option<String> {
-        let seen = placement.container;
-        let seen = seen.and_then(|id| self.inventory.get(&id));
-        // An observed container may have volumes that its create did not name: those of its image or of another
-        // container.
-        let besides = seen.iter().flat_map(|seen| seen.volumes.iter());
-        let named = placement.volumes.iter().map(String::as_str);
-        let mut all = named.chain(besides.map(AsRef::as_ref));
-        all.find_map(|name| {
-            if let Some(record) = self.cluster.volume(placement.realm, name) {
-                return record.residence.bound().map(|_| format!("volume {name}"));
-            }
-            if is_anonymous(name) {
-                return Some("an anonymous volume".to_owned());
-            }
-            let spec = self.inventory.node(placement.node)?.volumes.spec(name)?;
-            (spec.kind() == VolumeKind::OneNode).then(|| format!("volume {name}"))
-        })
-        .or_else(|| {
-            let is_known = placement.if_lost.has_anonymous_volumes;
-            is_known.then(|| "an anonymous volume".to_owned())
-        })
-    }
+/// Returns the spec of a volume by its record, or as its node lists it.
+fn volume_spec(view: &View<'_>, node: NodeId, name: &str) -> Option<VolumeSpec> {
+    let record = view.cluster.volume(Realm::DEFAULT, name);
+    let record = record.map(|record| record.spec.clone());
+    record.or_else(|| view.inventory.node(node)?.volumes.spec(name))
+}
+
+/// Describes the first volume that pins a container to its node.
+pub fn pinned_by(view: &View<'_>, placement: &Placement) -> Option<String> {
+    let seen = placement.container;
+    let seen = seen.and_then(|id| view.inventory.get(&id));
+    // An observed container may have volumes that its create did not name: those of its image or of another
+    // container.
+    let besides = seen.iter().flat_map(|seen| seen.volumes.iter());
+    let named = placement.volumes.iter().map(String::as_str);
+    let mut all = named.chain(besides.map(AsRef::as_ref));
+    all.find_map(|name| {
+        if let Some(record) = view.cluster.volume(placement.realm, name) {
+            return record.residence.bound().map(|_| format!("volume {name}"));
+        }
+        if is_anonymous(name) {
+            return Some("an anonymous volume".to_owned());
+        }
+        let spec = view.inventory.node(placement.node)?.volumes.spec(name)?;
+        (spec.kind() == VolumeKind::OneNode).then(|| format!("volume {name}"))
+    })
+    .or_else(|| {
+        let is_known = placement.if_lost.has_anonymous_volumes;
+        is_known.then(|| "an anonymous volume".to_owned())
+    })
 }

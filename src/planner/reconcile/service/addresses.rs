@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use flotilla_model::{Network, ServiceId, SubnetLayout};
+use flotilla_state::service_addresses;
 use flotilla_state::{Cluster, TaskStep};
 
 use super::{Plan, ServiceContext};
@@ -40,7 +41,8 @@ fn free_address(cluster: &Cluster, network: &Network, service: ServiceId) -> Opt
     let count = u32::from(block.last()) - first + 1;
     let begin = hash_id(service) % count;
     let addresses = (0..count).map(|step| Ipv4Addr::from(first + (begin + step) % count));
-    let mut free = addresses.filter(|address| !cluster.is_service_address(network.id, *address));
+    let mut free = addresses
+        .filter(|address| !service_addresses::is_service_address(cluster, network.id, *address));
     free.next()
 }
 

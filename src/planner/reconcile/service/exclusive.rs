@@ -3,6 +3,7 @@
 //! **Invariant**: no timeout counts as proof. Only the task's engine or an operator can confirm that it does not run.
 
 use super::ObservedTask;
+use crate::view::services;
 use crate::view::{TaskObservation, View};
 
 /// Returns the tasks of a slot that should stop, and whose containers may run or may still be started by a delayed
@@ -25,7 +26,7 @@ pub(super) fn unconfirmed<'a>(
                 TaskObservation::Unseen => seen.holds_resources || may_start,
                 TaskObservation::Gone => {
                     last_run.is_none_or(|last| *at >= last)
-                        && view.node_with_leftover(seen.task).is_some()
+                        && services::node_with_leftover(view, seen.task).is_some()
                 }
                 TaskObservation::Unplaced
                 | TaskObservation::NotCreated

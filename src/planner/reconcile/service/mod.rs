@@ -42,6 +42,8 @@ use flotilla_state::{Command, SAFE_MOVES, TaskStep};
 use jiff::Timestamp;
 
 use super::{Action, Job, Progress};
+use crate::scheduler;
+use crate::view::services;
 use crate::view::{TaskObservation, View};
 
 /// Maximum number of steps per command, which must fit in a log entry. The next pass produces the rest.
@@ -129,7 +131,7 @@ pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -
     let tasks: Vec<_> = view.cluster.tasks_of(id).collect();
     let seen = tasks.iter().map(|task| ObservedTask {
         task,
-        sight: view.sight(task),
+        sight: services::sight(view, task),
         lacks_capacity: (progress.lacks_capacity)(id, task.id),
         holds_resources: view
             .placement_of_task(task)
@@ -250,7 +252,7 @@ impl<'a> ServiceContext<'a> {
     /// Returns `None` if this manager cannot parse the spec. The tasks are then left alone.
     fn of(view: &'a View<'a>, service: &'a Service, seen: &[ObservedTask<'a>]) -> Option<Self> {
         let spec = service.spec.read().ok()?;
-        let unfit = view.unfit_for(&spec.task.placement);
+        let unfit = scheduler::unfit_for(view, &spec.task.placement);
         let unwanted = view.cluster.nodes().filter(|node| {
             node.availability == Availability::Drain
                 || (node.is_ready() && unfit.contains(&node.id))

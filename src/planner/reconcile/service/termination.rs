@@ -11,6 +11,7 @@ use flotilla_state::{SAFE_MOVES, TaskStep};
 
 use super::{ObservedTask, Plan, ServiceContext, after, failover, update};
 use crate::reconcile::Progress;
+use crate::view::services;
 use crate::view::{ExitCause, TaskObservation, View};
 
 /// A task's final state, error and exit code.
@@ -105,7 +106,7 @@ fn end(view: &View<'_>, seen: &ObservedTask<'_>) -> Option<Outcome> {
             true => view.cluster.is_down(node),
             false => view.lost_in(node) == Some(Duration::ZERO) && !still_serves(),
         };
-        task.node.is_some_and(is_gone) && !view.awaits_confirmed_loss(task)
+        task.node.is_some_and(is_gone) && !services::awaits_confirmed_loss(view, task)
     };
     let has_left = || {
         let node = task.node.and_then(|node| view.cluster.node(node));

@@ -7,6 +7,7 @@ use flotilla_model::{NodeName, Placement, Resources, Shortfall};
 use flotilla_state::Refusal;
 
 use crate::requests::Error;
+use crate::scheduler;
 use crate::scheduler::{Growth, Scheduler};
 use crate::view::View;
 
@@ -20,10 +21,10 @@ pub fn check_start(
         from: Resources::ZERO,
         to: placement.claim,
     };
-    if let Some((node, short)) = view.lacking(placement.node, growth) {
+    if let Some((node, short)) = scheduler::lacking(view, placement.node, growth) {
         return Err(Error::Refused(Refusal::NoRoom { node, short }));
     }
-    view.check_generic(placement).map_err(Error::Refused)?;
+    scheduler::check_generic(view, placement).map_err(Error::Refused)?;
     Ok(scheduler.survives_claim(view, placement, placement.claim)?)
 }
 
@@ -38,7 +39,7 @@ pub fn check_update(
         from: before.claim,
         to: claim,
     };
-    if let Some((node, short)) = view.lacking(before.node, growth) {
+    if let Some((node, short)) = scheduler::lacking(view, before.node, growth) {
         return Err(no_capacity(
             &before.name,
             &node,

@@ -14,6 +14,7 @@ use flotilla_model::{Caller, InvalidStrategy, MissingBind, RequestId, Strategy};
 
 use crate::scheduler::CreateOrder;
 use crate::view::View;
+use crate::view::moves;
 
 /// A client's create request, completed from the cluster's state and the image.
 #[derive(Debug)]
@@ -38,7 +39,7 @@ impl<'a> CreateRequest<'a> {
         version: ApiVersion,
         is_single_node: bool,
     ) -> Result<Self, ApiError> {
-        if view.needs_exclusive(&wanted) {
+        if moves::needs_exclusive(view, &wanted) {
             // It depends on an exclusive container. Its engine would try to restart it before the cluster has restarted
             // that one, and give up.
             let restarts = body.restart_policy().filter(|it| *it != RestartPolicy::No);

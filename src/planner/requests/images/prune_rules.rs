@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::removal_plan::Record;
 use crate::view::View;
+use crate::view::images;
 
 /// The result of a prune, for one engine or the cluster.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +53,7 @@ pub fn would_prune_used_image(view: &View<'_>, node: &Node) -> bool {
     let mut images = node.images.all().iter();
     (node.facts.images_in_containerd && !mounting().is_empty())
         || images.any(|image| {
-            !view.is_image_used(node, &image.id) && is_used_anywhere(view, &ids, &image.id)
+            !images::is_image_used(view, node, &image.id) && is_used_anywhere(view, &ids, &image.id)
         })
 }
 
@@ -63,7 +64,10 @@ pub fn is_in_use(view: &View<'_>, image: &str) -> bool {
 
 fn is_used_anywhere(view: &View<'_>, ids: &ImageIds, image: &str) -> bool {
     let mut nodes = view.inventory.nodes();
-    nodes.any(|node| ids.all(image).any(|id| view.is_image_used(node, id)))
+    nodes.any(|node| {
+        ids.all(image)
+            .any(|id| images::is_image_used(view, node, id))
+    })
 }
 
 #[cfg(test)]

@@ -12,9 +12,11 @@ use api_compat::protocol::error::ApiError;
 use flotilla_model::inventory::{Node, tag_name};
 use flotilla_model::{NodeId, Realm};
 use flotilla_state::ImageRemoval;
+use flotilla_state::deferred;
 use serde::{Deserialize, Serialize};
 
 use crate::view::View;
+use crate::view::images;
 
 /// An engine's record of a removed name or image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,7 +147,7 @@ fn unsynced_targets(view: &View<'_>, targets: &[Target]) -> Vec<Target> {
         return Vec::new();
     };
     let is_deferred = |node: &Node| {
-        let mut pending = view.cluster.deferred_images_on(node.info.id);
+        let mut pending = deferred::deferred_images_on(view.cluster, node.info.id);
         pending.any(|(image, _)| image == tag)
     };
     let nodes = view.inventory.nodes_by_name().into_iter();
@@ -182,7 +184,7 @@ impl Target {
         if !self.is_last {
             return Ok(());
         }
-        let users = view.image_users(&self.node, &self.id);
+        let users = images::image_users(view, &self.node, &self.id);
         let running = users.iter().find(|user| user.state.is_up());
         let user = running
             .or(users.first())
@@ -254,7 +256,7 @@ fn another_is_lost(copies: &[Copy<'_>], recorded_ids: &[&str]) -> bool {
 /// Splits the targets into nodes that use the image, which go first and sequentially, and the rest, which run
 /// concurrently. A rejection in the first group therefore loses no image.
 pub fn in_order<'a>(view: &View<'_>, targets: &'a [Target]) -> (Vec<&'a Target>, Vec<&'a Target>) {
-    let is_used = |target: &&Target| view.is_image_used(&target.node, &target.id);
+    let is_used = |target: &&Target| images::is_image_used(view, &target.node, &target.id);
     targets.iter().partition(is_used)
 }
 

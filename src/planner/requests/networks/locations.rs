@@ -8,6 +8,7 @@ use flotilla_model::{ClusterId, NetworkId};
 
 use crate::requests::node_lists::NodeLists;
 use crate::view::View;
+use crate::view::networks;
 
 /// One network on one node.
 #[derive(Debug)]
@@ -37,7 +38,7 @@ pub fn locate(
 ) -> Option<(Arc<NodeInfo>, NetworkId)> {
     // An overlay network is on many nodes, any of which may have a stale endpoint.
     let of_many = || view.cluster.network_nodes(network.id).next();
-    let node = view.node_of_network(network).or_else(of_many)?;
+    let node = networks::node_of_network(view, network).or_else(of_many)?;
     let node = view.inventory.node(node)?;
     let own = node.info.networks.of(network.id)?;
     Some((Arc::clone(&node.info), own.engine_id))

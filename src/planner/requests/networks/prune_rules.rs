@@ -11,8 +11,10 @@ use api_compat::protocol::error::ApiError;
 use api_compat::protocol::filters::Filters;
 use flotilla_model::Network;
 use flotilla_model::inventory::NodeInfo;
+use flotilla_state::service_networks;
 
 use crate::view::View;
+use crate::view::networks;
 
 /// Returns the cluster's networks that pass the filters and that nothing uses.
 pub fn unused(view: &View<'_>, wanted: &Filters) -> Result<Vec<Arc<Network>>, ApiError> {
@@ -26,8 +28,8 @@ pub fn unused(view: &View<'_>, wanted: &Filters) -> Result<Vec<Arc<Network>>, Ap
         is_on_wanted(view, network, wanted)
             && labelled
             && is_old
-            && view.cluster.service_using_network(network.id).is_none()
-            && !view.is_network_in_use(network.id)
+            && service_networks::service_using_network(view.cluster, network.id).is_none()
+            && !networks::is_network_in_use(view, network.id)
     };
     let networks = view.cluster.networks().filter(is_wanted);
     Ok(networks.cloned().collect())

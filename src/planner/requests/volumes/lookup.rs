@@ -5,8 +5,10 @@ use std::sync::Arc;
 use api_compat::protocol::error::ApiError;
 use flotilla_model::inventory::Node;
 use flotilla_model::{NodeId, Realm, Volume, VolumeKind, VolumeLocation};
+use flotilla_state::superseded;
 
 use crate::view::View;
+use crate::view::volumes;
 
 /// The volume that a reference names.
 #[derive(Debug)]
@@ -93,7 +95,10 @@ pub fn find(view: &View<'_>, reference: &str) -> Found {
 fn with_name(view: &View<'_>, name: &str) -> Found {
     let record = view.cluster.volume(Realm::DEFAULT, name).cloned();
     let holders = || {
-        let mut holders: Vec<_> = view.volume_holders(name).into_iter().cloned().collect();
+        let mut holders: Vec<_> = volumes::volume_holders(view, name)
+            .into_iter()
+            .cloned()
+            .collect();
         holders.sort_by_key(|holder| holder.health.liveness);
         holders
     };
@@ -153,13 +158,14 @@ fn on_node(view: &View<'_>, node: &str, name: &str) -> Found {
             record.residence.bound() == Some(id)
                 || (!node.is_up() && record.residence.nodes().any(|at| at == id))
         });
-        by_record || view.has_volume(id, name)
+        by_record || volumes::has_volume(view, id, name)
     };
     let node = view.inventory.node_by_reference(node).filter(is_there);
     let record = record.filter(|record| {
         node.is_some_and(|node| {
             let (id, bound) = (node.info.id, record.residence.bound());
-            bound.is_none_or(|bound| bound == id) && !view.cluster.is_superseded_volume(id, name)
+            bound.is_none_or(|bound| bound == id)
+                && !superseded::is_superseded_volume(view.cluster, id, name)
         })
     });
     let residence = record.as_ref().map(|record| &record.residence);

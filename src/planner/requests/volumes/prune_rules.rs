@@ -11,6 +11,7 @@ use flotilla_model::{LOCAL_DRIVER, Volume, VolumeSpec};
 
 use super::lookup::is_unbound;
 use crate::view::View;
+use crate::view::volumes;
 
 /// Returns the names of records that no node has a volume for and that the filters select. Volumes in use are kept when
 /// the removal is committed.
@@ -26,7 +27,7 @@ pub fn unused_records(view: &View<'_>, wanted: &Filters) -> Result<Vec<String>, 
         };
         is_unbound(volume)
             && is_prunable(&volume.spec)
-            && view.volume_holders(&volume.spec.name).is_empty()
+            && volumes::volume_holders(view, &volume.spec.name).is_empty()
             && (all || label(ANONYMOUS_LABEL).is_some())
             && wanted.match_labels_and_not(label)
     };

@@ -11,8 +11,10 @@ use flotilla_model::generic::GenericRequests;
 use flotilla_model::{NodeId, PublishedPort, Resources, VolumeKind};
 
 use super::report::to_report;
+use crate::scheduler;
 use crate::scheduler::affinities::PendingContainer;
 use crate::scheduler::headroom::{HeadroomDryRun, MAX_ATTEMPTS};
+use crate::scheduler::pins;
 use crate::scheduler::placement::relax;
 use crate::scheduler::rescheduling::{NodeLossPlan, Workload, single_host_networks};
 use crate::scheduler::{
@@ -79,7 +81,7 @@ impl Scheduler {
         let joins = view.joins(order.wanted);
         let mut request = self.request(view, order, &joins, random)?;
         let mut colocation = self.colocation_hint(view, order.wanted, &joins);
-        let mut network_pins = view.network_pins(&joins);
+        let mut network_pins = pins::network_pins(view, &joins);
         let mut ledger = self
             .nodes
             .for_request(view, &request, creates.image, None)
@@ -163,7 +165,7 @@ fn planned_workload(
 
 /// Returns the volumes that no node has yet. They pin all further containers to the node of the first one.
 fn volumes_with_first(view: &View<'_>, order: &CreateOrder<'_>, first: &Chosen) -> Vec<Pin> {
-    let volumes = view.new_volumes(order.wanted, first.node).into_iter();
+    let volumes = scheduler::new_volumes(view, order.wanted, first.node).into_iter();
     let bound = volumes.filter(|new| new.spec.kind() == VolumeKind::OneNode);
     let pins = bound.map(|new| pin_with_first(&format!("volume {}", new.spec.name), first));
     pins.collect()

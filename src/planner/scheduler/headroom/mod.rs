@@ -18,6 +18,8 @@ use flotilla_model::{
 use super::{
     Choice, CreateOrder, Load, Random, Scheduler, Standby, Survival, Unplaceable, unschedulable,
 };
+use crate::scheduler;
+use crate::view::volumes;
 use crate::view::{Image, View};
 
 /// The resources that a container would newly hold.
@@ -98,7 +100,7 @@ impl Scheduler {
                 )
             {
                 let mut headroom = FailoverHeadroom::new(view);
-                headroom.add(view.load_added_by(order, choice.node));
+                headroom.add(load_added_by(view, order, choice.node));
                 if headroom.at_risk(&mut self.survival).is_empty() {
                     return Some(choice);
                 }
@@ -130,7 +132,7 @@ impl Scheduler {
         if view.policy().survive_node_loss == SurviveNodeLoss::Off {
             return Ok(None);
         }
-        self.check_load(view, view.load_added_by(order, node))
+        self.check_load(view, load_added_by(view, order, node))
     }
 
     /// Checks an update or a new start of a container with these resources. Returns a warning if there is one.
@@ -159,7 +161,9 @@ impl Scheduler {
         let added = AddedLoad {
             node: placement.node,
             more,
-            moves: view.pinned_by(placement).is_none().then_some(whole),
+            moves: volumes::pinned_by(view, placement)
+                .is_none()
+                .then_some(whole),
             instead_of: Some(placement.request),
         };
         self.check_load(view, added)
@@ -202,41 +206,39 @@ fn enforce_policy(view: &View<'_>, warning: Option<String>) -> Result<Option<Str
     }
 }
 
-impl View<'_> {
-    /// Returns the resources that a create would newly hold on a node.
-    fn load_added_by(&self, order: &CreateOrder<'_>, node: NodeId) -> AddedLoad {
-        let generic = self.generic_claim(&order.wanted.generic, node);
-        let load = Load {
-            amount: self.claim(order.wanted),
-            generic: self.cluster.tracked_resources((&generic).into()),
-        };
-        let mut volumes = order.wanted.volumes.iter();
-        let is_movable = !order.wanted.anonymous_volumes
-            && volumes.all(|volume| {
-                let record = self.cluster.volume(Realm::DEFAULT, &volume.name);
-                record.is_some_and(|record| {
-                    matches!(
-                        record.residence,
-                        VolumeLocation::Shared { .. } | VolumeLocation::PerNode { .. }
-                    )
-                })
-            });
-        let replaced = self.replaced(order);
-        let here = replaced
-            .as_ref()
-            .filter(|one| one.node == node && one.holds_resources);
-        let more = here.map_or(load.clone(), |replaced| Load {
-            amount: load.amount.saturating_sub(replaced.claim),
-            generic: self
-                .cluster
-                .tracked_resources((&generic.beyond(&replaced.generic)).into()),
+/// Returns the resources that a create would newly hold on a node.
+fn load_added_by(view: &View<'_>, order: &CreateOrder<'_>, node: NodeId) -> AddedLoad {
+    let generic = scheduler::generic_claim(view, &order.wanted.generic, node);
+    let load = Load {
+        amount: view.claim(order.wanted),
+        generic: view.cluster.tracked_resources((&generic).into()),
+    };
+    let mut volumes = order.wanted.volumes.iter();
+    let is_movable = !order.wanted.anonymous_volumes
+        && volumes.all(|volume| {
+            let record = view.cluster.volume(Realm::DEFAULT, &volume.name);
+            record.is_some_and(|record| {
+                matches!(
+                    record.residence,
+                    VolumeLocation::Shared { .. } | VolumeLocation::PerNode { .. }
+                )
+            })
         });
-        AddedLoad {
-            node,
-            moves: is_movable.then_some(load),
-            more,
-            instead_of: replaced.map(|replaced| replaced.request),
-        }
+    let replaced = view.replaced(order);
+    let here = replaced
+        .as_ref()
+        .filter(|one| one.node == node && one.holds_resources);
+    let more = here.map_or(load.clone(), |replaced| Load {
+        amount: load.amount.saturating_sub(replaced.claim),
+        generic: view
+            .cluster
+            .tracked_resources((&generic.beyond(&replaced.generic)).into()),
+    });
+    AddedLoad {
+        node,
+        moves: is_movable.then_some(load),
+        more,
+        instead_of: replaced.map(|replaced| replaced.request),
     }
 }
 
@@ -323,7 +325,7 @@ impl<'a> FailoverHeadroom<'a> {
         let running = self.view.cluster.placements_on(node);
         let running = running
             .filter(|one| one.holds_resources && !is_replaced(one))
-            .filter(|one| self.view.pinned_by(one).is_none());
+            .filter(|one| volumes::pinned_by(self.view, one).is_none());
         let running = running.map(|one| {
             let load = Load {
                 amount: one.claim,
@@ -390,7 +392,7 @@ impl HeadroomDryRun<'_> {
         node: NodeId,
     ) -> Result<Option<String>, Unplaceable> {
         let view = self.headroom.view;
-        let added = view.load_added_by(order, node);
+        let added = load_added_by(&view, order, node);
         if added.more.is_empty() {
             return Ok(None);
         }

@@ -1,6 +1,6 @@
 //! The scheduler's node cache. Each decision updates only the nodes that changed since the last one.
 //!
-//! `Cluster::nodes_changed_since` finds changed reservations, and the caller reports changed observations.
+//! `flotilla_state::changes::nodes` finds changed reservations, and the caller reports changed observations.
 //! Request-specific attributes, such as image presence and port conflicts, are set per request.
 //!
 //! **Invariant**: the cache equals one built from scratch. The simulation compares the two.
@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use flotilla_model::{NodeId, Placement, Resources, inventory};
 use flotilla_state::Cluster;
+use flotilla_state::changes;
 
 use crate::scheduler::{Candidate, Ledger, Request, SLOTS_LABELS, TakenPort, Traits};
 use crate::view::{Image, View};
@@ -31,10 +32,10 @@ impl NodeCache {
     /// Updates the nodes that have changed. `observed` are the nodes with new observations since the last call.
     pub fn refresh(&mut self, view: &View<'_>, observed: BTreeSet<NodeId>) {
         let mut changed = observed;
-        changed.extend(view.cluster.nodes_changed_since(&self.cluster));
+        changed.extend(changes::nodes(view.cluster, &self.cluster));
         changed.extend(self.without_one.take());
         for id in changed {
-            match view.candidate(id) {
+            match candidate(view, id) {
                 Some(mut candidate) => {
                     candidate.has_image = self.with_image.contains(&id);
                     self.nodes.put(candidate);
@@ -76,7 +77,7 @@ impl NodeCache {
         if !request.ports.is_empty() {
             for node in view.inventory.nodes() {
                 let id = node.info.id;
-                let taken = view.taken(request, id);
+                let taken = taken(view, request, id);
                 if !taken.is_empty() {
                     self.with_ports.insert(id);
                     self.nodes.change(id, |node| node.taken = taken);
@@ -91,7 +92,7 @@ impl NodeCache {
     pub fn stale(&self, view: &View<'_>) -> Vec<String> {
         let ids = view.cluster.nodes().map(|node| node.id);
         let fresh: BTreeMap<_, _> = ids
-            .filter_map(|id| Some((id, view.candidate(id)?)))
+            .filter_map(|id| Some((id, candidate(view, id)?)))
             .collect();
         let kept = self.nodes.nodes().iter().cloned().map(|mut node| {
             node.has_image = false;
@@ -107,89 +108,87 @@ impl NodeCache {
     }
 }
 
-impl View<'_> {
-    /// Returns a node with its current reservations and observations. The facts that depend on a request are left
-    /// empty.
-    pub(crate) fn candidate(&self, id: NodeId) -> Option<Candidate> {
-        let (node, seen) = (self.cluster.node(id)?, self.inventory.node(id)?);
-        let counts = self.inventory.counts(&id);
-        let committed = self.cluster.totals(id);
-        let liveness = seen.health.liveness;
-        // The node is reachable, but its deferred jobs have not run yet.
-        let came_back = node.is_down();
-        let engine = node.engine.as_ref();
-        Some(Candidate {
-            node: id,
-            name: node.name.clone(),
-            // The manager's own observation counts before it is committed, so that nothing is placed on a lost node.
-            status: match liveness {
-                inventory::Liveness::Down => flotilla_model::NodeStatus::Down {
-                    reason: seen.health.reason.clone(),
-                },
-                inventory::Liveness::Ready | inventory::Liveness::Suspect if came_back => {
-                    flotilla_model::NodeStatus::Ready
-                }
-                inventory::Liveness::Ready | inventory::Liveness::Suspect => node.status.clone(),
+/// Returns a node with its current reservations and observations. The facts that depend on a request are left
+/// empty.
+pub(crate) fn candidate(view: &View<'_>, id: NodeId) -> Option<Candidate> {
+    let (node, seen) = (view.cluster.node(id)?, view.inventory.node(id)?);
+    let counts = view.inventory.counts(&id);
+    let committed = view.cluster.totals(id);
+    let liveness = seen.health.liveness;
+    // The node is reachable, but its deferred jobs have not run yet.
+    let came_back = node.is_down();
+    let engine = node.engine.as_ref();
+    Some(Candidate {
+        node: id,
+        name: node.name.clone(),
+        // The manager's own observation counts before it is committed, so that nothing is placed on a lost node.
+        status: match liveness {
+            inventory::Liveness::Down => flotilla_model::NodeStatus::Down {
+                reason: seen.health.reason.clone(),
             },
-            suspect: liveness == inventory::Liveness::Suspect,
-            unsteady: node.is_flapping(),
-            availability: node.availability,
-            usage_known: seen.usage_known && !came_back,
-            platform: engine.map(|engine| engine.platform.clone()),
-            machine: engine.map_or(Resources::ZERO, |engine| engine.capacity),
-            capacity: node.capacity(),
-            claimed: committed.claimed,
-            unmanaged: counts.unmanaged_claims,
-            stock: self.stock(id),
-            containers: committed
-                .placements
-                .saturating_add(u32::try_from(counts.unmanaged).unwrap_or(u32::MAX)),
-            slots: self.slots(node, seen),
-            newest_api: engine.map(|engine| engine.api.max),
-            has_image: false,
-            taken: Vec::new(),
-            traits: Arc::new(traits(node, seen)),
+            inventory::Liveness::Ready | inventory::Liveness::Suspect if came_back => {
+                flotilla_model::NodeStatus::Ready
+            }
+            inventory::Liveness::Ready | inventory::Liveness::Suspect => node.status.clone(),
+        },
+        suspect: liveness == inventory::Liveness::Suspect,
+        unsteady: node.is_flapping(),
+        availability: node.availability,
+        usage_known: seen.usage_known && !came_back,
+        platform: engine.map(|engine| engine.platform.clone()),
+        machine: engine.map_or(Resources::ZERO, |engine| engine.capacity),
+        capacity: node.capacity(),
+        claimed: committed.claimed,
+        unmanaged: counts.unmanaged_claims,
+        stock: view.stock(id),
+        containers: committed
+            .placements
+            .saturating_add(u32::try_from(counts.unmanaged).unwrap_or(u32::MAX)),
+        slots: slots(view, node, seen),
+        newest_api: engine.map(|engine| engine.api.max),
+        has_image: false,
+        taken: Vec::new(),
+        traits: Arc::new(traits(node, seen)),
+    })
+}
+
+/// Returns the largest number of containers that a node takes. A label that is not a number sets no limit; the
+/// manager warns about it elsewhere.
+fn slots(view: &View<'_>, node: &flotilla_model::Node, seen: &inventory::Node) -> Option<u32> {
+    let from_labels = [&node.labels, &seen.facts.labels]
+        .into_iter()
+        .find_map(|labels| {
+            let mut from_labels = SLOTS_LABELS.iter().filter_map(|name| labels.get(*name));
+            from_labels.find_map(|text| crate::scheduler::slots(text))
+        });
+    from_labels.or(view.policy().slots)
+}
+
+/// Returns the requested ports that are reserved or in use on the node.
+fn taken(view: &View<'_>, request: &Request, node: NodeId) -> Vec<TakenPort> {
+    let port_table = view.cluster.ports();
+    let committed = |port| {
+        let holder = port_table.holder_on(node, port).map(|hold| hold.request);
+        let holder = holder.or_else(|| port_table.exposer_on(node, port))?;
+        view.cluster
+            .placement(holder)
+            .map(|placement| placement.name.clone())
+    };
+    let in_use = |port| {
+        let publisher = view.inventory.publisher(&node, port);
+        Some(
+            publisher
+                .or_else(|| view.inventory.exposer(&node, port))?
+                .name(),
+        )
+    };
+    let ports = request.ports.iter();
+    ports
+        .filter_map(|port| {
+            let by = committed(port).or_else(|| in_use(port))?;
+            Some(TakenPort { port: *port, by })
         })
-    }
-
-    /// Returns the largest number of containers that a node takes. A label that is not a number sets no limit; the
-    /// manager warns about it elsewhere.
-    fn slots(&self, node: &flotilla_model::Node, seen: &inventory::Node) -> Option<u32> {
-        let from_labels = [&node.labels, &seen.facts.labels]
-            .into_iter()
-            .find_map(|labels| {
-                let mut from_labels = SLOTS_LABELS.iter().filter_map(|name| labels.get(*name));
-                from_labels.find_map(|text| crate::scheduler::slots(text))
-            });
-        from_labels.or(self.policy().slots)
-    }
-
-    /// Returns the requested ports that are reserved or in use on the node.
-    fn taken(&self, request: &Request, node: NodeId) -> Vec<TakenPort> {
-        let port_table = self.cluster.ports();
-        let committed = |port| {
-            let holder = port_table.holder_on(node, port).map(|hold| hold.request);
-            let holder = holder.or_else(|| port_table.exposer_on(node, port))?;
-            self.cluster
-                .placement(holder)
-                .map(|placement| placement.name.clone())
-        };
-        let in_use = |port| {
-            let publisher = self.inventory.publisher(&node, port);
-            Some(
-                publisher
-                    .or_else(|| self.inventory.exposer(&node, port))?
-                    .name(),
-            )
-        };
-        let ports = request.ports.iter();
-        ports
-            .filter_map(|port| {
-                let by = committed(port).or_else(|| in_use(port))?;
-                Some(TakenPort { port: *port, by })
-            })
-            .collect()
-    }
+        .collect()
 }
 
 /// Returns the facts about a node that constraints can match.

@@ -46,12 +46,6 @@ impl View<'_> {
         self.policy().claim(stated)
     }
 
-    /// Resolves a generic resource request to amounts on this node.
-    pub fn generic_claim(&self, requested: &GenericRequests, node: NodeId) -> Counts {
-        let has = self.cluster.node(node).map(|node| node.generic());
-        generic::on_node(requested, &has.unwrap_or_default())
-    }
-
     /// Returns the node's generic resources, and how much of them is in use.
     pub fn stock(&self, node: NodeId) -> GenericCapacity {
         let committed = self.cluster.stock(node);
@@ -61,48 +55,54 @@ impl View<'_> {
         committed.less(&self.inventory.unmanaged_generic(&node))
     }
 
-    /// Returns the labels of a create that request resources which no node reports, so the cluster does not track them.
-    pub fn untracked_labels(&self, wanted: &Create<'_>) -> Vec<String> {
-        let counted = self.cluster.tracked_resources(wanted.generic.clone());
-        let is_uncounted = |name| wanted.generic.has(name) && !counted.has(name);
-        let labels = wanted.labels.iter().map(|(label, _)| label);
-        labels
-            .filter(|label| generic::resource(label).is_some_and(is_uncounted))
-            .map(ToString::to_string)
-            .collect()
-    }
-
-    /// Returns an error if the node lacks generic resources for a container that starts again. The replicated state
-    /// alone cannot tell, since it does not know unmanaged containers.
-    pub fn check_generic(&self, placement: &Placement) -> Result<(), Refusal> {
-        let requested = self.cluster.tracked_resources((&placement.generic).into());
-        let node = self.cluster.node(placement.node);
-        let Some(node) = node.filter(|_| !requested.is_empty()) else {
-            return Ok(());
-        };
-        match self.stock(placement.node).scarcity(&requested) {
-            Some(scarcity) => Err(Refusal::Scarce {
-                node: node.name.clone(),
-                scarcity,
-            }),
-            None => Ok(()),
-        }
-    }
-
-    /// Returns the resource that a node lacks for an increase, with the node's name.
-    pub fn lacking(&self, node: NodeId, growth: Growth) -> Option<(NodeName, Shortfall)> {
-        let known = self.cluster.node(node)?;
-        let free = self.free(node);
-        let machine = known.engine.as_ref().map(|engine| engine.capacity);
-        let short = growth.shortfall(free, known.capacity(), machine.unwrap_or(Resources::ZERO))?;
-        Some((known.name.clone(), short))
-    }
-
     /// Returns the CPU and memory that are free on a node.
     pub fn free(&self, node: NodeId) -> Resources {
         let unmanaged = self.inventory.counts(&node).unmanaged_claims;
         self.cluster.free(node).saturating_sub(unmanaged)
     }
+}
+
+/// Resolves a generic resource request to amounts on this node.
+pub fn generic_claim(view: &View<'_>, requested: &GenericRequests, node: NodeId) -> Counts {
+    let has = view.cluster.node(node).map(|node| node.generic());
+    generic::on_node(requested, &has.unwrap_or_default())
+}
+
+/// Returns the labels of a create that request resources which no node reports, so the cluster does not track them.
+pub fn untracked_labels(view: &View<'_>, wanted: &Create<'_>) -> Vec<String> {
+    let counted = view.cluster.tracked_resources(wanted.generic.clone());
+    let is_uncounted = |name| wanted.generic.has(name) && !counted.has(name);
+    let labels = wanted.labels.iter().map(|(label, _)| label);
+    labels
+        .filter(|label| generic::resource(label).is_some_and(is_uncounted))
+        .map(ToString::to_string)
+        .collect()
+}
+
+/// Returns an error if the node lacks generic resources for a container that starts again. The replicated state
+/// alone cannot tell, since it does not know unmanaged containers.
+pub fn check_generic(view: &View<'_>, placement: &Placement) -> Result<(), Refusal> {
+    let requested = view.cluster.tracked_resources((&placement.generic).into());
+    let node = view.cluster.node(placement.node);
+    let Some(node) = node.filter(|_| !requested.is_empty()) else {
+        return Ok(());
+    };
+    match view.stock(placement.node).scarcity(&requested) {
+        Some(scarcity) => Err(Refusal::Scarce {
+            node: node.name.clone(),
+            scarcity,
+        }),
+        None => Ok(()),
+    }
+}
+
+/// Returns the resource that a node lacks for an increase, with the node's name.
+pub fn lacking(view: &View<'_>, node: NodeId, growth: Growth) -> Option<(NodeName, Shortfall)> {
+    let known = view.cluster.node(node)?;
+    let free = view.free(node);
+    let machine = known.engine.as_ref().map(|engine| engine.capacity);
+    let short = growth.shortfall(free, known.capacity(), machine.unwrap_or(Resources::ZERO))?;
+    Some((known.name.clone(), short))
 }
 
 #[cfg(test)]

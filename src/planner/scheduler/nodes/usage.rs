@@ -168,44 +168,42 @@ fn share(part: Resources, of: Resources) -> u64 {
     share(part.cpu_nanos, of.cpu_nanos).max(share(part.memory_bytes, of.memory_bytes))
 }
 
-impl View<'_> {
-    /// Returns the usage of the nodes between which containers may move.
-    pub(crate) fn usage(&self) -> BTreeMap<NodeId, Usage> {
-        let is_maintained = |until: Timestamp| until > self.now;
-        let nodes = self.cluster.nodes().filter(|node| {
-            let seen = self.inventory.node(node.id);
-            node.is_ready()
-                && node.is_schedulable()
-                && node.capacity() != Resources::ZERO
-                && !node.maintained_until.is_some_and(is_maintained)
-                && seen.is_some_and(|seen| seen.is_up() && seen.usage_known)
-        });
-        let usage = nodes.map(|node| {
-            let usage = Usage {
-                capacity: node.capacity(),
-                reserved: self.inventory.counts(&node.id).unmanaged_claims,
-                ..Usage::default()
-            };
-            (node.id, usage)
-        });
-        let mut usage: BTreeMap<_, _> = usage.collect();
-        for placement in self.cluster.placements().filter(|one| one.holds_resources) {
-            if let Some(node) = usage.get_mut(&placement.node) {
-                *node = node.with(&Usage {
-                    movable: u32::from(self.may_move(placement)),
-                    ..Usage::by(placement)
-                });
-            }
+/// Returns the usage of the nodes between which containers may move.
+pub(crate) fn usage(view: &View<'_>) -> BTreeMap<NodeId, Usage> {
+    let is_maintained = |until: Timestamp| until > view.now;
+    let nodes = view.cluster.nodes().filter(|node| {
+        let seen = view.inventory.node(node.id);
+        node.is_ready()
+            && node.is_schedulable()
+            && node.capacity() != Resources::ZERO
+            && !node.maintained_until.is_some_and(is_maintained)
+            && seen.is_some_and(|seen| seen.is_up() && seen.usage_known)
+    });
+    let usage = nodes.map(|node| {
+        let usage = Usage {
+            capacity: node.capacity(),
+            reserved: view.inventory.counts(&node.id).unmanaged_claims,
+            ..Usage::default()
+        };
+        (node.id, usage)
+    });
+    let mut usage: BTreeMap<_, _> = usage.collect();
+    for placement in view.cluster.placements().filter(|one| one.holds_resources) {
+        if let Some(node) = usage.get_mut(&placement.node) {
+            *node = node.with(&Usage {
+                movable: u32::from(may_move(view, placement)),
+                ..Usage::by(placement)
+            });
         }
-        usage
     }
+    usage
+}
 
-    /// Returns true if the placement allows the container to be rebalanced.
-    pub(crate) fn may_move(&self, placement: &Placement) -> bool {
-        placement.moves(self.policy().on_node_loss)
-            && !must_stop_first(placement)
-            && !self.moved_recently(placement)
-    }
+/// Returns true if the placement allows the container to be rebalanced.
+pub(crate) fn may_move(view: &View<'_>, placement: &Placement) -> bool {
+    placement.moves(view.policy().on_node_loss)
+        && !must_stop_first(placement)
+        && !view.moved_recently(placement)
 }
 
 /// Returns true if the container must stop before its replacement starts, because it has volumes or is exclusive.

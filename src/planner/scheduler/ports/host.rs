@@ -49,84 +49,82 @@ pub struct Number {
     pub number: u16,
 }
 
-impl View<'_> {
-    /// Chooses numbers for ports that allow any number, or any of a range. The numbers are free in the whole cluster
-    /// and not in use on the node.
-    pub(crate) fn choose_numbers(
-        &self,
-        wanted: &Create<'_>,
-        node: NodeId,
-        ports: &mut Vec<PortClaim>,
-        random: &Random<'_>,
-    ) -> Result<Vec<Number>, Unplaceable> {
-        let mut numbers = Vec::new();
-        for binding in dynamic_ports(wanted) {
-            let DynamicPort {
-                protocol, address, ..
-            } = binding;
-            let range = binding.range.unwrap_or(self.policy().random_ports);
-            match self.free_number(node, protocol, address, range, ports, random) {
-                Some(number) => {
-                    ports.push(PortClaim {
-                        port: PublishedPort {
-                            protocol,
-                            address,
-                            number,
-                        },
-                        container_port: binding.private,
-                        origin: PortOrigin::Chosen,
-                        group: group(wanted),
-                    });
-                    numbers.push(Number {
-                        key: binding.key.to_owned(),
-                        index: binding.index,
+/// Chooses numbers for ports that allow any number, or any of a range. The numbers are free in the whole cluster
+/// and not in use on the node.
+pub(crate) fn choose_numbers(
+    view: &View<'_>,
+    wanted: &Create<'_>,
+    node: NodeId,
+    ports: &mut Vec<PortClaim>,
+    random: &Random<'_>,
+) -> Result<Vec<Number>, Unplaceable> {
+    let mut numbers = Vec::new();
+    for binding in dynamic_ports(wanted) {
+        let DynamicPort {
+            protocol, address, ..
+        } = binding;
+        let range = binding.range.unwrap_or(view.policy().random_ports);
+        match free_number(view, node, protocol, address, range, ports, random) {
+            Some(number) => {
+                ports.push(PortClaim {
+                    port: PublishedPort {
+                        protocol,
+                        address,
                         number,
-                    });
-                }
-                // A range may be fully taken in the cluster and still have a free port on the node when the container
-                // starts. The engine decides then.
-                None if binding.range.is_some() => {}
-                None => {
-                    return Err(Unplaceable::Conflict(format!(
-                        "all {protocol} ports from {} to {} are taken in the cluster: give the port a number, or the managers \
-                         a wider range with --random-ports",
-                        range.first, range.last
-                    )));
-                }
+                    },
+                    container_port: binding.private,
+                    origin: PortOrigin::Chosen,
+                    group: group(wanted),
+                });
+                numbers.push(Number {
+                    key: binding.key.to_owned(),
+                    index: binding.index,
+                    number,
+                });
+            }
+            // A range may be fully taken in the cluster and still have a free port on the node when the container
+            // starts. The engine decides then.
+            None if binding.range.is_some() => {}
+            None => {
+                return Err(Unplaceable::Conflict(format!(
+                    "all {protocol} ports from {} to {} are taken in the cluster: give the port a number, or the managers \
+                     a wider range with --random-ports",
+                    range.first, range.last
+                )));
             }
         }
-        Ok(numbers)
     }
+    Ok(numbers)
+}
 
-    pub(crate) fn free_number(
-        &self,
-        node: NodeId,
-        protocol: Protocol,
-        address: Option<IpAddr>,
-        range: RandomPorts,
-        taken: &[PortClaim],
-        random: &Random<'_>,
-    ) -> Option<u16> {
-        let span = u64::from(range.last.checked_sub(range.first)?) + 1;
-        // Each port of a container starts its search at another number.
-        let drawn = random.number.rotate_left(11 * taken.len() as u32) % span;
-        let start = u16::try_from(u64::from(range.first) + drawn).ok()?;
-        let is_usable = |number: u16| {
-            let port = PublishedPort {
-                protocol,
-                address,
-                number,
-            };
-            let is_taken =
-                |claim: &PortClaim| claim.port.protocol == protocol && claim.port.number == number;
-            !taken.iter().any(is_taken)
-                && self.cluster.service_at(protocol, number).is_none()
-                && self.inventory.publisher(&node, &port).is_none()
-                && !(random.is_port_avoided)(protocol, number)
+pub(crate) fn free_number(
+    view: &View<'_>,
+    node: NodeId,
+    protocol: Protocol,
+    address: Option<IpAddr>,
+    range: RandomPorts,
+    taken: &[PortClaim],
+    random: &Random<'_>,
+) -> Option<u16> {
+    let span = u64::from(range.last.checked_sub(range.first)?) + 1;
+    // Each port of a container starts its search at another number.
+    let drawn = random.number.rotate_left(11 * taken.len() as u32) % span;
+    let start = u16::try_from(u64::from(range.first) + drawn).ok()?;
+    let is_usable = |number: u16| {
+        let port = PublishedPort {
+            protocol,
+            address,
+            number,
         };
-        let port_table = self.cluster.ports();
-        port_table.free_number(protocol, range, start, is_usable)
-    }
+        let is_taken =
+            |claim: &PortClaim| claim.port.protocol == protocol && claim.port.number == number;
+        !taken.iter().any(is_taken)
+            && view.cluster.service_at(protocol, number).is_none()
+            && view.inventory.publisher(&node, &port).is_none()
+            && !(random.is_port_avoided)(protocol, number)
+    };
+    let port_table = view.cluster.ports();
+    port_table.free_number(protocol, range, start, is_usable)
 }
 
 /// Returns the numbers that the cluster chose for an earlier container with the same request.

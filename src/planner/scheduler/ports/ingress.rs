@@ -10,68 +10,65 @@ use flotilla_model::{NodeId, PortClaim, PortOrigin, Protocol, PublishedPort, Req
 
 use super::host::{Number, address};
 use crate::scheduler::Random;
+use crate::scheduler::ports::host;
 use crate::view::View;
 
-impl View<'_> {
-    /// Allocates substitute host ports if another replica holds the requested ones on the node. Ignores `replaced`,
-    /// which is about to be removed.
-    pub(crate) fn share_ports(
-        &self,
-        wanted: &Create<'_>,
-        node: NodeId,
-        replaced: Option<RequestId>,
-        ports: &mut [PortClaim],
-        random: &Random<'_>,
-    ) -> Vec<Number> {
-        let is_held = |claim: &PortClaim| {
-            let holder = self.cluster.ports().holder_on(node, &claim.port);
-            holder.is_some_and(|holder| {
-                can_be_shared(claim)
-                    && holder.group == claim.group
-                    && Some(holder.request) != replaced
-            })
+/// Allocates substitute host ports if another replica holds the requested ones on the node. Ignores `replaced`,
+/// which is about to be removed.
+pub(crate) fn share_ports(
+    view: &View<'_>,
+    wanted: &Create<'_>,
+    node: NodeId,
+    replaced: Option<RequestId>,
+    ports: &mut [PortClaim],
+    random: &Random<'_>,
+) -> Vec<Number> {
+    let is_held = |claim: &PortClaim| {
+        let holder = view.cluster.ports().holder_on(node, &claim.port);
+        holder.is_some_and(|holder| {
+            can_be_shared(claim) && holder.group == claim.group && Some(holder.request) != replaced
+        })
+    };
+    let is_shared = ports.iter().any(is_held);
+    let is_forwarded = || {
+        let requested = ports.iter();
+        let mut requested = requested.filter(|claim| claim.origin != PortOrigin::Chosen);
+        requested.all(|claim| a_manager_can_listen(view, claim.port))
+    };
+    if !is_shared || !wanted.host_ports.iter().all(can_be_forwarded) || !is_forwarded() {
+        return Vec::new();
+    }
+    let mut shared = Vec::new();
+    for (binding, requested) in fixed(wanted) {
+        let Some(protocol) = Protocol::read(&binding.protocol) else {
+            continue;
         };
-        let is_shared = ports.iter().any(is_held);
-        let is_forwarded = || {
-            let requested = ports.iter();
-            let mut requested = requested.filter(|claim| claim.origin != PortOrigin::Chosen);
-            requested.all(|claim| self.a_manager_can_listen(claim.port))
-        };
-        if !is_shared || !wanted.host_ports.iter().all(can_be_forwarded) || !is_forwarded() {
+        let range = view.policy().random_ports;
+        let number = host::free_number(view, node, protocol, None, range, ports, random);
+        let (Some(number), Some(claim)) = (number, claim_of(requested, protocol, ports)) else {
             return Vec::new();
-        }
-        let mut shared = Vec::new();
-        for (binding, requested) in fixed(wanted) {
-            let Some(protocol) = Protocol::read(&binding.protocol) else {
-                continue;
-            };
-            let range = self.policy().random_ports;
-            let number = self.free_number(node, protocol, None, range, ports, random);
-            let (Some(number), Some(claim)) = (number, claim_of(requested, protocol, ports)) else {
-                return Vec::new();
-            };
-            claim.port.number = number;
-            claim.origin = PortOrigin::Chosen;
-            shared.push(Number {
-                key: binding.key.to_string(),
-                index: Some(binding.index),
-                number,
-            });
-        }
-        shared
-    }
-
-    /// Returns false if a container already publishes the port on every manager's host.
-    fn a_manager_can_listen(&self, port: PublishedPort) -> bool {
-        let nodes = self.cluster.nodes();
-        let mut beside = nodes.filter(|node| !node.managers.is_empty()).peekable();
-        let port_table = self.cluster.ports();
-        let has_it = |node: NodeId| {
-            let mut publishers = port_table.published_on(port.protocol, port.number);
-            publishers.any(|publisher| publisher == node)
         };
-        beside.peek().is_none() || beside.any(|node| !has_it(node.id))
+        claim.port.number = number;
+        claim.origin = PortOrigin::Chosen;
+        shared.push(Number {
+            key: binding.key.to_string(),
+            index: Some(binding.index),
+            number,
+        });
     }
+    shared
+}
+
+/// Returns false if a container already publishes the port on every manager's host.
+fn a_manager_can_listen(view: &View<'_>, port: PublishedPort) -> bool {
+    let nodes = view.cluster.nodes();
+    let mut beside = nodes.filter(|node| !node.managers.is_empty()).peekable();
+    let port_table = view.cluster.ports();
+    let has_it = |node: NodeId| {
+        let mut publishers = port_table.published_on(port.protocol, port.number);
+        publishers.any(|publisher| publisher == node)
+    };
+    beside.peek().is_none() || beside.any(|node| !has_it(node.id))
 }
 
 /// Returns true if replicas may share this port. A task's port with `mode=host` has to keep its number on the node.
@@ -210,8 +207,9 @@ mod tests {
                 is_port_avoided: &|_, _| false,
             };
             let replaced = replaced.map(request);
-            let numbers = world
-                .view(|view| view.share_ports(&wanted, node(1), replaced, &mut ports, &random));
+            let numbers = world.view(|view| {
+                super::share_ports(view, &wanted, node(1), replaced, &mut ports, &random)
+            });
             let at_managers = ingress::write(&shared_ingress_ports(&wanted, &numbers));
             assert_eq!(at_managers, expected, "{service} {bindings}");
             // A recreated container keeps its ports.

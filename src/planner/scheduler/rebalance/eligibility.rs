@@ -6,6 +6,7 @@
 use flotilla_model::admin_api::Stranded;
 
 use crate::scheduler::Scheduler;
+use crate::scheduler::nodes::usage;
 use crate::scheduler::nodes::usage::{Gauge, Usage, must_stop_first};
 use crate::scheduler::rescheduling::{Group, NodeLossPlan, Workload};
 use crate::view::View;
@@ -102,7 +103,7 @@ fn why_it_stays(view: &View<'_>, plan: &NodeLossPlan, member: &Workload) -> Opti
         }
         _ if must_stop_first(placement) => "it has volumes, so it would be interrupted",
         _ if view.moved_recently(placement) => "it was started or moved less than 10 minutes ago",
-        _ if !view.may_move(placement) => "the setting on-node-loss says hold",
+        _ if !usage::may_move(view, placement) => "the setting on-node-loss says hold",
         _ => return None,
     };
     Some(why.to_owned())

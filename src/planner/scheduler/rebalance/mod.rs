@@ -23,6 +23,7 @@ use super::nodes::usage::{Gauge, Usage};
 use super::rescheduling::{Departure, NodeLossPlan, leaving};
 use super::strategies::WHOLE;
 use super::{Scheduler, broken, passes};
+use crate::scheduler::nodes::usage;
 use crate::view::View;
 use eligibility::Movable;
 
@@ -84,55 +85,55 @@ impl Relocation {
 }
 
 impl View<'_> {
-    /// Returns the nodes that should shed containers, most beneficial first. Makes one cheap pass over all containers.
-    pub fn nodes_to_relieve(&self) -> Vec<NodeId> {
-        let usage = self.usage();
-        let all = sum(&usage);
-        let mut nodes: Vec<_> = usage.iter().collect();
-        match self.policy().strategy {
-            Strategy::Spread | Strategy::Random => {
-                let gauges = [Gauge::Reserved, Gauge::Unstated];
-                let is_lacking = |gauge: &Gauge| {
-                    let mut nodes = usage.values();
-                    nodes.any(|node| gauge.is_underloaded(node, &all))
-                };
-                let lacking = gauges.map(|gauge| (gauge, is_lacking(&gauge)));
-                nodes.retain(|(_, node)| {
-                    lacking.iter().any(|(gauge, is_lacking)| {
-                        let is_above = gauge.of(node) > gauge.of(&all);
-                        gauge.is_overloaded(node, &all) || (*is_lacking && is_above)
-                    })
-                });
-                nodes.sort_by_key(|(id, node)| {
-                    (
-                        node.movable == 0,
-                        Reverse(gauges.map(|one| one.of(node))),
-                        **id,
-                    )
-                });
-            }
-            Strategy::Binpack => {
-                nodes.retain(|(id, node)| {
-                    node.running > 0 && node.movable == node.running && !self.has_unmanaged(**id)
-                });
-                nodes.sort_by_key(|(id, node)| (Gauge::Reserved.of(node), node.running, **id));
-            }
-        }
-        let nodes = nodes.into_iter().map(|(id, _)| *id);
-        nodes.take(MAX_SOURCE_NODES).collect()
-    }
-
-    /// Returns true if containers run on the node that were not created through the cluster.
-    fn has_unmanaged(&self, node: NodeId) -> bool {
-        let mut there = self.inventory.on_node(&node);
-        there.any(|one| one.request.is_none() && one.state.is_up())
-    }
-
     /// Returns the containers that are moving off ready nodes, with their destinations.
     pub fn moving(&self) -> Vec<Moved> {
         let nodes = self.cluster.nodes().filter(|node| node.is_ready());
         nodes.flat_map(|node| leaving(self, node.id)).collect()
     }
+}
+
+/// Returns the nodes that should shed containers, most beneficial first. Makes one cheap pass over all containers.
+pub fn nodes_to_relieve(view: &View<'_>) -> Vec<NodeId> {
+    let usage = usage::usage(view);
+    let all = sum(&usage);
+    let mut nodes: Vec<_> = usage.iter().collect();
+    match view.policy().strategy {
+        Strategy::Spread | Strategy::Random => {
+            let gauges = [Gauge::Reserved, Gauge::Unstated];
+            let is_lacking = |gauge: &Gauge| {
+                let mut nodes = usage.values();
+                nodes.any(|node| gauge.is_underloaded(node, &all))
+            };
+            let lacking = gauges.map(|gauge| (gauge, is_lacking(&gauge)));
+            nodes.retain(|(_, node)| {
+                lacking.iter().any(|(gauge, is_lacking)| {
+                    let is_above = gauge.of(node) > gauge.of(&all);
+                    gauge.is_overloaded(node, &all) || (*is_lacking && is_above)
+                })
+            });
+            nodes.sort_by_key(|(id, node)| {
+                (
+                    node.movable == 0,
+                    Reverse(gauges.map(|one| one.of(node))),
+                    **id,
+                )
+            });
+        }
+        Strategy::Binpack => {
+            nodes.retain(|(id, node)| {
+                node.running > 0 && node.movable == node.running && !has_unmanaged(view, **id)
+            });
+            nodes.sort_by_key(|(id, node)| (Gauge::Reserved.of(node), node.running, **id));
+        }
+    }
+    let nodes = nodes.into_iter().map(|(id, _)| *id);
+    nodes.take(MAX_SOURCE_NODES).collect()
+}
+
+/// Returns true if containers run on the node that were not created through the cluster.
+fn has_unmanaged(view: &View<'_>, node: NodeId) -> bool {
+    let mut there = view.inventory.on_node(&node);
+    there.any(|one| one.request.is_none() && one.state.is_up())
 }
 
 fn sum(usage: &BTreeMap<NodeId, Usage>) -> Usage {
@@ -161,7 +162,7 @@ impl Scheduler {
         plans: &[NodeLossPlan],
         limit: usize,
     ) -> Rebalancing {
-        let before = view.usage();
+        let before = usage::usage(view);
         let mut balance = Balance {
             view,
             headroom: self.headroom_dry_run(view),

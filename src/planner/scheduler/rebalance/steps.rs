@@ -7,6 +7,7 @@ use std::time::Duration;
 use flotilla_model::RequestId;
 use flotilla_model::admin_api::{self, Balance, GroupMove};
 
+use crate::scheduler;
 use crate::scheduler::{Departures, Rebalancing, Relocation, Usage, goal};
 use crate::view::View;
 
@@ -40,7 +41,7 @@ pub fn first_moves(
         leaving: leaving.collect(),
         ..Departures::default()
     };
-    let departures = view.next_to_leave(first.from, departures);
+    let departures = scheduler::next_to_leave(view, first.from, departures);
     let moves = std::mem::take(&mut planned.moves).into_iter();
     let leaves = |one: &Relocation| departures.leaving.contains(&one.departures());
     planned.moves = moves.filter(leaves).collect();

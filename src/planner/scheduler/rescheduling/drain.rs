@@ -9,66 +9,66 @@ use api_compat::containers::list_item::ItemFields;
 use api_compat::extensions::labels;
 use flotilla_model::NodeId;
 use flotilla_model::inventory::Container;
+use flotilla_state::deferred;
 
 use super::{Departure, Departures};
 use crate::view::View;
+use crate::view::moves;
 
 /// The number of groups that leave a node at a time.
 const MAX_CONCURRENT_MOVES: usize = 4;
 
-impl View<'_> {
-    /// Returns the departures that can start now. The rest wait for moves in progress, which may be on other nodes.
-    pub fn next_to_leave(&self, node: NodeId, mut departures: Departures) -> Departures {
-        let mut busy = BTreeSet::new();
-        let mut running: BTreeMap<&str, u32> = BTreeMap::new();
-        for container in self.inventory.containers() {
-            let Some(service) = container.entry.as_deref() else {
-                continue;
-            };
-            match self.is_leaving(container) {
-                true => drop(busy.insert(service)),
-                false => *running.entry(service).or_default() += u32::from(container.state.is_up()),
-            }
+/// Returns the departures that can start now. The rest wait for moves in progress, which may be on other nodes.
+pub fn next_to_leave(view: &View<'_>, node: NodeId, mut departures: Departures) -> Departures {
+    let mut busy = BTreeSet::new();
+    let mut running: BTreeMap<&str, u32> = BTreeMap::new();
+    for container in view.inventory.containers() {
+        let Some(service) = container.entry.as_deref() else {
+            continue;
+        };
+        match view.is_leaving(container) {
+            true => drop(busy.insert(service)),
+            false => *running.entry(service).or_default() += u32::from(container.state.is_up()),
         }
-        let mut permits =
-            MAX_CONCURRENT_MOVES.saturating_sub(self.cluster.deferred_removals_on(node).count());
-        let groups = departures.leaving.len();
-        departures.leaving.retain(|group| {
-            let members = group.iter();
-            let members = members.filter_map(|member| self.container_of(member));
-            // Stopped containers do not affect availability.
-            let members = members.filter(|member| member.state.is_up());
-            let services: Vec<_> = members
-                .filter_map(|member| Some((member.entry.as_deref()?, member)))
-                .collect();
-            let may_leave = |(service, member): &(&str, &Container)| {
-                let left = running
-                    .get(service)
-                    .map_or(0, |running| running.saturating_sub(1));
-                !busy.contains(service)
-                    && (self.has_successor_first(member) || left >= min_available(member))
-            };
-            let leaves = permits > 0 && services.iter().all(may_leave);
-            if leaves {
-                permits -= 1;
-                busy.extend(services.iter().map(|(service, _)| service));
-            }
-            leaves
-        });
-        departures.waits_for_capacity |= departures.leaving.len() < groups;
-        departures
     }
+    let mut permits = MAX_CONCURRENT_MOVES
+        .saturating_sub(deferred::deferred_removals_on(view.cluster, node).count());
+    let groups = departures.leaving.len();
+    departures.leaving.retain(|group| {
+        let members = group.iter();
+        let members = members.filter_map(|member| container_of(view, member));
+        // Stopped containers do not affect availability.
+        let members = members.filter(|member| member.state.is_up());
+        let services: Vec<_> = members
+            .filter_map(|member| Some((member.entry.as_deref()?, member)))
+            .collect();
+        let may_leave = |(service, member): &(&str, &Container)| {
+            let left = running
+                .get(service)
+                .map_or(0, |running| running.saturating_sub(1));
+            !busy.contains(service)
+                && (has_successor_first(view, member) || left >= min_available(member))
+        };
+        let leaves = permits > 0 && services.iter().all(may_leave);
+        if leaves {
+            permits -= 1;
+            busy.extend(services.iter().map(|(service, _)| service));
+        }
+        leaves
+    });
+    departures.waits_for_capacity |= departures.leaving.len() < groups;
+    departures
+}
 
-    fn container_of(&self, departure: &Departure) -> Option<&Container> {
-        let placement = self.cluster.placement(departure.request)?;
-        self.inventory.get(&placement.container?).map(AsRef::as_ref)
-    }
+fn container_of<'a>(view: &'a View<'a>, departure: &Departure) -> Option<&'a Container> {
+    let placement = view.cluster.placement(departure.request)?;
+    view.inventory.get(&placement.container?).map(AsRef::as_ref)
+}
 
-    /// Returns true if the container stops only after its replacement is running.
-    fn has_successor_first(&self, container: &Container) -> bool {
-        let placement = self.cluster.placement_of(container.id);
-        placement.is_some_and(|placement| !self.predecessor_stops_first(placement))
-    }
+/// Returns true if the container stops only after its replacement is running.
+fn has_successor_first(view: &View<'_>, container: &Container) -> bool {
+    let placement = view.cluster.placement_of(container.id);
+    placement.is_some_and(|placement| !moves::predecessor_stops_first(view, placement))
 }
 
 /// Returns the minimum number of running replicas, from the container's label.
@@ -129,7 +129,7 @@ mod tests {
             leaving,
             ..Departures::default()
         };
-        let leaving = world.view(|view| view.next_to_leave(node(1), departures).leaving);
+        let leaving = world.view(|view| super::next_to_leave(view, node(1), departures).leaving);
         let name = |one: &Departure| Some(world.cluster.placement(one.request)?.name.clone());
         let leaving: Vec<_> = leaving.iter().flatten().filter_map(name).collect();
         assert_eq!(leaving.join(" "), expected);

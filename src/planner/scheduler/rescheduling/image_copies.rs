@@ -10,7 +10,9 @@ use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, NetworkId, Node, NodeId, Placement};
 
 use super::single_host_networks;
+use crate::scheduler::pins;
 use crate::scheduler::pull_targets::{PullTo, Receiver, receivers};
+use crate::view::images;
 use crate::view::{Image, OriginalImage, View};
 
 /// A dependency that makes all containers that share it move together.
@@ -22,82 +24,78 @@ enum Tie {
     Container(ContainerId),
 }
 
-impl View<'_> {
-    /// Returns the images of running containers that may move, and of those that leave with them, by the names that the
-    /// containers were created from. The IDs of those whose names now resolve to other images follow.
-    pub fn reschedulable_images(&self) -> Vec<String> {
-        let setting = self.policy().on_node_loss;
-        let is_replaceable = |one: &Placement| {
-            one.moves(setting) || (one.belongs_to_task() && one.should_be_running())
-        };
-        let placements = self.cluster.placements().map(AsRef::as_ref);
-        let (mut leaving, others): (Vec<_>, Vec<_>) =
-            placements.partition(|one| is_replaceable(one));
-        let mut tied: BTreeMap<Tie, Vec<&Placement>> = BTreeMap::new();
-        for placement in others {
-            for tie in self.ties(placement) {
-                tied.entry(tie).or_default().push(placement);
-            }
+/// Returns the images of running containers that may move, and of those that leave with them, by the names that the
+/// containers were created from. The IDs of those whose names now resolve to other images follow.
+pub fn reschedulable_images(view: &View<'_>) -> Vec<String> {
+    let setting = view.policy().on_node_loss;
+    let is_replaceable =
+        |one: &Placement| one.moves(setting) || (one.belongs_to_task() && one.should_be_running());
+    let placements = view.cluster.placements().map(AsRef::as_ref);
+    let (mut leaving, others): (Vec<_>, Vec<_>) = placements.partition(|one| is_replaceable(one));
+    let mut tied: BTreeMap<Tie, Vec<&Placement>> = BTreeMap::new();
+    for placement in others {
+        for tie in ties(view, placement) {
+            tied.entry(tie).or_default().push(placement);
         }
-        let (mut names, mut originals) = (BTreeSet::new(), BTreeSet::new());
-        while let Some(placement) = leaving.pop() {
-            let image = self.seen(placement).and_then(Container::image);
-            originals.extend(image.clone().filter(|_| !placement.belongs_to_task()));
-            names.extend(image.map(|(name, _)| name));
-            let ties = self.ties(placement).into_iter();
-            leaving.extend(ties.filter_map(|tie| tied.remove(&tie)).flatten());
-        }
-        let by_id = |(name, id): (String, String)| match self.original_image(&name, &id) {
-            OriginalImage::ById(id) => Some(id),
-            OriginalImage::ByName | OriginalImage::Missing => None,
-        };
-        let ids: BTreeSet<_> = originals.into_iter().filter_map(by_id).collect();
-        names.into_iter().chain(ids).collect()
     }
+    let (mut names, mut originals) = (BTreeSet::new(), BTreeSet::new());
+    while let Some(placement) = leaving.pop() {
+        let image = seen(view, placement).and_then(Container::image);
+        originals.extend(image.clone().filter(|_| !placement.belongs_to_task()));
+        names.extend(image.map(|(name, _)| name));
+        let ties = ties(view, placement).into_iter();
+        leaving.extend(ties.filter_map(|tie| tied.remove(&tie)).flatten());
+    }
+    let by_id = |(name, id): (String, String)| match images::original_image(view, &name, &id) {
+        OriginalImage::ById(id) => Some(id),
+        OriginalImage::ByName | OriginalImage::Missing => None,
+    };
+    let ids: BTreeSet<_> = originals.into_iter().filter_map(by_id).collect();
+    names.into_iter().chain(ids).collect()
+}
 
-    fn seen(&self, placement: &Placement) -> Option<&Container> {
-        self.inventory.get(&placement.container?).map(AsRef::as_ref)
-    }
+fn seen<'a>(view: &'a View<'a>, placement: &Placement) -> Option<&'a Container> {
+    view.inventory.get(&placement.container?).map(AsRef::as_ref)
+}
 
-    fn ties(&self, placement: &Placement) -> Vec<Tie> {
-        let networks = single_host_networks(self, placement.networks.iter().copied());
-        let details = self.seen(placement).and_then(|seen| seen.details.as_ref());
-        let needs = details.into_iter().flat_map(|details| &details.needs);
-        let needed = needs.filter_map(|name| Some(self.needed(name).ok()??.id));
-        let networks = networks.into_iter().map(Tie::Network);
-        let containers = needed.chain(placement.container).map(Tie::Container);
-        networks.chain(containers).collect()
-    }
+fn ties(view: &View<'_>, placement: &Placement) -> Vec<Tie> {
+    let networks = single_host_networks(view, placement.networks.iter().copied());
+    let details = seen(view, placement).and_then(|seen| seen.details.as_ref());
+    let needs = details.into_iter().flat_map(|details| &details.needs);
+    let needed = needs.filter_map(|name| Some(pins::needed(view, name).ok()??.id));
+    let networks = networks.into_iter().map(Tie::Network);
+    let containers = needed.chain(placement.container).map(Tie::Container);
+    networks.chain(containers).collect()
+}
 
-    /// Returns the node that should get the second copy of an image, or `None` if none is needed, or no node can take
-    /// it.
-    pub fn second_copy_target(&self, reference: &str, image: &Image) -> Option<NodeId> {
-        let [holder] = &image.holders[..] else {
-            return None;
-        };
-        let platform = |node| Some(self.cluster.node(node)?.engine.as_ref()?.platform.clone());
-        let needed: Vec<_> = platform(*holder).into_iter().collect();
-        // Another kind of image store would give the image another ID, and only a tag can record that.
-        let store = |node| Some(self.inventory.node(node)?.facts.images_in_containerd);
-        let is_by_id = reference.starts_with("sha256:");
-        let takes_it = |node: &&Arc<Node>| {
-            node.id != *holder
-                && node.is_ready()
-                && node.is_schedulable()
-                && self.is_up(node.id)
-                && (!is_by_id || store(node.id) == store(*holder))
-                && platform(node.id).iter().eq(&needed)
-        };
-        let others = self.cluster.nodes().filter(takes_it);
-        let others = others.map(|node| Receiver {
-            node: node.id,
-            availability: node.availability,
-            platform: platform(node.id),
-        });
-        let others: Vec<_> = others.collect();
-        let chosen = receivers(PullTo::Nodes(1), &image.id, &needed, &others);
-        chosen.first().copied()
-    }
+/// Returns the node that should get the second copy of an image, or `None` if none is needed, or no node can take
+/// it.
+pub fn second_copy_target(view: &View<'_>, reference: &str, image: &Image) -> Option<NodeId> {
+    let [holder] = &image.holders[..] else {
+        return None;
+    };
+    let platform = |node| Some(view.cluster.node(node)?.engine.as_ref()?.platform.clone());
+    let needed: Vec<_> = platform(*holder).into_iter().collect();
+    // Another kind of image store would give the image another ID, and only a tag can record that.
+    let store = |node| Some(view.inventory.node(node)?.facts.images_in_containerd);
+    let is_by_id = reference.starts_with("sha256:");
+    let takes_it = |node: &&Arc<Node>| {
+        node.id != *holder
+            && node.is_ready()
+            && node.is_schedulable()
+            && view.is_up(node.id)
+            && (!is_by_id || store(node.id) == store(*holder))
+            && platform(node.id).iter().eq(&needed)
+    };
+    let others = view.cluster.nodes().filter(takes_it);
+    let others = others.map(|node| Receiver {
+        node: node.id,
+        availability: node.availability,
+        platform: platform(node.id),
+    });
+    let others: Vec<_> = others.collect();
+    let chosen = receivers(PullTo::Nodes(1), &image.id, &needed, &others);
+    chosen.first().copied()
 }
 
 #[cfg(test)]
@@ -150,7 +148,7 @@ mod tests {
             });
             world.inventory.put(seen.into());
         }
-        let images = world.view(|view| view.reschedulable_images());
+        let images = world.view(|view| super::reschedulable_images(view));
         assert_eq!(images.join(" "), expected, "{containers}");
     }
 }

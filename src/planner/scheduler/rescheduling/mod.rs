@@ -30,11 +30,13 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use flotilla_model::admin_api::{Loss, Moved, Stranded};
 use flotilla_model::{NodeId, OnNodeLoss, Placement, RequestId};
+use flotilla_state::deferred;
 use flotilla_state::{MoveReason, exclusive_conflict_message};
 
 use super::explain::dry_run::{Added, AddedByNode};
 use super::{Chosen, Scheduler, Unplaceable, best_fit};
 use crate::view::View;
+use crate::view::moves;
 use create_spec::CreateSpec;
 use groups::together;
 
@@ -383,10 +385,10 @@ impl Scheduler {
 /// Returns the containers that have to leave a node and have not stopped there yet. A node that is down cannot stop
 /// them, so there they have left once they run elsewhere.
 pub(super) fn leaving(view: &View<'_>, node: NodeId) -> impl Iterator<Item = Moved> {
-    let removed = view.cluster.deferred_removals_on(node);
+    let removed = deferred::deferred_removals_on(view.cluster, node);
     removed.filter_map(move |tombstone| {
         let new = view.cluster.replacement_of(tombstone.container?)?;
-        let has_left = view.has_begun(new) || view.predecessor_node(new).is_some();
+        let has_left = moves::has_begun(view, new) || moves::predecessor_node(view, new).is_some();
         let has_left = has_left && !view.is_up(node);
         (!has_left).then(|| Moved {
             container: new.name.clone(),
@@ -398,7 +400,7 @@ pub(super) fn leaving(view: &View<'_>, node: NodeId) -> impl Iterator<Item = Mov
 
 /// Returns the exclusive replacements that are waiting because this unreachable node may still run their originals.
 fn awaiting_fencing(view: &View<'_>, node: NodeId) -> Vec<Stranded> {
-    let waiting = view.waiting_for_former_on(node);
+    let waiting = moves::waiting_for_former_on(view, node);
     let waiting = waiting.filter(|_| !view.is_up(node));
     let waiting = waiting.map(|new| Stranded {
         container: new.name.clone(),

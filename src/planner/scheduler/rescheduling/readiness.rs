@@ -4,6 +4,7 @@ use flotilla_model::{NodeId, RequestId};
 use flotilla_state::{Cluster, MoveReason};
 
 use super::{Departure, Departures};
+use crate::scheduler;
 use crate::view::View;
 
 impl Departures {
@@ -32,7 +33,7 @@ impl Departures {
         self.waits_for_capacity |= self.leaving.len() < groups;
         match because {
             MoveReason::Lost => self,
-            MoveReason::Planned => view.next_to_leave(node, self),
+            MoveReason::Planned => scheduler::next_to_leave(view, node, self),
         }
     }
 }

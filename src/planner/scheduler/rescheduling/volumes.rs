@@ -10,6 +10,7 @@ use flotilla_model::{NodeId, Placement, Realm, RequestId};
 use super::{Departure, Group, Held, NodeLossPlan, Workload};
 use crate::scheduler::{Pin, Request, Scheduler, Unplaceable};
 use crate::view::View;
+use crate::view::volumes;
 
 /// How volumes are handled when containers leave a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -62,8 +63,12 @@ impl NodeLossPlan {
         placement: &Placement,
     ) -> Result<BTreeSet<String>, String> {
         match self.volumes {
-            WithVolumes::Stay => view.pinned_by(placement).map_or(Ok(BTreeSet::new()), Err),
-            WithVolumes::Leave | WithVolumes::Asked { .. } => view.volumes_to_take(placement),
+            WithVolumes::Stay => {
+                volumes::pinned_by(view, placement).map_or(Ok(BTreeSet::new()), Err)
+            }
+            WithVolumes::Leave | WithVolumes::Asked { .. } => {
+                volumes::volumes_to_take(view, placement)
+            }
         }
     }
 }
@@ -72,7 +77,7 @@ impl Workload {
     /// Excludes the nodes that already have a volume with the same name as one of the workload's.
     pub(super) fn pin_volumes(&mut self, view: &View<'_>) {
         for volume in &self.volumes {
-            self.request.pins.extend(view.volume_conflict_pin(volume));
+            self.request.pins.extend(volume_conflict_pin(view, volume));
         }
     }
 }
@@ -140,7 +145,7 @@ impl Scheduler {
         let cannot = |why: &str| {
             Unplaceable::Conflict(format!("volume {volume} cannot move to {target}: {why}"))
         };
-        let tied = view.check_volume_can_leave(plan.node, volume).err();
+        let tied = volumes::check_volume_can_leave(view, plan.node, volume).err();
         if let Some(why) = tied {
             return Err(cannot(&format!("{why} is on that node only")));
         }
@@ -149,7 +154,10 @@ impl Scheduler {
         let group = groups.into_iter().find(has_it);
         let mut group = group.unwrap_or_else(|| {
             let mut unused = Group::of(Vec::new());
-            unused.request.pins.extend(view.volume_conflict_pin(volume));
+            unused
+                .request
+                .pins
+                .extend(volume_conflict_pin(view, volume));
             unused
         });
         let staying = group.members.iter().find_map(|member| {
@@ -187,30 +195,28 @@ impl Scheduler {
     }
 }
 
-impl View<'_> {
-    /// Returns the nodes that have no volume of this name, if some have one.
-    fn volume_conflict_pin(&self, name: &str) -> Option<Pin> {
-        let here = self.cluster.volume(Realm::DEFAULT, name);
-        let here = here.and_then(|record| record.residence.bound());
-        let nodes = self.inventory.nodes_by_name().into_iter();
-        let (having, others): (Vec<_>, Vec<_>) = nodes.partition(|node| {
-            let id = node.info.id;
-            Some(id) != here && self.has_any_volume(id, name)
-        });
-        let first = having.first()?.info.id;
-        let node = self.node_name(first);
-        let why = match self.is_volume_due(first, name) {
-            true => format!(
-                "volume {name}, of which it still has an earlier copy: that is removed within a minute or two, so try \
-                 again then"
-            ),
-            false => format!(
-                "volume {name}, because it has another one of that name: `docker volume rm {node}/{name}` removes that"
-            ),
-        };
-        Some(Pin {
-            nodes: others.iter().map(|node| node.info.id).collect(),
-            why,
-        })
-    }
+/// Returns the nodes that have no volume of this name, if some have one.
+fn volume_conflict_pin(view: &View<'_>, name: &str) -> Option<Pin> {
+    let here = view.cluster.volume(Realm::DEFAULT, name);
+    let here = here.and_then(|record| record.residence.bound());
+    let nodes = view.inventory.nodes_by_name().into_iter();
+    let (having, others): (Vec<_>, Vec<_>) = nodes.partition(|node| {
+        let id = node.info.id;
+        Some(id) != here && volumes::has_any_volume(view, id, name)
+    });
+    let first = having.first()?.info.id;
+    let node = view.node_name(first);
+    let why = match volumes::is_volume_due(view, first, name) {
+        true => format!(
+            "volume {name}, of which it still has an earlier copy: that is removed within a minute or two, so try \
+             again then"
+        ),
+        false => format!(
+            "volume {name}, because it has another one of that name: `docker volume rm {node}/{name}` removes that"
+        ),
+    };
+    Some(Pin {
+        nodes: others.iter().map(|node| node.info.id).collect(),
+        why,
+    })
 }

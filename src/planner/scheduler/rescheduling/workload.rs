@@ -13,12 +13,17 @@ use flotilla_model::{
     RequestId, RescheduleInfo, Resources,
 };
 use flotilla_state::MoveReason;
+use flotilla_state::volume_moves;
 
 use super::NodeLossPlan;
 use super::create_spec::observed_spec;
+use crate::scheduler::affinities;
 use crate::scheduler::affinities::PendingContainer;
+use crate::scheduler::pins;
 use crate::scheduler::{Pin, Request, Scheduler};
 use crate::view::View;
+use crate::view::images;
+use crate::view::networks;
 
 /// A container of the lost node, and its needs on another one.
 #[derive(Clone)]
@@ -113,13 +118,15 @@ impl Scheduler {
             // A hook's data is its service's, so the service's container decides for both.
             _ if api_compat::containers::compose::is_hook(has_label) => None,
             // It would normally move without its data, but a volume move was in progress.
-            Some(OnNodeLoss::Move) => match view.cluster.open_volume_move_of(placement) {
-                Some(_) if plan.because == MoveReason::Lost => data(),
-                _ => None,
-            },
+            Some(OnNodeLoss::Move) => {
+                match volume_moves::open_volume_move_of(view.cluster, placement) {
+                    Some(_) if plan.because == MoveReason::Lost => data(),
+                    _ => None,
+                }
+            }
             Some(OnNodeLoss::Hold) | None => data(),
         };
-        let waits = view.cluster.waits_for_volumes(placement.request).is_some();
+        let waits = volume_moves::waits_for_volumes(view.cluster, placement.request).is_some();
         let is_running = seen.map_or(placement.should_be_running(), |seen| {
             let waits_for_restart = placement.restarts.due.is_some();
             // The node may have been lost before the start was observed.
@@ -162,7 +169,7 @@ impl Scheduler {
                 platform: engine.map(|engine| engine.platform.clone()),
                 constraints: spec.policies.constraints.clone(),
                 pins: unmanaged_networks(view, placement, &spec.networks),
-                affinities: view.near(&spec.policies.affinities, &self.pending, None),
+                affinities: affinities::near(view, &spec.policies.affinities, &self.pending, None),
                 ..Request::default()
             },
             hints: of_origin(PortOrigin::Exposed),
@@ -280,7 +287,7 @@ fn image_left_behind(
         });
     }
     // A service decides which image its next task gets.
-    let must_be_same = !placement.belongs_to_task() && !view.name_identifies_image(name);
+    let must_be_same = !placement.belongs_to_task() && !images::name_identifies_image(view, name);
     must_be_same.then(|| {
         let digits = id.trim_start_matches("sha256:");
         let short = digits.get(..12).unwrap_or(digits);
@@ -293,8 +300,10 @@ fn image_left_behind(
 /// Returns the pins for unmanaged networks. Another engine may have a network with the same name.
 fn unmanaged_networks(view: &View<'_>, placement: &Placement, references: &[String]) -> Vec<Pin> {
     let references = references.iter();
-    let unmanaged = references.filter(|one| view.committed_network(placement, one).is_none());
-    let pin = |reference: &String| match view.has_unlisted_network(placement, reference) {
+    let unmanaged =
+        references.filter(|one| networks::committed_network(view, placement, one).is_none());
+    let pin = |reference: &String| match networks::has_unlisted_network(view, placement, reference)
+    {
         true => Some(Pin {
             nodes: BTreeSet::from([placement.node]),
             why: format!(
@@ -302,7 +311,7 @@ fn unmanaged_networks(view: &View<'_>, placement: &Placement, references: &[Stri
                 view.node_name(placement.node)
             ),
         }),
-        false => view.unmanaged_network_pin(reference),
+        false => pins::unmanaged_network_pin(view, reference),
     };
     unmanaged.filter_map(pin).collect()
 }
@@ -326,7 +335,7 @@ fn local_dependencies(
 ) -> (Vec<String>, Option<String>) {
     let (mut needs, mut missing) = (Vec::new(), None);
     for reference in references {
-        let seen = view.needed(reference).ok().flatten();
+        let seen = pins::needed(view, reference).ok().flatten();
         let placement = match &seen {
             Some(seen) => view.cluster.placement_of(seen.id),
             // It may be on its way to this node.

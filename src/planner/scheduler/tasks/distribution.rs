@@ -9,6 +9,7 @@ use api_compat::swarm::task_spec::Placement;
 use flotilla_model::NodeId;
 
 use crate::scheduler::filters::constraints;
+use crate::scheduler::nodes::cache;
 use crate::view::View;
 
 /// The values of a node's labels, in the order of the preferences. A missing label is a branch of its own.
@@ -25,23 +26,23 @@ impl View<'_> {
     ) -> Vec<BTreeSet<NodeId>> {
         let keys: Vec<_> = placement.spread_keys().collect();
         let nodes = self.cluster.nodes().map(|node| node.id);
-        let branches = nodes.map(|node| (node, self.branch(node, &keys)));
+        let branches = nodes.map(|node| (node, branch(self, node, &keys)));
         fuller(&branches.collect(), counts, last)
     }
+}
 
-    fn branch(&self, node: NodeId, keys: &[Key]) -> Branch {
-        if keys.is_empty() {
-            return Branch::new();
-        }
-        let candidate = self.candidate(node);
-        let label = |key| {
-            let node = candidate.as_ref()?;
-            constraints::label(key, node).cloned()
-        };
-        keys.iter()
-            .map(|key| label(key).unwrap_or_default())
-            .collect()
+fn branch(view: &View<'_>, node: NodeId, keys: &[Key]) -> Branch {
+    if keys.is_empty() {
+        return Branch::new();
     }
+    let candidate = cache::candidate(view, node);
+    let label = |key| {
+        let node = candidate.as_ref()?;
+        constraints::label(key, node).cloned()
+    };
+    keys.iter()
+        .map(|key| label(key).unwrap_or_default())
+        .collect()
 }
 
 /// The number of a service's tasks in each branch and on each node, to judge moves by.
@@ -90,14 +91,14 @@ impl<'a> Distribution<'a> {
 
     /// Returns the counts from the outermost branch to the node itself.
     fn load(&self, node: NodeId) -> Vec<u64> {
-        let branch = self.view.branch(node, &self.keys);
+        let branch = branch(self.view, node, &self.keys);
         let counts = (1..=branch.len()).map(|depth| self.in_branch.get(&branch[..depth]));
         let counts = counts.map(|count| count.copied().unwrap_or_default());
         counts.chain([self.count_on(node)]).collect()
     }
 
     fn change(&mut self, node: NodeId, by: i64) {
-        let branch = self.view.branch(node, &self.keys);
+        let branch = branch(self.view, node, &self.keys);
         for depth in 1..=branch.len() {
             let count = self.in_branch.entry(branch[..depth].to_vec()).or_default();
             *count = count.saturating_add_signed(by);

@@ -9,30 +9,29 @@ use api_compat::swarm::task_spec::{Placement, Platform as RequestedPlatform};
 use flotilla_model::{NodeId, Platform};
 
 use crate::scheduler::filters::constraints;
+use crate::scheduler::nodes::cache;
 use crate::scheduler::{Candidate, Request};
 use crate::view::View;
 
-impl View<'_> {
-    /// Returns the nodes that do not meet the constraints or platforms.
-    pub fn unfit_for(&self, placement: &Placement) -> BTreeSet<NodeId> {
-        if placement.constraints.is_empty() && placement.platforms.is_empty() {
-            return BTreeSet::new();
-        }
-        let request = Request {
-            constraints: constraints(placement),
-            ..Request::default()
-        };
-        let candidates = self
-            .cluster
-            .nodes()
-            // The labels of an engine that has not answered yet are not known.
-            .filter(|node| self.is_up(node.id))
-            .filter_map(|node| self.candidate(node.id));
-        let unfit = candidates.filter(|node| {
-            !constraints::passes(&request, node) || !has_platform(&placement.platforms, node)
-        });
-        unfit.map(|node| node.node).collect()
+/// Returns the nodes that do not meet the constraints or platforms.
+pub fn unfit_for(view: &View<'_>, placement: &Placement) -> BTreeSet<NodeId> {
+    if placement.constraints.is_empty() && placement.platforms.is_empty() {
+        return BTreeSet::new();
     }
+    let request = Request {
+        constraints: constraints(placement),
+        ..Request::default()
+    };
+    let candidates = view
+        .cluster
+        .nodes()
+        // The labels of an engine that has not answered yet are not known.
+        .filter(|node| view.is_up(node.id))
+        .filter_map(|node| cache::candidate(view, node.id));
+    let unfit = candidates.filter(|node| {
+        !constraints::passes(&request, node) || !has_platform(&placement.platforms, node)
+    });
+    unfit.map(|node| node.node).collect()
 }
 
 /// Parses a service's constraints. Invalid ones were rejected when it was created.

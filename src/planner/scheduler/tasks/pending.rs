@@ -19,6 +19,9 @@ use flotilla_model::{
 use flotilla_state::{Cluster, Reservation};
 
 use super::volumes::with_own_volumes;
+use crate::scheduler;
+use crate::scheduler::tasks::ports;
+use crate::scheduler::tasks::sockets;
 use crate::scheduler::{CreateOrder, Pin, Random, Scheduler, Unplaceable, constraints};
 use crate::view::{Image, View, with_ingress_network};
 
@@ -65,7 +68,7 @@ impl Scheduler {
             ..CreateOrder::new(&wanted, &policies, caller.clone(), request)
         };
         let named = (request, &*name);
-        let attempts = view.managers_first(&waiting.spec, waiting.fuller_nodes(view));
+        let attempts = sockets::managers_first(view, &waiting.spec, waiting.fuller_nodes(view));
         let has_headroom = waiting.service.spec.autoscaled().is_some() && self.can_lose_any(view);
         if has_headroom
             && let Some(choice) = self.place_safely(view, &order, image, &attempts, named, random)
@@ -213,7 +216,7 @@ impl Waiting {
         let parsed = parsed.read().map_err(conflict)?;
         let volumes = parsed.volumes.iter();
         reserved.volumes = volumes.map(|one| one.name.to_string()).collect();
-        reserved.new_volumes = view.new_volumes(&parsed, reserved.node);
+        reserved.new_volumes = scheduler::new_volumes(view, &parsed, reserved.node);
         reserved.owner = self.task.owner();
         reserved.if_lost = RescheduleInfo::default();
         Ok((reserved, body))
@@ -246,7 +249,7 @@ impl Waiting {
         }
         let nodes = || view.cluster.nodes().map(|node| node.id);
         if !placement.platforms.is_empty() {
-            let unfit = view.unfit_for(placement);
+            let unfit = scheduler::unfit_for(view, placement);
             pins.push(Pin {
                 nodes: nodes().filter(|node| !unfit.contains(node)).collect(),
                 why: "the platforms of the image".to_owned(),
@@ -261,7 +264,7 @@ impl Waiting {
                 why: format!("the service's limit of {most} tasks on each node"),
             });
         }
-        pins.extend(view.host_port_pins(&self.task, wanted));
+        pins.extend(ports::host_port_pins(view, &self.task, wanted));
         pins
     }
 

@@ -16,47 +16,45 @@ use crate::view::View;
 /// Maximum number of containers named in a message.
 const MAX_NAMES: usize = 3;
 
-impl View<'_> {
-    /// Returns one pin for each host port of the task that is in use on some node. Earlier tasks of its slot do not
-    /// count, so that an update creates the new container before it stops the old one.
-    pub(crate) fn host_port_pins(&self, task: &Task, wanted: &Create<'_>) -> Vec<Pin> {
-        port_claims(wanted)
-            .iter()
-            .filter(|claim| claim.origin == PortOrigin::Asked && !can_be_shared(claim))
-            .filter_map(|claim| self.host_port_pin(task, &claim.port))
-            .collect()
-    }
+/// Returns one pin for each host port of the task that is in use on some node. Earlier tasks of its slot do not
+/// count, so that an update creates the new container before it stops the old one.
+pub(crate) fn host_port_pins(view: &View<'_>, task: &Task, wanted: &Create<'_>) -> Vec<Pin> {
+    port_claims(wanted)
+        .iter()
+        .filter(|claim| claim.origin == PortOrigin::Asked && !can_be_shared(claim))
+        .filter_map(|claim| host_port_pin(view, task, &claim.port))
+        .collect()
+}
 
-    fn host_port_pin(&self, task: &Task, port: &PublishedPort) -> Option<Pin> {
-        let same_slot = self.cluster.tasks_in(task.service, task.slot);
-        let replaced: BTreeSet<_> = same_slot
-            .filter_map(|task| Some(&self.placement_of_task(task)?.name))
-            .collect();
-        let (mut nodes, mut holders) = (BTreeSet::new(), BTreeSet::new());
-        for node in self.cluster.nodes() {
-            let mut users = self.port_users(node.id, port);
-            match users.find(|name| !replaced.contains(name)) {
-                Some(holder) => holders.insert(holder),
-                None => nodes.insert(node.id),
-            };
-        }
-        let others = match holders.len() {
-            0 => return None,
-            1..=MAX_NAMES => String::new(),
-            all => format!(" and {} more", all - MAX_NAMES),
+fn host_port_pin(view: &View<'_>, task: &Task, port: &PublishedPort) -> Option<Pin> {
+    let same_slot = view.cluster.tasks_in(task.service, task.slot);
+    let replaced: BTreeSet<_> = same_slot
+        .filter_map(|task| Some(&view.placement_of_task(task)?.name))
+        .collect();
+    let (mut nodes, mut holders) = (BTreeSet::new(), BTreeSet::new());
+    for node in view.cluster.nodes() {
+        let mut users = port_users(view, node.id, port);
+        match users.find(|name| !replaced.contains(name)) {
+            Some(holder) => holders.insert(holder),
+            None => nodes.insert(node.id),
         };
-        let names: Vec<_> = holders.into_iter().take(MAX_NAMES).collect();
-        let why = format!("host port {port} (in use by {}{others})", names.join(", "));
-        Some(Pin { nodes, why })
     }
+    let others = match holders.len() {
+        0 => return None,
+        1..=MAX_NAMES => String::new(),
+        all => format!(" and {} more", all - MAX_NAMES),
+    };
+    let names: Vec<_> = holders.into_iter().take(MAX_NAMES).collect();
+    let why = format!("host port {port} (in use by {}{others})", names.join(", "));
+    Some(Pin { nodes, why })
+}
 
-    /// Returns the names of the container that has reserved the port on the node, and of the one that publishes it
-    /// there.
-    fn port_users(&self, node: NodeId, port: &PublishedPort) -> impl Iterator<Item = String> {
-        let hold = self.cluster.ports().holder_on(node, port);
-        let reserved = hold.and_then(|hold| self.cluster.placement(hold.request));
-        let published = self.inventory.publisher(&node, port);
-        let reserved = reserved.map(|placement| placement.name.clone());
-        reserved.into_iter().chain(published.map(|it| it.name()))
-    }
+/// Returns the names of the container that has reserved the port on the node, and of the one that publishes it
+/// there.
+fn port_users(view: &View<'_>, node: NodeId, port: &PublishedPort) -> impl Iterator<Item = String> {
+    let hold = view.cluster.ports().holder_on(node, port);
+    let reserved = hold.and_then(|hold| view.cluster.placement(hold.request));
+    let published = view.inventory.publisher(&node, port);
+    let reserved = reserved.map(|placement| placement.name.clone());
+    reserved.into_iter().chain(published.map(|it| it.name()))
 }

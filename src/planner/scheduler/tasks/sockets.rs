@@ -11,6 +11,7 @@ use api_compat::swarm::service_spec::{Mode, ServiceSpec};
 use api_compat::swarm::task_spec::Placement;
 use flotilla_model::NodeId;
 
+use crate::scheduler;
 use crate::scheduler::constraints;
 use crate::view::View;
 
@@ -37,25 +38,6 @@ pub fn requires_role(placement: &Placement, role: &str) -> bool {
 }
 
 impl View<'_> {
-    /// Precedes each attempt to place a task that binds the socket with one on managers' hosts only. An attempt is the
-    /// set of nodes to exclude.
-    pub(crate) fn managers_first(
-        &self,
-        spec: &ServiceSpec,
-        attempts: Vec<BTreeSet<NodeId>>,
-    ) -> Vec<BTreeSet<NodeId>> {
-        if spec.mode.is_global() || !binds_engine_socket(spec) {
-            return attempts;
-        }
-        let workers = self.cluster.nodes();
-        let workers = workers.filter(|node| node.socket_directory().is_none());
-        let workers: BTreeSet<_> = workers.map(|node| node.id).collect();
-        let both = attempts
-            .into_iter()
-            .map(|excluded_nodes| [&excluded_nodes | &workers, excluded_nodes]);
-        both.flatten().collect()
-    }
-
     /// Returns the warning for a service whose tasks bind the socket and may not find a manager there.
     pub fn socket_warning(&self, spec: &ServiceSpec) -> Option<String> {
         let placement = &spec.task.placement;
@@ -70,7 +52,7 @@ impl View<'_> {
                     .to_owned(),
             );
         }
-        let unfit = self.unfit_for(placement);
+        let unfit = scheduler::unfit_for(self, placement);
         let fit = self.cluster.nodes();
         let fit = fit.filter(|node| node.is_schedulable() && !unfit.contains(&node.id));
         let (managers, workers): (Vec<_>, Vec<_>) =
@@ -81,6 +63,25 @@ impl View<'_> {
              the swarm API, place it on a manager with the constraint node.role==manager"
         ))
     }
+}
+
+/// Precedes each attempt to place a task that binds the socket with one on managers' hosts only. An attempt is the
+/// set of nodes to exclude.
+pub(crate) fn managers_first(
+    view: &View<'_>,
+    spec: &ServiceSpec,
+    attempts: Vec<BTreeSet<NodeId>>,
+) -> Vec<BTreeSet<NodeId>> {
+    if spec.mode.is_global() || !binds_engine_socket(spec) {
+        return attempts;
+    }
+    let workers = view.cluster.nodes();
+    let workers = workers.filter(|node| node.socket_directory().is_none());
+    let workers: BTreeSet<_> = workers.map(|node| node.id).collect();
+    let both = attempts
+        .into_iter()
+        .map(|excluded_nodes| [&excluded_nodes | &workers, excluded_nodes]);
+    both.flatten().collect()
 }
 
 /// Returns the tasks to warn about, given the numbers of eligible nodes. A global service that includes workers is a

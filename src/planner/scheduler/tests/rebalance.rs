@@ -9,6 +9,7 @@ use flotilla_state::{Command, Envelope, MOVES, Move, MoveReason, NewVolume, Rese
 use jiff::{SignedDuration, Timestamp};
 
 use super::*;
+use crate::scheduler;
 use crate::view::View;
 use crate::view::testing::World;
 
@@ -155,7 +156,10 @@ impl Fleet {
                 let bodies = on_node.map(|one| (one.request, self.bodies[&one.request].clone()));
                 NodeLossPlan::new(node, MoveReason::Planned, bodies)
             };
-            let plans: Vec<_> = view.nodes_to_relieve().into_iter().map(plan).collect();
+            let plans: Vec<_> = scheduler::nodes_to_relieve(view)
+                .into_iter()
+                .map(plan)
+                .collect();
             scheduler.rebalance(view, &plans, limit)
         })
     }

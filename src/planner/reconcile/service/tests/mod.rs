@@ -21,6 +21,7 @@ use super::*;
 use crate::overlay::SwitchImage;
 use crate::reconcile::{all_keys, reconcile};
 use crate::view;
+use crate::view::services;
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([9; 16]);
 
@@ -317,7 +318,7 @@ impl World {
         let mut counts: BTreeMap<Slot, usize> = BTreeMap::new();
         self.view(|view| {
             for task in view.cluster.tasks_of(web()) {
-                if view.sight(task).is_up() {
+                if services::sight(view, task).is_up() {
                     *counts.entry(task.slot).or_default() += 1;
                 }
             }
@@ -351,7 +352,7 @@ impl World {
             let node = last
                 .node
                 .map_or("-".to_owned(), |node| format!("n{}", node.as_bytes()[0]));
-            let state = self.view(|view| view.displayed_task(last).state);
+            let state = self.view(|view| services::displayed_task(view, last).state);
             Some(format!("{slot}@{node} {state}"))
         });
         shown.collect::<Vec<_>>().join(", ")

@@ -1,6 +1,7 @@
 //! Moves of tasks: their order, exclusive services, cancelled failovers and the return to a recovered node.
 
 use super::*;
+use crate::view::services;
 
 const EXCLUSIVE: &str = r#"{"Labels":{"com.flotilla.exclusive":"true"}}"#;
 
@@ -79,7 +80,7 @@ fn an_exclusive_task_waits_until_its_node_is_confirmed_lost() {
         let running = world.inventory.containers().filter(|one| one.state.is_up());
         assert_eq!(running.count(), 1, "{at}: {}", world.shown());
         let newest = world.task(world.tasks_created());
-        let why = world.view(|view| view.displayed_task(&newest).error);
+        let why = world.view(|view| services::displayed_task(view, &newest).error);
         assert!(
             why.is_some_and(|why| why.contains("confirm-lost n1")),
             "{at}"
@@ -152,7 +153,7 @@ fn displaced_tasks_return_within_the_update_policy() {
             .into_iter()
             .all(|number| world.task(number).is_live())
     );
-    let message = world.view(|view| view.displayed_task(&world.task(10)).message);
+    let message = world.view(|view| services::displayed_task(view, &world.task(10)).message);
     assert!(message.contains("spread the service"), "{message}");
 }
 
