@@ -203,7 +203,7 @@ fn reservation(number: u64) -> Reservation {
         volumes: vec![format!("data-{number}")],
         new_volumes: Vec::new(),
         replaces: None,
-        recipe: None,
+        create_spec_id: None,
         if_lost: Default::default(),
     }
 }

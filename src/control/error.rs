@@ -71,7 +71,7 @@ pub enum Error {
         network: String,
     },
     /// The node lacks the image, and no source could send it.
-    #[error("image {image} could not be brought to node {node}: {why}")]
+    #[error("image {image} could not be transferred to node {node}: {why}")]
     ImageTransferFailed {
         /// The image as the client wrote it.
         image: String,
@@ -85,8 +85,8 @@ pub enum Error {
     /// The container binds a path that its node lacks.
     #[error(
         "{message} (looked for on node {node}, not on the machine of the client: use a named volume or `docker cp`, in compose \
-         `develop.watch` or `configs:` with `content:` (`file:` is a bind too), or make the path on every node; with `--missing-bind=create` the manager has engines \
-         make an empty folder)"
+         `develop.watch` or `configs:` with `content:` (`file:` is a bind too), or create the path on every node; with `--missing-bind=create` engines \
+         create an empty directory)"
     )]
     NoSuchPath {
         /// The engine's message.
@@ -95,7 +95,7 @@ pub enum Error {
         node: NodeName,
     },
     /// Engines refused to create a network that a container joins.
-    #[error("network {network} cannot be made on {why}")]
+    #[error("network {network} cannot be created on {why}")]
     NetworkCreateFailed {
         /// The network's name.
         network: String,
@@ -108,7 +108,7 @@ pub enum Error {
     },
     /// The node still has an earlier network of the same name.
     #[error(
-        "network {network} cannot be made on node {node} yet: an earlier network of that name is still there and is removed as \
+        "network {network} cannot be created on node {node} yet: an earlier network of that name is still there and is removed as \
          soon as no container runs in it: try again"
     )]
     NetworkNotGone {
@@ -129,7 +129,7 @@ pub enum Error {
     },
     /// A node became unresponsive while it created a network with a subnet of its own.
     #[error(
-        "{source}; it was to make network {network}, and no other node is asked to, because subnet {subnets} may hold an address \
+        "{source}; it was creating network {network}, and no other node is tried, because subnet {subnets} may hold an address \
          that nodes need: if so choose another subnet, else try again"
     )]
     NodeLostCreatingNetwork {
@@ -225,12 +225,12 @@ mod tests {
         let check = |error: Error, earlier: Option<Error>, expected: &str| {
             assert_eq!(error.after(earlier).to_string(), expected);
         };
-        let message = "network n cannot be made on node a: full";
+        let message = "network n cannot be created on node a: full";
         check(network_error("n", "node a: full"), None, message);
         check(
             network_error("n", "node b: taken"),
             Some(network_error("n", "node a: full")),
-            "network n cannot be made on node a: full; on node b: taken",
+            "network n cannot be created on node a: full; on node b: taken",
         );
         check(
             network_error("n", "node a: full"),

@@ -8,7 +8,7 @@ use askama::Template;
 use flotilla_model::admin_api::ScaleDecision;
 use flotilla_model::{Service, Slot, Task, UpdateState};
 use flotilla_planner::scheduler::Obstacle;
-use flotilla_planner::view::View;
+use flotilla_planner::view::{View, services};
 
 use crate::action::Buttons;
 use crate::container::{Failure, Failures, address};
@@ -89,7 +89,7 @@ pub(super) fn row(view: &View<'_>, service: &Service) -> Vec<Cell> {
 impl Progress {
     pub(super) fn of(view: &View<'_>, service: &Service) -> Self {
         let mode = mode(service);
-        let status = view.service_status(service, None);
+        let status = services::service_status(view, service, None);
         let (done, desired) = match mode {
             Mode::Replicated { replicas } => (status.running, replicas),
             Mode::Global => (status.running, status.desired),
@@ -218,7 +218,7 @@ impl Tasks {
 }
 
 fn task_row(view: &View<'_>, service: &Service, task: &Task) -> Vec<Cell> {
-    let shown = view.displayed_task(task);
+    let shown = services::displayed_task(view, task);
     let tone = match shown.state {
         _ if shown.error.is_some() => Tone::Bad,
         TaskState::Running | TaskState::Complete => Tone::Good,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use askama::Template;
 use flotilla_model::{Node, Service, Task};
 use flotilla_planner::scheduler::{Incompatible, Obstacle};
-use flotilla_planner::view::View;
+use flotilla_planner::view::{View, services, volumes};
 
 use crate::page::pluralize;
 use crate::service::{Progress, last_failure};
@@ -124,25 +124,25 @@ impl Problem {
                 .node
                 .and_then(|node| view.cluster.node(node))
                 .is_some_and(|node| node.is_down());
-            is_node_down && task.is_live() && !view.is_spared(task)
+            is_node_down && task.is_live() && !services::is_spared(view, task)
         };
         let task = view
             .cluster
             .tasks_of(service.id)
             .find(|task| is_held(task))?;
-        if let Some(why) = view.waits_for_confirmed_loss(task) {
+        if let Some(why) = services::waits_for_confirmed_loss(view, task) {
             let title = format!("a task waits for {}", view.node_name(task.node?));
             return Some(Self::new(&title, &why));
         }
         let placement = view
             .placement_of_task(task)
-            .filter(|one| view.is_pinned_to_node(one))?;
+            .filter(|one| services::is_pinned_to_node(view, one))?;
         let title = format!("a task waits for {}", view.node_name(placement.node));
         Some(Self::new(
             &title,
             &format!(
                 "That node has {}. Bring it back.",
-                view.pinned_by(placement)?
+                volumes::pinned_by(view, placement)?
             ),
         ))
     }

@@ -52,7 +52,7 @@ pub struct Absence {
     /// Why it is unreachable.
     pub reason: String,
     /// Its containers in the committed state. They are listed as placeholders until the engine is synced.
-    pub promised: Vec<Unlisted>,
+    pub committed: Vec<Unlisted>,
 }
 
 /// All engines of the cluster.
@@ -260,7 +260,7 @@ impl Fleet {
         let probe_dial = dial.for_probes().unwrap_or(dial);
         let probe = Arc::new(Client::new(info.name.clone(), probe_dial));
         let (commands, receiver) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
-        let (health, promised) = match absence {
+        let (health, committed) = match absence {
             None => {
                 let last_seen = clock::now();
                 let (liveness, reason) = (Liveness::Ready, String::new());
@@ -284,7 +284,7 @@ impl Fleet {
                         reason,
                         may_still_run: liveness == Liveness::Down,
                     },
-                    absence.promised,
+                    absence.committed,
                 )
             }
         };
@@ -327,7 +327,7 @@ impl Fleet {
             });
         }
         self.tasks
-            .spawn(tracing::info_span!("watch", %node), watcher.run(promised));
+            .spawn(tracing::info_span!("watch", %node), watcher.run(committed));
         self.tasks.spawn(
             tracing::info_span!("probe", %node),
             probe_until_stopped(

@@ -54,7 +54,7 @@ use flotilla_model::{
 };
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::{PinnedPool, Stopping, Tasks};
-use flotilla_state::Cluster;
+use flotilla_state::{Cluster, changes};
 use futures_util::future::BoxFuture;
 use raft_store::watch;
 use rustix::process::Resource;
@@ -633,7 +633,7 @@ pub struct Unresolved;
 
 /// Returns the ports of services that have changed, or whose tasks have.
 fn changed_services(before: &Cluster, now: &Cluster) -> BTreeSet<IngressPort> {
-    let changed = now.services_changed_since(before).into_iter();
+    let changed = changes::services(now, before).into_iter();
     let services = changed.flat_map(|id| [before.service(id), now.service(id)]);
     let specs = services
         .flatten()

@@ -10,7 +10,7 @@ use api_compat::extensions::labels;
 use api_compat::swarm::ingress_spec::{IngressSpec, ProxyProtocol};
 use api_compat::swarm::service_spec::ServiceSpec;
 use flotilla_model::{ContainerId, Protocol, Scaling, Service, ServiceId};
-use flotilla_state::Cluster;
+use flotilla_state::{Cluster, connections};
 use jiff::Timestamp;
 
 use crate::backends::Backends;
@@ -103,8 +103,7 @@ impl IngressServer {
             .service(service)
             .and_then(|one| one.spec.autoscaled());
         let can_scale_to_zero = scaling.is_some_and(Scaling::can_scale_to_zero);
-        let ready_by = cluster
-            .startup_deadline(service)
+        let ready_by = connections::startup_deadline(&cluster, service)
             .or(can_scale_to_zero.then_some(Timestamp::MAX));
         backends.set_wake_target(can_scale_to_zero.then(|| (Arc::clone(&self.manager), service)));
         backends.set_counters(self.counters_of(service));
@@ -133,7 +132,7 @@ pub(super) fn proxy_protocol_of(
     cluster: &Cluster,
     container: ContainerId,
 ) -> Option<ProxyProtocol> {
-    let text = cluster.spec_of(cluster.task_in(container)?);
+    let text = cluster.spec_of(connections::task_in(cluster, container)?);
     let text = text.filter(|text| text.contains(labels::PROXY_PROTOCOL))?;
     ServiceSpec::parse(text).ok()?.entry().proxy_protocol
 }

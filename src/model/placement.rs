@@ -66,7 +66,8 @@ pub struct Placement {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<RequestId>,
     /// The encrypted create spec, for recreating the container on another node.
-    pub recipe: Option<BlobId>,
+    #[serde(rename = "recipe")]
+    pub create_spec_id: Option<BlobId>,
     /// The placement version at which the create spec became stale. 0 if it is current.
     #[serde(default, skip_serializing_if = "is_zero")]
     #[serde(rename = "recipe_outdated")]
@@ -135,15 +136,15 @@ fn is_zero(number: &u64) -> bool {
 
 impl Placement {
     /// Returns the create specs that the placement needs: its own, and that of its original.
-    pub fn recipes(&self) -> impl Iterator<Item = BlobId> + use<> {
+    pub fn create_specs(&self) -> impl Iterator<Item = BlobId> + use<> {
         let original = self.original.as_ref();
-        let of_original = original.and_then(|original| original.placement.recipe);
-        self.recipe.into_iter().chain(of_original)
+        let of_original = original.and_then(|original| original.placement.create_spec_id);
+        self.create_spec_id.into_iter().chain(of_original)
     }
 
     /// Returns true if the container exists and its stored create spec is missing or stale.
     pub fn lacks_create_spec(&self) -> bool {
-        self.container.is_some() && (self.recipe.is_none() || self.create_spec_outdated > 0)
+        self.container.is_some() && (self.create_spec_id.is_none() || self.create_spec_outdated > 0)
     }
 
     /// Returns true if the container should be running, whether or not its node is up.

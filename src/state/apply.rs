@@ -2,12 +2,12 @@
 
 use crate::command::Command;
 use crate::envelope::Envelope;
-use crate::networks::NewNetwork;
+use crate::networks::{self, NewNetwork};
 use crate::refusal::{Change, Refusal};
 use crate::{
     Cluster, DeferredJob, Initialisation, cancelled_moves, certificates, deferred, files, images,
-    managers, moves, networks, nodes, placements, replaced, restarts, rotation, services,
-    stray_volumes, superseded, tasks, volume_moves, volumes,
+    managers, moves, nodes, placements, replaced, restarts, rotation, services, stray_volumes,
+    superseded, tasks, volume_moves, volumes,
 };
 
 impl Cluster {
@@ -113,9 +113,9 @@ impl Cluster {
             Command::MarkNodeReady { node } => nodes::mark_ready(self, node),
             Command::MarkNodeDown { node, reason } => nodes::mark_down(self, node, reason),
             Command::Reserve(reservation) => {
-                let (request, recipe) = (reservation.request, reservation.recipe);
+                let (request, create_spec_id) = (reservation.request, reservation.create_spec_id);
                 let outcome = tasks::reserve_for_owner(self, realm, reservation);
-                placements::release_if_unused(self, request, recipe);
+                placements::release_if_unused(self, request, create_spec_id);
                 outcome
             }
             Command::Bind { request, container } => placements::bind(self, request, container),
@@ -150,18 +150,18 @@ impl Cluster {
                 moves::invalidate_create_spec(self, request, leaves)
             }
             Command::SetCreateSpec(new) => {
-                let (request, recipe) = (new.request, Some(new.recipe));
+                let (request, create_spec_id) = (new.request, Some(new.create_spec_id));
                 let outcome = moves::set_create_spec(self, &new);
-                placements::release_if_unused(self, request, recipe);
+                placements::release_if_unused(self, request, create_spec_id);
                 outcome
             }
             Command::RetryCreate {
                 request,
                 again,
-                recipe,
+                create_spec_id,
             } => {
-                let outcome = moves::retry_create(self, request, again, recipe);
-                placements::release_if_unused(self, again, Some(recipe));
+                let outcome = moves::retry_create(self, request, again, create_spec_id);
+                placements::release_if_unused(self, again, Some(create_spec_id));
                 outcome
             }
             Command::Move {

@@ -206,7 +206,7 @@ fn restore_original(cluster: &mut Cluster, original: &Placement, replacement: &P
     past.drain(..too_many);
     cluster
         .released
-        .retain(|blob| Some(*blob) != original.recipe);
+        .retain(|blob| Some(*blob) != original.create_spec_id);
     cluster.put(Placement {
         past,
         successor: None,

@@ -313,7 +313,8 @@ pub enum Command {
         /// The new request ID.
         again: RequestId,
         /// The create spec, sealed for the new ID.
-        recipe: BlobId,
+        #[serde(rename = "recipe")]
+        create_spec_id: BlobId,
     },
     /// Removes a placement. If its node is down, the container is removed once the node is back.
     Remove {
@@ -670,7 +671,8 @@ pub struct Reservation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<RequestId>,
     /// The encrypted body of the create request.
-    pub recipe: Option<BlobId>,
+    #[serde(rename = "recipe")]
+    pub create_spec_id: Option<BlobId>,
     /// The inputs for rescheduling after a node loss.
     #[serde(default)]
     pub if_lost: RescheduleInfo,
@@ -682,7 +684,8 @@ pub struct NewCreateSpec {
     /// The placement.
     pub request: RequestId,
     /// The sealed create spec.
-    pub recipe: BlobId,
+    #[serde(rename = "recipe")]
+    pub create_spec_id: BlobId,
     /// [`Placement::create_spec_outdated`](flotilla_model::Placement::create_spec_outdated) at the time of the inspect. The spec
     /// is discarded if the container has changed again.
     pub outdated: u64,

@@ -74,9 +74,9 @@ impl Format1Replay {
         let mut cluster = self.cluster;
         // Format 1 did not update a stored create spec, and recorded nothing that rescheduling needs. An outdated spec is read from
         // the engine again. Drained nodes are left out: they kept their containers, and an upgrade must not recreate those.
-        let stale = cluster
-            .placements()
-            .filter(|placement| placement.recipe.is_some() && !cluster.is_drained(placement.node));
+        let stale = cluster.placements().filter(|placement| {
+            placement.create_spec_id.is_some() && !cluster.is_drained(placement.node)
+        });
         let stale: Vec<_> = stale.map(|placement| Placement::clone(placement)).collect();
         for mut placement in stale {
             placement.create_spec_outdated = placement.version.saturating_add(1);

@@ -495,8 +495,8 @@ impl Cluster {
         if let Some(old) = &old {
             placement.version = old.version + 1;
             self.index.remove_placement(old);
-            let is_unused = |blob: &BlobId| placement.recipes().all(|used| used != *blob);
-            self.released.extend(old.recipes().filter(is_unused));
+            let is_unused = |blob: &BlobId| placement.create_specs().all(|used| used != *blob);
+            self.released.extend(old.create_specs().filter(is_unused));
         }
         self.index.add_placement(&placement);
         self.placements
@@ -507,16 +507,21 @@ impl Cluster {
     }
 
     /// Changes a placement's request ID and create spec, keeping its reservations.
-    fn rename_request(&mut self, before: &Arc<Placement>, again: RequestId, recipe: BlobId) {
+    fn rename_request(
+        &mut self,
+        before: &Arc<Placement>,
+        again: RequestId,
+        create_spec_id: BlobId,
+    ) {
         let placement = Placement {
             request: again,
-            recipe: Some(recipe),
+            create_spec_id: Some(create_spec_id),
             version: before.version + 1,
             ..Placement::clone(before)
         };
         self.index.remove_placement(before);
         self.placements.remove(&before.request);
-        self.released.extend(before.recipe);
+        self.released.extend(before.create_spec_id);
         self.index.add_placement(&placement);
         self.placements.insert(again, Arc::new(placement));
     }
@@ -525,7 +530,7 @@ impl Cluster {
     fn take(&mut self, request: RequestId) -> Option<Arc<Placement>> {
         let placement = self.placements.remove(&request)?;
         self.index.remove_placement(&placement);
-        self.released.extend(placement.recipes());
+        self.released.extend(placement.create_specs());
         networks::unbind_unused(self, &placement.networks);
         Some(placement)
     }

@@ -31,7 +31,7 @@ impl Reservation {
         replaced: &Placement,
         request: RequestId,
         node: NodeId,
-        recipe: BlobId,
+        create_spec_id: BlobId,
     ) -> Self {
         let volumes = replaced.volumes.iter();
         let volumes = volumes.filter_map(|name| cluster.volume(replaced.realm, name));
@@ -58,7 +58,7 @@ impl Reservation {
             volumes: replaced.volumes.clone(),
             new_volumes: new_volumes.collect(),
             replaces: None,
-            recipe: Some(recipe),
+            create_spec_id: Some(create_spec_id),
             if_lost: replaced.if_lost,
         }
     }
@@ -106,7 +106,7 @@ pub(super) fn set_create_spec(
 ) -> Result<Change, Refusal> {
     let mut placement = placements::expect_placement(cluster, new.request)?.clone();
     if placement.lacks_create_spec() && placement.create_spec_outdated == new.outdated {
-        placement.recipe = Some(new.recipe);
+        placement.create_spec_id = Some(new.create_spec_id);
         placement.create_spec_outdated = 0;
         placement.disconnected_from.clear();
         placement.if_lost.restarts = new.restarts;
@@ -123,7 +123,7 @@ pub(super) fn retry_create(
     cluster: &mut Cluster,
     request: RequestId,
     again: RequestId,
-    recipe: BlobId,
+    create_spec_id: BlobId,
 ) -> Result<Change, Refusal> {
     if cluster.placement(again).is_some() {
         return Ok(Change::Placement(again));
@@ -144,7 +144,7 @@ pub(super) fn retry_create(
         until: cluster.now,
     };
     stray_volumes::watch_volumes_of(cluster, &placement);
-    cluster.rename_request(&placement, again, recipe);
+    cluster.rename_request(&placement, again, create_spec_id);
     tasks::reassign_task(cluster, &placement.owner, again);
     cluster.tombstones.add(cluster.now, tombstone);
     Ok(Change::Placement(again))
@@ -158,14 +158,14 @@ pub(super) fn move_all(
     volumes: Option<RequestId>,
 ) -> Result<Change, Refusal> {
     let new = moves.iter().filter_map(|one| one.reservation.as_ref());
-    let recipes: Vec<_> = new.map(|new| (new.request, new.recipe)).collect();
+    let create_specs: Vec<_> = new.map(|new| (new.request, new.create_spec_id)).collect();
     let mut moved = cluster.clone();
     let outcome = try_move_all(&mut moved, realm, because, moves, volumes);
     if outcome.is_ok() {
         *cluster = moved;
     }
-    for (request, recipe) in recipes {
-        placements::release_if_unused(cluster, request, recipe);
+    for (request, create_spec_id) in create_specs {
+        placements::release_if_unused(cluster, request, create_spec_id);
     }
     outcome
 }
@@ -286,8 +286,10 @@ fn reserve_replacement(
     placement.past.drain(..too_many);
     placement.if_lost.was_started = runs;
     if let Some(original) = &original {
-        let recipe = original.placement.recipe;
-        cluster.released.retain(|blob| Some(*blob) != recipe);
+        let create_spec_id = original.placement.create_spec_id;
+        cluster
+            .released
+            .retain(|blob| Some(*blob) != create_spec_id);
     }
     placement.original = original;
     cluster.put(placement);

@@ -15,11 +15,9 @@ use flotilla_model::{
     Realm, RequestId, SubnetLayout,
 };
 
-use crate::node_numbers::{assign_number, next_number};
+use crate::node_numbers::{self, assign_number, next_number};
 use crate::refusal::{Change, Refusal};
-use crate::{
-    Cluster, DeferredJob, SAFE_MOVES, deferred, moves, node_numbers, nodes, placements, removals,
-};
+use crate::{Cluster, DeferredJob, SAFE_MOVES, deferred, moves, nodes, placements, removals};
 
 /// The number of disconnects that a placement remembers.
 const MAX_DISCONNECTS: usize = 16;

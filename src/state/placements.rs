@@ -338,11 +338,18 @@ pub(super) fn acquire_resources(
 }
 
 /// Releases a create spec that no placement uses: its reservation was rejected, or already had one.
-pub(super) fn release_if_unused(cluster: &mut Cluster, request: RequestId, recipe: Option<BlobId>) {
-    let kept = cluster.placements.get(&request).and_then(|p| p.recipe);
+pub(super) fn release_if_unused(
+    cluster: &mut Cluster,
+    request: RequestId,
+    create_spec_id: Option<BlobId>,
+) {
+    let kept = cluster
+        .placements
+        .get(&request)
+        .and_then(|p| p.create_spec_id);
     cluster
         .released
-        .extend(recipe.filter(|recipe| kept != Some(*recipe)));
+        .extend(create_spec_id.filter(|create_spec_id| kept != Some(*create_spec_id)));
 }
 
 pub(super) fn hold(
@@ -360,7 +367,7 @@ pub(super) fn hold(
         claim,
         generic,
         ports,
-        recipe,
+        create_spec_id,
         if_lost,
         ..
     } = reservation;
@@ -397,7 +404,7 @@ pub(super) fn hold(
         aliases: BTreeMap::new(),
         volumes,
         successor: None,
-        recipe,
+        create_spec_id,
         create_spec_outdated: 0,
         disconnected_from: Vec::new(),
         if_lost,

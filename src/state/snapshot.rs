@@ -17,11 +17,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::envelope::FEATURE_LEVEL;
 use crate::index::Index;
-use crate::services::ServiceRecords;
+use crate::services::{self, ServiceRecords};
 use crate::tombstones::Tombstones;
 use crate::{
     Authority, Cluster, DeferredJob, Initialisation, Replaced, Retired, Tombstone, VolumeWatch,
-    services, volumes,
+    volumes,
 };
 
 /// The layout of snapshots that this binary writes.
@@ -110,8 +110,8 @@ impl Cluster {
     /// Returns the blobs that the cluster needs: create specs, and the data of secrets and configs. They are stored
     /// beside the log.
     pub fn blobs(&self) -> impl Iterator<Item = BlobId> {
-        let recipes = self.placements.values().flat_map(|it| it.recipes());
-        recipes.chain(self.files().map(|file| file.data))
+        let create_specs = self.placements.values().flat_map(|it| it.create_specs());
+        create_specs.chain(self.files().map(|file| file.data))
     }
 
     /// Restores the cluster from a snapshot. Refuses a snapshot of a newer binary.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flotilla_model::{Node, NodeId, NodeStatus, Placement, Volume, VolumeLocation, VolumeOrigin};
-use flotilla_state::{Cause, Cluster, Tombstone, audit};
+use flotilla_state::{Cause, Cluster, Tombstone, audit, cancelled_moves, deferred, stray_volumes};
 
 /// Describes the changes, one per line.
 pub(super) fn changes(before: &Cluster, now: &Cluster) -> Vec<String> {
@@ -21,7 +21,9 @@ pub(super) fn changes(before: &Cluster, now: &Cluster) -> Vec<String> {
     }
     for placement in now.placements() {
         match before.placement(placement.request) {
-            None if before.unconfirmed_replacement(placement.request).is_some() => {
+            None if cancelled_moves::unconfirmed_replacement(before, placement.request)
+                .is_some() =>
+            {
                 let node = node_name(now, placement.node);
                 lines.push(format!("{} stays on {node}", placement.name));
             }
@@ -32,7 +34,7 @@ pub(super) fn changes(before: &Cluster, now: &Cluster) -> Vec<String> {
     lines.extend(networks(before, now));
     lines.extend(volumes(before, now));
     for node in before.nodes() {
-        let settled = before.deferred_removals_on(node.id).filter(|tombstone| {
+        let settled = deferred::deferred_removals_on(before, node.id).filter(|tombstone| {
             let now = now.tombstone(tombstone.request);
             now.is_none_or(|now| now.cause != Cause::RemovalDeferred)
         });
@@ -93,16 +95,16 @@ fn volumes(before: &Cluster, now: &Cluster) -> Vec<String> {
         }
     }
     for node in before.nodes() {
-        for name in before.deferred_volumes_on(node.id) {
-            if !now.deferred_volumes_on(node.id).any(|due| due == name) {
+        for name in deferred::deferred_volumes_on(before, node.id) {
+            if !deferred::deferred_volumes_on(now, node.id).any(|due| due == name) {
                 lines.push(format!(
                     "volume {name} is removed from {} at last",
                     node.name
                 ));
             }
         }
-        for name in now.deferred_volumes_on(node.id) {
-            if !before.deferred_volumes_on(node.id).any(|due| due == name) {
+        for name in deferred::deferred_volumes_on(now, node.id) {
+            if !deferred::deferred_volumes_on(before, node.id).any(|due| due == name) {
                 let node = &node.name;
                 lines.push(format!(
                     "volume {name} is to be removed from {node} when it is back"
@@ -122,7 +124,7 @@ pub(super) fn new_volumes(before: &Cluster, now: &Cluster) -> Vec<(String, Strin
         let is_requested =
             volume.origin == VolumeOrigin::Asked && before.volume(volume.realm, name).is_none();
         let node = volume.residence.bound();
-        node.is_some_and(|node| before.is_stray_volume(node, name))
+        node.is_some_and(|node| stray_volumes::is_stray_volume(before, node, name))
             && now.volume_users(volume.realm, name) == 0
             && !is_requested
     };
@@ -159,7 +161,8 @@ pub(super) fn is_created(volume: &Volume) -> bool {
 /// Reports the deferred jobs of ready nodes. A settled cluster has none.
 pub(super) fn unfinished(now: &Cluster) -> Vec<String> {
     let ready = now.nodes().filter(|node| node.is_ready());
-    let jobs = ready.flat_map(|node| now.deferred_on(node.id).map(move |job| (node, job)));
+    let jobs =
+        ready.flat_map(|node| deferred::deferred_on(now, node.id).map(move |job| (node, job)));
     jobs.map(|(node, job)| format!("{job:?} is still pending on {}", node.name))
         .collect()
 }

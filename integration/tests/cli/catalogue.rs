@@ -448,7 +448,7 @@ fn not_brought(lab: &Lab) -> Result<()> {
     contains(
         &error_text.stderr,
         &format!(
-            "image large:1 could not be brought to node {node}: from {}: ",
+            "image large:1 could not be transferred to node {node}: from {}: ",
             lab.host(0).name()
         ),
     )?;

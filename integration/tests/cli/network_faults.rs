@@ -329,7 +329,7 @@ fn silenced_by_subnet(lab: &Lab) -> Result<()> {
     contains(&output, "node host2 is not reachable (last seen ")?;
     contains(
         &output,
-        "; it was to make network front, and no other node is asked to, because subnet 10.184.0.0/24 may hold an address that \
+        "; it was creating network front, and no other node is tried, because subnet 10.184.0.0/24 may hold an address that \
          nodes need: if so choose another subnet, else try again",
     )?;
     for other in [lab.host(0), lab.host(2)] {

@@ -193,7 +193,7 @@ fn bad(lab: &Lab) -> Result<()> {
     pool.ok("run -d --name=c1 --network one -e constraint:node==host1 busybox sleep 600")?;
     pool.assert_error(
         "run -d --name=c2 --network two -e constraint:node==host1 busybox sleep 600",
-        "network two cannot be made on node host1: ",
+        "network two cannot be created on node host1: ",
     )?;
     pool.ok("run -d --name=c2 --network two -e constraint:node!=host1 busybox sleep 600")?;
     // A name that engines already have is taken, including one of an unmanaged network.
@@ -353,7 +353,7 @@ fn pinned(lab: &Lab) -> Result<()> {
     pool.ok("network create --subnet 10.181.0.0/24 host1/one")?;
     pool.assert_error(
         "network create --subnet 10.181.0.0/24 host1/two",
-        "network two cannot be made on node host1: ",
+        "network two cannot be created on node host1: ",
     )?;
     pool.assert_output("network ls -q --filter name=two", "")?;
     pool.ok("network rm one")?;
@@ -517,7 +517,7 @@ fn elsewhere(lab: &Lab) -> Result<()> {
     let run = "run -d --network front";
     pool.assert_error(
         &format!("{run} -e constraint:node==host2 busybox true"),
-        &format!("network front cannot be made on {}", output(2)),
+        &format!("network front cannot be created on {}", output(2)),
     )?;
     takes(lab.host(2))?;
     for host in 1..=3 {

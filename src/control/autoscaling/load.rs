@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use flotilla_model::{ManagerId, Measure, ScaleSpec, ServiceId, Task, Traffic};
 use flotilla_planner::autoscaling::scaled_service::Load;
-use flotilla_planner::view::{TaskObservation, View};
+use flotilla_planner::view::{TaskObservation, View, services};
 use flotilla_runtime::clock;
 use flotilla_transport::full;
 use futures_util::future::join_all;
@@ -134,7 +134,7 @@ impl Autoscaler {
 
     /// Returns a task's CPU usage in cores. Usage during startup is ignored.
     fn cores_of(&self, view: &View<'_>, task: &Task) -> Option<f64> {
-        match view.sight(task) {
+        match services::sight(view, task) {
             TaskObservation::Running => {
                 let used = self.core.fleet.used_by(view.container_of_task(task)?)?;
                 let nanos = used

@@ -3,7 +3,7 @@
 use flotilla_engine::{Host, Removal};
 use flotilla_model::{ContainerId, RequestId};
 use flotilla_planner::reconcile::is_removed_unbound;
-use flotilla_state::{Cause, DeferredJob, Tombstone};
+use flotilla_state::{Cause, DeferredJob, Tombstone, cancelled_moves};
 
 use super::Cleanup;
 use crate::engine_calls::{REMOVAL_TIMEOUT, stop};
@@ -25,13 +25,14 @@ impl Cleanup {
     async fn remove_deferred(&self, host: &Host, request: RequestId) -> Result<(), JobError> {
         let mut cluster = self.core.cluster();
         // An original must not be stopped as long as its move can be cancelled.
-        if let Some(new) = cluster
-            .unconfirmed_replacement(request)
-            .map(|new| new.request)
+        if let Some(new) =
+            cancelled_moves::unconfirmed_replacement(&cluster, request).map(|new| new.request)
         {
             let is_confirmed = matches!(self.confirm_move(new).await, Ok(true));
             cluster = self.core.cluster();
-            if !is_confirmed || cluster.unconfirmed_replacement(request).is_some() {
+            if !is_confirmed
+                || cancelled_moves::unconfirmed_replacement(&cluster, request).is_some()
+            {
                 return Err(JobError::Pending("the move is not confirmed"));
             }
         }

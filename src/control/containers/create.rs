@@ -21,7 +21,7 @@ use flotilla_model::inventory::Details;
 use flotilla_model::{BlobId, Caller, ContainerId, NodeId, NodeName, PortClaim, Realm, RequestId};
 use flotilla_planner::requests::containers::retry::Step;
 use flotilla_planner::scheduler::{Choice, CreateOrder, PendingContainer, Scheduler, Unplaceable};
-use flotilla_planner::view::Image;
+use flotilla_planner::view::{Image, images};
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::wait_until;
 use flotilla_state::{Cause, Cluster, Command, Refusal};
@@ -309,7 +309,7 @@ impl Containers {
             pinned_tags.push(self.images.pin_tag(host.info.id, image));
             if self
                 .core
-                .view(|view| view.keeps_local_image(order.wanted, image, host.info.id))
+                .view(|view| images::keeps_local_image(view, order.wanted, image, host.info.id))
             {
                 continue;
             }

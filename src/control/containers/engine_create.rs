@@ -18,8 +18,8 @@ use flotilla_model::{ContainerId, RequestId, SubnetLayout};
 use flotilla_planner::overlay::protocol::Subnet;
 use flotilla_planner::overlay::switch_resolver_count;
 use flotilla_planner::requests::containers::retry::Failure;
-use flotilla_planner::scheduler::{Choice, CreateOrder, shared_ingress_ports};
-use flotilla_planner::view::{View, is_internal, precedence};
+use flotilla_planner::scheduler::{self, Choice, CreateOrder, shared_ingress_ports};
+use flotilla_planner::view::{View, is_internal, networks, overlay, precedence};
 use http::StatusCode;
 
 use crate::Error;
@@ -77,7 +77,7 @@ pub(crate) fn call(
     set_ports(&mut body, prepared.choice);
     body.set_networks(|reference| {
         let managed = prepared.networks.get(reference).cloned();
-        managed.or_else(|| view.unmanaged_network_on(prepared.choice.node, reference))
+        managed.or_else(|| networks::unmanaged_network_on(view, prepared.choice.node, reference))
     });
     let body = with_cluster_names(view, body.finish(), prepared, order.version)?;
     let body = Requested::record_more(order.body, body, Some(&request));
@@ -128,7 +128,8 @@ fn with_cluster_names(
     let mut servers: Vec<_> = blocks.map(Subnet::switch).collect();
     for (name, address) in static_addresses(&body) {
         let network = crossing.iter().find(|network| network.name == name);
-        if let Some(why) = network.and_then(|network| view.invalid_address_reason(network, address))
+        if let Some(why) =
+            network.and_then(|network| overlay::invalid_address_reason(network, address))
         {
             return Err(Error::Conflict(why));
         }
@@ -157,7 +158,7 @@ fn with_needs(
     let mut body = parsed(body)?;
     let is_renamed = Cell::new(false);
     body.set_needs(|reference| {
-        let known = view.needed_on(prepared.choice.node, reference)?;
+        let known = scheduler::needed_on(view, prepared.choice.node, reference)?;
         is_renamed.set(true);
         Some(known)
     });

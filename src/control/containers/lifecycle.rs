@@ -10,10 +10,10 @@ use flotilla_planner::reconcile::{
     after_start, after_stop, end_of_rename, is_late_create, matches_reservation,
 };
 use flotilla_planner::requests::containers::capacity;
-use flotilla_planner::scheduler::Scheduler;
-use flotilla_planner::view::View;
+use flotilla_planner::scheduler::{self, Scheduler};
+use flotilla_planner::view::{View, networks, overlay};
 use flotilla_runtime::clock;
-use flotilla_state::{Change, Cluster, Command, Refusal};
+use flotilla_state::{Change, Cluster, Command, Refusal, volume_moves};
 use raft_store::ProposeError;
 
 use super::Containers;
@@ -113,7 +113,9 @@ impl Containers {
             return Ok(Starting { _mark: None });
         };
         self.check_volumes_not_moving(container)?;
-        if let Some(why) = self.core.view(|view| view.why_not_started(container))
+        if let Some(why) = self
+            .core
+            .view(|view| overlay::why_not_started(view, container))
             && !container.state.is_up()
         {
             return Err(Error::Conflict(why));
@@ -128,8 +130,9 @@ impl Containers {
         self.settle_removals(container, request, caller).await?;
         self.networks.refresh_missing_networks(container).await?;
         let gone = |view: &View<'_>| {
-            let runs_on = container.state.is_up() && !view.runs_in_stale_network(container);
-            view.stale_network(container).filter(|_| !runs_on)
+            let runs_on =
+                container.state.is_up() && !networks::runs_in_stale_network(view, container);
+            networks::stale_network(view, container).filter(|_| !runs_on)
         };
         if let Some(network) = self.core.view_of(&term.log.expected(), gone) {
             return Err(Error::NetworkGone {
@@ -200,7 +203,8 @@ impl Containers {
         let cluster = self.core.cluster();
         let request = container.request;
         let placement = request.and_then(|request| cluster.placement(request));
-        let Some(moving) = placement.and_then(|placement| cluster.open_volume_move_of(placement))
+        let Some(moving) =
+            placement.and_then(|placement| volume_moves::open_volume_move_of(&cluster, placement))
         else {
             return Ok(());
         };
@@ -280,7 +284,7 @@ impl Containers {
         }
         let generic = self
             .core
-            .view(|view| view.generic_claim(requested, placement.node));
+            .view(|view| scheduler::generic_claim(view, requested, placement.node));
         if generic == placement.generic {
             return Ok(());
         }

@@ -11,6 +11,7 @@
 use api_compat::containers::restart_policy::RestartPolicy;
 use flotilla_model::inventory::Container;
 use flotilla_model::{Caller, Placement, RequestId};
+use flotilla_planner::view::moves;
 use flotilla_state::{Command, MOVES, Refusal, RestartStep};
 
 use super::Containers;
@@ -105,7 +106,7 @@ impl Containers {
     pub fn check_former_gone(&self, request: RequestId) -> Result<(), Error> {
         let former = self.core.view(|view| {
             let placement = view.cluster.placement(request)?;
-            let node = view.predecessor_node(placement)?;
+            let node = moves::predecessor_node(view, placement)?;
             Some((placement.name.clone(), view.node_name(node)))
         });
         match former {

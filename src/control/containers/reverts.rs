@@ -2,6 +2,7 @@
 
 use flotilla_engine::Host;
 use flotilla_model::{Caller, ContainerId};
+use flotilla_planner::view::moves;
 
 use super::Containers;
 use crate::engine_calls::{rename, stop};
@@ -24,7 +25,7 @@ impl Containers {
     pub(crate) async fn revert_start(&self, host: &Host, id: ContainerId) -> Result<(), JobError> {
         let is_due = || {
             let container = self.core.fleet.inventory.get(&id);
-            container.filter(|it| self.core.view(|view| view.must_revert_start(it)))
+            container.filter(|it| self.core.view(|view| moves::must_revert_start(view, it)))
         };
         // The removal may not be committed yet.
         let Some(container) = is_due() else {

@@ -177,7 +177,7 @@ impl Containers {
         };
         let command = Command::SetCreateSpec(NewCreateSpec {
             request,
-            recipe: BlobId::from_bytes(blob.id.0),
+            create_spec_id: BlobId::from_bytes(blob.id.0),
             outdated: placement.create_spec_outdated,
             restarts: preferences.restarts,
             asked: preferences.asked,

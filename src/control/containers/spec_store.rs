@@ -43,7 +43,7 @@ impl Containers {
             .core
             .cluster()
             .placement(request)
-            .and_then(|p| p.recipe);
+            .and_then(|p| p.create_spec_id);
         let Some(id) = spec else {
             return Ok(None);
         };

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_planner::scheduler;
 use flotilla_runtime::clock;
 
 use super::Images;
@@ -18,7 +19,7 @@ impl Images {
     pub(crate) async fn replicate(self: Arc<Self>) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            for name in self.core.view(|view| view.reschedulable_images()) {
+            for name in self.core.view(scheduler::reschedulable_images) {
                 self.copy_if_needed(&name).await;
             }
         }
@@ -28,7 +29,9 @@ impl Images {
         let Some(image) = self.core.image(name) else {
             return;
         };
-        let holder = self.core.view(|view| view.second_copy_target(name, &image));
+        let holder = self
+            .core
+            .view(|view| scheduler::second_copy_target(view, name, &image));
         let Some(host) = holder.and_then(|holder| self.core.fleet.host(&holder)) else {
             return;
         };

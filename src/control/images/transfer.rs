@@ -191,7 +191,7 @@ impl Images {
                     return Ok(id);
                 }
                 None => reasons.push(Reason::permanent(format!(
-                    "from {name}: it brought another image"
+                    "from {name}: a different image arrived"
                 ))),
             },
             Some(Err(why)) => reasons.push(why.about("from its registry")),

@@ -10,10 +10,10 @@ use std::time::Duration;
 use flotilla_model::inventory::Container;
 use flotilla_model::{Caller, ContainerId, Key, NodeId, RequestId};
 use flotilla_planner::reconcile::{Action, Job, all_keys, changed_keys, services_of};
-use flotilla_planner::view::{TaskObservation, View};
+use flotilla_planner::view::{TaskObservation, View, services};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
-use flotilla_state::{Command, Refusal};
+use flotilla_state::{Command, Refusal, connections};
 
 use super::Manager;
 use crate::Error;
@@ -257,11 +257,11 @@ impl Manager {
 
 /// Returns true if a task is to stop and its container is shown as never started. Its service would free its slot at once.
 fn is_unstarted_and_unwanted(view: &View<'_>, id: ContainerId) -> bool {
-    view.cluster.task_in(id).is_some_and(|task| {
+    connections::task_in(view.cluster, id).is_some_and(|task| {
         let placement = view.placement_of_task(task);
         !task.is_live()
             && placement.is_some_and(|placement| placement.holds_resources)
-            && view.sight(task) == TaskObservation::Made
+            && services::sight(view, task) == TaskObservation::Made
     })
 }
 

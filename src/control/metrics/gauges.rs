@@ -9,7 +9,7 @@ use api_compat::swarm::service_spec::Mode;
 use flotilla_engine::Used;
 use flotilla_model::admin_api::ScaleDecision;
 use flotilla_model::{Node, NodeId, Service};
-use flotilla_planner::view::View;
+use flotilla_planner::view::{View, services};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -29,11 +29,11 @@ const MEMORY: Name = ("node_memory_bytes", "The memory of the node");
 const TASKS: Name = ("service_tasks", "The tasks of the service");
 const SCALE: Name = (
     "service_scale_replicas",
-    "The range, need and wish of the autoscaled service",
+    "Minimum, maximum, needed and desired replicas of the autoscaled service",
 );
 const OPEN: Name = (
     "service_open_requests",
-    "Requests and connections under way",
+    "Requests and connections in progress",
 );
 const REQUESTS: Name = (
     "service_requests",
@@ -141,7 +141,7 @@ impl Gauges {
             Ok(Mode::Replicated { replicas }) => Some(replicas),
             _ => None,
         };
-        let status = view.service_status(service, replicas);
+        let status = services::service_status(view, service, replicas);
         let tasks = view.cluster.tasks_of(service.id);
         let waiting = tasks.filter(|task| task.is_waiting()).count() as u64;
         for (kind, count) in [

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use flotilla_model::NetworkId;
 use flotilla_planner::requests::networks::new_network::NewNetwork;
-use flotilla_planner::view::View;
+use flotilla_planner::view::{View, overlay};
 use flotilla_state::Command;
 
 use crate::Error;
@@ -33,10 +33,8 @@ pub(super) fn creation(
             new.name
         ))
     };
-    let choose = |wanted| {
-        view.new_overlay(wanted, managers, random)
-            .ok_or_else(none_left)
-    };
+    let choose =
+        |wanted| overlay::new_overlay(view, wanted, managers, random).ok_or_else(none_left);
     let overlay = new.overlay.as_ref().map(choose).transpose()?;
     Ok(Command::AddNetwork {
         network: id,

@@ -3,7 +3,7 @@
 use flotilla_engine::Host;
 use flotilla_model::inventory::ClusterNetwork;
 use flotilla_model::{Caller, ContainerId, NetworkId, Placement, RequestId};
-use flotilla_state::{Command, DeferredJob};
+use flotilla_state::{Command, DeferredJob, deferred};
 
 use super::{Networks, TIMEOUT};
 use crate::Error;
@@ -38,7 +38,7 @@ impl Networks {
     ) -> Result<(), Error> {
         let node = host.info.id;
         let job = DeferredJob::Disconnect { request, network };
-        let is_due = || self.core.cluster().deferred_on(node).any(|due| *due == job);
+        let is_due = || deferred::deferred_on(&self.core.cluster(), node).any(|due| *due == job);
         if !is_due() {
             return Ok(());
         }

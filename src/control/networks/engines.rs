@@ -12,8 +12,8 @@ use api_compat::networks::create::{for_engine, subnets};
 use flotilla_engine::{EngineReply, Host, ListKind};
 use flotilla_model::inventory::{ClusterNetwork, Container};
 use flotilla_model::{ContainerId, Network, NetworkBinding, NetworkId, NodeId, NodeName};
-use flotilla_planner::view::{Joins, View};
-use flotilla_state::{Command, DeferredJob};
+use flotilla_planner::view::{Joins, View, networks};
+use flotilla_state::{Command, DeferredJob, deferred};
 use futures_util::future::join_all;
 use http::StatusCode;
 
@@ -129,7 +129,7 @@ impl Networks {
             let cluster = self.core.cluster();
             // Only jobs for the earlier network may run. The caller holds the lock of another network, and a job that
             // waits for that one would never end.
-            for job in cluster.deferred_on(host.info.id) {
+            for job in deferred::deferred_on(&cluster, host.info.id) {
                 match job {
                     DeferredJob::RemoveContainer { request } => {
                         let removed = self.cleanup.complete_deferred_removal(host, *request).await;
@@ -231,7 +231,7 @@ impl Networks {
         if !host.is_up()
             || !self
                 .core
-                .view(|view| view.refers_to_missing_network(container))
+                .view(|view| networks::refers_to_missing_network(view, container))
         {
             return Ok(());
         }
@@ -308,7 +308,7 @@ async fn created_copy(host: &Host, network: &Network) -> Result<ClusterNetwork, 
     host.reread(ListKind::Networks).await;
     host.info.networks.of(network.id).ok_or_else(|| {
         Error::Conflict(format!(
-            "network {} was made on node {} and is gone again: try again",
+            "network {} was created on node {} but has disappeared: try again",
             network.name, host.info.name
         ))
     })
@@ -317,7 +317,7 @@ async fn created_copy(host: &Host, network: &Network) -> Result<ClusterNetwork, 
 /// Returns the error for an unmanaged network with the same name.
 fn unmanaged_name_conflict(network: &Network, host: &Host) -> Error {
     Error::Conflict(format!(
-        "network {} cannot be made on node {}: its engine has another one of that name, which was not made by the cluster; \
+        "network {} cannot be created on node {}: its engine has another one of that name, which was not created by the cluster; \
          remove or rename one of them",
         network.name, host.info.name
     ))
@@ -473,7 +473,7 @@ mod tests {
         check(unreachable(io::ErrorKind::Other), false);
         let not_reachable = "node host1 is not reachable (last seen 3s ago)";
         assert_eq!(lost("{}", down()).to_string(), not_reachable);
-        let why = "; it was to make network front, and no other node is asked to, because subnet 10.0.0.0/8 may hold an \
+        let why = "; it was creating network front, and no other node is tried, because subnet 10.0.0.0/8 may hold an \
                    address that nodes need: if so choose another subnet, else try again";
         assert_eq!(
             lost(with_subnet, down()).to_string(),

@@ -13,7 +13,7 @@ use flotilla_model::admin_api::NetworkCheck;
 use flotilla_model::{ContainerId, Network};
 use flotilla_planner::overlay::protocol::Order;
 use flotilla_planner::overlay::{SwitchStatus, problems, warnings};
-use flotilla_planner::view::Switches;
+use flotilla_planner::view::{Switches, overlay};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
 use flotilla_state::Command;
@@ -99,7 +99,7 @@ impl Networks {
             return;
         }
         let random = u32::from_le_bytes(clock::random_bytes());
-        let Some(to) = self.core.view(|view| view.free_vni(random)) else {
+        let Some(to) = self.core.view(|view| overlay::free_vni(view, random)) else {
             return;
         };
         tracing::info!(

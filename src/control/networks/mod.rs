@@ -46,8 +46,9 @@ use flotilla_engine::Host;
 use flotilla_model::inventory::Container;
 use flotilla_model::{Caller, Key, Network, NetworkId, NodeId, RequestId};
 use flotilla_planner::requests::networks::new_network::NewNetwork;
+use flotilla_planner::view::networks;
 use flotilla_runtime::{KeyGuard, KeyedLock, clock};
-use flotilla_state::{Cluster, Command, Refusal};
+use flotilla_state::{Cluster, Command, Refusal, service_networks};
 use parking_lot::Mutex;
 
 use self::creation::creation;
@@ -108,7 +109,10 @@ impl Drop for NetworkLease {
 }
 
 fn check_no_service_uses(cluster: &Cluster, id: NetworkId) -> Result<(), Error> {
-    match cluster.network(id).zip(cluster.service_using_network(id)) {
+    match cluster
+        .network(id)
+        .zip(service_networks::service_using_network(cluster, id))
+    {
         Some((network, service)) => Err(Error::NetworkUsedByService {
             network: network.name.clone(),
             service: service.name.clone(),
@@ -232,9 +236,9 @@ impl Networks {
         let decide = |cluster: &Arc<Cluster>| {
             check_no_service_uses(cluster, id)?;
             inspected.check_complete(cluster, id)?;
-            let mut at_rest = self
-                .core
-                .view_of(cluster, |view| view.stopped_in_network(id, silent));
+            let mut at_rest = self.core.view_of(cluster, |view| {
+                networks::stopped_in_network(view, id, silent)
+            });
             at_rest.retain(|request| !term.starting.contains(request));
             let remove = Command::RemoveNetwork {
                 network: id,
@@ -254,7 +258,7 @@ impl Networks {
     /// queried.
     async fn expect_none_running(&self, id: NetworkId) -> Result<(), Error> {
         loop {
-            let mut seen = self.core.view(|view| view.seen_in(id));
+            let mut seen = self.core.view(|view| networks::seen_in(view, id));
             seen.retain(|container| container.state.is_up());
             let Some(first) = seen.first() else {
                 return Ok(());
@@ -276,7 +280,10 @@ impl Networks {
     /// Asks engines about the placements in the network. Ends the first one whose container is gone, and returns true
     /// if there was one.
     async fn forget_one_gone(&self, id: NetworkId) -> bool {
-        for placement in self.core.view(|view| view.placements_in_network(id)) {
+        for placement in self
+            .core
+            .view(|view| networks::placements_in_network(view, id))
+        {
             if let Some(container) = placement.container
                 && !self.cleanup.confirm_exists(placement.node, container).await
             {
@@ -289,10 +296,12 @@ impl Networks {
 
     /// Adds the names of the containers in the network to a refusal, if any of them exist.
     fn in_use_error(&self, id: NetworkId, silent: &BTreeSet<NodeId>, refusal: Refusal) -> Error {
-        let at_rest = self.core.view(|view| view.stopped_in_network(id, silent));
+        let at_rest = self
+            .core
+            .view(|view| networks::stopped_in_network(view, id, silent));
         let placements = self
             .core
-            .view(|view| view.placements_in_network(id))
+            .view(|view| networks::placements_in_network(view, id))
             .into_iter();
         let holders: Vec<_> = placements
             .filter(|placement| !at_rest.contains(&placement.request))
@@ -377,7 +386,7 @@ impl Networks {
         }
         if let Some(bound) = self
             .core
-            .view(|view| view.node_of_network(&network))
+            .view(|view| networks::node_of_network(view, &network))
             .filter(|b| *b != host.info.id)
         {
             let bound = self
@@ -405,10 +414,9 @@ impl Networks {
         host: &Arc<Host>,
         network: &Network,
     ) -> Result<Joining, Error> {
-        if !self
-            .core
-            .view(|view| view.is_network_needed_on(network, host.info.id))
-        {
+        if !self.core.view(|view| {
+            flotilla_planner::view::overlay::is_network_needed_on(view, network, host.info.id)
+        }) {
             return Err(Error::Conflict(format!(
                 "network {} is not on node {} yet: it comes with the first container that the cluster makes there",
                 network.name, host.info.name

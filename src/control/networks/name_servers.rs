@@ -15,6 +15,7 @@ use api_compat::containers::dns::default_options;
 use flotilla_engine::{Host, StartOutcome};
 use flotilla_model::{ContainerId, NetworkId, NodeId};
 use flotilla_planner::overlay::redirect_body;
+use flotilla_planner::view::overlay;
 use flotilla_switch_protocol::resolv_conf;
 use http::StatusCode;
 use parking_lot::Mutex;
@@ -68,7 +69,7 @@ impl Networks {
     ) -> Result<(), Error> {
         let image = self
             .core
-            .view(|view| view.switch_image(&host.observed()).cloned());
+            .view(|view| overlay::switch_image(view, &host.observed()).cloned());
         let image = image.map_err(Error::Conflict)?;
         let id = NetworkId::from_bytes(*container.as_bytes());
         let (name, cluster) = (switch_name(id), self.core.settings.cluster.to_string());

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use flotilla_engine::Host;
 use flotilla_model::{NetworkId, NodeId};
 use flotilla_planner::reconcile::is_orphaned;
+use flotilla_planner::view::overlay;
 
 use super::Networks;
 use crate::job_error::JobError;
@@ -50,7 +51,7 @@ impl Networks {
         let network = cluster.network(id);
         network.is_some_and(|network| {
             self.core
-                .view(|view| view.is_network_needed_on(network, node))
+                .view(|view| overlay::is_network_needed_on(view, network, node))
         })
     }
 }

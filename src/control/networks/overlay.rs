@@ -23,7 +23,7 @@ use flotilla_model::inventory::ClusterNetwork;
 use flotilla_model::{ContainerId, Network, NetworkId, Overlay, SubnetLayout};
 use flotilla_planner::overlay::{Switch, SwitchImage, UPLINK, bridge};
 use flotilla_planner::reconcile::is_switch_image_unused;
-use flotilla_planner::view::{View, has_current_block, is_internal};
+use flotilla_planner::view::{View, has_current_block, is_internal, networks, overlay};
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::wait_until;
 use http::StatusCode;
@@ -50,14 +50,17 @@ impl Networks {
         let lock = self.locks.lock_on(id, node).await;
         // Another caller may have created or removed the segment during the wait.
         let network = self.expect_network(id)?;
-        if let Some(own) = self.core.view(|view| view.network_part(&network, node)) {
+        if let Some(own) = self
+            .core
+            .view(|view| overlay::network_part(view, &network, node))
+        {
             return Ok(own);
         }
         self.check_overlay_support(host, &network)?;
         let earlier = host.info.networks.of(id);
         if let Some(earlier) = earlier.filter(|own| !has_current_block(&network, own, node))
             // The switch is left unchanged while containers run in the segment.
-            && (self.core.view(|view| view.runs_in(id, node)) || {
+            && (self.core.view(|view| networks::runs_in(view, id, node)) || {
                 let removed = self.delete_network(host, &earlier).await;
                 log_if_failed(host, &removed);
                 removed.is_err()
@@ -73,7 +76,7 @@ impl Networks {
         host.within(TIMEOUT, switch).await?;
         let is_shown = || {
             self.core
-                .view(|view| view.network_part(&network, node))
+                .view(|view| overlay::network_part(view, &network, node))
                 .is_some()
         };
         // After a timeout, the next reconciliation finds the segment complete.
@@ -90,7 +93,7 @@ impl Networks {
         let needed = self.core.cluster().network(id).cloned();
         let needed = needed.filter(|it| {
             self.core
-                .view(|view| view.is_network_needed_on(it, host.info.id))
+                .view(|view| overlay::is_network_needed_on(view, it, host.info.id))
         });
         if let Some(network) = needed {
             self.ensure_segment(host, &network).await?;
@@ -112,7 +115,7 @@ impl Networks {
         };
         let is_replaceable = |view: &View<'_>| {
             view.inventory.switches.contains(&old)
-                && view.is_network_needed_on(&network, host.info.id)
+                && overlay::is_network_needed_on(view, &network, host.info.id)
         };
         if !self.core.view(is_replaceable) {
             return Ok(());
@@ -122,7 +125,7 @@ impl Networks {
             self.check_overlay_support(host, &network)?;
             let image = self
                 .core
-                .view(|view| view.switch_image(&host.observed()).cloned());
+                .view(|view| overlay::switch_image(view, &host.observed()).cloned());
             let image = image.map_err(|why| unable(host, &network, &why))?;
             if host.inspect_image(&image.name()).await?.status == StatusCode::NOT_FOUND {
                 import_image(host, &image).await?;
@@ -139,7 +142,7 @@ impl Networks {
     fn check_overlay_support(&self, host: &Host, network: &Network) -> Result<(), Error> {
         let obstacle = self
             .core
-            .view(|view| view.overlay_obstacle(network, &host.observed()));
+            .view(|view| overlay::overlay_obstacle(view, network, &host.observed()));
         obstacle.map_or(Ok(()), |why| Err(unable(host, network, &why)))
     }
 
@@ -181,7 +184,7 @@ impl Networks {
         }
         let image = self
             .core
-            .view(|view| view.switch_image(&host.observed()).cloned());
+            .view(|view| overlay::switch_image(view, &host.observed()).cloned());
         let image = image.map_err(|why| unable(host, network, &why))?;
         let body = self.switch_body(host, network, &image)?;
         let mut created = host.create_container(Some(&name), body.clone()).await?;
@@ -211,8 +214,8 @@ impl Networks {
         image: &SwitchImage,
     ) -> Result<Bytes, Error> {
         let configuration = self.core.view(|view| {
-            let located = view.located(network.id);
-            view.switch_configuration(network, host.info.id, &located)
+            let located = overlay::located(view, network.id);
+            overlay::switch_configuration(view, network, host.info.id, &located)
         });
         let configuration = configuration.ok_or_else(|| no_addresses(host, network))?;
         let switch = Switch {
@@ -266,7 +269,7 @@ pub(super) fn switch_name(network: NetworkId) -> String {
 
 fn unable(host: &Host, network: &Network, why: &str) -> Error {
     Error::Conflict(format!(
-        "node {} cannot take part in network {}, which crosses hosts: {why}",
+        "node {} cannot take part in overlay network {}: {why}",
         host.info.name, network.name
     ))
 }

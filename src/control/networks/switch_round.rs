@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use flotilla_model::{ContainerId, NetworkId, NodeId};
 use flotilla_planner::overlay::protocol::{Configuration, Resolution, Zone};
-use flotilla_planner::view::{DnsClient, View, other_zones};
+use flotilla_planner::view::{DnsClient, View, other_zones, overlay};
 use serde::Serialize;
 
 use crate::networks::redirects::Target;
@@ -70,7 +70,7 @@ impl Round {
     pub(crate) fn is_known(&mut self, view: &View<'_>, id: NetworkId) -> bool {
         let mut zones = other_zones(self.clients(view, id).iter());
         zones.insert(id);
-        zones.into_iter().all(|id| view.knows_members(id))
+        zones.into_iter().all(|id| overlay::knows_members(view, id))
     }
 
     /// Returns the current configurations for a network's running switches.
@@ -80,7 +80,7 @@ impl Round {
         else {
             return Vec::new();
         };
-        let (located, clients) = (view.located(id), self.clients(view, id));
+        let (located, clients) = (overlay::located(view, id), self.clients(view, id));
         let mut by_node: BTreeMap<NodeId, Vec<&DnsClient>> = BTreeMap::new();
         for one in clients.iter() {
             by_node.entry(one.container.host.id).or_default().push(one);
@@ -88,8 +88,9 @@ impl Round {
         let update = |node: NodeId| {
             let switch = view.inventory.switches.of(node, id)?.id;
             // A switch whose addresses no longer match its node's is left unchanged.
-            view.network_part(network, node)?;
-            let mut configuration = view.configuration_without_members(network, node, &located)?;
+            overlay::network_part(view, network, node)?;
+            let mut configuration =
+                overlay::configuration_without_members(view, network, node, &located)?;
             let clients = by_node.remove(&node).unwrap_or_default();
             configuration.resolution = Some(Resolution {
                 clients: clients.iter().map(|one| one.client.clone()).collect(),
@@ -112,7 +113,7 @@ impl Round {
                 other_zones,
             })
         };
-        let nodes = view.overlay_nodes(network).into_iter();
+        let nodes = overlay::overlay_nodes(view, network).into_iter();
         let nodes = nodes.filter(|node| view.is_up(*node));
         nodes.filter_map(update).collect()
     }

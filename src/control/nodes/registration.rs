@@ -397,7 +397,7 @@ impl Nodes {
 /// Describes a node that does not respond, with the containers that the state has for it.
 fn absence(cluster: &Cluster, node: NodeId, since: Timestamp, reason: String) -> Absence {
     let name_of = |id: &NetworkId| Some((*id, cluster.network(*id)?.name.clone()));
-    let promised = cluster.placements_on(node).filter_map(|placement| {
+    let committed = cluster.placements_on(node).filter_map(|placement| {
         let joined = placement.networks.iter();
         Some(Unlisted {
             id: placement.container?,
@@ -412,6 +412,6 @@ fn absence(cluster: &Cluster, node: NodeId, since: Timestamp, reason: String) ->
     Absence {
         since,
         reason,
-        promised: promised.collect(),
+        committed: committed.collect(),
     }
 }

@@ -8,7 +8,7 @@ use flotilla_engine::Host;
 use flotilla_model::{ContainerId, Endpoint, Node, NodeId};
 use flotilla_planner::requests::nodes::admission::Member;
 use flotilla_runtime::spawn::Stopping;
-use flotilla_state::{Cause, Cluster, Tombstone};
+use flotilla_state::{Cause, Cluster, Tombstone, cancelled_moves, changes, deferred};
 
 use super::Nodes;
 use crate::nodes::registration::START_TIMEOUT;
@@ -21,7 +21,7 @@ impl Nodes {
         loop {
             let now = self.core.cluster();
             self.core.fleet.set_node_timeout(now.policy().node_timeout);
-            let updated = now.nodes_updated_since(&seen);
+            let updated = changes::updated_nodes(&now, &seen);
             for node in &updated {
                 self.follow_node(*node, seen.node(*node)).await;
             }
@@ -49,17 +49,17 @@ impl Nodes {
 
     /// Hides removed or rescheduled containers of down nodes, whichever manager handled the change.
     fn hide_removed(&self, before: &Cluster, now: &Cluster) {
-        let changed = now.placements_changed_since(before);
+        let changed = changes::placements(now, before);
         let ended = changed.filter_map(|placement| now.tombstone(placement.request));
         // A node can also fail before it has removed the containers that moved away.
-        let nodes = now.nodes_updated_since(before).into_iter();
-        let left = nodes.flat_map(|node| now.deferred_removals_on(node));
+        let nodes = changes::updated_nodes(now, before).into_iter();
+        let left = nodes.flat_map(|node| deferred::deferred_removals_on(now, node));
         let hidden = ended
             .chain(left)
             .filter(|tombstone| is_hidden(now, tombstone));
         // The original of an unconfirmed move stays listed once its node responds again.
         let hidden = hidden.filter(|tombstone| {
-            now.unconfirmed_replacement(tombstone.request).is_none()
+            cancelled_moves::unconfirmed_replacement(now, tombstone.request).is_none()
                 || !self.core.view(|view| view.is_observable(tombstone.node))
         });
         // A container that its engine has just renamed stays listed too: no later event would bring it back.
@@ -71,7 +71,7 @@ impl Nodes {
         for container in hidden.filter(|id| !is_kept(id)) {
             self.hide_lost(container);
         }
-        for placement in now.placements_changed_since(before) {
+        for placement in changes::placements(now, before) {
             if placement.if_lost.exclusive.is_some() && placement.container.is_some() {
                 for replaced in &placement.past {
                     self.hide_lost(*replaced);
@@ -83,11 +83,11 @@ impl Nodes {
     /// Hides containers that their engines have removed, if this manager has missed the event and can no longer reach the node.
     fn hide_outdated(&self, before: &Cluster, now: &Cluster) {
         let outdated: Vec<_> = self.core.view(|view| {
-            let changed = now.placements_changed_since(before);
+            let changed = changes::placements(now, before);
             let ended = changed.filter_map(|placement| now.tombstone(placement.request));
             let ended = ended.filter(|tombstone| !view.is_up(tombstone.node));
             let ended = ended.filter_map(|tombstone| view.inventory.get(&tombstone.container?));
-            let nodes = now.nodes_updated_since(before);
+            let nodes = changes::updated_nodes(now, before);
             let down = nodes.iter().filter(|node| !view.is_up(**node));
             let listed = ended.chain(down.flat_map(|node| view.inventory.on_node(node)));
             let removed = listed.filter(|container| view.is_removed(container));
@@ -100,9 +100,9 @@ impl Nodes {
 
     /// Lists the containers again whose moves were cancelled, and announces them to clients that follow events.
     fn show_restored(&self, before: &Cluster, now: &Cluster) {
-        for placement in now.placements_changed_since(before) {
+        for placement in changes::placements(now, before) {
             let request = placement.request;
-            if before.unconfirmed_replacement(request).is_none() {
+            if cancelled_moves::unconfirmed_replacement(before, request).is_none() {
                 continue;
             }
             let (Some(id), Some(host)) =
@@ -125,16 +125,16 @@ impl Nodes {
     /// Reads containers again that were listed before this manager had applied the commits about them. Otherwise a kept
     /// container would stay listed under its engine's ID, which refers to its replacement, or stay hidden.
     fn reclassify(&self, before: &Cluster, now: &Cluster) {
-        let placed = now.placements_changed_since(before);
+        let placed = changes::placements(now, before);
         let placed = placed.filter_map(|placement| placement.container);
-        let replaced = now.replaced_changed_since(before);
+        let replaced = changes::replaced(now, before);
         let changed = placed.chain(replaced.map(|record| record.container));
         let misclassified = changed.filter_map(|id| {
             let seen = self.core.fleet.inventory.get(&id)?;
             let is_wrong = self.core.view(|view| view.is_misclassified(&seen));
             is_wrong.then_some((seen.host.id, id))
         });
-        let missing = now.replaced_changed_since(before).filter_map(|record| {
+        let missing = changes::replaced(now, before).filter_map(|record| {
             let record = now.replaced(record.node, record.request)?;
             let is_listed = self.core.fleet.inventory.get(&record.container).is_some();
             (record.since.is_some() && !is_listed).then_some((record.node, record.container))

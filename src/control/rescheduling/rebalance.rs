@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use flotilla_model::RequestId;
 use flotilla_model::admin_api::{self, GroupMove};
 use flotilla_planner::scheduler::{
-    NodeLossPlan, Rebalancing, at_most, first_moves, rebalance_report,
+    self, NodeLossPlan, Rebalancing, at_most, first_moves, rebalance_report,
 };
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
@@ -116,7 +116,7 @@ impl Rescheduler {
     /// Loads the create specs of the containers on the most loaded nodes.
     async fn load_candidates(&self) -> Candidates {
         let (mut plans, mut create_specs) = (Vec::new(), BTreeMap::new());
-        for node in self.core.view(|view| view.nodes_to_relieve()) {
+        for node in self.core.view(scheduler::nodes_to_relieve) {
             let there = self.specs_on(node).await;
             let bodies = there.iter();
             let bodies = bodies.map(|(request, spec)| (*request, spec.body.clone()));

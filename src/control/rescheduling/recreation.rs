@@ -20,7 +20,7 @@ use flotilla_model::{BlobId, ContainerId, NetworkId, Placement, RequestId};
 use flotilla_planner::reconcile::{Job, unchecked_replacement};
 use flotilla_planner::requests::containers::create::uses_exposed_ports;
 use flotilla_planner::scheduler::{Choice, CreateOrder, retained_port_numbers};
-use flotilla_planner::view::{Joins, OriginalImage};
+use flotilla_planner::view::{Joins, OriginalImage, images, moves, networks, overlay};
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::wait_until;
 use flotilla_state::{Command, RestartStep};
@@ -192,7 +192,7 @@ impl Rescheduler {
             command: Command::RetryCreate {
                 request,
                 again,
-                recipe: BlobId::from_bytes(blob.id.0),
+                create_spec_id: BlobId::from_bytes(blob.id.0),
             },
             blobs: vec![blob],
         };
@@ -251,7 +251,7 @@ impl Rescheduler {
             ports: placement.ports.clone(),
             joins: self
                 .core
-                .view(|view| view.joins_on_recreate(&wanted, placement)),
+                .view(|view| networks::joins_on_recreate(view, &wanted, placement)),
             foreign: None,
         };
         let (name, request) = (&placement.name, placement.request);
@@ -330,7 +330,10 @@ impl Rescheduler {
         if self.core.image(name).is_some_and(|it| it.ids.contains(had)) {
             return Ok(None);
         }
-        match self.core.view(|view| view.original_image(name, had)) {
+        match self
+            .core
+            .view(|view| images::original_image(view, name, had))
+        {
             OriginalImage::ById(id) => Ok(Some(id)),
             OriginalImage::Missing if !placement.belongs_to_task() => Err(Error::Conflict(
                 format!("no node that is up has its image {had} ({name})"),
@@ -350,7 +353,7 @@ impl Rescheduler {
         let mut body = Body::parse(&spec.body).ok()?;
         tag_name(&body.read().ok()?.image)?;
         let may_be_same = self.core.view(|view| {
-            view.has_mixed_image_stores() || view.image_ids().all(had).any(|id| id == has)
+            images::has_mixed_image_stores(view) || view.image_ids().all(had).any(|id| id == has)
         });
         if may_be_same {
             return None;
@@ -386,7 +389,7 @@ impl Rescheduler {
             let spec = self.containers.create_spec(other.request).await?;
             if spec.is_some_and(|spec| self.is_needed_by(&spec, own.request)) {
                 return Err(Error::Conflict(format!(
-                    "container {} needs {} and is being made anew beside it: try again in a moment",
+                    "container {} needs {} and is being rescheduled with it: try again in a moment",
                     other.name, own.name
                 )));
             }
@@ -437,12 +440,13 @@ impl Rescheduler {
         };
         if self
             .core
-            .view_of(&cluster, |view| view.must_not_start(placement))
+            .view_of(&cluster, |view| moves::must_not_start(view, placement))
         {
             return Err(JobError::Pending("the container must not start yet"));
         }
         let seen = self.core.fleet.inventory.get(&id);
-        let taken = seen.and_then(|seen| self.core.view(|view| view.why_not_started(&seen)));
+        let taken =
+            seen.and_then(|seen| self.core.view(|view| overlay::why_not_started(view, &seen)));
         if let Some(reason) = taken {
             let error = Error::Conflict(reason);
             return Err(JobError::container(&placement.name, error));

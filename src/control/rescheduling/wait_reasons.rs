@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_model::NodeId;
+use flotilla_planner::view::moves;
 use flotilla_runtime::clock;
 use flotilla_state::{MoveReason, exclusive_conflict_message};
 
@@ -39,7 +40,7 @@ impl Rescheduler {
         let mut waiting: BTreeMap<_, _> = held.map(|one| (one.container, one.why)).collect();
         self.core.view(|view| {
             let why = exclusive_conflict_message("it", &view.node_name(node));
-            let leaving = view.waiting_for_former_on(node);
+            let leaving = moves::waiting_for_former_on(view, node);
             waiting.extend(leaving.map(|one| (one.name.clone(), why.clone())));
         });
         let waiting = Arc::new(waiting);

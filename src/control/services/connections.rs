@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_model::{Backoff, ContainerId, ManagerId};
 use flotilla_runtime::clock;
+use flotilla_state::connections;
 use flotilla_transport::full;
 use futures_util::future::join_all;
 use http::{Request, StatusCode};
@@ -72,9 +73,8 @@ impl Services {
         // The deadline changes if the service is updated or removed.
         let is_draining = || {
             let cluster = self.core.cluster();
-            let until = cluster
-                .task_in(container)
-                .and_then(|task| cluster.drains_until(task));
+            let until = connections::task_in(&cluster, container)
+                .and_then(|task| connections::drains_until(&cluster, task));
             until.is_some_and(|until| until > clock::now())
         };
         let mut pause = BACKOFF.initial;

@@ -14,7 +14,8 @@ use api_compat::protocol::route::Operation;
 use flotilla_engine::{Host, ListKind};
 use flotilla_model::inventory::tag_name;
 use flotilla_model::{Availability, NodeId, Service};
-use flotilla_planner::view::{Image, View};
+use flotilla_planner::scheduler;
+use flotilla_planner::view::{Image, View, services};
 use flotilla_runtime::wait::poll_until;
 use flotilla_transport::empty;
 use http::header::HeaderName;
@@ -42,7 +43,7 @@ impl Services {
     pub(crate) fn image_for_task(&self, reference: &str) -> Option<Arc<Image>> {
         let of_tasks = || {
             self.core
-                .view(|view| view.image_of_tasks(reference))
+                .view(|view| services::image_of_tasks(view, reference))
                 .map(Arc::new)
         };
         self.core.image(reference).or_else(of_tasks)
@@ -120,7 +121,10 @@ impl Services {
     /// Returns the nodes that may pull for a service: some that could run its tasks. Those in `preferred` come first.
     pub(super) fn pulling_hosts(&self, service: &Service, preferred: &[NodeId]) -> Vec<Arc<Host>> {
         let placement = service.spec.read().map(|spec| spec.task.placement);
-        let unfit = placement.map(|placement| self.core.view(|view| view.unfit_for(&placement)));
+        let unfit = placement.map(|placement| {
+            self.core
+                .view(|view| scheduler::unfit_for(view, &placement))
+        });
         let unfit = unfit.unwrap_or_default();
         let cluster = self.core.cluster();
         let takes_work = |host: &Arc<Host>| {

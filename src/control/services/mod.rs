@@ -14,8 +14,9 @@ mod task_placement;
 
 use std::sync::{Arc, OnceLock};
 
-use crate::{Containers, Core, Images, Volumes};
 use flotilla_runtime::KeyedLock;
+
+use crate::{Containers, Core, Images, Volumes};
 
 /// Manages services, tasks, secrets and configs.
 #[derive(Debug)]

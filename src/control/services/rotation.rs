@@ -11,6 +11,7 @@ use api_compat::swarm::task_state::TaskState;
 use flotilla_model::admin_api::{RotatedBy, RotatedService, Rotation};
 use flotilla_model::{Caller, FileId, Placement, RequestId, ServiceFile, ServiceId, Task};
 use flotilla_planner::requests::services::rotation_plan::{may_change, plan};
+use flotilla_planner::view::services;
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, NewFile};
 use futures_util::{StreamExt as _, stream};
@@ -138,7 +139,7 @@ impl Services {
                 let task =
                     task.filter(|task| task.is_live() && task.desired >= TaskState::Running)?;
                 let placement = Placement::clone(view.placement_of_task(task)?);
-                Some((placement, view.sight(task).is_up()))
+                Some((placement, services::sight(view, task).is_up()))
             })?;
             if is_up {
                 return Some(placement);

@@ -196,7 +196,7 @@ impl Services {
             image: image.map(|image| image.id.clone()),
         };
         let blob = self.containers.encrypt_spec(&spec, request);
-        reserved.recipe = blob.as_ref().map(|blob| BlobId::from_bytes(blob.id.0));
+        reserved.create_spec_id = blob.as_ref().map(|blob| BlobId::from_bytes(blob.id.0));
         Ok(Proposal {
             blobs: blob.into_iter().collect(),
             ..Proposal::new(request, caller, Command::Reserve(reserved))

@@ -28,7 +28,7 @@ use flotilla_model::{
 use flotilla_planner::reconcile::{missing_volumes, replaced_stray};
 use flotilla_planner::scheduler::is_precreated;
 use flotilla_runtime::{KeyGuard, KeyedLock};
-use flotilla_state::{Command, Refusal, Reservation};
+use flotilla_state::{Command, Refusal, Reservation, stray_volumes};
 use http::StatusCode;
 use serde::Serialize;
 
@@ -204,7 +204,7 @@ impl Volumes {
         let (term, cluster) = (self.core.term(), self.core.cluster());
         let until = term.began + STRAY_REMOVAL_GRACE;
         let is_at_risk = |name: &str| {
-            let watch = cluster.volume_watch(node, name);
+            let watch = stray_volumes::volume_watch(&cluster, node, name);
             let record = cluster.volume(Realm::DEFAULT, name);
             watch.is_some_and(|watch| watch.reserved <= term.last_earlier_command)
                 && record.is_some_and(|it| it.residence == VolumeLocation::On { node, made: false })

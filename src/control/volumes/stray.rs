@@ -8,7 +8,8 @@ use std::time::Duration;
 use flotilla_engine::{Host, ListKind};
 use flotilla_model::inventory;
 use flotilla_planner::reconcile::{StrayVerdict, stray_verdict};
-use flotilla_state::Command;
+use flotilla_planner::view::volumes;
+use flotilla_state::{Command, stray_volumes};
 
 use super::Volumes;
 use crate::job_error::JobError;
@@ -28,7 +29,8 @@ impl Volumes {
         name: &str,
     ) -> Result<(), JobError> {
         let node = host.info.id;
-        let Some(watch) = self.core.term().log.expected().volume_watch(node, name) else {
+        let Some(watch) = stray_volumes::volume_watch(&self.core.term().log.expected(), node, name)
+        else {
             return Ok(());
         };
         let usage = host.within(USAGE_TIMEOUT, host.volume_usage()).await?;
@@ -55,11 +57,13 @@ impl Volumes {
             host.reread(ListKind::Volumes).await;
             return Ok(());
         }
-        if !self.core.term().log.expected().is_stray_volume(node, name) {
+        if !stray_volumes::is_stray_volume(&self.core.term().log.expected(), node, name) {
             return Ok(());
         }
         // A record would hide an unmanaged volume of this name on another node.
-        let is_unique = self.core.view(|view| view.volume_holders(name).is_empty());
+        let is_unique = self
+            .core
+            .view(|view| volumes::volume_holders(view, name).is_empty());
         let keep = Command::UnwatchVolume {
             node,
             name: name.to_owned(),
@@ -74,7 +78,10 @@ impl Volumes {
         let node = host.info.id;
         let _guard = self.locks.for_removal(node).await;
         let states = [self.core.cluster(), self.core.term().log.expected()];
-        if !states.iter().all(|state| state.is_stray_volume(node, name)) {
+        if !states
+            .iter()
+            .all(|state| stray_volumes::is_stray_volume(state, node, name))
+        {
             return Err(JobError::Pending("the volume is no longer a stray"));
         }
         let removed = host.within(REMOVE_TIMEOUT, host.remove_volume(&name)).await;

@@ -6,8 +6,7 @@ use flotilla_model::{
     Availability, Node, NodeId, NodeStatus, Owner, Placement, RequestId, VolumeMove,
     VolumeMovePhase,
 };
-use flotilla_state::Cluster;
-use flotilla_state::changes;
+use flotilla_state::{Cluster, changes};
 
 use super::{Entry, Kind, Subject};
 

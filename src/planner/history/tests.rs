@@ -98,7 +98,7 @@ fn move_entries_include_the_reason() {
     let again = Command::RetryCreate {
         request: request(3),
         again: request(4),
-        recipe: BlobId::from_bytes([1; 32]),
+        create_spec_id: BlobId::from_bytes([1; 32]),
     };
     check(world, again, "");
     check(

@@ -10,18 +10,14 @@ use flotilla_model::{
     ContainerId, Network, NetworkId, NodeId, OnNodeLoss, Overlay, Owner, Placement, PortOrigin,
     Realm, RequestId, Resources,
 };
-use flotilla_state::service_networks;
-use flotilla_state::volume_moves;
 use flotilla_state::{
     Cause, Cluster, Command, Keep, MOVES, NewVolume, Reservation, Tombstone, is_number_free,
+    service_networks, volume_moves,
 };
 
 use super::{Action, Job, PREDECESSOR_POLL_INTERVAL, Progress, restart};
-use crate::scheduler;
-use crate::scheduler::exposed_claim;
-use crate::view::moves;
-use crate::view::networks;
-use crate::view::{View, is_anonymous};
+use crate::scheduler::{self, exposed_claim};
+use crate::view::{View, is_anonymous, moves, networks};
 
 /// Returns the actions for all placements on a node.
 pub(super) fn all_on(view: &View<'_>, progress: &Progress<'_>, node: NodeId) -> Vec<Action> {
@@ -255,7 +251,7 @@ fn listed(view: &View<'_>, container: &Container, placement: &Placement) -> Opti
     renamed(view, container, placement)
         .or_else(|| first_start(view, container, placement))
         .or_else(|| changed(view, container, placement).map(Action::Commit))
-        .or_else(|| recipe(view, placement))
+        .or_else(|| create_spec_id(view, placement))
 }
 
 /// Starts a container that the cluster created.
@@ -281,7 +277,7 @@ fn changed(view: &View<'_>, container: &Container, placement: &Placement) -> Opt
 }
 
 /// Fetches a missing create spec from the engine, so that the container can be rescheduled.
-fn recipe(view: &View<'_>, placement: &Placement) -> Option<Action> {
+fn create_spec_id(view: &View<'_>, placement: &Placement) -> Option<Action> {
     let can_move = view.cluster.feature_level() >= MOVES;
     let is_due = can_move && view.is_up(placement.node) && placement.lacks_create_spec();
     is_due.then_some(Action::FetchCreateSpec(placement.request))
@@ -561,7 +557,7 @@ fn adoption(view: &View<'_>, container: &Container, request: RequestId) -> Optio
                 .collect(),
             new_volumes,
             replaces: None,
-            recipe: None,
+            create_spec_id: None,
             if_lost: Default::default(),
         },
         container: container.id,

@@ -6,12 +6,10 @@ use std::time::Duration;
 
 use flotilla_model::inventory::RunState;
 use flotilla_model::{NodeId, OnNodeLoss};
-use flotilla_state::deferred;
-use flotilla_state::{DeferredJob, MoveReason};
+use flotilla_state::{DeferredJob, MoveReason, deferred};
 
 use super::Action;
-use crate::view::View;
-use crate::view::moves;
+use crate::view::{View, moves};
 
 /// Requeue interval for a node whose containers are waiting for their replacements.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -33,8 +33,7 @@ use std::time::Duration;
 use flotilla_model::{
     ContainerId, Key, NetworkId, NodeId, Owner, Placement, RequestId, ServiceId, TaskId,
 };
-use flotilla_state::changes;
-use flotilla_state::{Cluster, Command, DeferredJob, MoveReason};
+use flotilla_state::{Cluster, Command, DeferredJob, MoveReason, changes};
 
 use crate::view::View;
 

@@ -10,8 +10,7 @@ use flotilla_state::deferred;
 use serde_json::value::RawValue;
 
 use super::{Action, Job};
-use crate::view::View;
-use crate::view::overlay;
+use crate::view::{View, overlay};
 
 /// Removes orphaned networks from a node.
 pub(super) fn orphans(view: &View<'_>, node: NodeId) -> Vec<Action> {

@@ -2,8 +2,7 @@
 
 use flotilla_model::inventory::{Container, Facts, Liveness};
 use flotilla_model::{ApiRange, EngineFacts, Node, NodeId, Platform, Policy};
-use flotilla_state::deferred;
-use flotilla_state::{Command, DeferredJob};
+use flotilla_state::{Command, DeferredJob, deferred};
 
 use super::{
     Action, Job, Progress, drained_node, image, lost_node, network, replaced, stray_volume,

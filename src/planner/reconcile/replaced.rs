@@ -6,9 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use flotilla_model::NodeId;
-use flotilla_state::Command;
-use flotilla_state::cancelled_moves;
-use flotilla_state::deferred;
+use flotilla_state::{Command, cancelled_moves, deferred};
 
 use super::{Action, Job};
 use crate::view::View;

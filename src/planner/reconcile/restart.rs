@@ -14,8 +14,7 @@ use flotilla_model::inventory::Container;
 use flotilla_state::{Command, RestartStep};
 
 use super::{Action, Job};
-use crate::view::View;
-use crate::view::moves;
+use crate::view::{View, moves};
 
 /// Returns the actions for an exited container that still holds resources, or `None` if it will not restart. The list
 /// is empty until the node is listed, because the observation may be stale.

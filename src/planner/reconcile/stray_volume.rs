@@ -4,9 +4,7 @@
 
 use flotilla_model::inventory::Container;
 use flotilla_model::{LOCAL_DRIVER, Node, NodeId, Realm, VolumeLocation, VolumeOrigin, VolumeSpec};
-use flotilla_state::deferred;
-use flotilla_state::stray_volumes;
-use flotilla_state::{Cluster, Command, VolumeWatch};
+use flotilla_state::{Cluster, Command, VolumeWatch, deferred, stray_volumes};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 

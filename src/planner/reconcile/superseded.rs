@@ -10,8 +10,7 @@ use std::collections::BTreeSet;
 
 use flotilla_model::inventory::RunState;
 use flotilla_model::{NodeId, Realm};
-use flotilla_state::superseded;
-use flotilla_state::{Cause, Command};
+use flotilla_state::{Cause, Command, superseded};
 
 use super::{Action, Job, Progress};
 use crate::view::{View, is_anonymous};

@@ -10,9 +10,9 @@ use flotilla_model::inventory::{
     NodeInfo, Volumes,
 };
 use flotilla_model::{BlobId, Caller, ClusterId, Owner, Policy, Realm, Resources};
-use flotilla_state::deferred;
 use flotilla_state::{
-    Envelope, MOVES, Move, NewCreateSpec, NewVolume, OVERLAYS, Reservation, RestartStep, SAFE_MOVES,
+    Envelope, MOVES, Move, NewCreateSpec, NewVolume, OVERLAYS, Reservation, RestartStep,
+    SAFE_MOVES, deferred,
 };
 use jiff::Timestamp;
 use serde_json::json;
@@ -152,7 +152,7 @@ impl World {
             volumes: Vec::new(),
             new_volumes: Vec::<NewVolume>::new(),
             replaces: None,
-            recipe: Some(BlobId::from_bytes([number; 32])),
+            create_spec_id: Some(BlobId::from_bytes([number; 32])),
             if_lost: Default::default(),
         }));
     }
@@ -303,7 +303,7 @@ fn missing_or_stale_create_spec_is_fetched() {
     world.busy.clear();
     world.apply(Command::SetCreateSpec(NewCreateSpec {
         request: request(1),
-        recipe: BlobId::from_bytes([2; 32]),
+        create_spec_id: BlobId::from_bytes([2; 32]),
         outdated: world
             .cluster
             .placement(request(1))
@@ -465,8 +465,8 @@ fn with_returned_node() -> World {
         reason,
     });
     let old = world.cluster.placement(request(1)).expect("exists");
-    let recipe = BlobId::from_bytes([2; 32]);
-    let new = Reservation::elsewhere(&world.cluster, old, request(2), node(2), recipe);
+    let create_spec_id = BlobId::from_bytes([2; 32]);
+    let new = Reservation::elsewhere(&world.cluster, old, request(2), node(2), create_spec_id);
     world.apply(Command::Move {
         because: MoveReason::Lost,
         moves: vec![Move {
@@ -797,7 +797,7 @@ fn a_stray_volume_is_removed_until_its_watch_expires() {
         volumes: vec!["data".to_owned()],
         new_volumes: Vec::new(),
         replaces: None,
-        recipe: None,
+        create_spec_id: None,
         if_lost: Default::default(),
     }));
     let list = |world: &mut World, driver: &str, options: serde_json::Value| {

@@ -1,8 +1,7 @@
 //! Handles volumes that were removed on a node's engine itself, and deferred removals.
 
 use flotilla_model::{NodeId, Realm, Volume, VolumeLocation};
-use flotilla_state::superseded;
-use flotilla_state::{Cluster, DeferredJob};
+use flotilla_state::{Cluster, DeferredJob, superseded};
 
 use super::{Action, Job};
 use crate::view::View;

@@ -5,9 +5,7 @@
 use std::time::Duration;
 
 use flotilla_model::NodeId;
-use flotilla_state::DeferredJob;
-use flotilla_state::deferred;
-use flotilla_state::volume_moves;
+use flotilla_state::{DeferredJob, deferred, volume_moves};
 
 use super::{Action, Job};
 use crate::view::View;

@@ -19,8 +19,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Pin, Scheduler};
-use crate::view::networks;
-use crate::view::{Joins, View};
+use crate::view::{Joins, View, networks};
 
 /// Lifetime of a lookup. Clients pull images between the lookup and the first create.
 const LOOKUP_TTL: SignedDuration = SignedDuration::from_secs(600);

@@ -13,17 +13,11 @@ use flotilla_model::inventory::{Ambiguous, Container, Found, Node};
 use flotilla_model::{
     LOCAL_DRIVER, NodeId, Placement, Realm, Volume, VolumeKind, VolumeLocation, VolumeSpec,
 };
-use flotilla_state::NewVolume;
-use flotilla_state::deferred;
-use flotilla_state::stray_volumes;
-use flotilla_state::superseded;
+use flotilla_state::{NewVolume, deferred, stray_volumes, superseded};
 
 use super::ports::host::{address, publishes};
 use super::{Pin, Unplaceable};
-use crate::view::networks;
-use crate::view::overlay;
-use crate::view::volumes;
-use crate::view::{Joins, ProjectHome, View, project_of};
+use crate::view::{Joins, ProjectHome, View, networks, overlay, project_of, volumes};
 
 impl View<'_> {
     /// Resolves a former container ID to the rescheduled placement. Names take precedence, since `cafe` may be one. A

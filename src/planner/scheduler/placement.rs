@@ -21,11 +21,8 @@ use super::explain::report::to_report;
 use super::nodes::cache::NodeCache;
 use super::ports::host::{Number, Random, port_claims, waiting};
 use super::{CreateOrder, Pin, Refusal, Request, Survival, explain};
-use crate::scheduler;
-use crate::scheduler::affinities;
-use crate::scheduler::pins;
-use crate::scheduler::ports::host;
-use crate::scheduler::ports::ingress;
+use crate::scheduler::ports::{host, ingress};
+use crate::scheduler::{self, affinities, pins};
 use crate::view::{Image, Joins, View};
 
 /// The scheduler's state between decisions. It holds only caches and hints.
@@ -65,7 +62,7 @@ impl Choice {
         view: &View<'_>,
         order: &CreateOrder<'_>,
         (request, name): (RequestId, &str),
-        recipe: Option<BlobId>,
+        create_spec_id: Option<BlobId>,
     ) -> Reservation {
         let wanted = order.wanted;
         let volumes = wanted.volumes.iter();
@@ -81,7 +78,7 @@ impl Choice {
             volumes: volumes.map(|one| one.name.to_string()).collect(),
             new_volumes: scheduler::new_volumes(view, wanted, self.node),
             replaces: view.replaced(order).map(|replaced| replaced.request),
-            recipe,
+            create_spec_id,
             if_lost: if_lost(view, order),
         }
     }

@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use flotilla_model::inventory::{Container, superseded};
 use flotilla_model::{ContainerId, NodeId, Placement};
-use flotilla_state::Cause;
-use flotilla_state::deferred;
+use flotilla_state::{Cause, deferred};
 
 use super::View;
 
@@ -68,7 +67,7 @@ impl View<'_> {
     /// the cluster. The job that removes or renames that container has not finished.
     pub fn is_name_retained(&self, node: NodeId, name: &str, except: Option<ContainerId>) -> bool {
         let is_other = |id: Option<ContainerId>| except.is_none() || id != except;
-        let mut removals = deferred::deferred_removals_on(&self.cluster, node);
+        let mut removals = deferred::deferred_removals_on(self.cluster, node);
         let has_old_name = |it: &Arc<Container>| {
             let is_renamed = it.superseded.as_ref().is_none_or(|it| it.is_renamed);
             !is_renamed && it.host.id == node && is_other(Some(it.id))

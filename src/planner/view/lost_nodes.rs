@@ -105,7 +105,7 @@ impl View<'_> {
             || seen.evidence.host != HostStatus::Silent
             || !outage_remaining(self, id).is_zero();
         let has_removed = || {
-            deferred::deferred_removals_on(&self.cluster, id)
+            deferred::deferred_removals_on(self.cluster, id)
                 .next()
                 .is_some()
         };

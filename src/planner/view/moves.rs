@@ -5,13 +5,10 @@ use std::sync::Arc;
 use api_compat::containers::create::{Create, Dependency, DependencyKind};
 use flotilla_model::inventory::{Container, Found, RunState};
 use flotilla_model::{NodeId, Placement, PortOrigin};
-use flotilla_state::connections;
-use flotilla_state::deferred;
-use flotilla_state::volume_moves;
+use flotilla_state::{connections, deferred, volume_moves};
 
 use super::View;
-use crate::view::networks;
-use crate::view::services;
+use crate::view::{networks, services};
 
 impl View<'_> {
     /// Returns true if the container of a placement runs and is not unhealthy.

@@ -15,10 +15,7 @@ use super::View;
 use crate::overlay::SwitchImage;
 use crate::overlay::protocol::configuration::{FORMAT, MAX_SINGLE_ADDRESSES};
 use crate::overlay::protocol::{Configuration, Device, Member, Mode, Peer, Subnet};
-use crate::view::moves;
-use crate::view::name_resolution;
-use crate::view::networks;
-use crate::view::services;
+use crate::view::{moves, name_resolution, networks, services};
 
 /// The UDP port between hosts, for all networks.
 pub const PORT: u16 = 4793;
@@ -656,7 +653,7 @@ mod tests {
                 let record = view.cluster.network(network(1)).expect("exists");
                 let part = view.inventory.node(node(1)).expect("exists");
                 let mut own = part.info.networks.of(record.id).expect("exists");
-                let overlay = own.overlay.as_mut().expect("it crosses hosts");
+                let overlay = own.overlay.as_mut().expect("an overlay network");
                 overlay.numbers = BTreeMap::from([(node(9), number)]);
                 has_current_block(record, &own, node(1))
             });

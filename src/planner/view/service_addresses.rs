@@ -27,7 +27,7 @@ impl View<'_> {
 
     /// Returns the virtual IPs in a network.
     pub fn virtual_addresses(&self, network: NetworkId) -> Vec<VirtualAddress> {
-        let services = service_addresses::services_in(&self.cluster, network);
+        let services = service_addresses::services_in(self.cluster, network);
         let addresses = services.map(|(address, service)| VirtualAddress {
             address,
             names: names_in(self, network, service),

@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use flotilla_model::inventory::{Container, Standing, superseded};
 use flotilla_model::{ContainerId, NodeId, Placement, Realm};
-use flotilla_state::cancelled_moves;
-use flotilla_state::{Cause, Cluster};
+use flotilla_state::{Cause, Cluster, cancelled_moves};
 
 use super::View;
 
@@ -244,7 +243,7 @@ mod tests {
                     volumes: vec![volume.to_owned()],
                     new_volumes: vec![NewVolume { spec, made: true }],
                     replaces: None,
-                    recipe: None,
+                    create_spec_id: None,
                     if_lost: Default::default(),
                 },
                 container: ContainerId::from_bytes([number; 32]),

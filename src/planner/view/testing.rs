@@ -73,7 +73,7 @@ pub fn reservation(
             .collect(),
         new_volumes,
         replaces: None,
-        recipe: None,
+        create_spec_id: None,
         if_lost: Default::default(),
     }
 }

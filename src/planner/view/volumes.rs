@@ -5,10 +5,7 @@ use std::sync::Arc;
 
 use flotilla_model::inventory::Node;
 use flotilla_model::{LOCAL_DRIVER, NodeId, Placement, Realm, VolumeKind, VolumeSpec};
-use flotilla_state::deferred;
-use flotilla_state::stray_volumes;
-use flotilla_state::superseded;
-use flotilla_state::volume_moves;
+use flotilla_state::{deferred, stray_volumes, superseded, volume_moves};
 
 use super::View;
 

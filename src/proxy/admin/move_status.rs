@@ -2,15 +2,16 @@
 
 use flotilla_model::admin_api::{VolumeMove, VolumeMoveState};
 use flotilla_model::{VolumeMove as Known, VolumeMovePhase};
-use flotilla_planner::view::View;
+use flotilla_planner::view::{View, moves};
 
 /// Returns the move's status, without byte counts.
 pub(super) fn render(view: &View<'_>, known: &Known) -> VolumeMove {
     let containers: Vec<_> = known.running.values().cloned().collect();
     let runs = |name: &&String| {
         let placement = view.cluster.placement_named(known.realm, name);
-        placement
-            .is_none_or(|placement| !placement.should_be_running() || view.has_begun(placement))
+        placement.is_none_or(|placement| {
+            !placement.should_be_running() || moves::has_begun(view, placement)
+        })
     };
     let waiting = containers.iter().filter(|name| !runs(name)).cloned();
     VolumeMove {

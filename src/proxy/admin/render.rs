@@ -9,6 +9,7 @@ use flotilla_model::admin_api::{self, Kind, Node, State, Superseded};
 use flotilla_model::inventory::{self, Container, Health, Liveness};
 use flotilla_model::{Endpoint, NodeId, Realm};
 use flotilla_planner::view::View;
+use flotilla_state::superseded;
 use jiff::Timestamp;
 
 /// Returns all nodes, sorted by name. `health` is more recent than the inventory.
@@ -103,7 +104,7 @@ fn superseded(view: &View<'_>, node: &flotilla_model::Node) -> Vec<Superseded> {
         })
         .collect();
     all.sort_by(|one, other| one.name.cmp(&other.name));
-    let volumes = cluster.superseded_volumes_on(node.id);
+    let volumes = superseded::superseded_volumes_on(cluster, node.id);
     all.extend(volumes.map(|was| {
         let now = cluster.volume(Realm::DEFAULT, was);
         Superseded {

@@ -8,6 +8,7 @@ use api_compat::protocol::error::ApiError;
 use flotilla_control::VolumeMoveOrder;
 use flotilla_model::admin_api::{VolumeMove, VolumeMoveRequest, VolumeMoveState};
 use flotilla_model::{Caller, Realm, VolumeMove as Known};
+use flotilla_state::volume_moves;
 use http::StatusCode;
 
 use super::find;
@@ -87,6 +88,6 @@ pub(super) async fn stop(proxy: &Proxy, volume: &str, caller: Caller) -> Outcome
 fn latest(proxy: &Proxy, volume: &str) -> Result<Arc<Known>, ApiError> {
     let cluster = proxy.manager.cluster();
     let name = volume.rsplit('/').next().unwrap_or(volume);
-    let known = cluster.volume_move_of(Realm::DEFAULT, name).cloned();
+    let known = volume_moves::volume_move_of(&cluster, Realm::DEFAULT, name).cloned();
     known.ok_or_else(|| ApiError::not_found(format!("volume {volume} is not being moved")))
 }

@@ -16,7 +16,7 @@ use flotilla_model::{Caller, ClientCertificate, ClientName, Serial};
 use flotilla_peers::{InboundPeer, Managers, Purpose};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
-use flotilla_state::Cluster;
+use flotilla_state::{Cluster, changes};
 use flotilla_transport::Connection;
 use flotilla_transport::certificates::{HostNames, Subject};
 use futures_util::future::BoxFuture;
@@ -97,7 +97,7 @@ pub fn close_revoked_connections(
                 changed = changes.changed() => if changed.is_err() { return },
             }
             let now = proxy.manager.cluster();
-            if now.certificates_differ(&seen) {
+            if changes::certificates_differ(&now, &seen) {
                 proxy.admitted.close_revoked_connections(&now);
             }
             seen = now;

@@ -108,8 +108,8 @@ fn any_command() -> impl Strategy<Value = Command> {
             let moves = moves.into_iter().map(|(replaced, reservation)| Move { replaced, reservation, group: lost.then(|| request(0)) });
             Command::Move { because, moves: moves.collect(), volumes: None }
         }),
-        2 => (id(), id(), 0u8..9).prop_map(|(request, again, recipe)| {
-            Command::RetryCreate { request, again, recipe: BlobId::from_bytes([recipe; 32]) }
+        2 => (id(), id(), 0u8..9).prop_map(|(request, again, create_spec_id)| {
+            Command::RetryCreate { request, again, create_spec_id: BlobId::from_bytes([create_spec_id; 32]) }
         }),
         1 => id().prop_map(|request| Command::ConfirmMove { request }),
         3 => id().prop_map(|request| Command::CancelMove { request }),

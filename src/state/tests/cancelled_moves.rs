@@ -38,7 +38,7 @@ fn running(level: u32) -> World {
     });
     for (number, name, volumes) in [(1, "web", vec![]), (2, "db", vec!["data".to_owned()])] {
         world.ok(Command::Reserve(Reservation {
-            recipe: Some(blob(number)),
+            create_spec_id: Some(blob(number)),
             networks: vec![network(1)],
             ports: vec![port(24_000 + u16::from(number), PortOrigin::Chosen)],
             volumes,
@@ -55,10 +55,16 @@ fn lose(world: &mut World) {
     let cluster = &world.cluster;
     let moves = [1, 2].map(|number| {
         let old = cluster.placement(request(number)).expect("exists");
-        let (new, recipe) = (request(number + 10), blob(number + 10));
+        let (new, create_spec_id) = (request(number + 10), blob(number + 10));
         Move {
             replaced: old.request,
-            reservation: Some(Reservation::elsewhere(cluster, old, new, node(2), recipe)),
+            reservation: Some(Reservation::elsewhere(
+                cluster,
+                old,
+                new,
+                node(2),
+                create_spec_id,
+            )),
             group: (cluster.feature_level() >= SAFE_MOVES).then(|| request(1)),
         }
     });

@@ -78,7 +78,7 @@ fn reservation(number: u8, name: &str, on: u8) -> Reservation {
         volumes: Vec::new(),
         replaces: None,
         new_volumes: Vec::new(),
-        recipe: None,
+        create_spec_id: None,
         if_lost: Default::default(),
     }
 }

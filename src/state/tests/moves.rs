@@ -11,7 +11,7 @@ fn with_container(number: u8, name: &str) -> World {
     let mut world = World::new();
     world.ok(Command::RaiseFeatureLevel { level: MOVES });
     world.ok(Command::Reserve(Reservation {
-        recipe: Some(blob(number)),
+        create_spec_id: Some(blob(number)),
         ..reservation(number, name, 1)
     }));
     bind(&mut world, number);
@@ -30,12 +30,12 @@ fn create_spec_is_stale_until_it_covers_the_latest_change() {
     let mut world = with_container(1, "web");
     let outdated = |world: &World| {
         let placement = world.cluster.placement(request(1)).expect("exists");
-        (placement.create_spec_outdated, placement.recipe)
+        (placement.create_spec_outdated, placement.create_spec_id)
     };
     let set = |outdated: u64, number: u8| {
         Command::SetCreateSpec(NewCreateSpec {
             request: request(1),
-            recipe: blob(number),
+            create_spec_id: blob(number),
             outdated,
             restarts: true,
             asked: None,
@@ -126,7 +126,7 @@ fn a_rescheduled_placement_has_a_successor_until_that_is_removed() {
     world.ok(Command::RetryCreate {
         request: request(2),
         again: request(3),
-        recipe: blob(3),
+        create_spec_id: blob(3),
     });
     assert_eq!(successor(&world, 1), Some(request(3)));
     assert_eq!(successor(&world, 2), Some(request(3)));
@@ -143,7 +143,7 @@ fn retry_keeps_the_reservation_and_leaves_a_tombstone() {
     let again = |request: RequestId, again: u8| Command::RetryCreate {
         request,
         again: self::request(again),
-        recipe: blob(again),
+        create_spec_id: blob(again),
     };
     world.ok(again(request(1), 9));
     assert!(world.cluster.placement(request(9)).is_none(), "it exists");
@@ -177,7 +177,7 @@ fn retry_keeps_the_reservation_and_leaves_a_tombstone() {
         .expect("exists");
     let expected = Placement {
         request: request(3),
-        recipe: Some(blob(3)),
+        create_spec_id: Some(blob(3)),
         version: before.version + 1,
         ..Placement::clone(&before)
     };

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_runtime::clock;
+use flotilla_state::superseded;
 use futures_util::future::{LocalBoxFuture, join, join_all, join4, join5};
 use jiff::Timestamp;
 use raft_store::sim::SeededRng;
@@ -650,7 +651,7 @@ impl SeedRun {
         let seen = self.world.seen();
         let is_everywhere = seen
             .nodes()
-            .all(|node| seen.is_superseded_volume(node.id, name));
+            .all(|node| superseded::is_superseded_volume(&seen, node.id, name));
         let node = seen.nodes().next().filter(|_| is_everywhere)?;
         Some(format!("{}/{name}", node.name))
     }

@@ -12,7 +12,7 @@ use fake_engine::checker::{
     overlay, volumes,
 };
 use fake_engine::{Attachment, Container, Engine, Network, Phase};
-use flotilla_state::{Cause, Cluster};
+use flotilla_state::{Cause, Cluster, superseded};
 
 use crate::state_diff;
 use crate::world::{MEMORY_GIB, World};
@@ -63,7 +63,7 @@ impl World {
                 continue;
             };
             let there = host.engine.volumes();
-            let left = seen.superseded_volumes_on(node.id);
+            let left = superseded::superseded_volumes_on(seen, node.id);
             let gone = left.filter(|name| there.iter().all(|volume| volume.name != *name));
             lost.extend(gone.map(|name| format!("volume {}/{name} is gone", node.name)));
         }
@@ -129,8 +129,9 @@ impl World {
             .nodes()
             .find(|node| node.name.to_string() == engine.name());
         // A superseded volume is named `NODE/NAME`, so it conflicts with no other.
-        let is_left =
-            |name: &str| node.is_some_and(|node| seen.is_superseded_volume(node.id, name));
+        let is_left = |name: &str| {
+            node.is_some_and(|node| superseded::is_superseded_volume(seen, node.id, name))
+        };
         let volumes = engine.volumes().into_iter();
         let volumes = volumes.filter(|volume| !is_left(&volume.name));
         Contents {

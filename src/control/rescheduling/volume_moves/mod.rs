@@ -30,7 +30,7 @@ use flotilla_model::{Caller, NodeId, Realm, RequestId, VolumeMove, VolumeMovePha
 use flotilla_planner::scheduler::{Departures, NodeLossPlan, VolumeDeparture, WithVolumes};
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::poll_until;
-use flotilla_state::{Cluster, Command, MoveReason};
+use flotilla_state::{Cluster, Command, MoveReason, volume_moves};
 use futures_util::future::join_all;
 use http::StatusCode;
 
@@ -38,11 +38,10 @@ use super::Rescheduler;
 use crate::Error;
 use crate::containers::create_spec::CreateSpec;
 use crate::engine_calls::stop;
+use crate::job_error::JobError;
 use crate::leader::term::Term;
 use copy::{Place, Progress};
 use helper::{Access, in_time};
-
-use crate::job_error::JobError;
 
 /// Timeout for one start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -213,7 +212,8 @@ impl Rescheduler {
     async fn transfer_images(&self, moving: &VolumeMove, to: &Arc<Host>) -> Result<(), Error> {
         let cluster = self.core.cluster();
         let there = cluster.placements_on(moving.from);
-        let leaving = there.filter(|placement| cluster.open_volume_move_of(placement).is_some());
+        let leaving = there
+            .filter(|placement| volume_moves::open_volume_move_of(&cluster, placement).is_some());
         for placement in leaving {
             let seen = placement.container;
             let seen = seen.and_then(|id| self.core.fleet.inventory.get(&id));
@@ -470,7 +470,7 @@ impl Rescheduler {
             let cluster = self.core.cluster();
             let mut there = cluster.placements_on(moving.from);
             there.any(|placement| {
-                cluster.open_volume_move_of(placement).is_some()
+                volume_moves::open_volume_move_of(&cluster, placement).is_some()
                     && term.busy.contains(&placement.request)
             })
         };

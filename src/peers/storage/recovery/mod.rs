@@ -76,10 +76,10 @@ pub fn restore(file: &Path, data: &Path) -> Result<Contents, Error> {
         let mut seeding = Seeding::new(disk, member);
         let mut backup = open(file).map_err(io::Error::other)?;
         while let Some(part) = backup.next_part().map_err(io::Error::other)? {
-            if let Part::CreateSpec(recipe) = part
-                && needed.contains(&recipe.id.0)
+            if let Part::CreateSpec(create_spec_id) = part
+                && needed.contains(&create_spec_id.id.0)
             {
-                seeding.put(recipe)?;
+                seeding.put(create_spec_id)?;
             }
         }
         seeding.finish(Cluster::snapshot(&cluster))
@@ -272,14 +272,14 @@ mod tests {
             volumes: Vec::new(),
             new_volumes: Vec::new(),
             replaces: None,
-            recipe: Some(flotilla_model::BlobId::from_bytes(CREATE_SPEC.0)),
+            create_spec_id: Some(flotilla_model::BlobId::from_bytes(CREATE_SPEC.0)),
             if_lost: RescheduleInfo::default(),
         });
-        let recipe = Blob {
+        let create_spec_id = Blob {
             id: CREATE_SPEC,
             bytes: Bytes::from_static(b"sealed"),
         };
-        commit(&data, reserve, vec![recipe]).await;
+        commit(&data, reserve, vec![create_spec_id]).await;
         data
     }
 
@@ -294,12 +294,12 @@ mod tests {
                 .is_some()
         );
         let deadline = clock::deadline(std::time::Duration::from_secs(5));
-        let recipe = data
+        let create_spec_id = data
             .store
             .blob(CREATE_SPEC, deadline)
             .await
             .expect("readable");
-        assert_eq!(recipe.as_deref(), Some(&b"sealed"[..]));
+        assert_eq!(create_spec_id.as_deref(), Some(&b"sealed"[..]));
         assert_eq!(flotilla_state::audit(&view), []);
         data
     }

@@ -8,7 +8,7 @@ use std::path::Path;
 use flotilla_model::{OnNodeLoss, PortOrigin, Realm, Resources};
 use flotilla_peers::storage::data_dir::Data;
 use flotilla_peers::storage::recovery;
-use flotilla_state::{Cluster, DeferredJob, Format1Replay};
+use flotilla_state::{Cluster, DeferredJob, Format1Replay, deferred};
 use raft_store::{Format1Log, Machine as _};
 use serde_json::{Value, json};
 
@@ -100,23 +100,21 @@ fn assert_other_objects(cluster: &Cluster) {
     assert!(cluster.tags().any(|tag| tag.name.ends_with("app:v1")));
 
     // The jobs of gamma's first outage were done, those of the second were not.
-    let jobs = cluster
-        .deferred_on(node(cluster, "gamma").id)
-        .map(|job| match job {
-            DeferredJob::RemoveContainer { request } => cluster
-                .tombstone(*request)
-                .expect("a tombstone")
-                .name
-                .clone(),
-            DeferredJob::Disconnect { request, network } => format!(
-                "{} from {}",
-                cluster.placement(*request).expect("a placement").name,
-                cluster.network(*network).expect("a network").name
-            ),
-            DeferredJob::RemoveVolume { name } => name.clone(),
-            DeferredJob::RemoveImage { image, .. } => image.clone(),
-            DeferredJob::RemoveHelpers => "helpers".to_owned(),
-        });
+    let jobs = deferred::deferred_on(cluster, node(cluster, "gamma").id).map(|job| match job {
+        DeferredJob::RemoveContainer { request } => cluster
+            .tombstone(*request)
+            .expect("a tombstone")
+            .name
+            .clone(),
+        DeferredJob::Disconnect { request, network } => format!(
+            "{} from {}",
+            cluster.placement(*request).expect("a placement").name,
+            cluster.network(*network).expect("a network").name
+        ),
+        DeferredJob::RemoveVolume { name } => name.clone(),
+        DeferredJob::RemoveImage { image, .. } => image.clone(),
+        DeferredJob::RemoveHelpers => "helpers".to_owned(),
+    });
     assert_eq!(
         sorted(jobs),
         [

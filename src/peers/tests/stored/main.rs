@@ -62,7 +62,7 @@ async fn decrypt(data: &Data, id: flotilla_model::BlobId, context: &[u8]) -> Str
 
 /// Returns the stored create spec of a container.
 async fn create_spec(data: &Data, placement: &Placement) -> String {
-    let id = placement.recipe.expect("a create spec");
+    let id = placement.create_spec_id.expect("a create spec");
     decrypt(data, id, placement.request.as_bytes()).await
 }
 

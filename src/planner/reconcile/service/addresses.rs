@@ -7,8 +7,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use flotilla_model::{Network, ServiceId, SubnetLayout};
-use flotilla_state::service_addresses;
-use flotilla_state::{Cluster, TaskStep};
+use flotilla_state::{Cluster, TaskStep, service_addresses};
 
 use super::{Plan, ServiceContext};
 

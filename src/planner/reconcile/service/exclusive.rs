@@ -3,8 +3,7 @@
 //! **Invariant**: no timeout counts as proof. Only the task's engine or an operator can confirm that it does not run.
 
 use super::ObservedTask;
-use crate::view::services;
-use crate::view::{TaskObservation, View};
+use crate::view::{TaskObservation, View, services};
 
 /// Returns the tasks of a slot that should stop, and whose containers may run or may still be started by a delayed
 /// request.

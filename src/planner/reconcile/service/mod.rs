@@ -43,8 +43,7 @@ use jiff::Timestamp;
 
 use super::{Action, Job, Progress};
 use crate::scheduler;
-use crate::view::services;
-use crate::view::{TaskObservation, View};
+use crate::view::{TaskObservation, View, services};
 
 /// Maximum number of steps per command, which must fit in a log entry. The next pass produces the rest.
 const MAX_STEPS: usize = 5000;

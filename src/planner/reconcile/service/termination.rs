@@ -11,8 +11,7 @@ use flotilla_state::{SAFE_MOVES, TaskStep};
 
 use super::{ObservedTask, Plan, ServiceContext, after, failover, update};
 use crate::reconcile::Progress;
-use crate::view::services;
-use crate::view::{ExitCause, TaskObservation, View};
+use crate::view::{ExitCause, TaskObservation, View, services};
 
 /// A task's final state, error and exit code.
 type Outcome = (TaskState, Option<String>, Option<i32>);

@@ -13,8 +13,7 @@ use flotilla_model::{Placement, Slot, Task, Update, UpdateState};
 use flotilla_state::{Command, ServiceChange, TaskStep};
 
 use super::{ObservedTask, Plan, ServiceContext, after, failover, restarts, termination};
-use crate::view::TaskObservation;
-use crate::view::services;
+use crate::view::{TaskObservation, services};
 
 /// The delay before a task is stopped to free capacity for its successor. A new leader finds no capacity until the
 /// nodes have synced.
@@ -318,7 +317,7 @@ fn is_node_ready(context: &ServiceContext<'_>, slot: Slot) -> bool {
 fn has_to_leave(context: &ServiceContext<'_>, seen: &ObservedTask<'_>) -> bool {
     let view = context.view;
     let can_move = |placement: &Arc<Placement>| {
-        context.unwanted.contains(&placement.node) && !services::is_pinned_to_node(&view, placement)
+        context.unwanted.contains(&placement.node) && !services::is_pinned_to_node(view, placement)
     };
     !context.unwanted.is_empty() && view.placement_of_task(seen.task).is_some_and(can_move)
 }

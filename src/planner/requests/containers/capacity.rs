@@ -7,8 +7,7 @@ use flotilla_model::{NodeName, Placement, Resources, Shortfall};
 use flotilla_state::Refusal;
 
 use crate::requests::Error;
-use crate::scheduler;
-use crate::scheduler::{Growth, Scheduler};
+use crate::scheduler::{self, Growth, Scheduler};
 use crate::view::View;
 
 /// Fails if the node lacks resources for a container that starts again. Returns a warning if there is one.

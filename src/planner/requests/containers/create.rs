@@ -13,8 +13,7 @@ use api_compat::volumes::labels::normalise_mounts;
 use flotilla_model::{Caller, InvalidStrategy, MissingBind, RequestId, Strategy};
 
 use crate::scheduler::CreateOrder;
-use crate::view::View;
-use crate::view::moves;
+use crate::view::{View, moves};
 
 /// A client's create request, completed from the cluster's state and the image.
 #[derive(Debug)]

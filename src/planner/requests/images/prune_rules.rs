@@ -11,8 +11,7 @@ use flotilla_state::ImageIds;
 use serde::{Deserialize, Serialize};
 
 use super::removal_plan::Record;
-use crate::view::View;
-use crate::view::images;
+use crate::view::{View, images};
 
 /// The result of a prune, for one engine or the cluster.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

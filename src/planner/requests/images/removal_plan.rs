@@ -11,12 +11,10 @@ use std::sync::Arc;
 use api_compat::protocol::error::ApiError;
 use flotilla_model::inventory::{Node, tag_name};
 use flotilla_model::{NodeId, Realm};
-use flotilla_state::ImageRemoval;
-use flotilla_state::deferred;
+use flotilla_state::{ImageRemoval, deferred};
 use serde::{Deserialize, Serialize};
 
-use crate::view::View;
-use crate::view::images;
+use crate::view::{View, images};
 
 /// An engine's record of a removed name or image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

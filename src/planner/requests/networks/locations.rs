@@ -7,8 +7,7 @@ use flotilla_model::inventory::{ClusterNetwork, NodeInfo};
 use flotilla_model::{ClusterId, NetworkId};
 
 use crate::requests::node_lists::NodeLists;
-use crate::view::View;
-use crate::view::networks;
+use crate::view::{View, networks};
 
 /// One network on one node.
 #[derive(Debug)]

@@ -13,8 +13,7 @@ use flotilla_model::Network;
 use flotilla_model::inventory::NodeInfo;
 use flotilla_state::service_networks;
 
-use crate::view::View;
-use crate::view::networks;
+use crate::view::{View, networks};
 
 /// Returns the cluster's networks that pass the filters and that nothing uses.
 pub fn unused(view: &View<'_>, wanted: &Filters) -> Result<Vec<Arc<Network>>, ApiError> {

@@ -7,8 +7,7 @@ use flotilla_model::inventory::Node;
 use flotilla_model::{NodeId, Realm, Volume, VolumeKind, VolumeLocation};
 use flotilla_state::superseded;
 
-use crate::view::View;
-use crate::view::volumes;
+use crate::view::{View, volumes};
 
 /// The volume that a reference names.
 #[derive(Debug)]

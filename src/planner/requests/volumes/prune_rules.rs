@@ -10,8 +10,7 @@ use api_compat::volumes::create::ANONYMOUS_LABEL;
 use flotilla_model::{LOCAL_DRIVER, Volume, VolumeSpec};
 
 use super::lookup::is_unbound;
-use crate::view::View;
-use crate::view::volumes;
+use crate::view::{View, volumes};
 
 /// Returns the names of records that no node has a volume for and that the filters select. Volumes in use are kept when
 /// the removal is committed.

@@ -11,15 +11,13 @@ use flotilla_model::generic::GenericRequests;
 use flotilla_model::{NodeId, PublishedPort, Resources, VolumeKind};
 
 use super::report::to_report;
-use crate::scheduler;
 use crate::scheduler::affinities::PendingContainer;
 use crate::scheduler::headroom::{HeadroomDryRun, MAX_ATTEMPTS};
-use crate::scheduler::pins;
 use crate::scheduler::placement::relax;
 use crate::scheduler::rescheduling::{NodeLossPlan, Workload, single_host_networks};
 use crate::scheduler::{
-    Candidate, Chosen, CreateOrder, Decision, Ledger, Pin, Random, Refusal, Request, Scheduler,
-    TakenPort, Unplaceable, explain,
+    self, Candidate, Chosen, CreateOrder, Decision, Ledger, Pin, Random, Refusal, Request,
+    Scheduler, TakenPort, Unplaceable, explain, pins,
 };
 use crate::view::{Image, Joins, View};
 

@@ -19,8 +19,7 @@ use super::{
     Choice, CreateOrder, Load, Random, Scheduler, Standby, Survival, Unplaceable, unschedulable,
 };
 use crate::scheduler;
-use crate::view::volumes;
-use crate::view::{Image, View};
+use crate::view::{Image, View, volumes};
 
 /// The resources that a container would newly hold.
 #[derive(Clone)]
@@ -392,7 +391,7 @@ impl HeadroomDryRun<'_> {
         node: NodeId,
     ) -> Result<Option<String>, Unplaceable> {
         let view = self.headroom.view;
-        let added = load_added_by(&view, order, node);
+        let added = load_added_by(view, order, node);
         if added.more.is_empty() {
             return Ok(None);
         }

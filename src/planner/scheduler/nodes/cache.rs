@@ -9,8 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_model::{NodeId, Placement, Resources, inventory};
-use flotilla_state::Cluster;
-use flotilla_state::changes;
+use flotilla_state::{Cluster, changes};
 
 use crate::scheduler::{Candidate, Ledger, Request, SLOTS_LABELS, TakenPort, Traits};
 use crate::view::{Image, View};

@@ -188,7 +188,7 @@ mod tests {
             volumes: Default::default(),
             new_volumes: Vec::new(),
             replaces: None,
-            recipe: None,
+            create_spec_id: None,
             if_lost: Default::default(),
         }));
         world

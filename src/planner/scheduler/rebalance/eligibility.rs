@@ -6,8 +6,7 @@
 use flotilla_model::admin_api::Stranded;
 
 use crate::scheduler::Scheduler;
-use crate::scheduler::nodes::usage;
-use crate::scheduler::nodes::usage::{Gauge, Usage, must_stop_first};
+use crate::scheduler::nodes::usage::{self, Gauge, Usage, must_stop_first};
 use crate::scheduler::rescheduling::{Group, NodeLossPlan, Workload};
 use crate::view::View;
 

@@ -7,8 +7,7 @@ use std::time::Duration;
 use flotilla_model::RequestId;
 use flotilla_model::admin_api::{self, Balance, GroupMove};
 
-use crate::scheduler;
-use crate::scheduler::{Departures, Rebalancing, Relocation, Usage, goal};
+use crate::scheduler::{self, Departures, Rebalancing, Relocation, Usage, goal};
 use crate::view::View;
 
 /// Maximum number of moves started at once.

@@ -12,8 +12,7 @@ use flotilla_model::inventory::Container;
 use flotilla_state::deferred;
 
 use super::{Departure, Departures};
-use crate::view::View;
-use crate::view::moves;
+use crate::view::{View, moves};
 
 /// The number of groups that leave a node at a time.
 const MAX_CONCURRENT_MOVES: usize = 4;

@@ -12,8 +12,7 @@ use flotilla_model::{ContainerId, NetworkId, Node, NodeId, Placement};
 use super::single_host_networks;
 use crate::scheduler::pins;
 use crate::scheduler::pull_targets::{PullTo, Receiver, receivers};
-use crate::view::images;
-use crate::view::{Image, OriginalImage, View};
+use crate::view::{Image, OriginalImage, View, images};
 
 /// A dependency that makes all containers that share it move together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -148,7 +147,7 @@ mod tests {
             });
             world.inventory.put(seen.into());
         }
-        let images = world.view(|view| super::reschedulable_images(view));
+        let images = world.view(super::reschedulable_images);
         assert_eq!(images.join(" "), expected, "{containers}");
     }
 }

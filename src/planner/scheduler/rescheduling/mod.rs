@@ -30,13 +30,11 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use flotilla_model::admin_api::{Loss, Moved, Stranded};
 use flotilla_model::{NodeId, OnNodeLoss, Placement, RequestId};
-use flotilla_state::deferred;
-use flotilla_state::{MoveReason, exclusive_conflict_message};
+use flotilla_state::{MoveReason, deferred, exclusive_conflict_message};
 
 use super::explain::dry_run::{Added, AddedByNode};
 use super::{Chosen, Scheduler, Unplaceable, best_fit};
-use crate::view::View;
-use crate::view::moves;
+use crate::view::{View, moves};
 use create_spec::CreateSpec;
 use groups::together;
 

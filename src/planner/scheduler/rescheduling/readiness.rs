@@ -26,7 +26,7 @@ impl Departures {
             let is_outdated = has.is_some_and(|has| has.lacks_create_spec());
             is_busy(one.request)
                 || (is_outdated && because == MoveReason::Planned)
-                || had.map(|had| had.recipe) != has.map(|has| has.recipe)
+                || had.map(|had| had.create_spec_id) != has.map(|has| has.create_spec_id)
         };
         let groups = self.leaving.len();
         self.leaving.retain(|group| !group.iter().any(must_wait));

@@ -9,8 +9,7 @@ use flotilla_model::{NodeId, Placement, Realm, RequestId};
 
 use super::{Departure, Group, Held, NodeLossPlan, Workload};
 use crate::scheduler::{Pin, Request, Scheduler, Unplaceable};
-use crate::view::View;
-use crate::view::volumes;
+use crate::view::{View, volumes};
 
 /// How volumes are handled when containers leave a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -12,18 +12,13 @@ use flotilla_model::{
     ContainerId, NetworkId, NodeId, OnNodeLoss, Placement, PortOrigin, PublishedPort, Realm,
     RequestId, RescheduleInfo, Resources,
 };
-use flotilla_state::MoveReason;
-use flotilla_state::volume_moves;
+use flotilla_state::{MoveReason, volume_moves};
 
 use super::NodeLossPlan;
 use super::create_spec::observed_spec;
-use crate::scheduler::affinities;
-use crate::scheduler::affinities::PendingContainer;
-use crate::scheduler::pins;
-use crate::scheduler::{Pin, Request, Scheduler};
-use crate::view::View;
-use crate::view::images;
-use crate::view::networks;
+use crate::scheduler::affinities::{self, PendingContainer};
+use crate::scheduler::{Pin, Request, Scheduler, pins};
+use crate::view::{View, images, networks};
 
 /// A container of the lost node, and its needs on another one.
 #[derive(Clone)]

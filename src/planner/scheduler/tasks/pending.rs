@@ -19,10 +19,8 @@ use flotilla_model::{
 use flotilla_state::{Cluster, Reservation};
 
 use super::volumes::with_own_volumes;
-use crate::scheduler;
-use crate::scheduler::tasks::ports;
-use crate::scheduler::tasks::sockets;
-use crate::scheduler::{CreateOrder, Pin, Random, Scheduler, Unplaceable, constraints};
+use crate::scheduler::tasks::{ports, sockets};
+use crate::scheduler::{self, CreateOrder, Pin, Random, Scheduler, Unplaceable, constraints};
 use crate::view::{Image, View, with_ingress_network};
 
 const NEEDS_RESERVE: &str = "added by autoscaling and waiting for capacity: with it, the cluster would not survive the loss of a node";

@@ -11,8 +11,7 @@ use api_compat::swarm::service_spec::{Mode, ServiceSpec};
 use api_compat::swarm::task_spec::Placement;
 use flotilla_model::NodeId;
 
-use crate::scheduler;
-use crate::scheduler::constraints;
+use crate::scheduler::{self, constraints};
 use crate::view::View;
 
 /// The usual paths of an engine's socket.

@@ -253,9 +253,9 @@ fn with_gpus(number: u8, has: u64, taken: &GenericRequests) -> Candidate {
 }
 
 fn gpus(amount: Amount) -> GenericRequests {
-    let mut wishes = GenericRequests::default();
-    wishes.add("gpu", amount);
-    wishes
+    let mut requests = GenericRequests::default();
+    requests.add("gpu", amount);
+    requests
 }
 
 #[test]

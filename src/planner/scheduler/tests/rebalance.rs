@@ -128,7 +128,7 @@ impl Fleet {
                 .map(|spec| NewVolume { spec, made: true })
                 .collect(),
             replaces: None,
-            recipe: None,
+            create_spec_id: None,
             if_lost: RescheduleInfo {
                 restarts: !has('-'),
                 was_started: true,
@@ -199,7 +199,7 @@ impl Fleet {
                         volumes: Vec::new(),
                         new_volumes: Vec::new(),
                         replaces: None,
-                        recipe: None,
+                        create_spec_id: None,
                         if_lost: old.if_lost,
                     }),
                 }

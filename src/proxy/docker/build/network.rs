@@ -12,6 +12,7 @@ use api_compat::protocol::query::Query;
 use flotilla_control::NetworkLease;
 use flotilla_engine::Host;
 use flotilla_model::NetworkId;
+use flotilla_planner::view::networks;
 
 use crate::Proxy;
 use crate::forward::reply::from_manager;
@@ -40,7 +41,10 @@ impl BuildNetwork {
             return Ok(Self::On(host, format!("container:{}", container.id)));
         }
         if let Some(network) = proxy.manager.view(|view| view.network(mode)) {
-            let Some(node) = proxy.manager.view(|view| view.node_of_network(&network)) else {
+            let Some(node) = proxy
+                .manager
+                .view(|view| networks::node_of_network(view, &network))
+            else {
                 return Ok(Self::Unbound(network.id));
             };
             let gone = || {

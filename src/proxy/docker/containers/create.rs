@@ -10,7 +10,7 @@ use api_compat::protocol::error::ApiError;
 use flotilla_planner::requests::containers::create::{
     CreateRequest, parse_body, uses_exposed_ports,
 };
-use flotilla_planner::scheduler::CreateOrder;
+use flotilla_planner::scheduler::{self, CreateOrder};
 use flotilla_transport::full;
 use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, StatusCode};
@@ -61,7 +61,9 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         .map_err(from_manager)?;
     let mut reply = reply::pass_through(created.reply.clone());
     let mut warnings: Vec<String> = created.warning.iter().cloned().collect();
-    let ineffective = proxy.manager.view(|view| view.untracked_labels(wanted));
+    let ineffective = proxy
+        .manager
+        .view(|view| scheduler::untracked_labels(view, wanted));
     warnings.extend(ineffective.iter().map(|label| {
         format!(
             "the label {label} reserves nothing, because no node declares that resource: declare it with `flotilla \

@@ -256,7 +256,7 @@ fn image_of_its_node(proxy: &Proxy, container: &Container) -> Option<String> {
     let host = proxy.fleet.host(&container.host.id)?;
     let own = proxy
         .manager
-        .view(|view| view.own_image(&name, &host.observed()))?;
+        .view(|view| flotilla_planner::view::images::own_image(view, &name, &host.observed()))?;
     let resolved = proxy.manager.core.image(&name)?;
     (own == *id && resolved.id != own).then(|| resolved.id.clone())
 }

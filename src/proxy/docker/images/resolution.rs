@@ -8,7 +8,7 @@ use api_compat::protocol::error::ApiError;
 use flotilla_engine::Host;
 use flotilla_model::Caller;
 use flotilla_model::inventory::tag_name;
-use flotilla_planner::view::Image;
+use flotilla_planner::view::{Image, images};
 use http::StatusCode;
 
 use super::errors::{self, Down};
@@ -20,7 +20,11 @@ use crate::forward::reply::{Outcome, from_engine, from_manager};
 /// Finds the image that `reference` names in the cluster, or `node/reference` on one node. `None` if no node that is up
 /// has it.
 pub(crate) fn resolve(proxy: &Proxy, reference: &str) -> Option<Arc<Image>> {
-    let own = || proxy.manager.view(|view| view.image_of_node(reference));
+    let own = || {
+        proxy
+            .manager
+            .view(|view| images::image_of_node(view, reference))
+    };
     let found = proxy.manager.core.image(reference);
     found.or_else(|| own().map(Arc::new))
 }
@@ -33,7 +37,7 @@ pub(super) fn choose_holder(
 ) -> Option<(Arc<Host>, String)> {
     let (node, name) = proxy
         .manager
-        .view(|view| view.query_target(image, reference))?;
+        .view(|view| images::query_target(view, image, reference))?;
     Some((proxy.fleet.host(&node)?, name))
 }
 

@@ -7,6 +7,7 @@ use api_compat::images::inspect::identity;
 use api_compat::images::reference::is_id_prefix;
 use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, ListKind};
+use flotilla_planner::view::images;
 use futures_util::future::join_all;
 
 use crate::Proxy;
@@ -22,7 +23,11 @@ pub(crate) async fn discover(proxy: &Proxy, reference: &str) {
     if resolved.is_none_or(|image| proxy.manager.images.is_substitute(reference, &image)) {
         proxy.fleet.until_listed().await;
     }
-    if !proxy.manager.core.is_alone() && proxy.manager.view(|view| view.is_tag_ahead(reference)) {
+    if !proxy.manager.core.is_alone()
+        && proxy
+            .manager
+            .view(|view| images::is_tag_ahead(view, reference))
+    {
         list_again(proxy).await;
     }
     if !is_id_prefix(reference) || proxy.manager.core.image(reference).is_some() {

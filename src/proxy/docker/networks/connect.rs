@@ -13,6 +13,7 @@ use flotilla_model::inventory::Container;
 use flotilla_model::{Caller, Placement};
 use flotilla_planner::requests::networks::locations::ResolvedNetwork;
 use flotilla_planner::requests::networks::membership::{self, LastPlace, not_connected};
+use flotilla_planner::view::{networks, overlay};
 use http::StatusCode;
 
 use super::connect_errors;
@@ -163,7 +164,7 @@ async fn change(
         Err(error)
             if error.status == StatusCode::NOT_FOUND
                 && request.is_connect()
-                && manager.view(|view| view.is_started_by_cluster(container)) =>
+                && manager.view(|view| networks::is_started_by_cluster(view, container)) =>
         {
             return Err(error);
         }
@@ -172,7 +173,7 @@ async fn change(
     let joining = match &managed {
         Some(network) if request.is_connect() => {
             let why = request.address.and_then(|address| {
-                manager.view(|view| view.address_conflict(network, address, container))
+                manager.view(|view| overlay::address_conflict(view, network, address, container))
             });
             if let Some(why) = why {
                 return Err(ApiError::conflict(why));

@@ -12,7 +12,7 @@ use flotilla_model::inventory::ClusterNetwork;
 use flotilla_model::{ClusterId, NetworkId};
 use flotilla_planner::requests::networks::locations::unmanaged;
 use flotilla_planner::requests::node_lists::NodeLists;
-use flotilla_planner::view::View;
+use flotilla_planner::view::{View, networks};
 
 use super::overlay;
 
@@ -52,7 +52,7 @@ fn retain_wanted(
 ) {
     let project = project_in(wanted.filters());
     let project_nodes = project.and_then(|project| view.project_nodes(project));
-    let is_joined = |id: &str| id.parse().is_ok_and(|id| view.is_joined(id));
+    let is_joined = |id: &str| id.parse().is_ok_and(|id| networks::is_joined(view, id));
     all.retain(|network| {
         let node = lists.nodes.get(network.node).map(|node| &node.info);
         let is_here = node.map_or(wanted.wants_any_node(), |node| {
@@ -118,7 +118,7 @@ fn listed_by_engines<'a>(
     let all = list.views().filter_map(|(node, json)| {
         let own = ClusterNetwork::read(json, view.settings.cluster)?;
         let network = view.cluster.network(own.id)?;
-        let is_there = view.is_network_on(network, list.nodes[node].info.id);
+        let is_there = networks::is_network_on(view, network, list.nodes[node].info.id);
         is_there.then_some((own.id, (node, json)))
     });
     all.collect()

@@ -11,6 +11,7 @@ use api_compat::json::view::{Malformed, View as Json};
 use flotilla_model::inventory::Container;
 use flotilla_model::{Network, NetworkId, Service, Task};
 use flotilla_planner::view::{View, address_in};
+use flotilla_state::service_addresses;
 use serde::Serialize;
 
 #[derive(Debug, Serialize)]
@@ -48,7 +49,7 @@ pub(super) fn with_services(
         let member = containers?.get(&container.id.to_string())?;
         Some(member.text_of("EndpointID").into_owned())
     };
-    let services = view.cluster.services_in(network.id);
+    let services = service_addresses::services_in(view.cluster, network.id);
     let services: BTreeMap<_, _> = services
         .enumerate()
         .map(|(index, (address, service))| {

@@ -9,7 +9,7 @@ use api_compat::protocol::route::Operation;
 use api_compat::swarm::filter;
 use api_compat::swarm::service_spec::ServiceSpec;
 use flotilla_model::{NodeId, Service, ServiceId, Slot, Task};
-use flotilla_planner::view::View;
+use flotilla_planner::view::{View, services};
 use http::StatusCode;
 
 use super::lookup::{Named, find};
@@ -188,10 +188,10 @@ fn matching(view: &View<'_>, filters: &Filters) -> Result<Vec<Arc<Task>>, ApiErr
             labels,
             service: &task.service.to_string(),
             node: node.as_deref(),
-            desired: view.displayed_desired_state(task),
+            desired: services::displayed_desired_state(view, task),
             // The CLI uses this filter to detect that an update is complete.
             is_up_to_date: service.is_some_and(|one| one.spec.version == task.spec_version)
-                && !view.is_spared(task),
+                && !services::is_spared(view, task),
         })
     });
     Ok(tasks.cloned().collect())

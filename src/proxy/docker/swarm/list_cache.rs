@@ -9,7 +9,7 @@ use api_compat::swarm::filter;
 use flotilla_control::Manager;
 use flotilla_model::{Service, ServiceId};
 use flotilla_planner::view::View;
-use flotilla_state::Cluster;
+use flotilla_state::{Cluster, changes};
 use parking_lot::Mutex;
 
 use super::render;
@@ -57,7 +57,7 @@ impl ListCache {
 
 impl CachedList {
     fn update(&mut self, view: &View<'_>, with_status: bool) {
-        for id in view.cluster.services_changed_since(&self.seen) {
+        for id in changes::services(view.cluster, &self.seen) {
             match view.cluster.service(id) {
                 Some(service) => {
                     let item = Item::of(view, service, with_status);

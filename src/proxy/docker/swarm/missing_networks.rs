@@ -8,7 +8,7 @@
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::stored_spec;
 use flotilla_model::Service;
-use flotilla_state::Cluster;
+use flotilla_state::{Cluster, service_networks};
 
 /// Takes the service's missing networks out of the spec of an update. Returns the spec and a warning for each of them.
 pub(super) fn repair(
@@ -17,7 +17,7 @@ pub(super) fn repair(
     text: String,
 ) -> Result<(String, Vec<String>), ApiError> {
     let requested = stored_spec::networks(&text);
-    let missing = cluster.missing_networks(&service.spec).into_iter();
+    let missing = service_networks::missing_networks(cluster, &service.spec).into_iter();
     let missing = missing.map(|id| id.to_string());
     let missing: Vec<_> = missing.filter(|id| requested.contains(id)).collect();
     let Some(first) = missing.first() else {

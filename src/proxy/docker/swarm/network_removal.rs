@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use api_compat::protocol::error::ApiError;
 use flotilla_model::{Network, Owner, Placement};
-use flotilla_planner::view::View;
+use flotilla_planner::view::{View, networks};
 
 use crate::Proxy;
 use crate::forward::reply::from_manager;
@@ -47,7 +47,7 @@ fn is_being_left(view: &View<'_>, network: &Network) -> bool {
         }
         Owner::Plain => false,
     };
-    let mut users = view.placements_in_network(network.id);
+    let mut users = networks::placements_in_network(view, network.id);
     users.retain(|placement| placement.holds_resources);
     !users.is_empty() && users.iter().all(|placement| is_leaving(placement))
 }

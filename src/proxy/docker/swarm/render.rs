@@ -13,7 +13,7 @@ use api_compat::swarm::service_spec::{Mode, PortConfig, PublishMode, ServiceSpec
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::inventory::Container;
 use flotilla_model::{NetworkId, Service, ServiceId, Slot, Task, UpdateState};
-use flotilla_planner::view::View;
+use flotilla_planner::view::{View, services};
 
 /// Renders a service. `with_status` adds task counts.
 pub(super) fn service(view: &View<'_>, service: &Service, with_status: bool) -> String {
@@ -119,7 +119,7 @@ fn status(
         Some(Mode::ReplicatedJob { max_concurrent, .. }) => Some(max_concurrent),
         Some(Mode::Global | Mode::GlobalJob) | None => None,
     };
-    let status = view.service_status(service, desired);
+    let status = services::service_status(view, service, desired);
     responses::ServiceStatus {
         running_tasks: status.running,
         desired_tasks: status.desired,
@@ -147,7 +147,7 @@ pub(super) fn task(
     pending_reason: Option<&str>,
     specs: &mut TaskSpecs,
 ) -> String {
-    let shown = view.displayed_task(task);
+    let shown = services::displayed_task(view, task);
     let error = shown.error.or_else(|| pending_reason.map(str::to_owned));
     let error = error.or_else(|| view.why_pending(task));
     let container = view.container_of_task(task);
@@ -192,7 +192,7 @@ pub(super) fn task(
             }),
             ports: &ports,
         },
-        desired: view.displayed_desired_state(task),
+        desired: services::displayed_desired_state(view, task),
         networks: networks
             .iter()
             .map(|(network, address)| Attachment {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use api_compat::swarm::file_spec::Kind;
 use api_compat::swarm::service_spec::Mode;
 use flotilla_model::{Network, Node, NodeId, Service, ServiceFile};
-use flotilla_state::Cluster;
+use flotilla_state::{Cluster, changes};
 use jiff::Timestamp;
 
 /// An event of a service, node, secret, config or network.
@@ -27,11 +27,11 @@ pub(super) fn events(before: &Cluster, now: &Cluster) -> Vec<Event> {
         return Vec::new();
     }
     let at = now.now();
-    let services = now.services_changed_since(before).into_iter();
+    let services = changes::services(now, before).into_iter();
     let services = services.filter_map(|id| service_event(before.service(id), now.service(id), at));
-    let files = now.files_changed_since(before).into_iter();
+    let files = changes::files(now, before).into_iter();
     let files = files.filter_map(|id| file_event(before.file(id), now.file(id), at));
-    let nodes = now.nodes_updated_since(before).into_iter();
+    let nodes = changes::updated_nodes(now, before).into_iter();
     let nodes = nodes.filter_map(|id| node_event(before.node(id), now.node(id), at));
     services.chain(files).chain(nodes).collect()
 }
@@ -76,10 +76,7 @@ pub(super) fn overlays(cluster: &Cluster) -> impl Iterator<Item = &Arc<Network>>
 
 /// Returns the overlay network events between two states.
 pub(super) fn network_events(before: &Cluster, now: &Cluster) -> Vec<Event> {
-    let changed = move || {
-        now.networks_changed_since(before)
-            .filter(|one| one.is_overlay())
-    };
+    let changed = move || changes::networks(now, before).filter(|one| one.is_overlay());
     let gone = changed().filter(|one| now.network(one.id).is_none());
     let gone = gone.map(|network| of_network(network, "destroy", now.now()));
     let new = changed().filter(|one| before.network(one.id).is_none());

@@ -12,7 +12,7 @@ use flotilla_engine::{EngineReply, Host, ListKind};
 use flotilla_model::{Caller, NodeId, VolumeSpec};
 use flotilla_planner::requests::volumes::new_volume::{NewVolume, check_supported, new_volume};
 use flotilla_runtime::clock;
-use flotilla_state::Refusal;
+use flotilla_state::{Refusal, deferred, superseded};
 use http::StatusCode;
 
 use super::show;
@@ -29,7 +29,9 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     }
     let cluster = proxy.manager.cluster();
     let only = proxy.fleet.only();
-    let only = only.filter(|_| !cluster.has_superseded_volumes() && !cluster.has_deferred());
+    let only = only.filter(|_| {
+        !superseded::has_superseded_volumes(&cluster) && !deferred::has_deferred(&cluster)
+    });
     let body = match &only {
         Some(_) => exchange.read_body().await?,
         None => exchange.read_json().await?,

@@ -13,7 +13,7 @@ use api_compat::volumes::list::{Volume as Listed, VolumeQuery};
 use flotilla_model::inventory::NodeInfo;
 use flotilla_model::{NodeId, Realm, Volume, VolumeKind, VolumeLocation};
 use flotilla_planner::requests::node_lists::NodeLists;
-use flotilla_state::Cluster;
+use flotilla_state::{Cluster, deferred, stray_volumes, superseded};
 
 use super::records::rendered;
 use super::rows::{Place, Row, Source, rows};
@@ -86,7 +86,7 @@ impl Listing<'_> {
         let node = &self.cached.nodes[volume.node].info;
         let record = self.cluster.volume(Realm::DEFAULT, &volume.name);
         // A client that looks for a project's volumes wants those that replaced the superseded ones.
-        let is_superseded = self.cluster.is_superseded_volume(node.id, &volume.name);
+        let is_superseded = superseded::is_superseded_volume(self.cluster, node.id, &volume.name);
         if is_superseded && self.wanted.filters().contains("label") {
             return false;
         }
@@ -141,15 +141,17 @@ impl Listing<'_> {
         let hidden: BTreeSet<(usize, &str)> = nodes()
             .flat_map(|(at, node)| {
                 let id = node.info.id;
-                let watched = self.cluster.watched_volumes_on(id).map(|(name, _)| name);
-                let strays = watched.filter(move |name| self.cluster.is_stray_volume(id, name));
-                let hidden = self.cluster.deferred_volumes_on(id).chain(strays);
+                let watched =
+                    stray_volumes::watched_volumes_on(self.cluster, id).map(|(name, _)| name);
+                let strays = watched
+                    .filter(move |name| stray_volumes::is_stray_volume(self.cluster, id, name));
+                let hidden = deferred::deferred_volumes_on(self.cluster, id).chain(strays);
                 hidden.map(move |name| (at, name))
             })
             .collect();
         let superseded: BTreeSet<(usize, &str)> = nodes()
             .flat_map(|(at, node)| {
-                let superseded = self.cluster.superseded_volumes_on(node.info.id);
+                let superseded = superseded::superseded_volumes_on(self.cluster, node.info.id);
                 superseded.map(move |name| (at, name))
             })
             .collect();

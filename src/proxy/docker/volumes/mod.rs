@@ -21,6 +21,7 @@ use flotilla_model::NodeId;
 use flotilla_model::inventory::Volumes;
 use flotilla_planner::requests::node_lists::NodeLists;
 use flotilla_planner::requests::volumes::lookup::{Ambiguous, Found, find, is_unbound};
+use flotilla_state::superseded;
 use http::StatusCode;
 
 use crate::Proxy;
@@ -86,7 +87,7 @@ async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     if let Some(host) = proxy.fleet.only()
         && wanted.wants_node(host.info.name.as_str(), &host.info.id.to_string())
         && !cluster.volumes().any(|volume| is_unbound(volume))
-        && !cluster.has_superseded_volumes()
+        && !superseded::has_superseded_volumes(&cluster)
         && host.volumes().with_files.is_empty()
         && let Ok(response) = host.call(call.clone()).await
     {

@@ -20,8 +20,7 @@ use serde_json::json;
 use super::*;
 use crate::overlay::SwitchImage;
 use crate::reconcile::{all_keys, reconcile};
-use crate::view;
-use crate::view::services;
+use crate::view::{self, services};
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([9; 16]);
 
@@ -307,7 +306,7 @@ impl World {
             volumes: Vec::new(),
             new_volumes: Vec::new(),
             replaces: None,
-            recipe: Some(BlobId::from_bytes([1; 32])),
+            create_spec_id: Some(BlobId::from_bytes([1; 32])),
             if_lost: RescheduleInfo::default(),
         }));
         true
