@@ -301,7 +301,7 @@ fn invalid_requests(lab: &Lab) -> Result<()> {
         update,
         r#"{"AddLabels":{"x":""},"RemoveLabels":["x"]}"#,
         400,
-        "label x is both",
+        "label x cannot be both",
     )?;
     call(
         "POST",

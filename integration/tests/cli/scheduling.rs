@@ -204,7 +204,7 @@ fn in_vain(lab: &Lab) -> Result<()> {
     let tpu = "com.flotilla.resource.tpu";
     contains(
         &create(tpu, "host2")?,
-        "the label com.flotilla.resource.tpu claims nothing",
+        "the label com.flotilla.resource.tpu reserves nothing",
     )?;
     pool.flotilla(&format!("node update host1 --label-add {tpu}=1"))?
         .ok()?;
