@@ -1,4 +1,4 @@
-//! Managers that start on the data directories in `tests/stored`.
+//! Managers that start on the data directories in `src/peers/tests/stored`.
 //!
 //! **Invariant**: they run in an empty network namespace, so the addresses in a fixture reach nothing.
 
@@ -134,7 +134,7 @@ fn manager_on(release: &str, directory: &str, arguments: &[&str]) -> Result<Flot
     let engines = ["tcp://127.0.0.1:2375".to_owned()];
     let manager = Flotilla::prepared(&engines, &[arguments, &["--entry-point", "off"]].concat())?;
     let archive = format!(
-        "{}/../tests/stored/{release}.tar.gz",
+        "{}/../src/peers/tests/stored/{release}.tar.gz",
         env!("CARGO_MANIFEST_DIR")
     );
     fs::create_dir(manager.data())?;
