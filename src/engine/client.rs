@@ -260,7 +260,12 @@ impl Client {
                 .insert(CONTENT_TYPE, call.content_type.unwrap_or(json));
         }
         *request.uri_mut() = self.uri(&self.origin(), &target)?;
-        let response = self.request(&self.calls, request).await?;
+        self.collect(self.request(&self.calls, request).await?)
+            .await
+    }
+
+    /// Reads a whole response, up to [`REPLY_MAX_BYTES`].
+    pub(crate) async fn collect(&self, response: Response<Incoming>) -> Result<EngineReply, Error> {
         let (parts, body) = response.into_parts();
         let body = Limited::new(body, REPLY_MAX_BYTES)
             .collect()

@@ -32,18 +32,20 @@ pub(super) fn typed(client: &Arc<Client>) -> Docker {
                 "/version" => target,
                 _ => client.versioned(request.method(), ApiVersion::MAX, &target),
             };
-            match client.call_unversioned(&target, request).await {
-                // bollard would report this as success, but callers must know that no event follows.
-                Ok(response) if response.status() == http::StatusCode::NOT_MODIFIED => {
-                    Err(bollard::errors::Error::DockerResponseServerError {
-                        status_code: response.status().as_u16(),
-                        message: String::new(),
-                    })
-                }
-                Ok(response) => Ok(response),
-                Err(Error::Unreachable { source, .. }) => Err(source.into()),
-                Err(other) => Err(std::io::Error::other(other.to_string()).into()),
+            let response = client
+                .call_unversioned(&target, request)
+                .await
+                .map_err(to_bollard)?;
+            if response.status().is_success() {
+                return Ok(response);
             }
+            // bollard would read an error without a size limit. It would also report 304 as success, but callers must
+            // know that no event follows.
+            let reply = client.collect(response).await.map_err(to_bollard)?;
+            Err(bollard::errors::Error::DockerResponseServerError {
+                status_code: reply.status.as_u16(),
+                message: reply.message(),
+            })
         }
     };
     Docker::connect_with_custom_transport(
@@ -53,6 +55,13 @@ pub(super) fn typed(client: &Arc<Client>) -> Docker {
         bollard::API_DEFAULT_VERSION,
     )
     .expect("creating a client with a custom transport cannot fail")
+}
+
+fn to_bollard(error: Error) -> bollard::errors::Error {
+    match error {
+        Error::Unreachable { source, .. } => source.into(),
+        other => std::io::Error::other(other.to_string()).into(),
+    }
 }
 
 /// Converts bollard's error.
