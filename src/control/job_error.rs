@@ -37,9 +37,13 @@ impl JobError {
 }
 
 /// Logs the failure of a job that ran outside the job runner, as part of an operation that continues regardless.
-pub(crate) fn log_if_failed(host: &Host, result: &Result<(), JobError>) {
+pub(crate) fn log_if_failed(
+    host: &Host,
+    object: &dyn std::fmt::Display,
+    result: &Result<(), JobError>,
+) {
     match result {
         Ok(()) | Err(JobError::Pending(_)) => {}
-        Err(error) => tracing::warn!(node = %host.info.name, %error, "a cleanup failed"),
+        Err(error) => tracing::warn!(node = %host.info.name, %object, %error, "a cleanup failed"),
     }
 }

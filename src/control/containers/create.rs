@@ -475,7 +475,7 @@ impl Containers {
         tracing::warn!(node = %host.info.name, %container, "a container has an outdated image; recreating it");
         self.release(request, caller).await?;
         let removed = self.cleanup.remove_container(host, container, false).await;
-        log_if_failed(host, &removed);
+        log_if_failed(host, &container, &removed);
         if removed.is_ok() {
             return Ok(());
         }

@@ -495,7 +495,8 @@ impl Containers {
             return;
         };
         if let Some(host) = self.core.fleet.host(&former.host.id) {
-            log_if_failed(&host, &self.cleanup.remove_container(&host, id, true).await);
+            let result = self.cleanup.remove_container(&host, id, true).await;
+            log_if_failed(&host, &id, &result);
         }
         self.core.fleet.hide_lost(&id);
     }

@@ -169,7 +169,8 @@ impl Images {
         let all = term.stale_tags.lock().clone();
         let here = all.iter().filter(|stale| stale.node == host.info.id);
         for stale in here.filter(|_| host.is_up()) {
-            log_if_failed(host, &self.untag(&term, host, stale).await);
+            let result = self.untag(&term, host, stale).await;
+            log_if_failed(host, &stale.tag, &result);
         }
     }
 

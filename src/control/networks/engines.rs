@@ -90,7 +90,10 @@ impl Networks {
                 .view(|view| may_have_been_orphaned(view, network, host.info.id, &own))
         {
             match remove_copy(host, &own).await {
-                Ok(()) | Err(flotilla_engine::Error::Refused { .. }) => {}
+                Ok(()) => {}
+                Err(error @ flotilla_engine::Error::Refused { .. }) => {
+                    log_if_failed(host, &own.name, &Err(error.into()));
+                }
                 Err(error) => return Err(error.into()),
             }
         }
@@ -133,11 +136,11 @@ impl Networks {
                 match job {
                     DeferredJob::RemoveContainer { request } => {
                         let removed = self.cleanup.complete_deferred_removal(host, *request).await;
-                        log_if_failed(host, &removed);
+                        log_if_failed(host, request, &removed);
                     }
                     DeferredJob::Disconnect { request, network } if *network == earlier.id => {
                         let result = self.complete_disconnect(host, *request, *network).await;
-                        log_if_failed(host, &result.map_err(JobError::from));
+                        log_if_failed(host, request, &result.map_err(JobError::from));
                     }
                     DeferredJob::Disconnect { .. }
                     | DeferredJob::RemoveVolume { .. }
@@ -146,7 +149,7 @@ impl Networks {
                 }
             }
             let removed = self.remove_orphaned_network(host, earlier.id, true).await;
-            log_if_failed(host, &removed);
+            log_if_failed(host, &earlier.name, &removed);
         };
         if tokio::time::timeout(TIMEOUT, cleanup).await.is_err() {
             tracing::warn!(network = earlier.name, node = %host.info.name, "an earlier network is not gone yet");

@@ -219,7 +219,7 @@ impl Networks {
         for host in self.core.fleet.hosts().values() {
             if let Some(own) = host.info.networks.of(id) {
                 let removed = self.remove_orphaned_network(host, own.id, false).await;
-                log_if_failed(host, &removed);
+                log_if_failed(host, &own.name, &removed);
             }
         }
     }

@@ -62,7 +62,7 @@ impl Networks {
             // The switch is left unchanged while containers run in the segment.
             && (self.core.view(|view| networks::runs_in(view, id, node)) || {
                 let removed = self.delete_network(host, &earlier).await;
-                log_if_failed(host, &removed);
+                log_if_failed(host, &earlier.name, &removed);
                 removed.is_err()
             })
         {

@@ -263,7 +263,7 @@ impl Rescheduler {
             let joined = self.join_others(host, container, request, &choice.joins, others);
             if let Err(error) = joined.await {
                 let removed = self.cleanup.remove_container(host, container, true).await;
-                log_if_failed(host, &removed);
+                log_if_failed(host, &container, &removed);
                 return Err(error);
             }
         }

@@ -101,7 +101,7 @@ impl Services {
         };
         if let Some(known) = WithFiles::find(&cluster, placement) {
             let removed = file_upload::remove_files(host, known.task()).await;
-            log_if_failed(host, &removed.map_err(JobError::from));
+            log_if_failed(host, &known.task(), &removed.map_err(JobError::from));
         }
         let request = placement.request;
         self.core.commit(Command::Remove { request }).await?;

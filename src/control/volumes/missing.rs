@@ -22,7 +22,8 @@ impl Volumes {
             return Ok(None);
         };
         if self.core.cluster().volume_users(Realm::DEFAULT, name) == 0 {
-            log_if_failed(&host, &self.confirm_volumes(&host).await);
+            let result = self.confirm_volumes(&host).await;
+            log_if_failed(&host, &name, &result);
         } else {
             host.reread(ListKind::Volumes).await;
         }

@@ -283,7 +283,8 @@ impl Volumes {
         let mut outcome = Ok(VolumeRemoval::Done);
         for host in &up {
             // If one is left, its engine refuses the removal.
-            log_if_failed(host, &self.cleanup.remove_kept_users(host, name).await);
+            let result = self.cleanup.remove_kept_users(host, name).await;
+            log_if_failed(host, &name, &result);
             match host
                 .within(REMOVE_TIMEOUT, host.call(order.call.clone()))
                 .await
