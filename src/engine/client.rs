@@ -27,7 +27,7 @@ use crate::call::{EngineCall, EngineReply};
 use crate::error::Error;
 
 /// Size limit of a buffered response: 256 MiB, or about 200,000 containers.
-const REPLY_MAX_BYTES: usize = 256 << 20;
+pub(crate) const REPLY_MAX_BYTES: usize = 256 << 20;
 
 type Pool = hyper_util::client::legacy::Client<Connector, Body>;
 

@@ -25,7 +25,6 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::facts;
 use crate::host::{Host, ListKind};
-use crate::typed_client::{from_bollard, typed};
 
 /// Timeout for a read. A later change of the object reads it again.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -67,9 +66,12 @@ pub(super) struct Inspected {
 /// Fetches the engine's facts, and sets the client's API versions. Fails with [`Error::Incompatible`] if the engine is
 /// too old or too new.
 pub(super) async fn read_facts(client: &Arc<Client>) -> Result<Facts, Error> {
-    let response = typed(client).version().await;
-    let version =
-        response.map_err(|error| facts::explain_missing_tls(from_bollard(client, error)))?;
+    // Version negotiation must not depend on a version.
+    let response = client.call_unversioned("/version", Request::new(empty()));
+    let reply = client.collect(response.await?).await?;
+    let reply = reply.error_for_status(client.node());
+    let body = reply.map_err(facts::explain_missing_tls)?.body;
+    let version = serde_json::from_slice(&body).map_err(|error| client.invalid_response(error))?;
     let window = facts::window(client.node(), &version)?;
     client.set_window(window);
     let info = client.ask(EngineCall::get("/info")).await?.body;

@@ -1,7 +1,8 @@
 //! The typed client for the manager's own requests: bollard over a custom transport, which reuses the connection pool
 //! and adds the version prefix that bollard 0.21 omits.
 //!
-//! **Invariant**: proxied responses never pass through here, since unknown fields would be lost.
+//! **Invariant**: proxied responses never pass through here, since unknown fields would be lost. Nor do requests whose
+//! response body is needed: bollard takes only hyper's own body type, and reads it without a size limit.
 
 use std::sync::Arc;
 
@@ -27,11 +28,7 @@ pub(super) fn typed(client: &Arc<Client>) -> Docker {
                 .path_and_query()
                 .map_or_else(|| "/".to_owned(), |target| target.as_str().to_owned());
             let request = request.map(|body| body.map_err(Into::into).boxed_unsync());
-            let target = match target.as_str() {
-                // Version negotiation must not depend on a version.
-                "/version" => target,
-                _ => client.versioned(request.method(), ApiVersion::MAX, &target),
-            };
+            let target = client.versioned(request.method(), ApiVersion::MAX, &target);
             let response = client
                 .call_unversioned(&target, request)
                 .await

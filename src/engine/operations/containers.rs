@@ -1,15 +1,13 @@
 //! Container requests.
 
-use std::pin::pin;
 use std::time::Duration;
 
 use api_compat::protocol::error::ApiError;
-use bollard::errors::Error::DockerContainerWaitError;
 use bollard::models::{ContainerUpdateBody, RestartPolicy, RestartPolicyNameEnum};
 use bollard::query_parameters::{
     KillContainerOptions, RemoveContainerOptions, RenameContainerOptions, StopContainerOptions,
 };
-use futures_util::{FutureExt as _, StreamExt as _};
+use futures_util::FutureExt as _;
 use http::StatusCode;
 
 use super::{Name, Pending, ignore_missing};
@@ -87,17 +85,6 @@ impl Host {
         });
         self.modify(container, |docker, id| async move {
             docker.kill_container(&id, options).await
-        })
-    }
-
-    /// Waits until a container is not running, and returns its exit code.
-    pub fn wait_container(&self, container: Name<'_>) -> Pending<'_, i64> {
-        self.modify(container, |docker, id| async move {
-            match pin!(docker.wait_container(&id, None)).next().await {
-                Some(Err(DockerContainerWaitError { code, .. })) => Ok(code),
-                Some(exit) => Ok(exit?.status_code),
-                None => Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into()),
-            }
         })
     }
 

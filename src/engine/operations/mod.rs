@@ -8,6 +8,8 @@ mod containers;
 mod images;
 mod networks;
 mod raw;
+#[cfg(test)]
+mod size_limit_tests;
 mod volumes;
 
 use std::fmt::Display;

@@ -5,11 +5,12 @@
 use api_compat::protocol::filters::Filters;
 use api_compat::protocol::query::Query;
 use api_compat::protocol::route::Operation;
+use bollard::models::ContainerWaitResponse;
 use bytes::Bytes;
 use futures_util::TryFutureExt as _;
 use http::{HeaderValue, Method};
 
-use super::{Name, Pending};
+use super::{Name, Pending, escape};
 use crate::{EngineCall, EngineReply, Host};
 
 const TAR: Option<HeaderValue> = Some(HeaderValue::from_static("application/x-tar"));
@@ -108,6 +109,36 @@ impl Host {
     }
 }
 
+/// Requests whose response bollard would read without a size limit.
+impl Host {
+    /// Waits until a container is not running, and returns its exit code.
+    pub fn wait_container(&self, container: Name<'_>) -> Pending<'_, i64> {
+        let target = format!("/containers/{}/wait", escape(container));
+        Box::pin(async move {
+            let body = self.body_of(EngineCall::post(target, None)).await?;
+            let exit: ContainerWaitResponse = serde_json::from_slice(&body)
+                .map_err(|error| self.client.invalid_response(error))?;
+            Ok(exit.status_code)
+        })
+    }
+
+    /// Removes an unused image and its untagged parents.
+    pub fn remove_image(&self, image: Name<'_>) -> Pending<'_, ()> {
+        self.remove_image_with(image, false, false)
+    }
+
+    /// Removes an image or a tag, with the options of `docker image rm`.
+    pub fn remove_image_with(
+        &self,
+        image: Name<'_>,
+        force: bool,
+        noprune: bool,
+    ) -> Pending<'_, ()> {
+        let target = format!("/images/{}?force={force}&noprune={noprune}", escape(image));
+        Box::pin(self.ask(EngineCall::delete(target)).map_ok(drop))
+    }
+}
+
 /// Tar archives, which have no model.
 impl Host {
     /// Imports an image, and returns the progress messages. `target` is `/images/create` with its query.
@@ -136,7 +167,7 @@ impl Host {
 }
 
 fn archive_call(method: Method, container: Name<'_>, path: &str) -> EngineCall {
-    let (container, query) = (super::escape(container), parameter("path", path));
+    let (container, query) = (escape(container), parameter("path", path));
     EngineCall {
         method,
         ..EngineCall::get(format!("/containers/{container}/archive?{query}"))
