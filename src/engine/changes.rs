@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use flotilla_model::{Key, NodeId};
+use flotilla_runtime::wait::KeyedSignal;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -16,6 +17,8 @@ pub struct Changes {
     nodes: Mutex<BTreeSet<NodeId>>,
     keys: Mutex<BTreeSet<Key>>,
     wake: Notify,
+    /// Notified of each marked object, and of unmanaged containers, which are not marked.
+    pub(super) signal: KeyedSignal<Key>,
 }
 
 impl Changes {
@@ -29,7 +32,7 @@ impl Changes {
     pub(super) fn mark_keys(&self, keys: impl IntoIterator<Item = Key>) {
         let mut all = self.keys.lock();
         let before = all.len();
-        all.extend(keys);
+        all.extend(keys.into_iter().inspect(|key| self.signal.notify(key)));
         if all.len() > before {
             self.wake.notify_one();
         }
@@ -43,6 +46,12 @@ impl Changes {
     /// Takes the objects that have changed since the last call.
     pub fn take_keys(&self) -> BTreeSet<Key> {
         std::mem::take(&mut *self.keys.lock())
+    }
+
+    /// Signals the next change of any of these containers or nodes. A node includes its switches and superseded
+    /// containers.
+    pub fn next_of(&self, keys: Vec<Key>) -> impl Future<Output = ()> {
+        self.signal.next(keys)
     }
 
     /// Resolves once an object may have changed.

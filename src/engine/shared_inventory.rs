@@ -82,6 +82,7 @@ impl SharedInventory {
     fn note_if_unmanaged(&self, container: &Container) {
         if container.request.is_none() {
             self.changes.note(container.host.id);
+            self.changes.signal.notify(&Key::Container(container.id));
         }
     }
 
@@ -163,8 +164,8 @@ impl SharedInventory {
         let id = container.id;
         if container.switch_of.is_some() {
             let switch = Arc::new(container);
-            self.note_switch(&switch);
-            return self.inventory.write().switches.put(switch);
+            self.inventory.write().switches.put(Arc::clone(&switch));
+            return self.note_switch(&switch);
         }
         let Some(container) = self.classify(container) else {
             self.remove(&id);
@@ -256,6 +257,9 @@ impl SharedInventory {
             .collect();
         keys.extend(containers.iter().flat_map(overlay_keys));
         let mut inventory = self.inventory.write();
+        for unmanaged in containers.iter().filter(|c| c.request.is_none()) {
+            self.changes.signal.notify(&Key::Container(unmanaged.id));
+        }
         let before = inventory.replace_containers(node, containers);
         for gone in &before {
             if inventory.get(&gone.id).is_none() {

@@ -80,10 +80,8 @@ pub use crate::host_ports::TAKEN_PORTS_PATH;
 const MAX_CONNECTIONS: u64 = 32_768;
 /// File descriptors kept foreverything else: API clients, engines, the log.
 const RESERVED_FDS: u64 = 2048;
-/// How many times to check for the initial sync at startup.
-const SYNC_POLL_ATTEMPTS: usize = 60;
-/// The interval between those checks.
-const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long to wait at startup until all reachable nodes are synced. Port ownership is unknown before that.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval between attempts to open a blocked port.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a container operation waits for its listeners. Node names may need resolving first.
@@ -232,7 +230,7 @@ impl IngressServer {
             if self.scope == Scope::Off {
                 return stopping.wait().await;
             }
-            self.wait_for_initial_sync().await;
+            let _ = tokio::time::timeout(SYNC_TIMEOUT, self.fleet.until_listed()).await;
             let maintenance = Arc::clone(&self).maintenance(self.tasks.stopping());
             self.tasks.spawn(tracing::info_span!("upkeep"), maintenance);
             let mut revision = self.fleet.inventory.follow_published();
@@ -433,17 +431,6 @@ impl IngressServer {
         };
         let changes = ids.into_iter().map(|id| (id, publication(id)));
         lock(&self.port_table).apply(changes.collect())
-    }
-
-    /// Waits until all reachable nodes are synced, since port ownership is unknown before that.
-    async fn wait_for_initial_sync(&self) {
-        for _ in 0..SYNC_POLL_ATTEMPTS {
-            let hosts = self.fleet.hosts();
-            if hosts.values().all(|host| host.is_synced() || !host.is_up()) {
-                return;
-            }
-            tokio::time::sleep(SYNC_POLL_INTERVAL).await;
-        }
     }
 
     /// Opens, updates or closes a port's listener to match the port table. Holds the lock throughout, so a later call

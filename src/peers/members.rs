@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use flotilla_model::ManagerId;
 use flotilla_runtime::clock;
+use flotilla_runtime::wait::poll_until;
 use flotilla_state::FEATURE_LEVEL;
 use futures_util::future::BoxFuture;
 use raft_store::{Change, ChangeError, MemberId, Peer, ProposeError, Status};
@@ -129,15 +130,14 @@ impl Managers {
     /// Returns true if a manager is reachable. Waits briefly, since one that has just stopped still has a recent
     /// heartbeat.
     async fn is_reachable(&self, manager: ManagerId) -> bool {
-        let deadline = clock::deadline(LIVENESS_TIMEOUT);
-        let is_heard = |it: &Known| it.id == manager && it.reachable;
-        while self.list().iter().any(is_heard) {
-            if self.links.is_up(manager) || clock::instant() >= deadline {
-                return true;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        false
+        let is_heard = || {
+            self.list()
+                .iter()
+                .any(|it| it.id == manager && it.reachable)
+        };
+        let known = poll_until(POLL_INTERVAL, || !is_heard() || self.links.is_up(manager));
+        let _ = tokio::time::timeout(LIVENESS_TIMEOUT, known).await;
+        is_heard()
     }
 
     /// Returns true if this reference may name a manager.

@@ -12,6 +12,7 @@ use std::time::Duration;
 use flotilla_runtime::clock;
 use flotilla_runtime::fd_budget::run_unauthenticated;
 use flotilla_runtime::spawn::spawn_detached;
+use flotilla_runtime::wait::{either, next, wait_until};
 use futures_util::future::{BoxFuture, join_all};
 use raft_store::{Ended, Status};
 use rustls::server::Acceptor;
@@ -92,17 +93,12 @@ impl Managers {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let ready = async {
-                let (mut status, mut applied) = (self.store.status(), self.store.watch());
-                while !is_ready(
-                    &status.borrow_and_update(),
-                    self.store.view().id().is_some(),
-                ) {
-                    // The end of the store is noticed below.
-                    let _ = tokio::select! {
-                        changed = status.changed() => changed,
-                        changed = applied.changed() => changed,
-                    };
-                }
+                let store = &self.store;
+                let signal = || either(next(store.status()), next(store.watch()));
+                wait_until(signal, || {
+                    is_ready(&store.status().borrow(), store.view().id().is_some())
+                })
+                .await;
                 if self.leads() {
                     self.catch_up().await;
                 }

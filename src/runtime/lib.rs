@@ -1,5 +1,5 @@
-//! Process-wide facilities: time and randomness ([`clock`]), task spawning ([`spawn`]) and the file descriptor budget
-//! ([`fd_budget`]).
+//! Process-wide facilities: time and randomness ([`clock`]), task spawning ([`spawn`]), waiting for a condition
+//! ([`wait`]) and the file descriptor budget ([`fd_budget`]).
 //!
 //! The manager's crates get time, randomness and tasks only from here, so that the simulator can control them.
 

@@ -23,7 +23,7 @@ use flotilla_planner::requests::containers::retry::Step;
 use flotilla_planner::scheduler::{Choice, CreateOrder, PendingContainer, Scheduler, Unplaceable};
 use flotilla_planner::view::{Image, images};
 use flotilla_runtime::clock;
-use flotilla_runtime::wait::wait_until;
+use flotilla_runtime::wait::poll_until;
 use flotilla_state::{Cause, Cluster, Command, Refusal};
 use http::StatusCode;
 use parking_lot::Mutex;
@@ -507,8 +507,9 @@ impl Containers {
 
     /// After startup, waits for the first ready node if any are up. No free capacity is known before that.
     async fn until_a_node_is_synced(&self) {
-        let synced = || !self.is_just_starting();
-        wait_until(clock::deadline(SYNC_TIMEOUT), POLL_INTERVAL, synced).await;
+        // Polled, because the condition reads all nodes, and they all change at startup.
+        let synced = poll_until(POLL_INTERVAL, || !self.is_just_starting());
+        let _ = tokio::time::timeout(SYNC_TIMEOUT, synced).await;
     }
 
     fn is_just_starting(&self) -> bool {

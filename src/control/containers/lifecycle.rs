@@ -12,7 +12,6 @@ use flotilla_planner::reconcile::{
 use flotilla_planner::requests::containers::capacity;
 use flotilla_planner::scheduler::{self, Scheduler};
 use flotilla_planner::view::{View, networks, overlay};
-use flotilla_runtime::clock;
 use flotilla_state::{Change, Cluster, Command, Refusal, volume_moves};
 use raft_store::ProposeError;
 
@@ -474,15 +473,11 @@ impl Containers {
     /// Waits until the placement of a removed container has ended, so that its name and resources are free. Call it if the
     /// manager that removed the container may have failed to commit that. Reconciliation commits it then.
     pub async fn wait_until_released(&self, request: RequestId) -> Result<(), Error> {
-        let mut applied = self.core.store.watch();
-        let deadline = clock::deadline(COMMIT_TIMEOUT);
-        while self.core.cluster().placement(request).is_some() {
-            let changed = tokio::time::timeout_at(deadline.into(), applied.changed()).await;
-            if !matches!(changed, Ok(Ok(()))) {
-                return Err(Error::Commit(ProposeError::Unknown));
-            }
-        }
-        Ok(())
+        let released = self
+            .core
+            .until_state(|cluster| cluster.placement(request).is_none());
+        let released = tokio::time::timeout(COMMIT_TIMEOUT, released).await;
+        released.map_err(|_| Error::Commit(ProposeError::Unknown))
     }
 
     /// Removes a removed container's predecessor from a drained node. On failure it is hidden, and its deferred job

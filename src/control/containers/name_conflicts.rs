@@ -11,9 +11,10 @@ use std::time::Duration;
 use api_compat::json::view::View as Json;
 use flotilla_engine::Host;
 use flotilla_model::inventory::Container;
-use flotilla_model::{ContainerId, NodeId, Placement, Realm, RequestId};
-use flotilla_runtime::clock;
+use flotilla_model::{ContainerId, Key, NodeId, Placement, Realm, RequestId};
+use flotilla_planner::view::View;
 use flotilla_state::Command;
+use tokio::time::error::Elapsed;
 
 use super::Containers;
 use crate::Error;
@@ -21,8 +22,6 @@ use crate::containers::create::CREATE_TIMEOUT;
 
 /// Timeout for an engine's response. After that, the container counts as existing.
 pub(crate) const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The interval at which a request checks whether an engine has released a name.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Containers {
     /// Fails if a container other than `except` has the name.
@@ -67,7 +66,7 @@ impl Containers {
                 {
                     return Err(in_use(None));
                 }
-                None if self.until_bound(request, CREATE_TIMEOUT).await => {}
+                None if self.until_bound(request, CREATE_TIMEOUT).await.is_ok() => {}
                 None => return Err(in_use(None)),
                 Some(holder) if self.cleanup.confirm_exists(placement.node, holder).await => {
                     return Err(in_use(Some(holder)));
@@ -87,21 +86,22 @@ impl Containers {
         name: &str,
         except: Option<ContainerId>,
     ) -> Result<(), Error> {
-        let deadline = clock::deadline(INSPECT_TIMEOUT);
-        while self
-            .core
-            .view(|view| view.is_name_retained(host.info.id, name, except))
-        {
+        let node = host.info.id;
+        let is_released = |view: &View<'_>| !view.is_name_retained(node, name, except);
+        let released = self.core.until_view(|_| vec![Key::Node(node)], is_released);
+        let released = tokio::time::timeout(INSPECT_TIMEOUT, released);
+        let lost = async {
             host.ready()?;
-            if clock::instant() >= deadline {
-                return Err(Error::NameNotReleased {
-                    name: name.to_owned(),
-                    node: host.info.name.clone(),
-                });
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            Err(host.lost().await.into())
+        };
+        tokio::select! {
+            biased;
+            released = released => released.map_err(|_| Error::NameNotReleased {
+                name: name.to_owned(),
+                node: host.info.name.clone(),
+            }),
+            lost = lost => lost,
         }
-        Ok(())
     }
 
     /// Reads the containers again about which the state and the inventory disagree for a name or ID. This manager may not have
@@ -165,21 +165,12 @@ impl Containers {
     }
 
     /// Waits until a reservation has a container or was abandoned. So a second create with the same name learns which
-    /// container has it. Returns false after `timeout`.
-    pub async fn until_bound(&self, request: RequestId, timeout: Duration) -> bool {
-        let mut applied = self.core.store.watch();
-        let is_reserved = || {
-            let cluster = self.core.cluster();
+    /// container has it. Fails after `timeout`.
+    pub async fn until_bound(&self, request: RequestId, timeout: Duration) -> Result<(), Elapsed> {
+        let settled = self.core.until_state(|cluster| {
             let placement = cluster.placement(request);
-            placement.is_some_and(|placement| placement.container.is_none())
-        };
-        let settled = async {
-            while is_reserved() {
-                if applied.changed().await.is_err() {
-                    return;
-                }
-            }
-        };
-        tokio::time::timeout(timeout, settled).await.is_ok()
+            placement.is_none_or(|placement| placement.container.is_some())
+        });
+        tokio::time::timeout(timeout, settled).await
     }
 }

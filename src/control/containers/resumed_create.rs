@@ -10,7 +10,6 @@ use flotilla_engine::EngineReply;
 use flotilla_model::{ContainerId, Placement, Realm, RequestId};
 use flotilla_planner::scheduler::CreateOrder;
 use flotilla_runtime::clock;
-use flotilla_runtime::wait::wait_until;
 use http::{HeaderMap, StatusCode};
 use raft_store::ProposeError;
 
@@ -21,8 +20,8 @@ use crate::{Error, Leader};
 
 /// How long a retried request waits for the outcome of the original. Its node may have to resync first.
 pub(crate) const OUTCOME_TIMEOUT: Duration = Duration::from_secs(30);
-/// The polling interval for the state.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The delay before a create is retried while a late container of its own holds the name.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Returns the ID for the attempt with this number.
 pub(crate) fn id_of_attempt(request: RequestId, number: u8) -> RequestId {
@@ -61,7 +60,8 @@ impl Containers {
         for number in 0..=u8::MAX {
             let request = id_of_attempt(order.request, number);
             // Reconciliation either finds the container or releases the reservation.
-            wait_until(deadline, POLL_INTERVAL, || !self.is_undecided(request)).await;
+            let timeout = deadline.saturating_duration_since(clock::instant());
+            let _ = self.until_bound(request, timeout).await;
             let cluster = self.core.cluster();
             if let Some(placement) = cluster.placement(request) {
                 return self.created_before(placement).ok_or(number.wrapping_add(1));
@@ -93,7 +93,7 @@ impl Containers {
         let is_leaving = is_own && self.core.cluster().placement_of(holder).is_none();
         let is_late = is_leaving && clock::instant() < deadline;
         if is_late {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         is_late
     }
@@ -140,12 +140,6 @@ impl Containers {
             Some(host) => Err(host.timeout_error(OUTCOME_TIMEOUT).into()),
             None => Ok(()),
         }
-    }
-
-    fn is_undecided(&self, request: RequestId) -> bool {
-        let cluster = self.core.cluster();
-        let placement = cluster.placement(request);
-        placement.is_some_and(|placement| placement.container.is_none())
     }
 
     /// Returns the response to a create whose container exists.

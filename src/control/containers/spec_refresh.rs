@@ -116,13 +116,10 @@ impl Containers {
         let Some(request) = container.request else {
             return;
         };
-        let mut applied = self.core.store.watch();
-        let is_outdated = || {
-            let cluster = self.core.cluster();
+        let stored = self.core.until_state(|cluster| {
             let placement = cluster.placement(request);
-            placement.is_some_and(|placement| placement.create_spec_outdated > 0)
-        };
-        let stored = async { while is_outdated() && applied.changed().await.is_ok() {} };
+            placement.is_none_or(|placement| placement.create_spec_outdated == 0)
+        });
         let _ = tokio::time::timeout(STORE_TIMEOUT, stored).await;
     }
 

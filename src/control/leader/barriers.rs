@@ -1,10 +1,12 @@
-//! Lets an operation wait for the reconciler to catch up.
+//! Lets an operation wait for the state, the inventory or the reconciler.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::{ContainerId, Key};
 use flotilla_planner::reconcile::{Action, Progress, reconcile};
+use flotilla_planner::view::View;
+use flotilla_runtime::wait::{either, next, wait_until};
 use flotilla_state::Cluster;
 
 use super::Core;
@@ -15,6 +17,24 @@ use crate::leader::term::Term;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Core {
+    /// Waits until the committed state meets a condition, which is checked after each commit and so must be cheap.
+    pub async fn until_state(&self, mut condition: impl FnMut(&Cluster) -> bool) {
+        wait_until(|| next(self.watch()), || condition(&self.cluster())).await;
+    }
+
+    /// Like [`Self::until_state`], for a condition that also reads the inventory. `observed` returns the containers and
+    /// nodes that it reads there.
+    pub(crate) async fn until_view(
+        &self,
+        observed: impl Fn(&View<'_>) -> Vec<Key>,
+        mut condition: impl FnMut(&View<'_>) -> bool,
+    ) {
+        let changes = self.fleet.inventory.changes();
+        // Subscribe to commits first, because they may change the keys.
+        let signal = || either(next(self.watch()), changes.next_of(self.view(&observed)));
+        wait_until(signal, || self.view(&mut condition)).await;
+    }
+
     /// Returns the actions for an object, from the expected state and the observations.
     pub(crate) fn actions(&self, term: &Term, key: Key) -> Vec<Action> {
         let cluster = term.log.expected();

@@ -6,28 +6,38 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 use dashmap::DashMap;
+use flotilla_runtime::wait::{KeyedSignal, wait_until};
 
 /// The marked keys, such as requests or nodes, each with its number of marks.
 #[derive(Debug, Clone)]
-pub struct InProgress<K: Hash + Eq>(Arc<DashMap<K, usize>>);
+pub struct InProgress<K: Hash + Ord + Clone>(Arc<Shared<K>>);
 
-impl<K: Hash + Eq> Default for InProgress<K> {
+#[derive(Debug)]
+struct Shared<K: Hash + Eq> {
+    counts: DashMap<K, usize>,
+    ended: KeyedSignal<K>,
+}
+
+impl<K: Hash + Ord + Clone> Default for InProgress<K> {
     fn default() -> Self {
-        Self(Arc::default())
+        Self(Arc::new(Shared {
+            counts: DashMap::new(),
+            ended: KeyedSignal::default(),
+        }))
     }
 }
 
 /// A mark on one key. It ends when dropped.
 #[derive(Debug)]
-pub struct Mark<K: Hash + Eq> {
+pub struct Mark<K: Hash + Ord + Clone> {
     all: InProgress<K>,
     key: K,
 }
 
-impl<K: Hash + Eq + Clone> InProgress<K> {
+impl<K: Hash + Ord + Clone> InProgress<K> {
     /// Marks a key.
     pub fn mark(&self, key: K) -> Mark<K> {
-        *self.0.entry(key.clone()).or_default() += 1;
+        *self.0.counts.entry(key.clone()).or_default() += 1;
         Mark {
             all: self.clone(),
             key,
@@ -36,15 +46,25 @@ impl<K: Hash + Eq + Clone> InProgress<K> {
 
     /// Returns true if the key has a mark.
     pub fn contains(&self, key: &K) -> bool {
-        self.0.contains_key(key)
+        self.0.counts.contains_key(key)
+    }
+
+    /// Waits until the key has no mark.
+    pub(crate) async fn until_unmarked(&self, key: &K) {
+        wait_until(
+            || self.0.ended.next(vec![key.clone()]),
+            || !self.contains(key),
+        )
+        .await;
     }
 }
 
-impl<K: Hash + Eq> Drop for Mark<K> {
+impl<K: Hash + Ord + Clone> Drop for Mark<K> {
     fn drop(&mut self) {
-        self.all.0.remove_if_mut(&self.key, |_, count| {
+        self.all.0.counts.remove_if_mut(&self.key, |_, count| {
             *count -= 1;
             *count == 0
         });
+        self.all.0.ended.notify(&self.key);
     }
 }

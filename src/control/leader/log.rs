@@ -13,6 +13,7 @@ use std::time::Duration;
 use flotilla_model::{Caller, RequestId};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
+use flotilla_runtime::wait::{next, wait_until};
 use flotilla_state::{Change, Cluster, Command, Envelope};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
@@ -280,15 +281,12 @@ impl Log {
 
     /// Waits for the responses to these proposals. Returns false if one of them has failed.
     pub(crate) async fn are_committed(&self, basis: Basis) -> bool {
-        let mut responses = self.0.responses.subscribe();
-        loop {
-            responses.borrow_and_update();
-            if let Some(verdict) = self.0.expected.lock().verdict(basis) {
-                return verdict;
-            }
-            if responses.changed().await.is_err() {
-                return true;
-            }
-        }
+        let mut verdict = None;
+        let is_known = || {
+            verdict = self.0.expected.lock().verdict(basis);
+            verdict.is_some()
+        };
+        wait_until(|| next(self.0.responses.subscribe()), is_known).await;
+        verdict == Some(true)
     }
 }

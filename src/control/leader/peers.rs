@@ -14,6 +14,7 @@ use flotilla_engine::Client;
 use flotilla_model::{Caller, ManagerId, RequestId};
 use flotilla_planner::scheduler::Shared;
 use flotilla_runtime::clock;
+use flotilla_runtime::wait::{next, wait_until};
 use flotilla_state::{Change, Command};
 use flotilla_transport::{PeerDialer, full};
 use http::{Method, Request, Response, StatusCode};
@@ -33,7 +34,7 @@ pub const HINTS_PATH: &str = "/flotilla/v1/managers/hints";
 /// The response header with a manager's applied log index.
 pub const APPLIED: &str = "flotilla-applied";
 /// The delay before the next attempt to find the leader.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum size of a command's outcome in bytes.
 const OUTCOME_BYTES: usize = 1 << 20;
 
@@ -127,12 +128,7 @@ impl Core {
 
     /// Waits until the leader differs from `leader`.
     pub async fn until_leader_changes(&self, leader: Leader) {
-        let mut status = self.store.status();
-        while self.leader() == leader {
-            if status.changed().await.is_err() {
-                return;
-            }
-        }
+        wait_until(|| next(self.store.status()), || self.leader() != leader).await;
     }
 
     /// Sends a request to another manager.
@@ -226,7 +222,7 @@ impl Core {
             if clock::instant() >= deadline {
                 return Err(Error::Commit(ProposeError::NotLeader { hint: None }));
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 

@@ -155,7 +155,8 @@ impl Manager {
         let _ =
             tokio::time::timeout(FIRST_SYNC_TIMEOUT, futures_util::future::join_all(listed)).await;
         if self.core.is_alone() {
-            let _ = tokio::time::timeout(FIRST_SYNC_TIMEOUT, self.until_next_term(&before)).await;
+            let _ =
+                tokio::time::timeout(FIRST_SYNC_TIMEOUT, self.core.until_next_term(&before)).await;
         }
     }
 }

@@ -20,12 +20,10 @@ use api_compat::json::view::View as Json;
 use bytes::Bytes;
 use flotilla_engine::{EngineReply, Host, ListKind, Removal, StartOutcome};
 use flotilla_model::inventory::ClusterNetwork;
-use flotilla_model::{ContainerId, Network, NetworkId, Overlay, SubnetLayout};
+use flotilla_model::{ContainerId, Key, Network, NetworkId, Overlay, SubnetLayout};
 use flotilla_planner::overlay::{Switch, SwitchImage, UPLINK, bridge};
 use flotilla_planner::reconcile::is_switch_image_unused;
 use flotilla_planner::view::{View, has_current_block, is_internal, networks, overlay};
-use flotilla_runtime::clock;
-use flotilla_runtime::wait::wait_until;
 use http::StatusCode;
 
 use super::engines::refused;
@@ -35,8 +33,6 @@ use crate::job_error::{JobError, log_if_failed};
 
 /// Timeout for a started switch to appear in the inventory.
 const OBSERVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The polling interval for the inventory.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Networks {
     /// Returns the node's segment of an overlay network, creating whatever is missing.
@@ -74,13 +70,12 @@ impl Networks {
         let own = self.ensure_network(host, &network, &lock).await?;
         let switch = self.ensure_switch(host, &network);
         host.within(TIMEOUT, switch).await?;
-        let is_shown = || {
-            self.core
-                .view(|view| overlay::network_part(view, &network, node))
-                .is_some()
-        };
+        let shown = self.core.until_view(
+            |_| vec![Key::Node(node)],
+            |view| overlay::network_part(view, &network, node).is_some(),
+        );
         // After a timeout, the next reconciliation finds the segment complete.
-        wait_until(clock::deadline(OBSERVE_TIMEOUT), POLL_INTERVAL, is_shown).await;
+        let _ = tokio::time::timeout(OBSERVE_TIMEOUT, shown).await;
         Ok(own)
     }
 

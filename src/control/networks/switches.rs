@@ -17,6 +17,7 @@ use flotilla_model::{ContainerId, Key, NetworkId};
 use flotilla_planner::overlay::ConfigResponse;
 use flotilla_planner::overlay::protocol::Order;
 use flotilla_runtime::clock;
+use flotilla_runtime::wait::wait_until;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -62,13 +63,11 @@ struct Open {
 impl SwitchQueue {
     pub(crate) fn add(&self, network: NetworkId) {
         self.open.lock().due.insert(network);
-        self.wake.notify_one();
+        self.wake.notify_waiters();
     }
 
     async fn next(&self) -> BTreeSet<NetworkId> {
-        while self.open.lock().due.is_empty() {
-            self.wake.notified().await;
-        }
+        wait_until(|| self.wake.notified(), || !self.open.lock().due.is_empty()).await;
         tokio::time::sleep(BATCH_WINDOW).await;
         let mut open = self.open.lock();
         let due = std::mem::take(&mut open.due);
@@ -98,18 +97,9 @@ impl SwitchQueue {
     /// Waits until all responsive switches of these networks are up to date.
     pub(crate) async fn until_updated(&self, networks: &[NetworkId]) {
         networks.iter().for_each(|network| self.add(*network));
-        loop {
-            let updates = self.updates.notified();
-            tokio::pin!(updates);
-            // Register before checking, so that no notification is missed.
-            updates.as_mut().enable();
-            let is_open = |open: &Open, id| open.due.contains(id) || open.updating.contains_key(id);
-            let is_updated = |open: &Open| !networks.iter().any(|id| is_open(open, id));
-            if is_updated(&self.open.lock()) {
-                return;
-            }
-            updates.await;
-        }
+        let is_open = |open: &Open, id| open.due.contains(id) || open.updating.contains_key(id);
+        let is_updated = |open: &Open| !networks.iter().any(|id| is_open(open, id));
+        wait_until(|| self.updates.notified(), || is_updated(&self.open.lock())).await;
     }
 }
 

@@ -7,8 +7,7 @@ use std::time::Duration;
 use flotilla_engine::Host;
 use flotilla_model::NodeId;
 use flotilla_model::inventory::Liveness;
-use flotilla_runtime::clock;
-use flotilla_runtime::wait::wait_until;
+use flotilla_runtime::wait::{next, wait_until};
 use flotilla_state::{Command, Refusal};
 
 use super::Nodes;
@@ -16,8 +15,6 @@ use crate::Error;
 
 /// Timeout for the node's response. Its health probes have also failed by then.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The polling interval for its health.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Nodes {
     /// Records that a node is powered off. Fails if the node responds.
@@ -61,10 +58,7 @@ async fn responds(host: &Host) -> bool {
     if host.within(TIMEOUT, host.ping()).await.is_ok() {
         return true;
     }
-    let deadline = clock::deadline(TIMEOUT);
-    wait_until(deadline, POLL_INTERVAL, || {
-        host.health().liveness != Liveness::Ready
-    })
-    .await;
-    host.health().liveness == Liveness::Ready
+    let is_ready = || host.health().liveness == Liveness::Ready;
+    let unready = wait_until(|| next(host.watch_health()), || !is_ready());
+    tokio::time::timeout(TIMEOUT, unready).await.is_err()
 }

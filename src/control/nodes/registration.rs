@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use flotilla_engine::{Absence, Host, engine_mismatch_message};
 use flotilla_model::inventory::{Facts, Liveness, NodeInfo, RunState, Unlisted};
-use flotilla_model::{Endpoint, NO_NODES, NetworkId, NodeId, NodeName};
+use flotilla_model::{Endpoint, Key, NO_NODES, NetworkId, NodeId, NodeName};
 use flotilla_planner::reconcile::engine_facts;
 use flotilla_planner::requests::nodes::admission::{self, Member};
 use flotilla_planner::requests::nodes::bootstrap::contacts;
@@ -15,7 +15,6 @@ use flotilla_planner::requests::nodes::update::NodeChange;
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
-use flotilla_runtime::wait::poll_until;
 use flotilla_state::{Cluster, Command, Refusal};
 use jiff::Timestamp;
 use tokio::sync::MutexGuard;
@@ -27,8 +26,6 @@ use crate::Error;
 pub(crate) const START_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The interval between attempts to contact a new engine.
 const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval at which [`Nodes::add_node`] checks whether the new node is ready.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a starting manager waits for the first lists of its engines.
 pub(crate) const FIRST_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -108,7 +105,9 @@ impl Nodes {
             known.is_none_or(|node| node.is_ready() && is_synced)
                 && superseded.iter().all(|one| one.state != RunState::Running)
         };
-        poll_until(POLL_INTERVAL, || self.core.view(is_ready)).await;
+        self.core
+            .until_view(|_| vec![Key::Node(node)], is_ready)
+            .await;
     }
 
     /// Removes a node from the cluster. Its engine keeps all its objects.

@@ -16,13 +16,12 @@ use api_compat::protocol::filters::Filters;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_engine::{EngineReply, Host, StartOutcome};
 use flotilla_model::inventory::{Container, tag_name};
-use flotilla_model::{BlobId, ContainerId, NetworkId, Placement, RequestId};
+use flotilla_model::{BlobId, ContainerId, Key, NetworkId, Placement, RequestId};
 use flotilla_planner::reconcile::{Job, unchecked_replacement};
 use flotilla_planner::requests::containers::create::uses_exposed_ports;
 use flotilla_planner::scheduler::{Choice, CreateOrder, retained_port_numbers};
-use flotilla_planner::view::{Joins, OriginalImage, images, moves, networks, overlay};
+use flotilla_planner::view::{Joins, OriginalImage, View, images, moves, networks, overlay};
 use flotilla_runtime::clock;
-use flotilla_runtime::wait::wait_until;
 use flotilla_state::{Command, RestartStep};
 
 use super::Rescheduler;
@@ -38,8 +37,6 @@ use crate::leader::term::Term;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long requests and dependent containers wait for a container that is being recreated.
 const RECREATE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The polling interval for the state.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Rescheduler {
     /// Recreates a container on its reserved node.
@@ -408,13 +405,16 @@ impl Rescheduler {
 
     /// Waits until a container that is being recreated exists.
     pub async fn until_recreated(&self, reference: &str) {
-        let deadline = clock::deadline(RECREATE_TIMEOUT);
-        let is_seen = |id| self.core.fleet.inventory.get(&id).is_some();
-        let is_missing = || {
-            let placement = self.find_rescheduled(reference);
-            placement.is_some_and(|placement| !placement.container.is_some_and(is_seen))
+        let observed = |view: &View<'_>| {
+            let container = view.find_rescheduled(reference).and_then(|it| it.container);
+            Vec::from_iter(container.map(Key::Container))
         };
-        wait_until(deadline, POLL_INTERVAL, || !is_missing()).await;
+        let exists = self.core.until_view(observed, |view| {
+            let is_seen = |id| view.inventory.get(&id).is_some();
+            let placement = view.find_rescheduled(reference);
+            placement.is_none_or(|placement| placement.container.is_some_and(is_seen))
+        });
+        let _ = tokio::time::timeout(RECREATE_TIMEOUT, exists).await;
     }
 
     /// Adds the current IDs of rescheduled containers to an ID filter.

@@ -60,12 +60,9 @@ impl Services {
 
     /// Waits until a task's container is drained. Fails if it should keep running.
     pub(super) async fn until_drained(&self, container: ContainerId) -> Result<(), JobError> {
-        let mut commits = self.core.store.watch();
-        let committed = async {
-            while self.core.cluster().accepts_connections(container)
-                && commits.changed().await.is_ok()
-            {}
-        };
+        let committed = self
+            .core
+            .until_state(|cluster| !cluster.accepts_connections(container));
         let _ = tokio::time::timeout(COMMIT_TIMEOUT, committed).await;
         if self.core.cluster().accepts_connections(container) {
             return Err(JobError::Pending("the task still accepts connections"));

@@ -13,10 +13,9 @@ use api_compat::protocol::query::Query;
 use api_compat::protocol::route::Operation;
 use flotilla_engine::{Host, ListKind};
 use flotilla_model::inventory::tag_name;
-use flotilla_model::{Availability, NodeId, Service};
+use flotilla_model::{Availability, Key, NodeId, Service};
 use flotilla_planner::scheduler;
 use flotilla_planner::view::{Image, View, services};
-use flotilla_runtime::wait::poll_until;
 use flotilla_transport::empty;
 use http::header::HeaderName;
 use http::{HeaderValue, Method, Request, Response};
@@ -35,8 +34,6 @@ pub(crate) const PULL_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_PULL_NODES: usize = 3;
 /// Timeout for the nodes to list their images before one is pulled.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
-/// The polling interval for those lists.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Services {
     /// Resolves the image in a service's spec, if a node that is up has it.
@@ -64,11 +61,19 @@ impl Services {
 
     /// Waits until all nodes that are not down are synced. A newly started manager knows no images.
     async fn wait_for_image_lists(&self) {
-        let are_read = |view: &View<'_>| {
-            let mut nodes = view.cluster.nodes().filter(|node| !node.is_down());
-            nodes.all(|node| view.is_listed(node.id))
+        let is_pending = |view: &View<'_>, id| {
+            !view.is_listed(id) && view.cluster.node(id).is_some_and(|node| !node.is_down())
         };
-        poll_until(POLL_INTERVAL, || self.core.view(are_read)).await;
+        let first_pending = |view: &View<'_>| {
+            let mut nodes = view.cluster.nodes().map(|node| node.id);
+            nodes.find(|id| is_pending(view, *id))
+        };
+        // One node at a time, so that a change does not cause a scan of all nodes.
+        while let Some(id) = self.core.view(first_pending) {
+            self.core
+                .until_view(|_| vec![Key::Node(id)], |view| !is_pending(view, id))
+                .await;
+        }
     }
 
     async fn pull_somewhere(&self, service: &Service, image: &str) -> Result<(), Reason> {

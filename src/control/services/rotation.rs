@@ -9,8 +9,9 @@ use std::time::Duration;
 use api_compat::swarm::file_spec::FileSpec;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::admin_api::{RotatedBy, RotatedService, Rotation};
-use flotilla_model::{Caller, FileId, Placement, RequestId, ServiceFile, ServiceId, Task};
+use flotilla_model::{Caller, FileId, Key, Placement, RequestId, ServiceFile, ServiceId, Task};
 use flotilla_planner::requests::services::rotation_plan::{may_change, plan};
+use flotilla_planner::view::View;
 use flotilla_planner::view::services;
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, NewFile};
@@ -26,8 +27,6 @@ use crate::services::task_files::WithFiles;
 const MAX_CONCURRENCY: usize = 16;
 /// Timeout for one task.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The polling interval for a task that starts.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 type Plan = BTreeMap<ServiceId, RotatedService>;
 
@@ -133,19 +132,30 @@ impl Services {
     /// Waits for a start that is in progress, since it may have read the old data. `None` if the task has ended or
     /// starts later.
     async fn wait_until_started(&self, task: &Task) -> Option<Placement> {
-        loop {
-            let (placement, is_up) = self.core.view(|view| {
-                let task = view.cluster.task(task.service, task.id);
-                let task =
-                    task.filter(|task| task.is_live() && task.desired >= TaskState::Running)?;
-                let placement = Placement::clone(view.placement_of_task(task)?);
-                Some((placement, services::sight(view, task).is_up()))
-            })?;
-            if is_up {
-                return Some(placement);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        let current = |view: &View<'_>| {
+            let task = view.cluster.task(task.service, task.id);
+            let task = task.filter(|task| task.is_live() && task.desired >= TaskState::Running)?;
+            let placement = Placement::clone(view.placement_of_task(task)?);
+            Some((placement, services::sight(view, task).is_up()))
+        };
+        let observed = |view: &View<'_>| match current(view) {
+            Some((
+                Placement {
+                    node,
+                    container: Some(id),
+                    ..
+                },
+                _,
+            )) => vec![Key::Node(node), Key::Container(id)],
+            _ => Vec::new(),
+        };
+        let mut found = None;
+        let started = self.core.until_view(observed, |view| {
+            found = current(view);
+            found.as_ref().is_none_or(|(_, is_up)| *is_up)
+        });
+        started.await;
+        found.map(|(placement, _)| placement)
     }
 }
 

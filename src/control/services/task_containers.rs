@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api_compat::swarm::task_state::TaskState;
 use flotilla_engine::{EngineReply, Host, Removal};
-use flotilla_model::{ContainerId, Owner, Placement};
+use flotilla_model::{ContainerId, Key, Owner, Placement};
 use flotilla_planner::view::View;
 use flotilla_state::Command;
 
@@ -77,16 +77,13 @@ impl Services {
         if crossing.is_empty() {
             return;
         }
-        let mut applied = self.core.store.watch();
         let is_taking = |view: &View<'_>| {
             let container = view.inventory.get(&id);
             container.is_some_and(|container| view.accepts_connections(container))
         };
-        while self.core.view(is_taking) {
-            if applied.changed().await.is_err() {
-                return;
-            }
-        }
+        self.core
+            .until_view(|_| vec![Key::Container(id)], |view| !is_taking(view))
+            .await;
         term.switches.until_updated(&crossing).await;
     }
 

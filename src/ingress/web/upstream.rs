@@ -37,7 +37,7 @@ const MAX_IDLE_CONNECTIONS: usize = 256;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A connection that was idle for longer may race with the server closing it, so only retryable requests use it.
 const SAFE_REUSE_AGE: Duration = Duration::from_millis(900);
-/// How often a pending request checks whether its node is down.
+/// How often a pending request checks whether its node is down. A signal would make all workers share a lock.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Limit for the size of an HTTP/2 response's headers.
 const RESPONSE_HEADER_BYTES: u32 = 256 << 10;

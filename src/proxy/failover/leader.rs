@@ -14,10 +14,10 @@ use bytes::Bytes;
 use flotilla_control::{Leader, as_forwarded};
 use flotilla_engine::{Change, Host};
 use flotilla_model::inventory::Container;
-use flotilla_model::{ContainerId, ManagerId, RequestId, admin_api};
+use flotilla_model::{ContainerId, Key, ManagerId, RequestId, admin_api};
 use flotilla_planner::requests::containers::lookup::is_id_of;
 use flotilla_runtime::clock;
-use flotilla_runtime::wait::poll_until;
+use flotilla_runtime::wait::{either, next, wait_until};
 use flotilla_transport::{Body, full};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
@@ -40,8 +40,6 @@ const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(10);
 const EVENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a lookup on the leader, or for catching up with it.
 pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Polling interval for the inventory.
-pub(crate) const INVENTORY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Paths that are never forwarded: the manager list, which is the local view, and backups, which are large.
 const LOCAL_PATHS: [&str; 2] = [admin_api::MANAGERS, admin_api::BACKUP];
@@ -150,10 +148,11 @@ fn unbound_container(proxy: &Proxy, operation: Operation, name: &str) -> Option<
 async fn wait_for_binding(proxy: &Proxy, container: &Container) -> Result<bool, ApiError> {
     let manager = &proxy.manager;
     if let Some(request) = container.request
-        && !manager
+        && manager
             .containers
             .until_bound(request, VISIBILITY_TIMEOUT)
             .await
+            .is_err()
     {
         return Err(ApiError::unavailable(format!(
             "container {} is still being created: try again",
@@ -356,16 +355,38 @@ async fn poll_container(proxy: &Proxy, container: ContainerId) {
 
 /// Waits until the inventory has a container, if this manager reaches its node.
 async fn wait_until_visible(proxy: &Proxy, container: ContainerId) {
-    // A missing host means that this manager is about to connect to the node.
-    let is_unreachable = || host_of(proxy, container).is_some_and(|host| !host.is_up());
-    let shown = poll_until(INVENTORY_POLL_INTERVAL, || {
-        proxy.fleet.inventory.get(&container).is_some() || is_unreachable()
-    });
+    let inventory = &proxy.fleet.inventory;
+    let shown = wait_until(
+        || inventory.changes().next_of(vec![Key::Container(container)]),
+        || inventory.get(&container).is_some(),
+    );
+    // Boxed, so that other requests need no memory for it.
+    let unreachable = Box::pin(until_unreachable(proxy, container));
     tokio::select! {
         biased;
         _ = tokio::time::timeout(VISIBILITY_TIMEOUT, shown) => {}
+        () = unreachable => {}
         () = poll_container(proxy, container) => {}
     }
+}
+
+/// Waits until this manager does not reach a container's node.
+async fn until_unreachable(proxy: &Proxy, container: ContainerId) {
+    // A missing host means that this manager is about to connect to the node.
+    let signal = || {
+        let connected = either(next(proxy.manager.watch()), next(proxy.fleet.watch_nodes()));
+        let host = host_of(proxy, container);
+        async move {
+            match host {
+                Some(host) => drop(host.lost().await),
+                None => connected.await,
+            }
+        }
+    };
+    wait_until(signal, || {
+        host_of(proxy, container).is_some_and(|host| !host.is_up())
+    })
+    .await;
 }
 
 /// Handles a read. Catches up with the leader before returning 404, because the object may have just been created

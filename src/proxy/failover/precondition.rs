@@ -9,8 +9,7 @@ use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::route::Operation;
 use flotilla_control::Leader;
-use flotilla_model::{ContainerId, RequestId};
-use flotilla_runtime::clock;
+use flotilla_model::{ContainerId, Key, RequestId};
 use flotilla_runtime::wait::{poll_until, wait_until};
 use flotilla_transport::full;
 use http::StatusCode;
@@ -18,7 +17,7 @@ use http::StatusCode;
 use crate::Proxy;
 use crate::docker::{images, networks, swarm, volumes};
 use crate::failover::attempt::status_of;
-use crate::failover::leader::{INVENTORY_POLL_INTERVAL, LOOKUP_TIMEOUT};
+use crate::failover::leader::LOOKUP_TIMEOUT;
 use crate::failover::operations::{effect, is_start_or_stop, removes_from_state};
 use crate::failover::verdict::{Rejection, is_inconclusive, lost_status};
 use crate::forward::exchange::{Exchange, read_body};
@@ -30,7 +29,7 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(1);
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 /// The engine's default grace period before it kills a stopping container.
 const DEFAULT_STOP_SECONDS: u32 = 10;
-/// The interval at which a request checks whether a removal or stop has taken effect.
+/// The interval at which a request checks whether a removal has taken effect. The object may be on any node.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The state of a change's target before the change.
@@ -128,13 +127,12 @@ impl Precondition {
         let request = self.request;
         let query = exchange.query()?;
         let new = query.text("name").trim_start_matches('/');
-        let is_renamed = || {
-            let cluster = proxy.manager.cluster();
+        let committed = proxy.manager.core.until_state(|cluster| {
             let placement = request.and_then(|request| cluster.placement(request));
             placement.is_some_and(|placement| placement.name == new)
-        };
+        });
         let renamed = async {
-            poll_until(INVENTORY_POLL_INTERVAL, is_renamed).await;
+            committed.await;
             proxy.manager.containers.refresh_named(new).await
         };
         match tokio::time::timeout(OUTCOME_TIMEOUT, renamed).await {
@@ -166,7 +164,10 @@ impl Precondition {
         let configured = container.and_then(|it| it.details.as_ref()?.stop_timeout);
         let seconds = requested.or(configured).unwrap_or(DEFAULT_STOP_SECONDS);
         let timeout = Duration::from_secs(seconds.into()) + OUTCOME_TIMEOUT;
-        let stopped = poll_until(POLL_INTERVAL, || !self.is_stop_pending(proxy, operation));
+        let stopped = proxy
+            .manager
+            .core
+            .until_state(|_| !self.is_stop_pending(proxy, operation));
         tokio::time::timeout(timeout, stopped).await.map_err(|_| {
             ApiError::unavailable(
                 "the leader changed during this stop, which may still take effect: try again",
@@ -268,8 +269,11 @@ impl Precondition {
         let lost_status = lost_status(operation, rejection);
         if lost_status.is_some() {
             let name = exchange.name().to_owned();
-            let removed = || !self.remains(proxy, operation, &name);
-            if !wait_until(clock::deadline(OUTCOME_TIMEOUT), POLL_INTERVAL, removed).await {
+            let removed = poll_until(POLL_INTERVAL, || !self.remains(proxy, operation, &name));
+            if tokio::time::timeout(OUTCOME_TIMEOUT, removed)
+                .await
+                .is_err()
+            {
                 return unknown();
             }
         }
@@ -379,11 +383,10 @@ async fn still_exists(proxy: &Proxy, container: Option<ContainerId>) -> bool {
     let Some(container) = container else {
         return false;
     };
-    let gone = || proxy.fleet.inventory.get(&container).is_none();
-    !wait_until(
-        clock::deadline(REMOVAL_TIMEOUT),
-        INVENTORY_POLL_INTERVAL,
-        gone,
-    )
-    .await
+    let inventory = &proxy.fleet.inventory;
+    let gone = wait_until(
+        || inventory.changes().next_of(vec![Key::Container(container)]),
+        || inventory.get(&container).is_none(),
+    );
+    tokio::time::timeout(REMOVAL_TIMEOUT, gone).await.is_err()
 }

@@ -29,7 +29,7 @@ use flotilla_engine::{Host, ListKind, StartOutcome};
 use flotilla_model::{Caller, NodeId, Realm, RequestId, VolumeMove, VolumeMovePhase, VolumeSpec};
 use flotilla_planner::scheduler::{Departures, NodeLossPlan, VolumeDeparture, WithVolumes};
 use flotilla_runtime::clock;
-use flotilla_runtime::wait::poll_until;
+use flotilla_runtime::wait::either;
 use flotilla_state::{Cluster, Command, MoveReason, volume_moves};
 use futures_util::future::join_all;
 use http::StatusCode;
@@ -47,8 +47,6 @@ use helper::{Access, in_time};
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a move waits for client changes to its containers.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The polling interval for such changes.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of rounds in which containers are restarted, since they may depend on each other.
 const START_ROUNDS: usize = 5;
 
@@ -311,16 +309,9 @@ impl Rescheduler {
 
     /// Waits until a move is aborted, or done by another leader.
     async fn until_not_copying(&self, id: RequestId) {
-        let mut applied = self.core.store.watch();
-        let is_copying = || {
-            let cluster = self.core.cluster();
-            cluster.volume_move(id).is_some_and(|one| one.is_copying())
-        };
-        while is_copying() {
-            if applied.changed().await.is_err() {
-                return std::future::pending().await;
-            }
-        }
+        let is_copying =
+            |cluster: &Cluster| cluster.volume_move(id).is_some_and(|one| one.is_copying());
+        self.core.until_state(|cluster| !is_copying(cluster)).await;
     }
 
     /// Stops the containers, copies the volumes, and commits the move.
@@ -466,15 +457,21 @@ impl Rescheduler {
 
     /// Waits until no client is changing an affected container.
     async fn until_unchanged(&self, term: &Term, moving: &VolumeMove) {
-        let is_changed = || {
-            let cluster = self.core.cluster();
-            let mut there = cluster.placements_on(moving.from);
-            there.any(|placement| {
-                volume_moves::open_volume_move_of(&cluster, placement).is_some()
-                    && term.busy.contains(&placement.request)
-            })
+        let is_affected = |cluster: &Cluster, request| {
+            let placement = cluster.placement(request);
+            placement.is_some_and(|it| volume_moves::open_volume_move_of(cluster, it).is_some())
         };
-        poll_until(POLL_INTERVAL, || !is_changed()).await;
+        let changing = || {
+            let cluster = self.core.cluster();
+            let mut there = cluster.placements_on(moving.from).map(|it| it.request);
+            there.find(|request| term.busy.contains(request) && is_affected(&cluster, *request))
+        };
+        while let Some(request) = changing() {
+            let unaffected = self
+                .core
+                .until_state(|cluster| !is_affected(cluster, request));
+            either(term.busy.until_unmarked(&request), unaffected).await;
+        }
     }
 
     fn switch(

@@ -10,6 +10,7 @@ use std::time::Duration;
 use api_compat::protocol::error::ApiError;
 use flotilla_model::{Network, Owner, Placement};
 use flotilla_planner::view::{View, networks};
+use flotilla_runtime::wait::{next, wait_until};
 
 use crate::Proxy;
 use crate::forward::reply::from_manager;
@@ -24,14 +25,8 @@ pub(crate) async fn until_tasks_have_left(
 ) -> Result<(), ApiError> {
     let unused = proxy.manager.networks.check_no_service_uses(network.id);
     unused.map_err(from_manager)?;
-    let mut changes = proxy.manager.watch();
-    let left = async {
-        while proxy.manager.view(|view| is_being_left(view, network)) {
-            if changes.changed().await.is_err() {
-                return;
-            }
-        }
-    };
+    let have_left = || !proxy.manager.view(|view| is_being_left(view, network));
+    let left = wait_until(|| next(proxy.manager.watch()), have_left);
     // After a timeout, the removal's error lists the remaining containers.
     let _ = tokio::time::timeout(TIMEOUT, left).await;
     Ok(())
