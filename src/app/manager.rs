@@ -116,7 +116,7 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
         managers: Arc::clone(&managers) as _,
     };
     let manager = Manager::open(settings, log, Arc::clone(&fleet), tasks.clone()).await?;
-    tasks.spawn(
+    tasks.spawn_until_stopped(
         tracing::info_span!("history"),
         Arc::clone(&manager.core).keep_history(),
     );
@@ -133,9 +133,9 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
         tracing::info_span!("entry point"),
         Arc::clone(&ingress).run(tasks.stopping()),
     );
-    tasks.spawn(
+    tasks.spawn_until_stopped(
         tracing::info_span!("taken ports"),
-        Arc::clone(&ingress).poll_peer_ports(tasks.stopping()),
+        Arc::clone(&ingress).poll_peer_ports(),
     );
     let socket = config.listen.iter().find_map(|listen| match listen {
         Listen::Unix(path) => Some(path.clone()),
@@ -165,19 +165,19 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
             services_always_on: config.services,
         },
     ));
-    tasks.spawn(
+    tasks.spawn_until_stopped(
         tracing::info_span!("certificates"),
-        flotilla_proxy::close_revoked_connections(Arc::clone(&proxy), tasks.stopping()),
+        flotilla_proxy::close_revoked_connections(Arc::clone(&proxy)),
     );
-    tasks.spawn(
+    tasks.spawn_until_stopped(
         tracing::info_span!("service events"),
-        flotilla_proxy::publish_swarm_events(Arc::clone(&proxy), tasks.stopping()),
+        flotilla_proxy::publish_swarm_events(Arc::clone(&proxy)),
     );
     if let Some((team, (dashboard, listener))) = team.zip(dashboard_listener) {
         tracing::info!(address = %dashboard.address, "serving the dashboard");
-        tasks.spawn(
+        tasks.spawn_until_stopped(
             tracing::info_span!("dashboard"),
-            team.serve(listener, Arc::clone(&proxy), tasks.stopping()),
+            team.serve(listener, Arc::clone(&proxy)),
         );
     }
     for (listener, address) in listeners.into_iter().zip(&config.listen) {
@@ -192,9 +192,9 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
         flotilla_proxy::serve_local_node(socket.clone(), Arc::clone(&proxy), tasks.stopping()),
     );
     if let Some(socket) = socket {
-        tasks.spawn(
+        tasks.spawn_until_stopped(
             tracing::info_span!("node sockets"),
-            flotilla_proxy::serve_nodes(socket, Arc::clone(&proxy), tasks.stopping()),
+            flotilla_proxy::serve_nodes(socket, Arc::clone(&proxy)),
         );
     }
     let outcome = wait_for_shutdown(&managers).await;

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_model::{ManagerId, Protocol};
-use flotilla_runtime::spawn::Stopping;
 use flotilla_transport::full;
 use futures_util::future::BoxFuture;
 use http::Request;
@@ -53,8 +52,8 @@ impl IngressServer {
         in_use().filter(is_foreign).collect()
     }
 
-    /// Polls the peers for their occupied ports until shutdown.
-    pub fn poll_peer_ports(self: Arc<Self>, mut stopping: Stopping) -> BoxFuture<'static, ()> {
+    /// Polls the peers for their occupied ports. Runs until it is cancelled.
+    pub fn poll_peer_ports(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             loop {
                 let others = self.manager.core.other_managers();
@@ -66,11 +65,7 @@ impl IngressServer {
                     // Keep the last result of an unreachable peer: its ports will still be occupied when it returns.
                     taken.extend(responses.into_iter().flatten());
                 }
-                tokio::select! {
-                    biased;
-                    () = stopping.wait() => return,
-                    () = tokio::time::sleep(POLL_INTERVAL) => {}
-                }
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         })
     }

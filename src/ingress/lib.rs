@@ -54,6 +54,7 @@ use flotilla_model::{
 };
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::{PinnedPool, Stopping, Tasks};
+use flotilla_runtime::wait::either;
 use flotilla_state::{Cluster, changes};
 use futures_util::future::BoxFuture;
 use raft_store::watch;
@@ -231,8 +232,9 @@ impl IngressServer {
                 return stopping.wait().await;
             }
             let _ = tokio::time::timeout(SYNC_TIMEOUT, self.fleet.until_listed()).await;
-            let maintenance = Arc::clone(&self).maintenance(self.tasks.stopping());
-            self.tasks.spawn(tracing::info_span!("upkeep"), maintenance);
+            let maintenance = Arc::clone(&self).maintenance();
+            self.tasks
+                .spawn_until_stopped(tracing::info_span!("upkeep"), maintenance);
             let mut revision = self.fleet.inventory.follow_published();
             let mut commits = self.manager.watch();
             let mut seen = Arc::default();
@@ -275,14 +277,9 @@ impl IngressServer {
         })
     }
 
-    /// Runs periodic maintenance until shutdown.
-    async fn maintenance(self: Arc<Self>, mut stopping: Stopping) {
-        tokio::select! {
-            biased;
-            () = stopping.wait() => {}
-            () = self.sweep() => {}
-            () = web::manage_certificates(&self.manager) => {}
-        }
+    /// Runs periodic maintenance.
+    async fn maintenance(self: Arc<Self>) {
+        either(self.sweep(), web::manage_certificates(&self.manager)).await;
     }
 
     /// Waits until the listeners match the container's published ports, so that a client can connect as soon as a start

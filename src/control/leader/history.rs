@@ -22,16 +22,11 @@ impl Core {
         self.history.lock().newest(is_wanted)
     }
 
-    /// Records the changes of the state, until the manager stops.
+    /// Records the changes of the state. Runs until it is cancelled.
     pub async fn keep_history(self: Arc<Self>) {
-        let (mut news, mut stopping) = (self.watch(), self.tasks.stopping());
+        let mut news = self.watch();
         let mut before = self.cluster();
-        loop {
-            tokio::select! {
-                biased;
-                () = stopping.wait() => return,
-                changed = news.changed() => if changed.is_err() { return },
-            }
+        while news.changed().await.is_ok() {
             let now = self.cluster();
             let why_there = |request| self.term().scheduler.lock().recent.summary(request);
             for entry in changes(&before, &now, why_there) {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::Stopping;
 use raft_store::Status;
 
 use super::Manager;
@@ -16,12 +15,12 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Manager {
     /// Leads whenever this manager is elected, until it stops.
-    pub(super) async fn lead(self: Arc<Self>, mut stopping: Stopping) {
-        tokio::select! {
-            biased;
-            () = stopping.wait() => {}
-            () = self.lead_when_elected() => {}
-        }
+    pub(super) async fn lead(self: Arc<Self>) {
+        self.core
+            .tasks
+            .stopping()
+            .run(self.lead_when_elected())
+            .await;
         // A leader steps down just before it stops. Its jobs must end even if the stop was noticed first.
         let term = self.core.term();
         if term.log.is_over() {

@@ -13,6 +13,7 @@ use flotilla_planner::view::{Settings, View};
 use flotilla_runtime::spawn::Tasks;
 use flotilla_state::Cluster;
 use raft_store::watch;
+use tracing::info_span;
 
 use crate::leader::peers::Leader;
 use crate::metrics::Metrics;
@@ -101,53 +102,37 @@ impl Manager {
         let scaling = Arc::clone(&self.autoscaler).autoscale(Arc::clone(&term));
         self.containers.start_spec_refresh(&term);
         let mut over = term.tasks.stopping();
-        self.core
-            .tasks
-            .spawn(tracing::info_span!("term"), async move {
-                tokio::select! {
-                    biased;
-                    () = over.wait() => {}
-                    () = reconciling => {}
-                    () = copying => {}
-                    () = configuring => {}
-                    () = balancing => {}
-                    () = scaling => {}
-                }
-            });
+        self.core.tasks.spawn(info_span!("term"), async move {
+            tokio::select! {
+                biased;
+                () = over.wait() => {}
+                () = reconciling => {}
+                () = copying => {}
+                () = configuring => {}
+                () = balancing => {}
+                () = scaling => {}
+            }
+        });
     }
 
     /// Connects to the known nodes and the engines in `given`, and starts the background tasks. Returns once each
     /// engine has responded or failed, so duplicate host names are numbered in the order of `given`, and the first
     /// client sees the containers of all responsive engines.
     pub async fn pool(self: &Arc<Self>, given: Vec<Member>) {
+        let (tasks, nodes) = (&self.core.tasks, || Arc::clone(&self.nodes));
         self.nodes.connect_all(given).await;
         if self.core.is_alone() {
-            let detecting = Arc::clone(&self.nodes).detect_cold_boot(self.core.cluster());
-            self.core
-                .tasks
-                .spawn(tracing::info_span!("cold boot"), detecting);
+            let detecting = nodes().detect_cold_boot(self.core.cluster());
+            tasks.spawn_until_stopped(info_span!("cold boot"), detecting);
         }
         let before = self.core.term();
-        let leading = Arc::clone(self);
-        let span = tracing::info_span!("leadership");
-        self.core
-            .tasks
-            .spawn(span, leading.lead(self.core.tasks.stopping()));
-        let span = tracing::info_span!("nodes");
-        let following = Arc::clone(&self.nodes).follow_nodes(self.core.tasks.stopping());
-        self.core.tasks.spawn(span, following);
-        let span = tracing::info_span!("node addresses");
-        let resolving = Arc::clone(&self.nodes).follow_addresses(self.core.tasks.stopping());
-        self.core.tasks.spawn(span, resolving);
-        let span = tracing::info_span!("tls files");
-        let sharing = Arc::clone(&self.nodes).share_tls_files(self.core.tasks.stopping());
-        self.core.tasks.spawn(span, sharing);
-        let span = tracing::info_span!("host checks");
-        let checking = Arc::clone(&self.nodes).check_hosts(self.core.tasks.stopping());
-        self.core.tasks.spawn(span, checking);
-        let span = tracing::info_span!("networks");
-        let watching = Arc::clone(&self.networks).watch_networks(self.core.tasks.stopping());
-        self.core.tasks.spawn(span, watching);
+        tasks.spawn(info_span!("leadership"), Arc::clone(self).lead());
+        tasks.spawn_until_stopped(info_span!("nodes"), nodes().follow_nodes());
+        tasks.spawn_until_stopped(info_span!("node addresses"), nodes().follow_addresses());
+        tasks.spawn_until_stopped(info_span!("tls files"), nodes().share_tls_files());
+        tasks.spawn_until_stopped(info_span!("host checks"), nodes().check_hosts());
+        let watching = Arc::clone(&self.networks).watch_networks();
+        tasks.spawn_until_stopped(info_span!("networks"), watching);
         let hosts = self.core.fleet.hosts();
         let listed = hosts.values().filter(|host| host.is_up());
         let listed = listed.map(|host| host.until_synced());

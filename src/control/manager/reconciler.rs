@@ -105,17 +105,12 @@ impl Manager {
                 continue;
             };
             let busy = term.busy_with(request);
-            let mut stopping = term.tasks.stopping();
             let refreshing = async move {
-                tokio::select! {
-                    biased;
-                    () = stopping.wait() => {}
-                    () = host.refresh(id) => {}
-                }
+                host.refresh(id).await;
                 drop(busy);
             };
             let span = tracing::debug_span!(parent: None, "refresh", container = %id);
-            term.tasks.spawn(span, refreshing);
+            term.tasks.spawn_until_stopped(span, refreshing);
         }
     }
 
@@ -216,7 +211,6 @@ impl Manager {
             return false;
         }
         let (manager, term) = (Arc::clone(self), Arc::clone(term));
-        let mut stopping = term.tasks.stopping();
         // A job may lead to another one. Nested spans without end would overflow the stack, so this span has no
         // parent.
         let span = tracing::info_span!(parent: None, "job", ?job);
@@ -225,18 +219,13 @@ impl Manager {
         // run.
         let must_wait = matches!(job, Job::Start(_) | Job::RemoveTask(_));
         let basis = term.log.basis();
-        tasks.spawn(span, async move {
+        tasks.spawn_until_stopped(span, async move {
             let is_decided = (!must_wait || term.log.are_committed(basis).await)
                 && (!job.may_undo_next_leader() || manager.core.confirm_leadership().await.is_ok());
             let mut is_done = false;
             if let Some(host) = manager.core.fleet.host(&node).filter(|_| is_decided) {
-                let result = tokio::select! {
-                    biased;
-                    () = stopping.wait() => return,
-                    result = manager.perform(&term, &host, &job) => result,
-                };
                 let node = &host.info.name;
-                match result {
+                match manager.perform(&term, &host, &job).await {
                     Ok(()) => is_done = true,
                     Err(JobError::Pending(reason)) => {
                         tracing::debug!(%node, reason, "a job has to wait")

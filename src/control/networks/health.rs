@@ -15,7 +15,6 @@ use flotilla_planner::overlay::protocol::Order;
 use flotilla_planner::overlay::{SwitchStatus, problems, warnings};
 use flotilla_planner::view::{Switches, overlay};
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::Stopping;
 use flotilla_state::Command;
 use futures_util::{StreamExt as _, stream};
 
@@ -65,15 +64,7 @@ impl Networks {
     }
 
     /// Keeps the warnings up to date until the manager stops.
-    pub(crate) async fn watch_networks(self: Arc<Self>, mut stopping: Stopping) {
-        tokio::select! {
-            biased;
-            () = stopping.wait() => {}
-            () = self.keep_network_warnings() => {}
-        }
-    }
-
-    async fn keep_network_warnings(&self) {
+    pub(crate) async fn watch_networks(self: Arc<Self>) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let mut found = Vec::new();

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 use flotilla_engine::Host;
 use flotilla_model::{Endpoint, NodeId};
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::Stopping;
 use futures_util::{StreamExt as _, stream};
 
 use super::Nodes;
@@ -46,22 +45,15 @@ impl Nodes {
     }
 
     /// Keeps the addresses of nodes up to date with their names, until the manager stops.
-    pub(crate) async fn follow_addresses(self: Arc<Self>, mut stopping: Stopping) {
+    pub(crate) async fn follow_addresses(self: Arc<Self>) {
         let mut last_lookups = BTreeMap::new();
         loop {
-            let round = async {
-                tokio::time::sleep(POLL_INTERVAL).await;
-                let due = self.due_for_lookup(&mut last_lookups);
-                let refresh = |host| self.refresh_address(host);
-                stream::iter(due)
-                    .for_each_concurrent(CONCURRENT_LOOKUPS, refresh)
-                    .await;
-            };
-            tokio::select! {
-                biased;
-                () = stopping.wait() => return,
-                () = round => {}
-            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let due = self.due_for_lookup(&mut last_lookups);
+            let refresh = |host| self.refresh_address(host);
+            stream::iter(due)
+                .for_each_concurrent(CONCURRENT_LOOKUPS, refresh)
+                .await;
         }
     }
 

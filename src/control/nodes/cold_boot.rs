@@ -31,13 +31,8 @@ impl Nodes {
             return;
         }
         let listed = join_all(reached.iter().map(|host| host.until_synced()));
-        let mut stopping = self.core.tasks.stopping();
-        tokio::select! {
-            biased;
-            () = stopping.wait() => return,
-            // An engine that has not listed by then is left out.
-            _ = tokio::time::timeout(LIST_TIMEOUT, listed) => {}
-        }
+        // An engine that has not listed by then is left out.
+        let _ = tokio::time::timeout(LIST_TIMEOUT, listed).await;
         let times = reached.iter().filter_map(|host| {
             let started = host.observed().networks.engine_started?;
             Some((ready_since(host)?, started))

@@ -12,7 +12,6 @@ use flotilla_engine::Host;
 use flotilla_model::encryption::Seal;
 use flotilla_model::{Endpoint, NodeId};
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::Stopping;
 use flotilla_state::{Cluster, Command, TLS_FILES};
 use flotilla_transport::SharedFiles;
 use flotilla_transport::certificates::{TlsContent, TlsFiles};
@@ -45,18 +44,14 @@ fn files_in(cluster: &Cluster, seal: &Seal, endpoint: &Endpoint) -> Option<TlsCo
 
 impl Nodes {
     /// Shares this machine's files when they are new or renewed, until the manager stops.
-    pub(crate) async fn share_tls_files(self: Arc<Self>, mut stopping: Stopping) {
+    pub(crate) async fn share_tls_files(self: Arc<Self>) {
         // Each set of files is handled once, so managers with different files do not keep overwriting each other.
         let mut done = BTreeMap::new();
         loop {
             for host in self.core.fleet.hosts().values() {
                 self.share_files_for(host, &mut done).await;
             }
-            tokio::select! {
-                biased;
-                () = stopping.wait() => return,
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
-            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

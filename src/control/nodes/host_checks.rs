@@ -18,7 +18,6 @@ use flotilla_model::inventory::{Contact, Evidence, HostStatus, Liveness};
 use flotilla_model::{Endpoint, NodeId, RequestId};
 use flotilla_planner::view::CheckedPort;
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::Stopping;
 use flotilla_runtime::wait::poll_until;
 use flotilla_transport::HostProbe;
 use futures_util::future::{join, join_all};
@@ -47,7 +46,7 @@ const WITNESS_DELAY: Duration = Duration::from_millis(1100);
 impl Nodes {
     /// Starts a task for each node that checks its host whenever its engine does not respond. Runs until the manager
     /// stops.
-    pub(crate) async fn check_hosts(self: Arc<Self>, mut stopping: Stopping) {
+    pub(crate) async fn check_hosts(self: Arc<Self>) {
         let mut nodes = self.core.fleet.watch_nodes();
         let mut checked: Arc<BTreeMap<NodeId, Arc<Host>>> = Arc::default();
         loop {
@@ -57,20 +56,17 @@ impl Nodes {
                 if !checked.get(id).is_some_and(|old| Arc::ptr_eq(old, host)) {
                     let span = tracing::info_span!(parent: None, "check", node = %host.info.name);
                     let checking = Arc::clone(&self).check_host(Arc::clone(host));
-                    self.core.tasks.spawn(span, checking);
+                    self.core.tasks.spawn_until_stopped(span, checking);
                 }
             }
             checked = hosts;
-            tokio::select! {
-                biased;
-                () = stopping.wait() => return,
-                changed = nodes.changed() => if changed.is_err() { return },
+            if nodes.changed().await.is_err() {
+                return;
             }
         }
     }
 
     async fn check_host(self: Arc<Self>, host: Arc<Host>) {
-        let mut stopping = self.core.tasks.stopping();
         let mut health = host.watch_health();
         let mut last_reply = None;
         let checking = async {
@@ -91,7 +87,6 @@ impl Nodes {
         };
         tokio::select! {
             biased;
-            () = stopping.wait() => {}
             () = host.until_left() => {}
             () = checking => {}
         }

@@ -14,7 +14,6 @@ use flotilla_planner::requests::nodes::bootstrap::contacts;
 use flotilla_planner::requests::nodes::update::NodeChange;
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::Stopping;
 use flotilla_state::{Cluster, Command, Refusal};
 use jiff::Timestamp;
 use tokio::sync::MutexGuard;
@@ -265,22 +264,14 @@ impl Nodes {
         if self.try_join(&member, contacted).await.is_ok() {
             return;
         }
-        let this = Arc::clone(self);
-        let stopping = self.core.tasks.stopping();
         let span = tracing::info_span!("join", engine = member.endpoint.shown());
-        self.core.tasks.spawn(
-            span,
-            async move { this.keep_trying(member, stopping).await },
-        );
+        let joining = Arc::clone(self).keep_trying(member);
+        self.core.tasks.spawn_until_stopped(span, joining);
     }
 
-    async fn keep_trying(self: Arc<Self>, member: Member, mut stopping: Stopping) {
+    async fn keep_trying(self: Arc<Self>, member: Member) {
         loop {
-            tokio::select! {
-                biased;
-                () = stopping.wait() => return,
-                () = tokio::time::sleep(CONNECT_INTERVAL) => {}
-            }
+            tokio::time::sleep(CONNECT_INTERVAL).await;
             let contacted = self.contact_engine(&member).await;
             if self.try_join(&member, contacted).await.is_ok() {
                 return;

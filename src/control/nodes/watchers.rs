@@ -7,7 +7,6 @@ use std::sync::Arc;
 use flotilla_engine::Host;
 use flotilla_model::{ContainerId, Endpoint, Node, NodeId};
 use flotilla_planner::requests::nodes::admission::Member;
-use flotilla_runtime::spawn::Stopping;
 use flotilla_state::{Cause, Cluster, Tombstone, cancelled_moves, changes, deferred};
 
 use super::Nodes;
@@ -15,7 +14,7 @@ use crate::nodes::registration::START_TIMEOUT;
 
 impl Nodes {
     /// Keeps the fleet in sync with the state, until the manager stops.
-    pub(crate) async fn follow_nodes(self: Arc<Self>, mut stopping: Stopping) {
+    pub(crate) async fn follow_nodes(self: Arc<Self>) {
         let mut applied = self.core.store.watch();
         let mut seen = Arc::<Cluster>::default();
         loop {
@@ -39,10 +38,8 @@ impl Nodes {
             self.show_restored(&seen, &now);
             self.reclassify(&seen, &now);
             seen = now;
-            tokio::select! {
-                biased;
-                () = stopping.wait() => return,
-                changed = applied.changed() => if changed.is_err() { return },
+            if applied.changed().await.is_err() {
+                return;
             }
         }
     }

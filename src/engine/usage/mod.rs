@@ -16,6 +16,7 @@ use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, NodeId};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Tasks;
+use flotilla_runtime::wait::either;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt as _};
 use http::StatusCode;
@@ -130,7 +131,6 @@ impl Usage {
 
     /// Samples a node until all interest and samples have expired, or it goes down.
     async fn follow(self: Arc<Self>, host: Arc<Host>) {
-        let mut stopping = self.tasks.stopping();
         let rounds = async {
             while !self.with(&host, |samples| samples.is_empty()) {
                 let wake = self.wake.notified();
@@ -138,12 +138,7 @@ impl Usage {
                 let _ = tokio::time::timeout(SECOND_SAMPLE_DELAY, wake).await;
             }
         };
-        tokio::select! {
-            biased;
-            () = stopping.wait() => {}
-            _ = host.lost() => {}
-            () = rounds => {}
-        }
+        self.tasks.stopping().run(either(host.lost(), rounds)).await;
         self.nodes.lock().remove(&host.info.id);
     }
 

@@ -16,7 +16,7 @@ use flotilla_model::admin_api::{Link, LinkRequest};
 use flotilla_model::encryption::Seal;
 use flotilla_model::{Caller, Realm};
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::{Stopping, spawn_detached};
+use flotilla_runtime::spawn::spawn_detached;
 use flotilla_transport::certificates::BrowserServer;
 use flotilla_transport::{Body, full, keep_alive};
 use futures_util::StreamExt as _;
@@ -82,21 +82,16 @@ impl Team {
         })
     }
 
-    /// Serves browsers until the manager stops.
+    /// Serves browsers. Runs until it is cancelled.
     pub fn serve(
         self: Arc<Self>,
         listener: TcpListener,
         proxy: Arc<Proxy>,
-        mut stopping: Stopping,
     ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
             loop {
-                let accepted = tokio::select! {
-                    biased;
-                    () = stopping.wait() => return,
-                    accepted = listener.accept() => accepted,
-                };
+                let accepted = listener.accept().await;
                 let (Ok((stream, address)), Ok(permit)) =
                     (accepted, Arc::clone(&permits).try_acquire_owned())
                 else {

@@ -55,7 +55,8 @@ pub fn serve_local_node(
             None => None,
         };
         let Some((directory, (cluster, node))) = directory.zip(listeners) else {
-            return report(None, &proxy, stopping).await;
+            stopping.run(report(None, &proxy)).await;
+            return;
         };
         let serving_node = async {
             serve_scoped(node, Scope::Node, Arc::clone(&proxy), stopping.clone()).await;
@@ -69,7 +70,9 @@ pub fn serve_local_node(
         tokio::join!(
             serve(cluster, Arc::clone(&proxy), stopping.clone()),
             serving_node,
-            report(Some(directory.clone()), &proxy, stopping.clone())
+            stopping
+                .clone()
+                .run(report(Some(directory.clone()), &proxy))
         );
     })
 }
@@ -128,15 +131,11 @@ async fn reconcile(
     Ok(())
 }
 
-async fn report(directory: Option<PathBuf>, proxy: &Proxy, mut stopping: Stopping) {
+async fn report(directory: Option<PathBuf>, proxy: &Proxy) {
     let mut opened = Some(clock::now());
     let mut nodes = proxy.fleet.watch_nodes();
     loop {
-        let reported = tokio::select! {
-            biased;
-            () = stopping.wait() => return,
-            reported = reconcile(directory.as_deref(), &mut opened, proxy) => reported,
-        };
+        let reported = reconcile(directory.as_deref(), &mut opened, proxy).await;
         let pause = match reported {
             Ok(()) => POLL_INTERVAL,
             Err(error) => {
@@ -146,7 +145,6 @@ async fn report(directory: Option<PathBuf>, proxy: &Proxy, mut stopping: Stoppin
         };
         tokio::select! {
             biased;
-            () = stopping.wait() => return,
             changed = nodes.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(pause) => {}
         }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use flotilla_engine::Host;
 use flotilla_model::{NodeId, NodeName};
 use flotilla_runtime::fd_budget::exceeds_client_budget;
-use flotilla_runtime::spawn::{Stopping, spawn_detached};
+use flotilla_runtime::spawn::spawn_detached;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -38,12 +38,8 @@ pub(crate) fn node_socket_path(cluster_socket: &Path, node: &NodeName) -> PathBu
     cluster_socket.with_file_name(format!("{stem}-{node}{ending}"))
 }
 
-/// Serves a socket for each member of a multi-node cluster until the manager stops.
-pub fn serve_nodes(
-    cluster_socket: PathBuf,
-    proxy: Arc<Proxy>,
-    mut stopping: Stopping,
-) -> BoxFuture<'static, ()> {
+/// Serves a socket for each member of a multi-node cluster. Runs until it is cancelled.
+pub fn serve_nodes(cluster_socket: PathBuf, proxy: Arc<Proxy>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut nodes = proxy.fleet.watch_nodes();
         let mut served: BTreeSet<NodeId> = BTreeSet::new();
@@ -59,7 +55,6 @@ pub fn serve_nodes(
             }
             tokio::select! {
                 biased;
-                () = stopping.wait() => return,
                 Some(gone) = sockets.next() => drop(served.remove(&gone)),
                 changed = nodes.changed() => if changed.is_err() { return },
             }

@@ -15,7 +15,6 @@ use api_compat::protocol::error::ApiError;
 use flotilla_model::{Caller, ClientCertificate, ClientName, Serial};
 use flotilla_peers::{InboundPeer, Managers, Purpose};
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::Stopping;
 use flotilla_state::{Cluster, changes};
 use flotilla_transport::Connection;
 use flotilla_transport::certificates::{HostNames, Subject};
@@ -82,20 +81,12 @@ impl Drop for Entry {
     }
 }
 
-/// Closes connections as their certificates are revoked, until the manager stops.
-pub fn close_revoked_connections(
-    proxy: Arc<Proxy>,
-    mut stopping: Stopping,
-) -> BoxFuture<'static, ()> {
+/// Closes connections as their certificates are revoked. Runs until it is cancelled.
+pub fn close_revoked_connections(proxy: Arc<Proxy>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut changes = proxy.manager.watch();
         let mut seen = proxy.manager.cluster();
-        loop {
-            tokio::select! {
-                biased;
-                () = stopping.wait() => return,
-                changed = changes.changed() => if changed.is_err() { return },
-            }
+        while changes.changed().await.is_ok() {
             let now = proxy.manager.cluster();
             if changes::certificates_differ(&now, &seen) {
                 proxy.admitted.close_revoked_connections(&now);

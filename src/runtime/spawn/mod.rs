@@ -50,6 +50,19 @@ impl Tasks {
         self.spawn_boxed(span, Box::pin(task));
     }
 
+    /// Like [`Self::spawn`], but cancels `task` at shutdown.
+    pub fn spawn_until_stopped(
+        &self,
+        span: tracing::Span,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        self.spawn_boxed_until_stopped(span, Box::pin(task));
+    }
+
+    fn spawn_boxed_until_stopped(&self, span: tracing::Span, task: BoxedTask) {
+        self.spawn(span, self.stopping().run(task).map(drop));
+    }
+
     fn spawn_boxed(&self, span: tracing::Span, task: BoxedTask) {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         // Reap finished tasks, so that they do not accumulate until shutdown.
@@ -101,6 +114,15 @@ impl Stopping {
     pub async fn wait(&mut self) {
         // An error means that `Tasks` was dropped, which also counts as shutdown.
         let _ = self.0.wait_for(|stopping| *stopping).await;
+    }
+
+    /// Runs `work` until the manager is stopping. Returns `None` if that cancels it.
+    pub async fn run<T>(mut self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            () = self.wait() => None,
+            output = work => Some(output),
+        }
     }
 }
 
@@ -270,6 +292,18 @@ mod tests {
             left.try_recv()
                 .is_err_and(|e| e == tokio::sync::mpsc::error::TryRecvError::Disconnected)
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn shutdown_cancels_only_tasks_that_run_until_stopped() {
+        let tasks = Tasks::new();
+        tasks.spawn(tracing::Span::none(), std::future::pending());
+        tasks.spawn_until_stopped(tracing::Span::none(), std::future::pending());
+        assert_eq!(
+            tasks.stop_and_wait(async {}, Duration::from_secs(1)).await,
+            1
+        );
+        assert_eq!(tasks.stopping().run(async { 1 }).await, None);
     }
 
     #[tokio::test]

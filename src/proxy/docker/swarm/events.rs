@@ -6,27 +6,21 @@
 
 use std::sync::Arc;
 
-use flotilla_runtime::spawn::Stopping;
 use flotilla_state::Cluster;
 use futures_util::future::BoxFuture;
 
 use super::state_diff::{events, network_events, overlays};
 use crate::Proxy;
 
-/// Publishes swarm events until the manager stops.
-pub fn publish_swarm_events(proxy: Arc<Proxy>, mut stopping: Stopping) -> BoxFuture<'static, ()> {
+/// Publishes swarm events until it is cancelled.
+pub fn publish_swarm_events(proxy: Arc<Proxy>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut changes = proxy.manager.watch();
         let mut before = proxy.manager.cluster();
         let ring = &proxy.fleet.ring;
         let names = |cluster: &Cluster| overlays(cluster).map(|it| it.name.clone()).collect();
         ring.set_overlays(names(&before));
-        loop {
-            tokio::select! {
-                biased;
-                () = stopping.wait() => return,
-                changed = changes.changed() => if changed.is_err() { return },
-            }
+        while changes.changed().await.is_ok() {
             let now = proxy.manager.cluster();
             let of_networks = network_events(&before, &now);
             if !of_networks.is_empty() {
