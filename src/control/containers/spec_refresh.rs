@@ -3,7 +3,6 @@
 //! **Invariant**: a create spec is either current or marked as outdated in the state, so reconciliation retries a
 //! failed or missed refresh.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,21 +13,21 @@ use api_compat::extensions::policies::Policies;
 use api_compat::json::view::Malformed;
 use api_compat::networks::members::with_aliases;
 use flotilla_model::inventory::Container;
-use flotilla_model::{BlobId, Caller, Key, RequestId};
+use flotilla_model::{BlobId, Caller, RequestId};
 use flotilla_planner::scheduler::reschedule_info_of;
 use flotilla_runtime::clock;
 use flotilla_state::{Command, NewCreateSpec, Refusal, SAFE_MOVES};
-use parking_lot::Mutex;
-use tokio::sync::Notify;
+use futures_util::FutureExt as _;
 
 use super::Containers;
 use crate::Error;
 use crate::containers::create_spec::CreateSpec;
 use crate::leader::log::Proposal;
+use crate::leader::passes::Pass;
 use crate::leader::term::Term;
 
 /// Maximum number of concurrent refreshes. After an upgrade, all containers may need one.
-const MAX_CONCURRENCY: usize = 4;
+pub(crate) const MAX_CONCURRENCY: usize = 4;
 /// Timeout for one read.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay after a read has failed.
@@ -37,57 +36,25 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How long a client waits for its change to reach the create spec.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The containers whose create specs need a refresh.
-#[derive(Debug, Default)]
-pub(crate) struct SpecRefreshQueue {
-    due: Mutex<BTreeSet<RequestId>>,
-    wake: Notify,
-}
-
-impl SpecRefreshQueue {
-    pub(crate) fn add(&self, request: RequestId) {
-        self.due.lock().insert(request);
-        self.wake.notify_one();
-    }
-
-    async fn next(&self) -> RequestId {
-        loop {
-            let next = self.due.lock().pop_first();
-            match next {
-                Some(next) => return next,
-                None => self.wake.notified().await,
-            }
-        }
-    }
-}
-
 impl Containers {
-    /// Starts the refresh workers, which end with the term.
-    pub(crate) fn start_spec_refresh(self: &Arc<Self>, term: &Arc<Term>) {
-        for _ in 0..MAX_CONCURRENCY {
-            let (this, of) = (Arc::clone(self), Arc::clone(term));
-            let (mut over, mut stopping) = (term.tasks.stopping(), self.core.tasks.stopping());
-            let reading = async move {
-                loop {
-                    let request = of.create_specs.next().await;
-                    if let Err(error) = this.refresh_spec(&of, request).await {
-                        tracing::warn!(%request, %error, "failed to refresh a create spec");
-                        let again = clock::deadline(RETRY_DELAY);
-                        of.queue.add_at(Key::Request(request), again);
-                    }
-                }
-            };
-            self.core
-                .tasks
-                .spawn(tracing::info_span!("recipes"), async move {
-                    tokio::select! {
-                        biased;
-                        () = over.wait() => {}
-                        () = stopping.wait() => {}
-                        () = reading => {}
-                    }
-                });
-        }
+    /// Refreshes a container's create spec in the background, unless that is in progress.
+    pub(crate) fn spawn_spec_refresh(self: &Arc<Self>, term: &Arc<Term>, request: RequestId) {
+        let (this, of) = (Arc::clone(self), Arc::clone(term));
+        let refreshing = async move {
+            let _permit = of.spec_refreshes.acquire().await;
+            // Boxed, so that a waiting refresh needs little memory.
+            let error = Box::pin(this.refresh_spec(&of, request)).await.err()?;
+            tracing::warn!(%request, %error, "failed to refresh a create spec");
+            Some(RETRY_DELAY)
+        };
+        let refreshing = self
+            .core
+            .tasks
+            .stopping()
+            .run(refreshing)
+            .map(Option::flatten);
+        let refreshing = term.tasks.stopping().run(refreshing).map(Option::flatten);
+        term.spawn_pass(Pass::SpecRefresh(request), refreshing);
     }
 
     /// Marks a container's create spec as outdated. Call it before a change that is not committed otherwise. `leaves`

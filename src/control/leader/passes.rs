@@ -1,4 +1,5 @@
-//! Background passes over a node or a service. Only one pass of a kind runs per object, and it requeues the object.
+//! Background passes over a node, service or container. Only one pass of a kind runs per object, and it requeues
+//! the object.
 //!
 //! Unlike a job in [`attempts`](super::attempts), a pass chooses its own delay and keeps no history.
 
@@ -6,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_model::{Key, NodeId, ServiceId};
+use flotilla_model::{Key, NodeId, RequestId, ServiceId};
 use flotilla_runtime::clock;
 use parking_lot::Mutex;
 
@@ -21,6 +22,8 @@ pub(crate) enum Pass {
     Placement(ServiceId),
     /// Asks the other managers whether they reach a node.
     Reachability(NodeId),
+    /// Reads the create spec of a container from its engine.
+    SpecRefresh(RequestId),
 }
 
 impl Pass {
@@ -28,6 +31,7 @@ impl Pass {
         match self {
             Self::Evacuation(node) | Self::Reachability(node) => Key::Node(node),
             Self::Placement(service) => Key::Service(service),
+            Self::SpecRefresh(request) => Key::Request(request),
         }
     }
 
@@ -36,6 +40,7 @@ impl Pass {
             Self::Evacuation(node) => tracing::info_span!(parent: None, "move", %node),
             Self::Placement(service) => tracing::info_span!(parent: None, "place", %service),
             Self::Reachability(node) => tracing::info_span!(parent: None, "reach", %node),
+            Self::SpecRefresh(_) => tracing::info_span!(parent: None, "create spec"),
         }
     }
 }
@@ -54,9 +59,10 @@ impl Passes {
             .or_default()
     }
 
-    /// Returns true if the object must be requeued at once. Kinds other than evacuation always return a delay instead.
+    /// Returns true if the object must be requeued at once. The other kinds always return a delay instead.
     fn end(&self, pass: Pass) -> bool {
-        self.0.lock().remove(&pass) == Some(true) && matches!(pass, Pass::Evacuation(_))
+        self.0.lock().remove(&pass) == Some(true)
+            && matches!(pass, Pass::Evacuation(_) | Pass::SpecRefresh(_))
     }
 }
 
@@ -98,14 +104,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pass_excludes_itself_and_only_an_evacuation_repeats() {
+    fn a_pass_excludes_itself_and_only_some_kinds_repeat() {
         let node = NodeId::from_bytes([1; 16]);
-        let both = [Pass::Evacuation(node), Pass::Reachability(node)];
+        let refresh = Pass::SpecRefresh(RequestId::from_bytes([1; 16]));
+        let all = [Pass::Evacuation(node), refresh, Pass::Reachability(node)];
         let passes = Passes::default();
-        assert_eq!(both.map(|pass| passes.begin(pass)), [true, true]);
-        assert_eq!(both.map(|pass| passes.begin(pass)), [false, false]);
-        assert_eq!(both.map(|pass| passes.end(pass)), [true, false]);
-        assert_eq!(both.map(|pass| passes.begin(pass)), [true, true]);
-        assert_eq!(both.map(|pass| passes.end(pass)), [false, false]);
+        assert_eq!(all.map(|pass| passes.begin(pass)), [true; 3]);
+        assert_eq!(all.map(|pass| passes.begin(pass)), [false; 3]);
+        assert_eq!(all.map(|pass| passes.end(pass)), [true, true, false]);
+        assert_eq!(all.map(|pass| passes.begin(pass)), [true; 3]);
+        assert_eq!(all.map(|pass| passes.end(pass)), [false; 3]);
     }
 }

@@ -18,10 +18,11 @@ use flotilla_state::Cluster;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use raft_store::{ProposeError, Store};
+use tokio::sync::Semaphore;
 
 use crate::Error;
 use crate::autoscaling::ScalingState;
-use crate::containers::spec_refresh::SpecRefreshQueue;
+use crate::containers::spec_refresh;
 use crate::leader::attempts::Attempts;
 use crate::leader::in_progress::{InProgress, Mark};
 use crate::leader::log::Log;
@@ -54,8 +55,8 @@ pub(crate) struct Term {
     pub(crate) unanswered: Mutex<BTreeSet<RequestId>>,
     /// The objects to check.
     pub(crate) queue: WorkQueue,
-    /// The containers whose create specs need a refresh.
-    pub(crate) create_specs: SpecRefreshQueue,
+    /// Limits the concurrent refreshes of create specs.
+    pub(crate) spec_refreshes: Semaphore,
     /// The overlay networks whose switches may need an update.
     pub(crate) switches: SwitchQueue,
     /// The attempts of all jobs, and the times for the next ones.
@@ -93,7 +94,7 @@ impl Term {
             starting: InProgress::default(),
             pending_network_removals: Mutex::default(),
             queue: WorkQueue::default(),
-            create_specs: SpecRefreshQueue::default(),
+            spec_refreshes: Semaphore::new(spec_refresh::MAX_CONCURRENCY),
             switches: SwitchQueue::default(),
             attempts: Mutex::default(),
             stale_tags: Mutex::default(),

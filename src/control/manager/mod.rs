@@ -100,7 +100,6 @@ impl Manager {
         let configuring = Arc::clone(&self.networks).update_switches(Arc::clone(&term));
         let balancing = Arc::clone(&self.rescheduler).auto_rebalance(Arc::clone(&term));
         let scaling = Arc::clone(&self.autoscaler).autoscale(Arc::clone(&term));
-        self.containers.start_spec_refresh(&term);
         let mut over = term.tasks.stopping();
         self.core.tasks.spawn(info_span!("term"), async move {
             tokio::select! {

@@ -174,7 +174,9 @@ impl Manager {
                     Action::Run(node, job) => jobs += usize::from(self.run(term, node, job, key)),
                     Action::MarkUnmanaged(id) => self.core.fleet.inventory.mark_unmanaged(&id),
                     Action::Reclassify(id) => shown.push(id),
-                    Action::FetchCreateSpec(request) => term.create_specs.add(request),
+                    Action::FetchCreateSpec(request) => {
+                        self.containers.spawn_spec_refresh(term, request)
+                    }
                     Action::Evacuate(node, because) => {
                         self.rescheduler.evacuate(term, node, because)
                     }
