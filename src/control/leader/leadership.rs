@@ -40,13 +40,18 @@ impl Core {
         }
     }
 
-    /// Waits until the state shows all that was committed before. Returns false if that takes too long.
-    pub async fn has_caught_up(&self) -> bool {
+    /// Waits until the state shows all that was committed before. Fails if that takes too long.
+    pub async fn catch_up(&self) -> Result<(), Error> {
         let deadline = clock::deadline(COMMIT_TIMEOUT);
-        match self.store.read_index(deadline).await {
-            Ok(index) => self.store.at_least(index, deadline).await.is_ok(),
-            Err(_) => false,
-        }
+        let index = self
+            .store
+            .read_index(deadline)
+            .await
+            .map_err(Error::Commit)?;
+        let applied = self.store.at_least(index, deadline).await;
+        applied
+            .map(drop)
+            .map_err(|_| Error::Commit(ProposeError::Unknown))
     }
 
     /// Fails unless a quorum confirms that this manager's state is current. A leader that is partitioned from the others
@@ -57,7 +62,7 @@ impl Core {
         }
         tokio::select! {
             biased;
-            true = self.has_caught_up() => Ok(()),
+            Ok(()) = self.catch_up() => Ok(()),
             _ = tokio::time::timeout(COMMIT_TIMEOUT, self.until_leader_changes(Leader::Me)) => {
                 Err(Error::Commit(ProposeError::NotLeader { hint: None }))
             }

@@ -42,7 +42,7 @@ impl Manager {
                 () = self.forget_changes() => continue,
             };
             let Ok(number) = elected else { return };
-            if !self.core.has_caught_up().await {
+            if self.core.catch_up().await.is_err() {
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }

@@ -200,11 +200,13 @@ impl Networks {
             self.expect_none_running(id).await?;
             match self.forget_network(id, &silent, &inspected, caller).await {
                 Ok(_) => break,
-                // An engine may have removed the containers a moment ago, and the manager does not know it yet.
-                Err(Error::Refused(Refusal::NetworkInUse { .. }))
-                    if self.forget_one_gone(id).await => {}
                 Err(Error::Refused(refusal @ Refusal::NetworkInUse { .. })) => {
-                    return Err(self.in_use_error(id, &silent, refusal));
+                    // An engine may have removed the containers a moment ago, and the manager does not know it yet.
+                    let forgotten = self.forget_one_gone(id).await;
+                    if !matches!(forgotten, Ok(true)) {
+                        self.core.log_failure(forgotten);
+                        return Err(self.in_use_error(id, &silent, refusal));
+                    }
                 }
                 Err(error) => return Err(error),
             }
@@ -279,7 +281,7 @@ impl Networks {
 
     /// Asks engines about the placements in the network. Ends the first one whose container is gone, and returns true
     /// if there was one.
-    async fn forget_one_gone(&self, id: NetworkId) -> bool {
+    async fn forget_one_gone(&self, id: NetworkId) -> Result<bool, Error> {
         for placement in self
             .core
             .view(|view| networks::placements_in_network(view, id))
@@ -288,10 +290,14 @@ impl Networks {
                 && !self.cleanup.confirm_exists(placement.node, container).await
             {
                 let request = placement.request;
-                return self.core.commit(Command::Remove { request }).await.is_ok();
+                return self
+                    .core
+                    .commit(Command::Remove { request })
+                    .await
+                    .map(|_| true);
             }
         }
-        false
+        Ok(false)
     }
 
     /// Adds the names of the containers in the network to a refusal, if any of them exist.

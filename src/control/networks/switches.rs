@@ -258,7 +258,7 @@ impl Networks {
             // Either another manager leads by now, or the time of the log was set back.
             Ok(ConfigResponse::Later(revision)) => {
                 tracing::debug!(%node, revision, "a switch has a later configuration");
-                let leads = self.core.has_caught_up().await
+                let leads = self.core.catch_up().await.is_ok()
                     && self.core.store.status().borrow().is_leader();
                 leads.then(|| unknown(revision))
             }

@@ -82,14 +82,14 @@ impl Rescheduler {
                     .await
             }
             Some(_) => Err(JobError::Pending("the term has ended")),
-            None if self
-                .services
-                .is_refused(term, placement, TaskState::Rejected, &outcome)
-                .await =>
-            {
-                Ok(())
-            }
             None => {
+                let ended =
+                    self.services
+                        .end_if_refused(term, placement, TaskState::Rejected, &outcome);
+                match ended.await {
+                    Ok(true) => return Ok(()),
+                    ended => self.core.log_failure(ended),
+                }
                 if let (Err(Error::Engine(_)), Some(spec)) = (&outcome, &spec) {
                     let renewed = self.retry_with_new_id(term, placement, spec).await;
                     self.core.log_failure(renewed);
@@ -470,10 +470,10 @@ impl Rescheduler {
             Ok(StartOutcome::Refused(error)) => Ok(EngineReply::refusal(&error)),
             Err(error) => Err(error),
         };
-        let has_ended = self
+        let ended = self
             .services
-            .is_refused(term, placement, TaskState::Failed, &outcome);
-        match has_ended.await {
+            .end_if_refused(term, placement, TaskState::Failed, &outcome);
+        match ended.await? {
             true => Ok(()),
             false => Err(failure(placement, outcome)),
         }

@@ -26,26 +26,25 @@ const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(3);
 impl Services {
     /// Ends a task whose container an engine refused to create or start. Returns false if the container is not a
     /// task's, or the failure is transient.
-    pub(crate) async fn is_refused(
+    pub(crate) async fn end_if_refused(
         &self,
         term: &Term,
         placement: &Placement,
         state: TaskState,
         reply: &Result<EngineReply, Error>,
-    ) -> bool {
+    ) -> Result<bool, Error> {
         let is_final = failure(reply).is_none_or(|failure| failure.ends_task());
         let cluster = term.log.expected();
         let task = match &placement.owner {
             Owner::Task { service, task, .. } => cluster.task(*service, *task),
             Owner::Plain => None,
         };
-        match task.filter(|_| is_final) {
-            Some(task) => {
-                self.end_task(term, task, state, failure_reason(reply))
-                    .await
-            }
-            None => false,
-        }
+        let Some(task) = task.filter(|_| is_final) else {
+            return Ok(false);
+        };
+        self.end_task(term, task, state, failure_reason(reply))
+            .await?;
+        Ok(true)
     }
 
     /// Drains a task's connections, then stops its container with the configured signal and timeout.

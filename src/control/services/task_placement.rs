@@ -128,8 +128,11 @@ impl Services {
                 };
                 let state = TaskState::Rejected;
                 match self.end_task(term, &waiting.task, state, why).await {
-                    true => PlacementOutcome::Placed,
-                    false => PlacementOutcome::Later,
+                    Ok(()) => PlacementOutcome::Placed,
+                    failed => {
+                        self.core.log_failure(failed);
+                        PlacementOutcome::Later
+                    }
                 }
             }
             Err(NotPlaced::Later(error)) => {
@@ -251,22 +254,18 @@ impl Services {
         Some(Obstacle { why, nodes })
     }
 
-    /// Records that a task has ended because an engine refused to create or start its container. Returns true if that
-    /// is committed.
+    /// Records that a task has ended because an engine refused to create or start its container.
     pub(super) async fn end_task(
         &self,
         term: &Term,
         task: &Task,
         state: TaskState,
         why: String,
-    ) -> bool {
+    ) -> Result<(), Error> {
         tracing::warn!(task = %task.id, why, "a task does not run");
         let command = self.core.view_of(&term.log.expected(), |view| {
             failed_task(view, task, state, why)
         });
-        let ended = self.core.commit(command).await;
-        let is_committed = ended.is_ok();
-        self.core.log_failure(ended);
-        is_committed
+        self.core.commit(command).await.map(drop)
     }
 }

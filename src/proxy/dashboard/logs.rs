@@ -197,7 +197,7 @@ impl Drop for Running {
 impl Reader {
     /// Reads the backlog, then follows each run of the container.
     async fn run(mut self) {
-        let has_terminal = self.until_inspected().await;
+        let has_terminal = self.has_terminal().await;
         self.copy(false, has_terminal).await;
         self.loading = None;
         let mut read = (self.container.since, false);
@@ -211,7 +211,7 @@ impl Reader {
     }
 
     /// Returns true if the container has a TTY. Adds one notice line and retries while its engine is unreachable.
-    async fn until_inspected(&mut self) -> bool {
+    async fn has_terminal(&mut self) -> bool {
         let at = clock::now();
         loop {
             if let Some(has_terminal) = self.inspect().await {

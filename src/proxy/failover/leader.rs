@@ -39,10 +39,21 @@ const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which that container's event is presumed lost.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a lookup on the leader, or for catching up with it.
-pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Paths that are never forwarded: the manager list, which is the local view, and backups, which are large.
 const LOCAL_PATHS: [&str; 2] = [admin_api::MANAGERS, admin_api::BACKUP];
+
+/// Why this manager's state or inventory may be outdated.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Outdated {
+    #[error("the leader did not respond")]
+    NoLeader,
+    #[error("the leader knows a container that this manager does not observe")]
+    Unobserved,
+    #[error(transparent)]
+    Manager(#[from] flotilla_control::Error),
+}
 
 /// Reads a request's attempt and caller from its headers.
 pub(crate) fn attempt(headers: &HeaderMap, peer: &mut Peer) -> Attempt {
@@ -71,7 +82,8 @@ pub(crate) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         before.capture(proxy, &exchange, &body);
         let leader = proxy.manager.leader();
         let is_repeated = exchange.attempt.is_repeated;
-        if !before.catch_up(proxy, operation, is_repeated, leader).await {
+        let caught_up = before.catch_up(proxy, operation, is_repeated, leader);
+        if caught_up.await.is_err() {
             leader_wait.wait(leader).await?;
             continue;
         }
@@ -398,8 +410,7 @@ pub(crate) async fn look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let resend = exchange.with_body(Bytes::new());
     let outcome = proxy.handle(exchange).await;
     let is_missing = status_of(&outcome) == StatusCode::NOT_FOUND;
-    let caught_up = tokio::time::timeout(LOOKUP_TIMEOUT, proxy.manager.core.has_caught_up());
-    match is_missing && caught_up.await == Ok(true) {
+    match is_missing && catch_up(proxy).await.is_ok() {
         true => proxy.handle(resend).await,
         false => outcome,
     }
@@ -435,21 +446,28 @@ fn is_replaced(proxy: &Proxy, id: ContainerId, name: &str) -> bool {
 
 async fn find_and_look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let (name, peer) = (exchange.name().to_owned(), exchange.peer.clone());
-    let is_confirmed = confirm_container(proxy, &name, &peer).await;
+    let confirmed = confirm_container(proxy, &name, &peer).await;
     let outcome = look_up(proxy, exchange).await;
-    match is_confirmed {
-        true => outcome,
-        false => unconfirmed_not_found(&name, outcome),
+    if let Err(error) = confirmed
+        && status_of(&outcome) == StatusCode::NOT_FOUND
+    {
+        tracing::debug!(%error, name, "failed to confirm that a container is missing");
+        return Err(ApiError::unavailable(format!(
+            "this manager cannot reach the leader or a node, and may not know about container {name} yet: try again"
+        )));
     }
+    outcome
 }
 
-/// Looks up a locally unknown container on the leader: it may have just been created through another manager. Returns
-/// false if the leader is unreachable, or knows a container that this manager cannot observe.
-pub(crate) async fn confirm_container(proxy: &Proxy, name: &str, peer: &Peer) -> bool {
+/// Looks up a locally unknown container on the leader: it may have just been created through another manager. Fails
+/// if the leader is unreachable, or knows a container that this manager cannot observe.
+pub(crate) async fn confirm_container(
+    proxy: &Proxy,
+    name: &str,
+    peer: &Peer,
+) -> Result<(), Outdated> {
     proxy.until_container_listed(name).await;
-    if proxy.manager.containers.refresh_named(name).await.is_err() {
-        return false;
-    }
+    proxy.manager.containers.refresh_named(name).await?;
     let is_missing = |error: ApiError| error.status == StatusCode::NOT_FOUND;
     let is_unknown = || {
         matches!(proxy.fleet.inventory.find(name).sole(name), Ok(None))
@@ -459,52 +477,50 @@ pub(crate) async fn confirm_container(proxy: &Proxy, name: &str, peer: &Peer) ->
         proxy.manager.rescheduler.until_recreated(name).await;
     }
     if name.is_empty() || peer.is_manager() || !is_unknown() {
-        return true;
+        return Ok(());
     }
     let leader = match proxy.manager.leader() {
         Leader::Me => return catch_up_on(proxy, name).await,
-        Leader::Nobody => return false,
+        Leader::Nobody => return Err(Outdated::NoLeader),
         Leader::Other(leader) => leader,
     };
     let mut request = Request::new(full(Bytes::new()));
     match format!("{CONTAINERS_PATH}{name}").parse() {
         Ok(uri) => *request.uri_mut() = uri,
-        Err(_) => return true,
+        Err(_) => return Ok(()),
     }
     let lookup = forward_to_leader(proxy, leader, request, peer, Attempt::first(new_request()));
-    let Ok(Some(reply)) = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await else {
-        return false;
+    let reply = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
+    let reply = reply
+        .ok()
+        .flatten()
+        .filter(|reply| reply.status() != StatusCode::SERVICE_UNAVAILABLE);
+    let Some(id) = container_in(&reply.ok_or(Outdated::NoLeader)?) else {
+        return Ok(());
     };
-    let Some(id) = container_in(&reply) else {
-        return reply.status() != StatusCode::SERVICE_UNAVAILABLE;
-    };
-    if !catch_up_on(proxy, name).await {
-        return false;
-    }
+    catch_up_on(proxy, name).await?;
     // The container may be an unmanaged one, which the state does not have.
     if is_unknown() {
         wait_until_visible(proxy, id).await;
     }
-    proxy.container(name).is_ok() || host_of(proxy, id).is_none()
+    match proxy.container(name).is_ok() || host_of(proxy, id).is_none() {
+        true => Ok(()),
+        false => Err(Outdated::Unobserved),
+    }
 }
 
 /// Catches up with the log, since a leader may have been deposed unknowingly, then refreshes the container from the
-/// engines. Returns false on failure.
-pub(crate) async fn catch_up_on(proxy: &Proxy, name: &str) -> bool {
-    let manager = &proxy.manager;
-    if manager.core.is_alone() {
-        return true;
+/// engines.
+pub(crate) async fn catch_up_on(proxy: &Proxy, name: &str) -> Result<(), Outdated> {
+    if !proxy.manager.core.is_alone() {
+        catch_up(proxy).await?;
+        proxy.manager.containers.refresh_named(name).await?;
     }
-    let caught_up = tokio::time::timeout(LOOKUP_TIMEOUT, manager.core.has_caught_up()).await;
-    caught_up == Ok(true) && manager.containers.refresh_named(name).await.is_ok()
+    Ok(())
 }
 
-/// Replaces an unconfirmed 404 with a 503.
-fn unconfirmed_not_found(name: &str, outcome: Outcome) -> Outcome {
-    if status_of(&outcome) != StatusCode::NOT_FOUND {
-        return outcome;
-    }
-    Err(ApiError::unavailable(format!(
-        "this manager cannot reach the leader or a node, and may not know about container {name} yet: try again"
-    )))
+/// Waits briefly until the state shows all that was committed before.
+pub(crate) async fn catch_up(proxy: &Proxy) -> Result<(), Outdated> {
+    let caught_up = tokio::time::timeout(LOOKUP_TIMEOUT, proxy.manager.core.catch_up()).await;
+    Ok(caught_up.map_err(|_| Outdated::NoLeader)??)
 }

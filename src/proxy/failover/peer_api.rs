@@ -87,7 +87,11 @@ async fn find_container(proxy: &Proxy, path: &str) -> Outcome {
     let name = path.strip_prefix(CONTAINERS_PATH).unwrap_or_default();
     let refreshed = proxy.manager.containers.refresh_named(name).await;
     refreshed.map_err(from_manager)?;
-    if proxy.container(name).is_err() && !crate::failover::leader::catch_up_on(proxy, name).await {
+    if proxy.container(name).is_err()
+        && crate::failover::leader::catch_up_on(proxy, name)
+            .await
+            .is_err()
+    {
         return Err(ApiError::unavailable(
             "this manager's state may be outdated",
         ));

@@ -17,7 +17,7 @@ use http::StatusCode;
 use crate::Proxy;
 use crate::docker::{images, networks, swarm, volumes};
 use crate::failover::attempt::status_of;
-use crate::failover::leader::LOOKUP_TIMEOUT;
+use crate::failover::leader::{Outdated, catch_up};
 use crate::failover::operations::{effect, is_start_or_stop, removes_from_state};
 use crate::failover::verdict::{Rejection, is_inconclusive, lost_status};
 use crate::forward::exchange::{Exchange, read_body};
@@ -86,32 +86,31 @@ impl Precondition {
     }
 
     /// Catches up with the leader before removing an unknown object, which may be unknown only locally, and before
-    /// retrying a rename or stop that an earlier leader may have begun. Returns false if the attempt has to wait.
+    /// retrying a rename or stop that an earlier leader may have begun. Fails if the attempt has to wait.
     pub(crate) async fn catch_up(
         &mut self,
         proxy: &Proxy,
         operation: Operation,
         is_repeated: bool,
         leader: Leader,
-    ) -> bool {
+    ) -> Result<(), Outdated> {
         let is_follower = matches!(leader, Leader::Other(_));
         let may_be_behind = !self.was_applicable && is_follower && removes_from_state(operation);
         let is_recorded = self.version.is_some() || self.stopped_placement(operation).is_some();
         let may_have_begun = is_recorded && is_repeated && leader != Leader::Nobody;
         if !may_be_behind && !may_have_begun {
-            return true;
+            return Ok(());
         }
-        let manager = &proxy.manager;
         let caught_up = tokio::select! {
             biased;
-            () = manager.core.until_leader_changes(leader) => return false,
-            caught_up = tokio::time::timeout(LOOKUP_TIMEOUT, manager.core.has_caught_up()) => caught_up,
+            () = proxy.manager.core.until_leader_changes(leader) => return Err(Outdated::NoLeader),
+            caught_up = catch_up(proxy) => caught_up,
         };
         if may_have_begun {
-            return caught_up == Ok(true);
+            return caught_up;
         }
-        self.was_behind |= caught_up != Ok(true);
-        true
+        self.was_behind |= caught_up.is_err();
+        Ok(())
     }
 
     /// Returns true if an earlier attempt at a rename may have reserved the name, and so may have been sent to the

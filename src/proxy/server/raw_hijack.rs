@@ -58,7 +58,8 @@ pub(crate) async fn hijack_connection(
             .await
             .map(|host| (host, hijack.route.name.clone())),
         _ => {
-            leader::confirm_container(proxy, &hijack.route.name, peer).await;
+            // After a failure, the local lookup decides.
+            let _ = leader::confirm_container(proxy, &hijack.route.name, peer).await;
             proxy
                 .container(&hijack.route.name)
                 .map(|(host, container)| (host, container.id.to_string()))
