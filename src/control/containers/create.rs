@@ -25,6 +25,7 @@ use flotilla_planner::view::{Image, images};
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::poll_until;
 use flotilla_state::{Cause, Cluster, Command, Refusal};
+use futures_util::future::BoxFuture;
 use http::StatusCode;
 use parking_lot::Mutex;
 use raft_store::ProposeError;
@@ -84,114 +85,116 @@ impl Drop for Pending {
 
 impl Containers {
     /// Creates a container on the best node. When this returns, the manager's inventory shows the container.
-    pub async fn create(&self, order: CreateOrder<'_>) -> Result<Created, Error> {
-        self.until_a_node_is_synced().await;
-        if order.is_repeated {
-            self.until_log_is_applied().await?;
-        }
-        // A create that waits for its name must not continue in a later term: another leader may have refused it
-        // meanwhile.
-        let term = self.core.term();
-        let mut attempt = match self.resume_create(&order).await {
-            Ok(created) => return Ok(created),
-            Err(next) => next,
-        };
-        self.expect_decided(&order, attempt)?;
-        let mut not_on = BTreeSet::new();
-        let mut earlier = None;
-        let mut was_discarded = false;
-        let deadline = clock::deadline(OUTCOME_TIMEOUT);
-        loop {
-            let name = match &order.name {
-                Some(name) => match self.expect_free_name(name, None).await {
-                    Ok(()) => name.clone(),
+    pub fn create<'a>(&'a self, order: CreateOrder<'a>) -> BoxFuture<'a, Result<Created, Error>> {
+        Box::pin(async move {
+            self.until_a_node_is_synced().await;
+            if order.is_repeated {
+                self.until_log_is_applied().await?;
+            }
+            // A create that waits for its name must not continue in a later term: another leader may have refused it
+            // meanwhile.
+            let term = self.core.term();
+            let mut attempt = match self.resume_create(&order).await {
+                Ok(created) => return Ok(created),
+                Err(next) => next,
+            };
+            self.expect_decided(&order, attempt)?;
+            let mut not_on = BTreeSet::new();
+            let mut earlier = None;
+            let mut was_discarded = false;
+            let deadline = clock::deadline(OUTCOME_TIMEOUT);
+            loop {
+                let name = match &order.name {
+                    Some(name) => match self.expect_free_name(name, None).await {
+                        Ok(()) => name.clone(),
+                        Err(Error::NameInUse { holder, .. })
+                            if self.is_held_by_late_create(&order, holder, deadline).await =>
+                        {
+                            continue;
+                        }
+                        Err(error) => return self.unless_own(&order, error),
+                    },
+                    None => self.free_name(),
+                };
+                let request = id_of_attempt(order.request, attempt);
+                term.ensure_current()?;
+                let _busy = term.busy_with(request);
+                let reserved = self.reserve(&term, &order, &name, request, &not_on);
+                let reserved = match reserved.await {
+                    Ok(reserved) => reserved,
+                    // The name was generated, so another one will do.
+                    Err(Error::NameInUse { .. }) if order.name.is_none() => continue,
                     Err(Error::NameInUse { holder, .. })
                         if self.is_held_by_late_create(&order, holder, deadline).await =>
                     {
                         continue;
                     }
                     Err(error) => return self.unless_own(&order, error),
-                },
-                None => self.free_name(),
-            };
-            let request = id_of_attempt(order.request, attempt);
-            term.ensure_current()?;
-            let _busy = term.busy_with(request);
-            let reserved = self.reserve(&term, &order, &name, request, &not_on);
-            let reserved = match reserved.await {
-                Ok(reserved) => reserved,
-                // The name was generated, so another one will do.
-                Err(Error::NameInUse { .. }) if order.name.is_none() => continue,
-                Err(Error::NameInUse { holder, .. })
-                    if self.is_held_by_late_create(&order, holder, deadline).await =>
-                {
-                    continue;
-                }
-                Err(error) => return self.unless_own(&order, error),
-            };
-            // Only reservations count as attempts, because only they are visible to a later leader.
-            attempt = attempt.wrapping_add(1);
-            let choice = &reserved.choice;
-            let Some(host) = self.core.fleet.host(&choice.node) else {
-                self.release(request, &order.caller).await?;
-                let gone = "the chosen node has just left the cluster: try again";
-                return Err(Error::Conflict(gone.to_owned()));
-            };
-            let image = self.core.image(&order.wanted.image);
-            let outcome = async {
-                self.until_name_released(&host, &name, None).await?;
-                self.prepare_and_create(&order, &name, request, choice, &host)
-                    .await
-            };
-            let outcome = outcome.await;
-            let outcome = outcome.map_err(|error| error.after(earlier.take()));
-            let container = outcome.as_ref().ok().and_then(created);
-            let is_outdated = match container.zip(image).filter(|_| !was_discarded) {
-                Some((container, image)) => {
-                    self.images
-                        .has_outdated_image(&host, container, &image)
+                };
+                // Only reservations count as attempts, because only they are visible to a later leader.
+                attempt = attempt.wrapping_add(1);
+                let choice = &reserved.choice;
+                let Some(host) = self.core.fleet.host(&choice.node) else {
+                    self.release(request, &order.caller).await?;
+                    let gone = "the chosen node has just left the cluster: try again";
+                    return Err(Error::Conflict(gone.to_owned()));
+                };
+                let image = self.core.image(&order.wanted.image);
+                let outcome = async {
+                    self.until_name_released(&host, &name, None).await?;
+                    self.prepare_and_create(&order, &name, request, choice, &host)
                         .await
+                };
+                let outcome = outcome.await;
+                let outcome = outcome.map_err(|error| error.after(earlier.take()));
+                let container = outcome.as_ref().ok().and_then(created);
+                let is_outdated = match container.zip(image).filter(|_| !was_discarded) {
+                    Some((container, image)) => {
+                        self.images
+                            .has_outdated_image(&host, container, &image)
+                            .await
+                    }
+                    None => false,
+                };
+                // A new term may have found the reservation without a container, and released it.
+                term.ensure_current()?;
+                match container {
+                    Some(container) if is_outdated => {
+                        self.discard(&host, request, container, &order.caller)
+                            .await?;
+                        was_discarded = true;
+                        continue;
+                    }
+                    Some(container) if self.must_bind_first(request, container) => {
+                        self.commit_binding(&term, request, container, &order.caller)
+                            .await?;
+                    }
+                    Some(container) => self.bind(&term, request, container, &order.caller).await,
+                    None => self.release(request, &order.caller).await?,
                 }
-                None => false,
-            };
-            // A new term may have found the reservation without a container, and released it.
-            term.ensure_current()?;
-            match container {
-                Some(container) if is_outdated => {
-                    self.discard(&host, request, container, &order.caller)
-                        .await?;
-                    was_discarded = true;
+                let may_own_name = order.is_repeated && clock::instant() < deadline;
+                let step = failure(&outcome).map(|it| it.next_step(not_on.len() + 1, may_own_name));
+                if step == Some(Step::Retry) {
+                    // The engine may still be processing an earlier leader's create. The inventory will soon show the
+                    // name's owner.
+                    tokio::time::sleep(NAME_RETRY_DELAY).await;
                     continue;
                 }
-                Some(container) if self.must_bind_first(request, container) => {
-                    self.commit_binding(&term, request, container, &order.caller)
-                        .await?;
+                not_on.insert(choice.node);
+                if step == Some(Step::OtherNode) && self.place(&order, &not_on).is_ok() {
+                    let reason = failure_reason(&outcome);
+                    tracing::warn!(node = %host.info.name, name, reason, "a container could not be created, trying another node");
+                    earlier = outcome.err();
+                    continue;
                 }
-                Some(container) => self.bind(&term, request, container, &order.caller).await,
-                None => self.release(request, &order.caller).await?,
+                return outcome.map(|reply| Created {
+                    node: host.info.name.clone(),
+                    ports: choice.ports.clone(),
+                    reply,
+                    warning: reserved.warning.clone(),
+                });
             }
-            let may_own_name = order.is_repeated && clock::instant() < deadline;
-            let step = failure(&outcome).map(|it| it.next_step(not_on.len() + 1, may_own_name));
-            if step == Some(Step::Retry) {
-                // The engine may still be processing an earlier leader's create. The inventory will soon show the
-                // name's owner.
-                tokio::time::sleep(NAME_RETRY_DELAY).await;
-                continue;
-            }
-            not_on.insert(choice.node);
-            if step == Some(Step::OtherNode) && self.place(&order, &not_on).is_ok() {
-                let reason = failure_reason(&outcome);
-                tracing::warn!(node = %host.info.name, name, reason, "a container could not be created, trying another node");
-                earlier = outcome.err();
-                continue;
-            }
-            return outcome.map(|reply| Created {
-                node: host.info.name.clone(),
-                ports: choice.ports.clone(),
-                reply,
-                warning: reserved.warning.clone(),
-            });
-        }
+        })
     }
 
     /// Checks that a node fits, without remembering the decision.

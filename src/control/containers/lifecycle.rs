@@ -13,6 +13,7 @@ use flotilla_planner::requests::containers::capacity;
 use flotilla_planner::scheduler::{self, Scheduler};
 use flotilla_planner::view::{View, networks, overlay};
 use flotilla_state::{Change, Cluster, Command, Refusal, volume_moves};
+use futures_util::future::BoxFuture;
 use raft_store::ProposeError;
 
 use super::Containers;
@@ -102,57 +103,59 @@ impl Containers {
 
     /// Reserves resources again before an exited container starts. Fails if one of its networks was removed or bound to
     /// another node.
-    pub async fn reserve_for_start(
-        &self,
-        container: &Container,
-        caller: &Caller,
-    ) -> Result<Starting, Error> {
-        let Some(request) = container.request else {
-            self.cleanup.take_over_replaced(container).await?;
-            return Ok(Starting { _mark: None });
-        };
-        self.check_volumes_not_moving(container)?;
-        if let Some(why) = self
-            .core
-            .view(|view| overlay::why_not_started(view, container))
-            && !container.state.is_up()
-        {
-            return Err(Error::Conflict(why));
-        }
-        let term = self.core.term();
-        // Mark first: later removal decisions see the mark, and the state read below includes all earlier ones.
-        let starting = Starting {
-            _mark: Some(term.starting.mark(request)),
-        };
-        self.check_former_gone(request)?;
-        self.nodes.clear_confirmed_loss(container.host.id).await?;
-        self.settle_removals(container, request, caller).await?;
-        self.networks.refresh_missing_networks(container).await?;
-        let gone = |view: &View<'_>| {
-            let runs_on =
-                container.state.is_up() && !networks::runs_in_stale_network(view, container);
-            networks::stale_network(view, container).filter(|_| !runs_on)
-        };
-        if let Some(network) = self.core.view_of(&term.log.expected(), gone) {
-            return Err(Error::NetworkGone {
-                network: network.name,
-            });
-        }
-        if self
-            .core
-            .view(|view| is_late_network_member(view, container, request))
-        {
-            return Err(Error::Conflict(format!(
-                "container {} is being removed because its create failed: create it again",
-                container.name()
-            )));
-        }
-        // With its resources reserved, the container would be started on another node.
-        if let Some(host) = self.core.fleet.host(&container.host.id) {
-            host.ready()?;
-        }
-        self.reacquire_if_exited(container, request, caller).await?;
-        Ok(starting)
+    pub fn reserve_for_start<'a>(
+        &'a self,
+        container: &'a Container,
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<Starting, Error>> {
+        Box::pin(async move {
+            let Some(request) = container.request else {
+                self.cleanup.take_over_replaced(container).await?;
+                return Ok(Starting { _mark: None });
+            };
+            self.check_volumes_not_moving(container)?;
+            if let Some(why) = self
+                .core
+                .view(|view| overlay::why_not_started(view, container))
+                && !container.state.is_up()
+            {
+                return Err(Error::Conflict(why));
+            }
+            let term = self.core.term();
+            // Mark first: later removal decisions see the mark, and the state read below includes all earlier ones.
+            let starting = Starting {
+                _mark: Some(term.starting.mark(request)),
+            };
+            self.check_former_gone(request)?;
+            self.nodes.clear_confirmed_loss(container.host.id).await?;
+            self.settle_removals(container, request, caller).await?;
+            self.networks.refresh_missing_networks(container).await?;
+            let gone = |view: &View<'_>| {
+                let runs_on =
+                    container.state.is_up() && !networks::runs_in_stale_network(view, container);
+                networks::stale_network(view, container).filter(|_| !runs_on)
+            };
+            if let Some(network) = self.core.view_of(&term.log.expected(), gone) {
+                return Err(Error::NetworkGone {
+                    network: network.name,
+                });
+            }
+            if self
+                .core
+                .view(|view| is_late_network_member(view, container, request))
+            {
+                return Err(Error::Conflict(format!(
+                    "container {} is being removed because its create failed: create it again",
+                    container.name()
+                )));
+            }
+            // With its resources reserved, the container would be started on another node.
+            if let Some(host) = self.core.fleet.host(&container.host.id) {
+                host.ready()?;
+            }
+            self.reacquire_if_exited(container, request, caller).await?;
+            Ok(starting)
+        })
     }
 
     /// Records a start that the engine has confirmed. Call it before the response: once the node is lost, the state alone decides
@@ -317,39 +320,41 @@ impl Containers {
     }
 
     /// Reserves the new amounts for a container. Call it before an update. Fails if the node lacks capacity.
-    pub async fn reserve_for_update(
-        &self,
-        container: &Container,
+    pub fn reserve_for_update<'a>(
+        &'a self,
+        container: &'a Container,
         claim: Resources,
-        caller: &Caller,
-    ) -> Result<(), Error> {
-        let Some(request) = container.request else {
-            return Ok(());
-        };
-        let set = Command::SetClaim {
-            request,
-            claim,
-            observed: false,
-        };
-        let set = Proposal::new(request, caller.clone(), set);
-        let term = self.core.term();
-        let decide = |scheduler: &mut Scheduler, view: &View<'_>| {
-            let before = view.cluster.placement(request);
-            let warning = match before.filter(|placement| placement.holds_resources) {
-                Some(before) => capacity::check_update(scheduler, view, before, claim)?,
-                None => None,
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let Some(request) = container.request else {
+                return Ok(());
             };
-            Ok::<_, Error>((set.clone(), warning))
-        };
-        let decided = term
-            .log
-            .decide(|cluster| self.core.schedule_on(&term, cluster, decide));
-        match decided.await {
-            Ok((_, warning)) => warn(request, warning),
-            Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => {}
-            Err(error) => return Err(error),
-        }
-        Ok(())
+            let set = Command::SetClaim {
+                request,
+                claim,
+                observed: false,
+            };
+            let set = Proposal::new(request, caller.clone(), set);
+            let term = self.core.term();
+            let decide = |scheduler: &mut Scheduler, view: &View<'_>| {
+                let before = view.cluster.placement(request);
+                let warning = match before.filter(|placement| placement.holds_resources) {
+                    Some(before) => capacity::check_update(scheduler, view, before, claim)?,
+                    None => None,
+                };
+                Ok::<_, Error>((set.clone(), warning))
+            };
+            let decided = term
+                .log
+                .decide(|cluster| self.core.schedule_on(&term, cluster, decide));
+            match decided.await {
+                Ok((_, warning)) => warn(request, warning),
+                Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => {}
+                Err(error) => return Err(error),
+            }
+            Ok(())
+        })
     }
 
     /// Restores the previous resource request after a failed update. Capacity is not checked, since the engine still
@@ -377,49 +382,53 @@ impl Containers {
     }
 
     /// Reserves the new name. Call it before a rename.
-    pub async fn begin_rename(
-        &self,
-        container: &Container,
-        new_name: &str,
-        caller: &Caller,
-    ) -> Result<(), Error> {
-        self.expect_free_name(new_name, Some(container)).await?;
-        if let Some(why) = self
-            .core
-            .view(|view| view.reclaim_conflict(container, new_name))
-        {
-            return Err(Error::Conflict(why));
-        }
-        if let Some(host) = self.core.fleet.host(&container.host.id) {
-            self.until_name_released(&host, new_name, Some(container.id))
-                .await?;
-        }
-        self.cleanup.take_over_replaced(container).await?;
-        let Some(request) = container
-            .request
-            .filter(|request| self.core.cluster().placement(*request).is_some())
-        else {
-            return Ok(());
-        };
-        let new_name = new_name.to_owned();
-        match self
-            .core
-            .commit_for(
-                request,
-                caller.clone(),
-                Command::BeginRename {
+    pub fn begin_rename<'a>(
+        &'a self,
+        container: &'a Container,
+        new_name: &'a str,
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            self.expect_free_name(new_name, Some(container)).await?;
+            if let Some(why) = self
+                .core
+                .view(|view| view.reclaim_conflict(container, new_name))
+            {
+                return Err(Error::Conflict(why));
+            }
+            if let Some(host) = self.core.fleet.host(&container.host.id) {
+                self.until_name_released(&host, new_name, Some(container.id))
+                    .await?;
+            }
+            self.cleanup.take_over_replaced(container).await?;
+            let Some(request) = container
+                .request
+                .filter(|request| self.core.cluster().placement(*request).is_some())
+            else {
+                return Ok(());
+            };
+            let new_name = new_name.to_owned();
+            match self
+                .core
+                .commit_for(
                     request,
-                    new_name: new_name.clone(),
-                },
-            )
-            .await
-        {
-            Err(Error::Refused(Refusal::NameTaken { container, .. })) => Err(Error::NameInUse {
-                name: new_name,
-                holder: container,
-            }),
-            other => other.map(drop),
-        }
+                    caller.clone(),
+                    Command::BeginRename {
+                        request,
+                        new_name: new_name.clone(),
+                    },
+                )
+                .await
+            {
+                Err(Error::Refused(Refusal::NameTaken { container, .. })) => {
+                    Err(Error::NameInUse {
+                        name: new_name,
+                        holder: container,
+                    })
+                }
+                other => other.map(drop),
+            }
+        })
     }
 
     /// Releases one of a container's two names after a rename. Reconciliation would do so only when no other change of the
@@ -482,43 +491,47 @@ impl Containers {
 
     /// Removes a removed container's predecessor from a drained node. On failure it is hidden, and its deferred job
     /// retries.
-    async fn remove_former(&self, id: ContainerId) {
-        let former = self.core.fleet.inventory.get(&id);
-        let is_due =
-            |it: &Arc<Container>| self.core.view(|view| view.standing(it)) == Standing::Removed;
-        let Some(former) = former.filter(is_due) else {
-            return;
-        };
-        if let Some(host) = self.core.fleet.host(&former.host.id) {
-            let result = self.cleanup.remove_container(&host, id, true).await;
-            log_if_failed(&host, &id, &result);
-        }
-        self.core.fleet.hide_lost(&id);
+    fn remove_former(&self, id: ContainerId) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let former = self.core.fleet.inventory.get(&id);
+            let is_due =
+                |it: &Arc<Container>| self.core.view(|view| view.standing(it)) == Standing::Removed;
+            let Some(former) = former.filter(is_due) else {
+                return;
+            };
+            if let Some(host) = self.core.fleet.host(&former.host.id) {
+                let result = self.cleanup.remove_container(&host, id, true).await;
+                log_if_failed(&host, &id, &result);
+            }
+            self.core.fleet.hide_lost(&id);
+        })
     }
 
     /// Removes a container of a node that is down. Its name is free at once, and the engine removes the container
     /// once the node is back.
-    pub async fn remove_later(
-        &self,
-        host: &Host,
-        container: &Container,
-        caller: &Caller,
-    ) -> Result<(), Error> {
-        let cluster = self.core.cluster();
-        if let Some(placement) = cluster.placement_of(container.id) {
-            self.check_gone(placement)?;
-        }
-        self.nodes.ensure_marked_down(host).await?;
-        self.ensure_bound(container).await?;
-        let removed = match self.create_request_of(container) {
-            Some(request) => Some(self.remove_from_lost(host, request, caller).await?),
-            None => None,
-        };
-        match removed {
-            Some(Change::Removed { deferred: true, .. }) => Ok(()),
-            // The container has no placement, so nothing would remember the removal.
-            _ => Err(host.ready().map_or_else(Error::from, |()| is_back(host))),
-        }
+    pub fn remove_later<'a>(
+        &'a self,
+        host: &'a Host,
+        container: &'a Container,
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let cluster = self.core.cluster();
+            if let Some(placement) = cluster.placement_of(container.id) {
+                self.check_gone(placement)?;
+            }
+            self.nodes.ensure_marked_down(host).await?;
+            self.ensure_bound(container).await?;
+            let removed = match self.create_request_of(container) {
+                Some(request) => Some(self.remove_from_lost(host, request, caller).await?),
+                None => None,
+            };
+            match removed {
+                Some(Change::Removed { deferred: true, .. }) => Ok(()),
+                // The container has no placement, so nothing would remember the removal.
+                _ => Err(host.ready().map_or_else(Error::from, |()| is_back(host))),
+            }
+        })
     }
 
     /// Commits a missing binding. Without it, a deferred removal would skip a started container, a removed container's
@@ -540,19 +553,22 @@ impl Containers {
 
     /// Removes a container that is only [last known](crate::Core::last_known). Its name is freed immediately, and the
     /// engine removes it when the node returns.
-    pub async fn remove_last_known(
-        &self,
-        host: &Host,
-        placement: &Placement,
-        caller: &Caller,
-    ) -> Result<(), Error> {
-        self.check_gone(placement)?;
-        if placement.original.is_some() && !self.cleanup.confirm_move(placement.request).await? {
-            return Err(has_moved(&placement.name));
-        }
-        self.nodes.ensure_marked_down(host).await?;
-        let removed = self.remove_from_lost(host, placement.request, caller);
-        removed.await.map(drop)
+    pub fn remove_last_known<'a>(
+        &'a self,
+        host: &'a Host,
+        placement: &'a Placement,
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            self.check_gone(placement)?;
+            if placement.original.is_some() && !self.cleanup.confirm_move(placement.request).await?
+            {
+                return Err(has_moved(&placement.name));
+            }
+            self.nodes.ensure_marked_down(host).await?;
+            let removed = self.remove_from_lost(host, placement.request, caller);
+            removed.await.map(drop)
+        })
     }
 
     /// Ends the placement of a container whose node is down, and defers the removal. Fails if the node is back: its

@@ -30,7 +30,7 @@ use flotilla_model::inventory::tag_name;
 use flotilla_model::{Caller, NodeId, Realm, Tag};
 use flotilla_planner::reconcile::StaleTag;
 use flotilla_runtime::KeyedLock;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 
 use super::Images;
@@ -135,43 +135,47 @@ impl Images {
     }
 
     /// Removes a moved tag from its former image on all nodes. Nodes that are down follow once they are back.
-    pub async fn untag_former(&self, tag: &str, before: Option<Arc<Tag>>) {
-        let (Some(tag), Some(before)) = (tag_name(tag), before) else {
-            return;
-        };
-        if self.core.fleet.only().is_some() {
-            return;
-        }
-        let hosts = self.core.fleet.hosts();
-        let ids = self.core.view(|view| view.image_ids());
-        let before: BTreeSet<_> = before.ids().flat_map(|id| ids.all(id)).collect();
-        let mut having = Vec::new();
-        for (node, host) in hosts.iter() {
-            let images = host.images();
-            let local = images.named(&tag).map(|image| &image.id);
-            if let Some(former) = local.filter(|local| before.contains(local.as_str())) {
-                let (node, tag, former) = (*node, tag.clone(), former.clone());
-                having.push((host, StaleTag { node, tag, former }));
+    pub fn untag_former<'a>(&'a self, tag: &'a str, before: Option<Arc<Tag>>) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let (Some(tag), Some(before)) = (tag_name(tag), before) else {
+                return;
+            };
+            if self.core.fleet.only().is_some() {
+                return;
             }
-        }
-        {
-            let term = self.core.term();
-            let mut stale = term.stale_tags.lock();
-            stale.retain(|stale| hosts.contains_key(&stale.node));
-            stale.extend(having.iter().map(|(_, stale)| stale.clone()));
-        }
-        join_all(having.iter().map(|(host, _)| self.untag_moved(host))).await;
+            let hosts = self.core.fleet.hosts();
+            let ids = self.core.view(|view| view.image_ids());
+            let before: BTreeSet<_> = before.ids().flat_map(|id| ids.all(id)).collect();
+            let mut having = Vec::new();
+            for (node, host) in hosts.iter() {
+                let images = host.images();
+                let local = images.named(&tag).map(|image| &image.id);
+                if let Some(former) = local.filter(|local| before.contains(local.as_str())) {
+                    let (node, tag, former) = (*node, tag.clone(), former.clone());
+                    having.push((host, StaleTag { node, tag, former }));
+                }
+            }
+            {
+                let term = self.core.term();
+                let mut stale = term.stale_tags.lock();
+                stale.retain(|stale| hosts.contains_key(&stale.node));
+                stale.extend(having.iter().map(|(_, stale)| stale.clone()));
+            }
+            join_all(having.iter().map(|(host, _)| self.untag_moved(host))).await;
+        })
     }
 
     /// Removes the stale tags of a node.
-    pub async fn untag_moved(&self, host: &Host) {
-        let term = self.core.term();
-        let all = term.stale_tags.lock().clone();
-        let here = all.iter().filter(|stale| stale.node == host.info.id);
-        for stale in here.filter(|_| host.is_up()) {
-            let result = self.untag(&term, host, stale).await;
-            log_if_failed(host, &stale.tag, &result);
-        }
+    pub fn untag_moved<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let term = self.core.term();
+            let all = term.stale_tags.lock().clone();
+            let here = all.iter().filter(|stale| stale.node == host.info.id);
+            for stale in here.filter(|_| host.is_up()) {
+                let result = self.untag(&term, host, stale).await;
+                log_if_failed(host, &stale.tag, &result);
+            }
+        })
     }
 
     /// Removes a stale tag from its former image, unless a create is using it.

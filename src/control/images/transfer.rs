@@ -26,6 +26,7 @@ use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
 use flotilla_state::Command;
 use flotilla_transport::{Body, empty};
+use futures_util::future::BoxFuture;
 use futures_util::stream;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Request, StatusCode};
@@ -125,49 +126,52 @@ impl Transfers {
 
 impl Images {
     /// Transfers an image to a node and returns its ID there. `reference` is the client's name for the image.
-    pub(super) async fn transfer_to(
-        self: &Arc<Self>,
-        image: &Image,
-        reference: &str,
-        host: &Arc<Host>,
-    ) -> Result<String, Error> {
-        let key = (host.info.id, image.id.clone());
-        let mut flight = match self.transfers.in_progress.entry(key.clone()) {
-            Entry::Occupied(flight) => flight.get().clone(),
-            Entry::Vacant(place) => {
-                let sender = watch::Sender::new(None);
-                let flight = sender.subscribe();
-                place.insert(flight.clone());
-                let images = Arc::clone(self);
-                let (image, host) = (image.clone(), Arc::clone(host));
-                let span = tracing::info_span!("bring", image = image.id, node = %host.info.name);
-                spawn_detached(span, async move {
-                    let guard = TransferGuard { images, key };
-                    let outcome = guard.images.run_transfer(&image, &host).await;
-                    drop(guard);
-                    sender.send_replace(Some(outcome));
-                });
-                flight
-            }
-        };
-        let landed = flight.wait_for(Option::is_some).await;
-        let outcome = landed.ok().and_then(|outcome| outcome.clone());
-        let broken = || {
-            Err(vec![Reason::permanent(
-                "the manager failed: its log says why",
-            )])
-        };
-        outcome.unwrap_or_else(broken).map_err(|reasons| {
-            let texts: Vec<_> = reasons.iter().map(|reason| reason.text.as_str()).collect();
-            Error::ImageTransferFailed {
-                image: reference.to_owned(),
-                node: host.info.name.clone(),
-                why: texts.join("; "),
-                // No reasons means that no source was available.
-                is_transient: reasons.is_empty()
-                    || !host.is_up()
-                    || reasons.iter().any(|reason| reason.is_transient),
-            }
+    pub(super) fn transfer_to<'a>(
+        self: &'a Arc<Self>,
+        image: &'a Image,
+        reference: &'a str,
+        host: &'a Arc<Host>,
+    ) -> BoxFuture<'a, Result<String, Error>> {
+        Box::pin(async move {
+            let key = (host.info.id, image.id.clone());
+            let mut flight = match self.transfers.in_progress.entry(key.clone()) {
+                Entry::Occupied(flight) => flight.get().clone(),
+                Entry::Vacant(place) => {
+                    let sender = watch::Sender::new(None);
+                    let flight = sender.subscribe();
+                    place.insert(flight.clone());
+                    let images = Arc::clone(self);
+                    let (image, host) = (image.clone(), Arc::clone(host));
+                    let span =
+                        tracing::info_span!("bring", image = image.id, node = %host.info.name);
+                    spawn_detached(span, async move {
+                        let guard = TransferGuard { images, key };
+                        let outcome = guard.images.run_transfer(&image, &host).await;
+                        drop(guard);
+                        sender.send_replace(Some(outcome));
+                    });
+                    flight
+                }
+            };
+            let landed = flight.wait_for(Option::is_some).await;
+            let outcome = landed.ok().and_then(|outcome| outcome.clone());
+            let broken = || {
+                Err(vec![Reason::permanent(
+                    "the manager failed: its log says why",
+                )])
+            };
+            outcome.unwrap_or_else(broken).map_err(|reasons| {
+                let texts: Vec<_> = reasons.iter().map(|reason| reason.text.as_str()).collect();
+                Error::ImageTransferFailed {
+                    image: reference.to_owned(),
+                    node: host.info.name.clone(),
+                    why: texts.join("; "),
+                    // No reasons means that no source was available.
+                    is_transient: reasons.is_empty()
+                        || !host.is_up()
+                        || reasons.iter().any(|reason| reason.is_transient),
+                }
+            })
         })
     }
 

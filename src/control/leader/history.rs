@@ -7,6 +7,7 @@ use std::sync::Arc;
 use flotilla_planner::history::{Entry, Kind, Subject, changes};
 use flotilla_planner::scheduler::Unplaceable;
 use flotilla_runtime::clock;
+use futures_util::future::BoxFuture;
 
 use super::Core;
 use crate::Error;
@@ -23,17 +24,19 @@ impl Core {
     }
 
     /// Records the changes of the state. Runs until it is cancelled.
-    pub async fn keep_history(self: Arc<Self>) {
-        let mut news = self.watch();
-        let mut before = self.cluster();
-        while news.changed().await.is_ok() {
-            let now = self.cluster();
-            let why_there = |request| self.term().scheduler.lock().recent.summary(request);
-            for entry in changes(&before, &now, why_there) {
-                self.record(entry);
+    pub fn keep_history(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut news = self.watch();
+            let mut before = self.cluster();
+            while news.changed().await.is_ok() {
+                let now = self.cluster();
+                let why_there = |request| self.term().scheduler.lock().recent.summary(request);
+                for entry in changes(&before, &now, why_there) {
+                    self.record(entry);
+                }
+                before = now;
             }
-            before = now;
-        }
+        })
     }
 
     /// Records that no node fits a new container, and returns the error. A missing image is not recorded: the client

@@ -17,6 +17,7 @@ use flotilla_runtime::clock;
 use flotilla_runtime::wait::{next, wait_until};
 use flotilla_state::{Change, Command};
 use flotilla_transport::{PeerDialer, full};
+use futures_util::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
@@ -189,41 +190,46 @@ impl Core {
     }
 
     /// Commits, through the leader, a command that needs no decision.
-    pub(super) async fn commit_at_leader(&self, proposal: Proposal) -> Result<Change, Error> {
-        let passed_on = ForwardedCommand {
-            request: proposal.request,
-            caller: proposal.caller.clone(),
-            command: proposal.command.clone(),
-        };
-        let body = Bytes::from(serde_json::to_vec(&passed_on).map_err(Error::Outcome)?);
-        let deadline = clock::deadline(COMMIT_TIMEOUT);
-        let is_forwarded =
-            FORWARDED.try_with(|_| ()).is_ok() && proposal.caller != Caller::manager(self.me);
-        loop {
-            let outcome = match self.leader() {
-                Leader::Other(_) | Leader::Nobody if is_forwarded => {
+    pub(super) fn commit_at_leader(
+        &self,
+        proposal: Proposal,
+    ) -> BoxFuture<'_, Result<Change, Error>> {
+        Box::pin(async move {
+            let passed_on = ForwardedCommand {
+                request: proposal.request,
+                caller: proposal.caller.clone(),
+                command: proposal.command.clone(),
+            };
+            let body = Bytes::from(serde_json::to_vec(&passed_on).map_err(Error::Outcome)?);
+            let deadline = clock::deadline(COMMIT_TIMEOUT);
+            let is_forwarded =
+                FORWARDED.try_with(|_| ()).is_ok() && proposal.caller != Caller::manager(self.me);
+            loop {
+                let outcome = match self.leader() {
+                    Leader::Other(_) | Leader::Nobody if is_forwarded => {
+                        return Err(Error::Commit(ProposeError::NotLeader { hint: None }));
+                    }
+                    Leader::Me => match self.term().log.commit(proposal.clone()).await {
+                        Err(Error::Commit(ProposeError::NotLeader { .. })) => None,
+                        outcome => return outcome,
+                    },
+                    Leader::Other(leader) => tokio::select! {
+                        biased;
+                        outcome = self.outcome_at(leader, &body) => outcome,
+                        () = self.until_leader_changes(Leader::Other(leader)) => None,
+                    },
+                    Leader::Nobody => None,
+                };
+                if let Some(outcome) = outcome {
+                    let outcome = flotilla_state::read_outcome(&outcome).map_err(Error::Outcome)?;
+                    return outcome.map_err(Error::Refused);
+                }
+                if clock::instant() >= deadline {
                     return Err(Error::Commit(ProposeError::NotLeader { hint: None }));
                 }
-                Leader::Me => match self.term().log.commit(proposal.clone()).await {
-                    Err(Error::Commit(ProposeError::NotLeader { .. })) => None,
-                    outcome => return outcome,
-                },
-                Leader::Other(leader) => tokio::select! {
-                    biased;
-                    outcome = self.outcome_at(leader, &body) => outcome,
-                    () = self.until_leader_changes(Leader::Other(leader)) => None,
-                },
-                Leader::Nobody => None,
-            };
-            if let Some(outcome) = outcome {
-                let outcome = flotilla_state::read_outcome(&outcome).map_err(Error::Outcome)?;
-                return outcome.map_err(Error::Refused);
+                tokio::time::sleep(RETRY_DELAY).await;
             }
-            if clock::instant() >= deadline {
-                return Err(Error::Commit(ProposeError::NotLeader { hint: None }));
-            }
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
+        })
     }
 
     /// Forwards a command and returns its outcome, or `None` if the commit failed or was not confirmed.

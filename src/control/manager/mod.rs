@@ -12,6 +12,7 @@ use flotilla_planner::requests::nodes::admission::Member;
 use flotilla_planner::view::{Settings, View};
 use flotilla_runtime::spawn::Tasks;
 use flotilla_state::Cluster;
+use futures_util::future::BoxFuture;
 use raft_store::watch;
 use tracing::info_span;
 
@@ -52,44 +53,46 @@ pub struct Manager {
 
 impl Manager {
     /// Opens a manager with the cluster in `log`, or creates the cluster if the log is empty.
-    pub async fn open(
+    pub fn open(
         settings: Settings,
         log: Log,
         fleet: Arc<Fleet>,
         tasks: Tasks,
-    ) -> Result<Arc<Self>, Error> {
-        let core = Core::open(settings, log, fleet, tasks).await?;
-        let nodes = Nodes::new(&core);
-        let images = Images::new(&core);
-        let cleanup = Cleanup::new(&core);
-        let networks = Networks::new(&core, &cleanup);
-        let volumes = Volumes::new(&core, &cleanup);
-        let containers = Containers::new(&core, &nodes, &images, &cleanup, &networks, &volumes);
-        let services = Services::new(&core, &images, &volumes, &containers);
-        let autoscaler = Autoscaler::new(&core, &services);
-        let rescheduler = Rescheduler::new(
-            &core,
-            &nodes,
-            &images,
-            &cleanup,
-            &networks,
-            &volumes,
-            &containers,
-            &services,
-        );
-        Ok(Arc::new(Self {
-            metrics: Arc::clone(&core.metrics),
-            core,
-            nodes,
-            images,
-            cleanup,
-            networks,
-            volumes,
-            containers,
-            services,
-            autoscaler,
-            rescheduler,
-        }))
+    ) -> BoxFuture<'static, Result<Arc<Self>, Error>> {
+        Box::pin(async move {
+            let core = Core::open(settings, log, fleet, tasks).await?;
+            let nodes = Nodes::new(&core);
+            let images = Images::new(&core);
+            let cleanup = Cleanup::new(&core);
+            let networks = Networks::new(&core, &cleanup);
+            let volumes = Volumes::new(&core, &cleanup);
+            let containers = Containers::new(&core, &nodes, &images, &cleanup, &networks, &volumes);
+            let services = Services::new(&core, &images, &volumes, &containers);
+            let autoscaler = Autoscaler::new(&core, &services);
+            let rescheduler = Rescheduler::new(
+                &core,
+                &nodes,
+                &images,
+                &cleanup,
+                &networks,
+                &volumes,
+                &containers,
+                &services,
+            );
+            Ok(Arc::new(Self {
+                metrics: Arc::clone(&core.metrics),
+                core,
+                nodes,
+                images,
+                cleanup,
+                networks,
+                volumes,
+                containers,
+                services,
+                autoscaler,
+                rescheduler,
+            }))
+        })
     }
 
     /// Begins a term of leadership. Ends the previous one.
@@ -117,31 +120,35 @@ impl Manager {
     /// Connects to the known nodes and the engines in `given`, and starts the background tasks. Returns once each
     /// engine has responded or failed, so duplicate host names are numbered in the order of `given`, and the first
     /// client sees the containers of all responsive engines.
-    pub async fn pool(self: &Arc<Self>, given: Vec<Member>) {
-        let (tasks, nodes) = (&self.core.tasks, || Arc::clone(&self.nodes));
-        self.nodes.connect_all(given).await;
-        if self.core.is_alone() {
-            let detecting = nodes().detect_cold_boot(self.core.cluster());
-            tasks.spawn_until_stopped(info_span!("cold boot"), detecting);
-        }
-        let before = self.core.term();
-        tasks.spawn(info_span!("leadership"), Arc::clone(self).lead());
-        tasks.spawn_until_stopped(info_span!("nodes"), nodes().follow_nodes());
-        tasks.spawn_until_stopped(info_span!("node addresses"), nodes().follow_addresses());
-        tasks.spawn_until_stopped(info_span!("tls files"), nodes().share_tls_files());
-        tasks.spawn_until_stopped(info_span!("host checks"), nodes().check_hosts());
-        let watching = Arc::clone(&self.networks).watch_networks();
-        tasks.spawn_until_stopped(info_span!("networks"), watching);
-        let hosts = self.core.fleet.hosts();
-        let listed = hosts.values().filter(|host| host.is_up());
-        let listed = listed.map(|host| host.until_synced());
-        // A failing engine must not keep the manager from serving the others.
-        let _ =
-            tokio::time::timeout(FIRST_SYNC_TIMEOUT, futures_util::future::join_all(listed)).await;
-        if self.core.is_alone() {
+    pub fn pool(self: &Arc<Self>, given: Vec<Member>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let (tasks, nodes) = (&self.core.tasks, || Arc::clone(&self.nodes));
+            self.nodes.connect_all(given).await;
+            if self.core.is_alone() {
+                let detecting = nodes().detect_cold_boot(self.core.cluster());
+                tasks.spawn_until_stopped(info_span!("cold boot"), detecting);
+            }
+            let before = self.core.term();
+            tasks.spawn(info_span!("leadership"), Arc::clone(self).lead());
+            tasks.spawn_until_stopped(info_span!("nodes"), nodes().follow_nodes());
+            tasks.spawn_until_stopped(info_span!("node addresses"), nodes().follow_addresses());
+            tasks.spawn_until_stopped(info_span!("tls files"), nodes().share_tls_files());
+            tasks.spawn_until_stopped(info_span!("host checks"), nodes().check_hosts());
+            let watching = Arc::clone(&self.networks).watch_networks();
+            tasks.spawn_until_stopped(info_span!("networks"), watching);
+            let hosts = self.core.fleet.hosts();
+            let listed = hosts.values().filter(|host| host.is_up());
+            let listed = listed.map(|host| host.until_synced());
+            // A failing engine must not keep the manager from serving the others.
             let _ =
-                tokio::time::timeout(FIRST_SYNC_TIMEOUT, self.core.until_next_term(&before)).await;
-        }
+                tokio::time::timeout(FIRST_SYNC_TIMEOUT, futures_util::future::join_all(listed))
+                    .await;
+            if self.core.is_alone() {
+                let _ =
+                    tokio::time::timeout(FIRST_SYNC_TIMEOUT, self.core.until_next_term(&before))
+                        .await;
+            }
+        })
     }
 }
 

@@ -16,6 +16,7 @@ use flotilla_planner::overlay::{SwitchStatus, problems, warnings};
 use flotilla_planner::view::{Switches, overlay};
 use flotilla_runtime::clock;
 use flotilla_state::Command;
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 
 use super::Networks;
@@ -29,8 +30,11 @@ const MAX_CONCURRENCY: usize = 16;
 
 impl Networks {
     /// Queries all switches of a network. Returns `None` if it is not an overlay.
-    pub async fn check_network(&self, network: &Network) -> Option<NetworkCheck> {
-        Some(self.query_switches(network).await?.0)
+    pub fn check_network<'a>(
+        &'a self,
+        network: &'a Network,
+    ) -> BoxFuture<'a, Option<NetworkCheck>> {
+        Box::pin(async move { Some(self.query_switches(network).await?.0) })
     }
 
     /// Returns the check's result, and the network's VNI if a host blocks it.

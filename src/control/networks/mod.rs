@@ -49,6 +49,7 @@ use flotilla_planner::requests::networks::new_network::NewNetwork;
 use flotilla_planner::view::networks;
 use flotilla_runtime::{KeyGuard, KeyedLock, clock};
 use flotilla_state::{Cluster, Command, Refusal, service_networks};
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use self::creation::creation;
@@ -143,44 +144,46 @@ impl Networks {
 
     /// Creates a network: its record, and the network on its node if one is given. A repeated request finds the one that it has
     /// created.
-    pub async fn create_network(
-        &self,
+    pub fn create_network<'a>(
+        &'a self,
         new: NewNetwork,
         request: RequestId,
-        caller: &Caller,
-    ) -> Result<NetworkId, Error> {
-        let id = id_of_new(request);
-        let managers = self.core.manager_addresses();
-        let random = new
-            .overlay
-            .as_ref()
-            .map_or(0, |_| u32::from_le_bytes(clock::random_bytes()));
-        // Addresses are chosen with the commit, so no two networks get the same.
-        let decide = |cluster: &Arc<Cluster>| {
-            let command = self
-                .core
-                .view_of(cluster, |view| creation(view, id, &new, &managers, random))?;
-            let node = match &command {
-                Command::AddNetwork { node, .. } => *node,
-                _ => None,
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<NetworkId, Error>> {
+        Box::pin(async move {
+            let id = id_of_new(request);
+            let managers = self.core.manager_addresses();
+            let random = new
+                .overlay
+                .as_ref()
+                .map_or(0, |_| u32::from_le_bytes(clock::random_bytes()));
+            // Addresses are chosen with the commit, so no two networks get the same.
+            let decide = |cluster: &Arc<Cluster>| {
+                let command = self
+                    .core
+                    .view_of(cluster, |view| creation(view, id, &new, &managers, random))?;
+                let node = match &command {
+                    Command::AddNetwork { node, .. } => *node,
+                    _ => None,
+                };
+                Ok::<_, Error>((Proposal::new(any_request(), caller.clone(), command), node))
             };
-            Ok::<_, Error>((Proposal::new(any_request(), caller.clone(), command), node))
-        };
-        let (_, node) = self.core.term().log.decide(decide).await?;
-        let Some(node) = node else { return Ok(id) };
-        let outcome = match self.core.fleet.host(&node) {
-            Some(host) => self.network_on(&host, id).await.map(drop),
-            None => Err(Error::Refused(Refusal::NoSuchNode { node })),
-        };
-        if let Err(error) = outcome {
-            let remove = Command::RemoveNetwork {
-                network: id,
-                at_rest: BTreeSet::new(),
+            let (_, node) = self.core.term().log.decide(decide).await?;
+            let Some(node) = node else { return Ok(id) };
+            let outcome = match self.core.fleet.host(&node) {
+                Some(host) => self.network_on(&host, id).await.map(drop),
+                None => Err(Error::Refused(Refusal::NoSuchNode { node })),
             };
-            self.core.log_failure(self.core.commit(remove).await);
-            return Err(error);
-        }
-        Ok(id)
+            if let Err(error) = outcome {
+                let remove = Command::RemoveNetwork {
+                    network: id,
+                    at_rest: BTreeSet::new(),
+                };
+                self.core.log_failure(self.core.commit(remove).await);
+                return Err(error);
+            }
+            Ok(id)
+        })
     }
 
     /// Fails if a service needs the network.
@@ -189,31 +192,37 @@ impl Networks {
     }
 
     /// Removes a network that no service needs and in which no container runs. A node that is down removes its copy once it is back.
-    pub async fn remove_network(&self, id: NetworkId, caller: &Caller) -> Result<(), Error> {
-        // A deposed leader would mistake a copy created by its successor for an orphan.
-        self.core.confirm_leadership().await?;
-        // An engine may still carry out a connect that has failed for its client. It cannot once its copy is gone.
-        self.remove_unneeded_copies(id).await;
-        let inspected = self.inspect_unmanaged_use(id).await;
-        let silent = self.refresh_members(id).await;
-        loop {
-            self.expect_none_running(id).await?;
-            match self.forget_network(id, &silent, &inspected, caller).await {
-                Ok(_) => break,
-                Err(Error::Refused(refusal @ Refusal::NetworkInUse { .. })) => {
-                    // An engine may have removed the containers a moment ago, and the manager does not know it yet.
-                    let forgotten = self.forget_one_gone(id).await;
-                    if !matches!(forgotten, Ok(true)) {
-                        self.core.log_failure(forgotten);
-                        return Err(self.in_use_error(id, &silent, refusal));
+    pub fn remove_network<'a>(
+        &'a self,
+        id: NetworkId,
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            // A deposed leader would mistake a copy created by its successor for an orphan.
+            self.core.confirm_leadership().await?;
+            // An engine may still carry out a connect that has failed for its client. It cannot once its copy is gone.
+            self.remove_unneeded_copies(id).await;
+            let inspected = self.inspect_unmanaged_use(id).await;
+            let silent = self.refresh_members(id).await;
+            loop {
+                self.expect_none_running(id).await?;
+                match self.forget_network(id, &silent, &inspected, caller).await {
+                    Ok(_) => break,
+                    Err(Error::Refused(refusal @ Refusal::NetworkInUse { .. })) => {
+                        // An engine may have removed the containers a moment ago, and the manager does not know it yet.
+                        let forgotten = self.forget_one_gone(id).await;
+                        if !matches!(forgotten, Ok(true)) {
+                            self.core.log_failure(forgotten);
+                            return Err(self.in_use_error(id, &silent, refusal));
+                        }
                     }
+                    Err(error) => return Err(error),
                 }
-                Err(error) => return Err(error),
             }
-        }
-        drop(inspected);
-        self.remove_unneeded_copies(id).await;
-        Ok(())
+            drop(inspected);
+            self.remove_unneeded_copies(id).await;
+            Ok(())
+        })
     }
 
     /// Removes a network from the engines that have it and no longer need it. Reconciliation retries what fails.
@@ -323,64 +332,68 @@ impl Networks {
 
     /// Prepares a container of `host` for joining a network. If the container has a placement, that is updated first.
     /// `aliases` are the container's further names there.
-    pub async fn join_network(
-        &self,
+    pub fn join_network<'a>(
+        &'a self,
         id: NetworkId,
-        host: &Arc<Host>,
-        container: &Container,
+        host: &'a Arc<Host>,
+        container: &'a Container,
         aliases: Vec<String>,
-        caller: &Caller,
-    ) -> Result<Joining, Error> {
-        // Of other networks, the engine knows all names. It refuses to connect a running container a second time,
-        // but updates the endpoint of any other.
-        let is_overlay = self.expect_network(id)?.is_overlay();
-        let is_refused = container.state.is_up() && container.networks.contains(&id);
-        let aliases = match is_overlay && !is_refused {
-            true => aliases,
-            false => Vec::new(),
-        };
-        if let Some(placement) = self.core.view(|view| view.placement_of(container).cloned()) {
-            let request = placement.request;
-            // A deferred disconnect must run first, or it would disconnect the container later.
-            self.complete_disconnect(host, request, id).await?;
-            let join = Command::JoinNetwork {
-                request,
-                network: id,
-                aliases,
-                observed: is_refused,
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<Joining, Error>> {
+        Box::pin(async move {
+            // Of other networks, the engine knows all names. It refuses to connect a running container a second time,
+            // but updates the endpoint of any other.
+            let is_overlay = self.expect_network(id)?.is_overlay();
+            let is_refused = container.state.is_up() && container.networks.contains(&id);
+            let aliases = match is_overlay && !is_refused {
+                true => aliases,
+                false => Vec::new(),
             };
-            self.core.commit_for(request, caller.clone(), join).await?;
-            let engine_id = self.network_on(host, id).await?.engine_id;
-            return Ok(Joining {
-                engine_id,
-                _guard: None,
-            });
-        }
-        let joining = self.join_unmanaged(id, host).await?;
-        self.set_unmanaged_use(id, host.info.id, joining.engine_id, true)
-            .await?;
-        Ok(joining)
+            if let Some(placement) = self.core.view(|view| view.placement_of(container).cloned()) {
+                let request = placement.request;
+                // A deferred disconnect must run first, or it would disconnect the container later.
+                self.complete_disconnect(host, request, id).await?;
+                let join = Command::JoinNetwork {
+                    request,
+                    network: id,
+                    aliases,
+                    observed: is_refused,
+                };
+                self.core.commit_for(request, caller.clone(), join).await?;
+                let engine_id = self.network_on(host, id).await?.engine_id;
+                return Ok(Joining {
+                    engine_id,
+                    _guard: None,
+                });
+            }
+            let joining = self.join_unmanaged(id, host).await?;
+            self.set_unmanaged_use(id, host.info.id, joining.engine_id, true)
+                .await?;
+            Ok(joining)
+        })
     }
 
     /// Provides a network for a build on `host`. The containers of its steps have no placements.
-    pub async fn lease_network(
-        self: &Arc<Self>,
+    pub fn lease_network<'a>(
+        self: &'a Arc<Self>,
         id: NetworkId,
-        host: &Arc<Host>,
-    ) -> Result<NetworkLease, Error> {
-        let joining = if self.expect_network(id)?.node() == Some(host.info.id) {
-            let engine_id = self.network_on(host, id).await?.engine_id;
-            Joining {
-                engine_id,
-                _guard: None,
-            }
-        } else {
-            self.join_unmanaged(id, host).await?
-        };
-        Ok(NetworkLease {
-            joining,
-            networks: Arc::clone(self),
-            node: host.info.id,
+        host: &'a Arc<Host>,
+    ) -> BoxFuture<'a, Result<NetworkLease, Error>> {
+        Box::pin(async move {
+            let joining = if self.expect_network(id)?.node() == Some(host.info.id) {
+                let engine_id = self.network_on(host, id).await?.engine_id;
+                Joining {
+                    engine_id,
+                    _guard: None,
+                }
+            } else {
+                self.join_unmanaged(id, host).await?
+            };
+            Ok(NetworkLease {
+                joining,
+                networks: Arc::clone(self),
+                node: host.info.id,
+            })
         })
     }
 

@@ -9,6 +9,7 @@ use flotilla_model::NodeId;
 use flotilla_model::inventory::Liveness;
 use flotilla_runtime::wait::{next, wait_until};
 use flotilla_state::{Command, Refusal};
+use futures_util::future::BoxFuture;
 
 use super::Nodes;
 use crate::Error;
@@ -18,27 +19,29 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Nodes {
     /// Records that a node is powered off. Fails if the node responds.
-    pub async fn confirm_lost(&self, node: NodeId) -> Result<(), Error> {
-        let Some(host) = self.core.fleet.host(&node) else {
-            return Err(Error::Refused(Refusal::NoSuchNode { node }));
-        };
-        let name = &host.info.name;
-        if responds(&host).await {
-            return Err(Error::Conflict(format!(
-                "node {name} answers, so it is not lost: `flotilla node drain {name}` has its containers leave it"
-            )));
-        }
-        if self.is_reached_elsewhere(node).await {
-            return Err(Error::Conflict(format!(
-                "another manager reaches node {name}, or did so a moment ago: if {name} is off, try again in a moment"
-            )));
-        }
-        let is_off = true;
-        self.core
-            .commit(Command::ConfirmLost { node, is_off })
-            .await?;
-        tracing::warn!(%name, "node confirmed as powered off; its containers may be rescheduled");
-        Ok(())
+    pub fn confirm_lost(&self, node: NodeId) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let Some(host) = self.core.fleet.host(&node) else {
+                return Err(Error::Refused(Refusal::NoSuchNode { node }));
+            };
+            let name = &host.info.name;
+            if responds(&host).await {
+                return Err(Error::Conflict(format!(
+                    "node {name} answers, so it is not lost: `flotilla node drain {name}` has its containers leave it"
+                )));
+            }
+            if self.is_reached_elsewhere(node).await {
+                return Err(Error::Conflict(format!(
+                    "another manager reaches node {name}, or did so a moment ago: if {name} is off, try again in a moment"
+                )));
+            }
+            let is_off = true;
+            self.core
+                .commit(Command::ConfirmLost { node, is_off })
+                .await?;
+            tracing::warn!(%name, "node confirmed as powered off; its containers may be rescheduled");
+            Ok(())
+        })
     }
 
     /// Clears the confirmation before a container is started on the node.

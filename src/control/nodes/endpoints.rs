@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use flotilla_model::{Endpoint, Node, NodeId};
 use flotilla_planner::requests::nodes::admission::Member;
 use flotilla_state::{Command, Refusal};
+use futures_util::future::BoxFuture;
 
 use super::Nodes;
 use crate::Error;
@@ -17,42 +18,44 @@ use crate::nodes::registration::FIRST_SYNC_TIMEOUT;
 
 impl Nodes {
     /// Gives a node another endpoint. Without `address`, an address that came from the former endpoint follows the new one.
-    pub async fn set_node_endpoint(
-        &self,
+    pub fn set_node_endpoint<'a>(
+        &'a self,
         id: NodeId,
-        endpoint: &Endpoint,
+        endpoint: &'a Endpoint,
         address: Option<String>,
-    ) -> Result<(), Error> {
-        let current = || {
-            let node = self.core.cluster().node(id).cloned();
-            node.ok_or(Error::Refused(Refusal::NoSuchNode { node: id }))
-        };
-        let name = current()?.name.clone();
-        let facts = self.core.fleet.contact(endpoint, &name).await?;
-        let joining = self.membership_lock.lock().await;
-        let node = current()?;
-        let known = node.engine.as_ref().map(|engine| engine.engine_id.as_str());
-        check_same_engine(name.as_str(), known, &facts.engine_id).map_err(Error::Conflict)?;
-        let address = address.or_else(|| address_at(&node, endpoint));
-        let resolving = self.resolve_address(endpoint, address.as_deref(), None);
-        let resolved = resolving.await;
-        self.core
-            .commit(Command::SetNodeEndpoint {
-                node: id,
-                endpoint: endpoint.to_string(),
-                address,
-            })
-            .await?;
-        tracing::info!(node = %name, engine = endpoint.shown(), "node has a new endpoint");
-        self.core.fleet.remove(&id).await;
-        self.resume(id, &Member::at(endpoint.clone()), Ok(facts), resolved);
-        self.core.fleet.set_join_error(endpoint, None);
-        drop(joining);
-        if let Some(host) = self.core.fleet.host(&id) {
-            self.share_files_for(&host, &mut BTreeMap::new()).await;
-        }
-        let _ = tokio::time::timeout(FIRST_SYNC_TIMEOUT, self.until_ready(id)).await;
-        Ok(())
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let current = || {
+                let node = self.core.cluster().node(id).cloned();
+                node.ok_or(Error::Refused(Refusal::NoSuchNode { node: id }))
+            };
+            let name = current()?.name.clone();
+            let facts = self.core.fleet.contact(endpoint, &name).await?;
+            let joining = self.membership_lock.lock().await;
+            let node = current()?;
+            let known = node.engine.as_ref().map(|engine| engine.engine_id.as_str());
+            check_same_engine(name.as_str(), known, &facts.engine_id).map_err(Error::Conflict)?;
+            let address = address.or_else(|| address_at(&node, endpoint));
+            let resolving = self.resolve_address(endpoint, address.as_deref(), None);
+            let resolved = resolving.await;
+            self.core
+                .commit(Command::SetNodeEndpoint {
+                    node: id,
+                    endpoint: endpoint.to_string(),
+                    address,
+                })
+                .await?;
+            tracing::info!(node = %name, engine = endpoint.shown(), "node has a new endpoint");
+            self.core.fleet.remove(&id).await;
+            self.resume(id, &Member::at(endpoint.clone()), Ok(facts), resolved);
+            self.core.fleet.set_join_error(endpoint, None);
+            drop(joining);
+            if let Some(host) = self.core.fleet.host(&id) {
+                self.share_files_for(&host, &mut BTreeMap::new()).await;
+            }
+            let _ = tokio::time::timeout(FIRST_SYNC_TIMEOUT, self.until_ready(id)).await;
+            Ok(())
+        })
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use flotilla_model::{ManagerId, Node, NodeId};
 use flotilla_state::{Cluster, Command, SERVICES};
+use futures_util::future::BoxFuture;
 
 use super::Nodes;
 use crate::Error;
@@ -22,35 +23,39 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 impl Nodes {
     /// Records this machine's node. `sockets` is the directory with the manager's sockets for containers, and a marker
     /// file named after its ID.
-    pub async fn report_own_node(
-        &self,
+    pub fn report_own_node<'a>(
+        &'a self,
         here: Option<NodeId>,
-        sockets: Option<&Path>,
-    ) -> Result<(), Error> {
-        if self.core.cluster().feature_level() < SERVICES {
-            return Ok(());
-        }
-        let is_known = place(&self.core.cluster(), self.core.id()).map(|(node, _)| node) == here;
-        if !is_known {
-            self.locate(here, None).await?;
-        }
-        let Some((node, directory)) = here.zip(sockets.and_then(Path::to_str)) else {
-            // It may have served a directory before it was started again.
-            let is_served =
-                place(&self.core.cluster(), self.core.id()).is_some_and(|(_, had)| had.is_some());
-            return match is_served {
-                true => self.locate(here, None).await,
-                false => Ok(()),
+        sockets: Option<&'a Path>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            if self.core.cluster().feature_level() < SERVICES {
+                return Ok(());
+            }
+            let is_known =
+                place(&self.core.cluster(), self.core.id()).map(|(node, _)| node) == here;
+            if !is_known {
+                self.locate(here, None).await?;
+            }
+            let Some((node, directory)) = here.zip(sockets.and_then(Path::to_str)) else {
+                // It may have served a directory before it was started again.
+                let is_served = place(&self.core.cluster(), self.core.id())
+                    .is_some_and(|(_, had)| had.is_some());
+                return match is_served {
+                    true => self.locate(here, None).await,
+                    false => Ok(()),
+                };
             };
-        };
-        let Some(is_there) = self.has_marker(node, directory).await else {
-            return Ok(());
-        };
-        let directory = is_there.then(|| directory.to_owned());
-        match place(&self.core.cluster(), self.core.id()) == Some((node, directory.as_deref())) {
-            true => Ok(()),
-            false => self.locate(here, directory).await,
-        }
+            let Some(is_there) = self.has_marker(node, directory).await else {
+                return Ok(());
+            };
+            let directory = is_there.then(|| directory.to_owned());
+            match place(&self.core.cluster(), self.core.id()) == Some((node, directory.as_deref()))
+            {
+                true => Ok(()),
+                false => self.locate(here, directory).await,
+            }
+        })
     }
 
     async fn locate(&self, node: Option<NodeId>, sockets: Option<String>) -> Result<(), Error> {

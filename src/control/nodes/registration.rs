@@ -15,6 +15,7 @@ use flotilla_planner::requests::nodes::update::NodeChange;
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, Refusal};
+use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use tokio::sync::MutexGuard;
 
@@ -73,26 +74,28 @@ impl Nodes {
 
     /// Adds an engine as a node for an operator. Fails if the engine does not respond. This can bring back a node that
     /// was removed.
-    pub async fn add_node(
-        &self,
-        member: &Member,
+    pub fn add_node<'a>(
+        &'a self,
+        member: &'a Member,
         labels: BTreeMap<String, String>,
-    ) -> Result<NodeId, Error> {
-        let endpoint = member.endpoint.to_string();
-        if let Some(node) = self.core.cluster().node_at(&endpoint) {
-            return Err(Error::Conflict(format!("it is node {} already", node.name)));
-        }
-        let facts = self
-            .core
-            .fleet
-            .contact(&member.endpoint, &admission::provisional_name(member))
-            .await?;
-        let joining = self.membership_lock.lock().await;
-        let node = self.add_engine(&joining, member, facts, labels).await?;
-        drop(joining);
-        // An operator who continues at once should find the node ready and its containers listed.
-        let _ = tokio::time::timeout(FIRST_SYNC_TIMEOUT, self.until_ready(node)).await;
-        Ok(node)
+    ) -> BoxFuture<'a, Result<NodeId, Error>> {
+        Box::pin(async move {
+            let endpoint = member.endpoint.to_string();
+            if let Some(node) = self.core.cluster().node_at(&endpoint) {
+                return Err(Error::Conflict(format!("it is node {} already", node.name)));
+            }
+            let facts = self
+                .core
+                .fleet
+                .contact(&member.endpoint, &admission::provisional_name(member))
+                .await?;
+            let joining = self.membership_lock.lock().await;
+            let node = self.add_engine(&joining, member, facts, labels).await?;
+            drop(joining);
+            // An operator who continues at once should find the node ready and its containers listed.
+            let _ = tokio::time::timeout(FIRST_SYNC_TIMEOUT, self.until_ready(node)).await;
+            Ok(node)
+        })
     }
 
     /// Waits until a node is ready and its superseded containers are stopped.

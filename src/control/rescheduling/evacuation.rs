@@ -22,6 +22,7 @@ use flotilla_model::{BlobId, NodeId, Placement, RequestId};
 use flotilla_planner::scheduler::{Departure, Departures, NodeLossPlan, WithVolumes};
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, Envelope, Move, MoveReason, Reservation, SAFE_MOVES};
+use futures_util::future::BoxFuture;
 use raft_store::Blob;
 
 use super::Rescheduler;
@@ -254,8 +255,8 @@ impl Rescheduler {
     }
 
     /// Reads the stored create requests of a node's containers, for a plan of the node's loss or drain.
-    pub async fn node_loss_plan(&self, node: NodeId, because: MoveReason) -> NodeLossPlan {
-        loss_plan(node, because, &self.specs_on(node).await)
+    pub fn node_loss_plan(&self, node: NodeId, because: MoveReason) -> BoxFuture<'_, NodeLossPlan> {
+        Box::pin(async move { loss_plan(node, because, &self.specs_on(node).await) })
     }
 }
 

@@ -17,6 +17,7 @@ use flotilla_planner::scheduler::{
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
 use flotilla_state::MoveReason;
+use futures_util::future::BoxFuture;
 
 use super::Rescheduler;
 use crate::Error;
@@ -54,9 +55,14 @@ impl Rescheduler {
     }
 
     /// Begins the first of these moves, unless some are in progress.
-    pub async fn rebalance(&self, limit: Option<u32>) -> Result<admin_api::Rebalance, Error> {
-        self.begin_moves(&self.core.term(), limit, QUIET_PERIOD)
-            .await
+    pub fn rebalance(
+        &self,
+        limit: Option<u32>,
+    ) -> BoxFuture<'_, Result<admin_api::Rebalance, Error>> {
+        Box::pin(async move {
+            self.begin_moves(&self.core.term(), limit, QUIET_PERIOD)
+                .await
+        })
     }
 
     async fn begin_moves(
@@ -114,19 +120,21 @@ impl Rescheduler {
     }
 
     /// Loads the create specs of the containers on the most loaded nodes.
-    async fn load_candidates(&self) -> Candidates {
-        let (mut plans, mut create_specs) = (Vec::new(), BTreeMap::new());
-        for node in self.core.view(scheduler::nodes_to_relieve) {
-            let there = self.specs_on(node).await;
-            let bodies = there.iter();
-            let bodies = bodies.map(|(request, spec)| (*request, spec.body.clone()));
-            plans.push(NodeLossPlan::new(node, MoveReason::Planned, bodies));
-            create_specs.extend(there);
-        }
-        Candidates {
-            plans,
-            create_specs,
-        }
+    fn load_candidates(&self) -> BoxFuture<'_, Candidates> {
+        Box::pin(async move {
+            let (mut plans, mut create_specs) = (Vec::new(), BTreeMap::new());
+            for node in self.core.view(scheduler::nodes_to_relieve) {
+                let there = self.specs_on(node).await;
+                let bodies = there.iter();
+                let bodies = bodies.map(|(request, spec)| (*request, spec.body.clone()));
+                plans.push(NodeLossPlan::new(node, MoveReason::Planned, bodies));
+                create_specs.extend(there);
+            }
+            Candidates {
+                plans,
+                create_specs,
+            }
+        })
     }
 
     /// Rebalances automatically, if enabled, until the term ends.

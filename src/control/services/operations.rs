@@ -9,6 +9,7 @@ use flotilla_model::{Caller, Protocol, RequestId, Sealed, Service, ServiceId};
 use flotilla_planner::requests::services::spec_change::{ServiceOrder, Specs, read};
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, Refusal};
+use futures_util::future::BoxFuture;
 
 use super::Services;
 use crate::Error;
@@ -53,56 +54,60 @@ impl Services {
 /// Services.
 impl Services {
     /// Creates a service. A repeated request finds the one that it has created.
-    pub async fn create_service(
-        &self,
+    pub fn create_service<'a>(
+        &'a self,
         spec: String,
         registry_auth: Option<String>,
         request: RequestId,
-        caller: &Caller,
-    ) -> Result<ServiceId, Error> {
-        let service = ServiceId::from_number(u128::from_be_bytes(*request.as_bytes()));
-        let read = read(&spec)?;
-        let registry_auth = registry_auth.map(|auth| self.seal_auth(service, &auth));
-        // Names and ports are chosen with the commit, so no two services get the same.
-        let decide = |cluster: &Arc<Cluster>| {
-            let name = match read.name.is_empty() {
-                false => read.name.clone(),
-                true => free_service_name(cluster),
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<ServiceId, Error>> {
+        Box::pin(async move {
+            let service = ServiceId::from_number(u128::from_be_bytes(*request.as_bytes()));
+            let read = read(&spec)?;
+            let registry_auth = registry_auth.map(|auth| self.seal_auth(service, &auth));
+            // Names and ports are chosen with the commit, so no two services get the same.
+            let decide = |cluster: &Arc<Cluster>| {
+                let name = match read.name.is_empty() {
+                    false => read.name.clone(),
+                    true => free_service_name(cluster),
+                };
+                let mut wanted = self.specs(cluster).wanted(&spec, &read, &name, None)?;
+                wanted.registry_auth.clone_from(&registry_auth);
+                let command = Command::AddService {
+                    service,
+                    name,
+                    wanted,
+                };
+                let proposal = Proposal::new(request, caller.clone(), command);
+                Ok::<_, Error>((proposal, ()))
             };
-            let mut wanted = self.specs(cluster).wanted(&spec, &read, &name, None)?;
-            wanted.registry_auth.clone_from(&registry_auth);
-            let command = Command::AddService {
-                service,
-                name,
-                wanted,
-            };
-            let proposal = Proposal::new(request, caller.clone(), command);
-            Ok::<_, Error>((proposal, ()))
-        };
-        self.core.term().log.decide(decide).await?;
-        Ok(service)
+            self.core.term().log.decide(decide).await?;
+            Ok(service)
+        })
     }
 
     /// Updates a service, if `version` is current.
-    pub async fn update_service(
-        &self,
+    pub fn update_service<'a>(
+        &'a self,
         id: ServiceId,
         version: u64,
         order: ServiceOrder,
         request: RequestId,
-        caller: &Caller,
-    ) -> Result<(), Error> {
-        let sealed = order.registry_auth().map(|auth| self.seal_auth(id, auth));
-        let decide = |cluster: &Arc<Cluster>| {
-            let command = Command::UpdateService {
-                service: id,
-                version,
-                change: self.specs(cluster).change(id, &order, sealed.clone())?,
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let sealed = order.registry_auth().map(|auth| self.seal_auth(id, auth));
+            let decide = |cluster: &Arc<Cluster>| {
+                let command = Command::UpdateService {
+                    service: id,
+                    version,
+                    change: self.specs(cluster).change(id, &order, sealed.clone())?,
+                };
+                let proposal = Proposal::new(request, caller.clone(), command);
+                Ok::<_, Error>((proposal, ()))
             };
-            let proposal = Proposal::new(request, caller.clone(), command);
-            Ok::<_, Error>((proposal, ()))
-        };
-        self.core.term().log.decide(decide).await.map(drop)
+            self.core.term().log.decide(decide).await.map(drop)
+        })
     }
 
     /// Removes a service. Its containers are stopped and removed after the response.

@@ -15,6 +15,7 @@ use flotilla_planner::view::View;
 use flotilla_planner::view::services;
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, NewFile};
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use raft_store::Blob;
 
@@ -33,34 +34,36 @@ type Plan = BTreeMap<ServiceId, RotatedService>;
 impl Services {
     /// Replaces the data of a secret or config. Services receive it through a rolling update, or in place with
     /// `signal`.
-    pub async fn rotate_file(
-        &self,
-        known: &ServiceFile,
+    pub fn rotate_file<'a>(
+        &'a self,
+        known: &'a ServiceFile,
         data: Vec<u8>,
-        signal: Option<&str>,
-        caller: &Caller,
-    ) -> Result<Rotation, Error> {
-        let (new, blob) = self.next_generation(known, data).await?;
-        let request = RequestId::from_bytes(clock::random_bytes());
-        let decide = |cluster: &Arc<Cluster>| {
-            let plan = plan(cluster, &new, signal.is_some())?;
-            let command = Command::RotateFile {
-                from: known.id,
-                new: new.clone(),
-                rolling: rotated_by(&plan, RotatedBy::Update).collect(),
+        signal: Option<&'a str>,
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<Rotation, Error>> {
+        Box::pin(async move {
+            let (new, blob) = self.next_generation(known, data).await?;
+            let request = RequestId::from_bytes(clock::random_bytes());
+            let decide = |cluster: &Arc<Cluster>| {
+                let plan = plan(cluster, &new, signal.is_some())?;
+                let command = Command::RotateFile {
+                    from: known.id,
+                    new: new.clone(),
+                    rolling: rotated_by(&plan, RotatedBy::Update).collect(),
+                };
+                let mut proposal = Proposal::new(request, caller.clone(), command);
+                proposal.blobs.push(blob.clone());
+                Ok::<_, Error>((proposal, plan))
             };
-            let mut proposal = Proposal::new(request, caller.clone(), command);
-            proposal.blobs.push(blob.clone());
-            Ok::<_, Error>((proposal, plan))
-        };
-        let (_, plan) = self.core.term().log.decide(decide).await?;
-        let missed = match signal {
-            Some(signal) => self.reload_tasks(&plan, &new, signal).await,
-            None => Vec::new(),
-        };
-        let mut services: Vec<_> = plan.into_values().collect();
-        services.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(Rotation { services, missed })
+            let (_, plan) = self.core.term().log.decide(decide).await?;
+            let missed = match signal {
+                Some(signal) => self.reload_tasks(&plan, &new, signal).await,
+                None => Vec::new(),
+            };
+            let mut services: Vec<_> = plan.into_values().collect();
+            services.sort_by(|a, b| a.name.cmp(&b.name));
+            Ok(Rotation { services, missed })
+        })
     }
 
     /// Returns the object with the new data. It keeps its ID if the data is the same.

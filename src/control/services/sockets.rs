@@ -24,6 +24,7 @@ use flotilla_engine::Host;
 use flotilla_model::{ContainerId, Node, NodeId, Owner, Placement, Service};
 use flotilla_planner::scheduler::{binds_engine_socket, is_engine_socket, requires_role};
 use flotilla_state::Cluster;
+use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -134,42 +135,45 @@ impl Services {
     }
 
     /// Ends the tasks on a node that bind a socket file of `directory` from before `opened`, so that their services replace them.
-    pub async fn replace_disconnected_tasks(
-        &self,
+    pub fn replace_disconnected_tasks<'a>(
+        &'a self,
         node: NodeId,
-        directory: &Path,
+        directory: &'a Path,
         opened: Timestamp,
-    ) -> Result<(), flotilla_engine::Error> {
-        let Some(host) = self.core.fleet.host(&node) else {
-            return Ok(());
-        };
-        let cluster = self.core.cluster();
-        let tasks = cluster.placements_on(node).filter_map(|placement| {
-            let spec = spec_with_socket(&cluster, placement)?;
-            Some((placement.container?, spec.task.restart.condition))
-        });
-        let tasks: Vec<_> = tasks.collect();
-        for (id, restart) in tasks {
-            let inspected = match host.within(TIMEOUT, host.inspect_container(&id)).await {
-                Err(flotilla_engine::Error::Refused { .. }) => continue,
-                inspected => inspected?,
+    ) -> BoxFuture<'a, Result<(), flotilla_engine::Error>> {
+        Box::pin(async move {
+            let Some(host) = self.core.fleet.host(&node) else {
+                return Ok(());
             };
-            if restart == RestartCondition::None || !is_disconnected(&inspected, directory, opened)
-            {
-                continue;
-            }
-            tracing::info!(container = %id, "replacing a task that binds a previous socket of this manager");
-            if restart == RestartCondition::Any {
-                stop(&host, id).await;
-            } else {
-                // After a clean exit it would not be replaced.
-                match host.within(TIMEOUT, host.kill_container(&id, None)).await {
-                    Err(flotilla_engine::Error::Refused { .. }) => {}
-                    killed => killed?,
+            let cluster = self.core.cluster();
+            let tasks = cluster.placements_on(node).filter_map(|placement| {
+                let spec = spec_with_socket(&cluster, placement)?;
+                Some((placement.container?, spec.task.restart.condition))
+            });
+            let tasks: Vec<_> = tasks.collect();
+            for (id, restart) in tasks {
+                let inspected = match host.within(TIMEOUT, host.inspect_container(&id)).await {
+                    Err(flotilla_engine::Error::Refused { .. }) => continue,
+                    inspected => inspected?,
+                };
+                if restart == RestartCondition::None
+                    || !is_disconnected(&inspected, directory, opened)
+                {
+                    continue;
+                }
+                tracing::info!(container = %id, "replacing a task that binds a previous socket of this manager");
+                if restart == RestartCondition::Any {
+                    stop(&host, id).await;
+                } else {
+                    // After a clean exit it would not be replaced.
+                    match host.within(TIMEOUT, host.kill_container(&id, None)).await {
+                        Err(flotilla_engine::Error::Refused { .. }) => {}
+                        killed => killed?,
+                    }
                 }
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Creates the symbolic links to the manager's socket in a task's container before it starts.

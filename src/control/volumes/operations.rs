@@ -29,6 +29,7 @@ use flotilla_planner::reconcile::{missing_volumes, replaced_stray};
 use flotilla_planner::scheduler::is_precreated;
 use flotilla_runtime::{KeyGuard, KeyedLock};
 use flotilla_state::{Command, Refusal, Reservation, stray_volumes};
+use futures_util::future::BoxFuture;
 use http::StatusCode;
 use serde::Serialize;
 
@@ -108,50 +109,54 @@ pub struct VolumeRemovalRequest<'a> {
 
 impl Volumes {
     /// Adds the record of a volume. `has_it` is the node that already has the volume, if any.
-    pub async fn add_volume(
-        &self,
+    pub fn add_volume<'a>(
+        &'a self,
         spec: VolumeSpec,
         has_it: Option<NodeId>,
-        caller: &Caller,
-    ) -> Result<(), Error> {
-        let made = has_it.is_some();
-        self.record_volume(spec, has_it, made, caller).await
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let made = has_it.is_some();
+            self.record_volume(spec, has_it, made, caller).await
+        })
     }
 
     /// Creates a volume on this node, with its record. Returns the engine's response if it refuses.
-    pub async fn add_volume_on(
-        &self,
+    pub fn add_volume_on<'a>(
+        &'a self,
         spec: VolumeSpec,
-        host: &Arc<Host>,
-        caller: &Caller,
-    ) -> Result<Option<EngineReply>, Error> {
-        let term = self.core.term();
-        let _guard = self.locks.for_creation(host.info.id).await;
-        host.ready()?;
-        let node = host.info.id;
-        let before = self
-            .core
-            .cluster()
-            .volume(Realm::DEFAULT, &spec.name)
-            .cloned();
-        self.record_volume(spec.clone(), Some(node), false, caller)
-            .await?;
-        let refused = match self.create_volume(&spec, host).await {
-            Ok(None) => {
-                self.record_volume(spec, Some(node), true, caller).await?;
-                host.reread(ListKind::Volumes).await;
-                return Ok(None);
+        host: &'a Arc<Host>,
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<Option<EngineReply>, Error>> {
+        Box::pin(async move {
+            let term = self.core.term();
+            let _guard = self.locks.for_creation(host.info.id).await;
+            host.ready()?;
+            let node = host.info.id;
+            let before = self
+                .core
+                .cluster()
+                .volume(Realm::DEFAULT, &spec.name)
+                .cloned();
+            self.record_volume(spec.clone(), Some(node), false, caller)
+                .await?;
+            let refused = match self.create_volume(&spec, host).await {
+                Ok(None) => {
+                    self.record_volume(spec, Some(node), true, caller).await?;
+                    host.reread(ListKind::Volumes).await;
+                    return Ok(None);
+                }
+                refused => refused,
+            };
+            // A previously unbound volume becomes unbound again.
+            let was_here = |before: &Arc<Volume>| before.residence.nodes().any(|at| at == node);
+            if !before.as_ref().is_some_and(was_here) {
+                let on = before.map(|_| node);
+                self.core
+                    .log_failure(forget_volume(&term, &spec.name, on, Vec::new(), caller).await);
             }
-            refused => refused,
-        };
-        // A previously unbound volume becomes unbound again.
-        let was_here = |before: &Arc<Volume>| before.residence.nodes().any(|at| at == node);
-        if !before.as_ref().is_some_and(was_here) {
-            let on = before.map(|_| node);
-            self.core
-                .log_failure(forget_volume(&term, &spec.name, on, Vec::new(), caller).await);
-        }
-        refused
+            refused
+        })
     }
 
     async fn record_volume(
@@ -257,120 +262,124 @@ impl Volumes {
 
     /// Removes a volume from its engines, then from the state. With `force`, removals on nodes that are down are
     /// deferred.
-    pub async fn remove_volume(
-        &self,
-        order: VolumeRemovalRequest<'_>,
-        caller: &Caller,
-    ) -> Result<VolumeRemoval, Error> {
-        let term = self.core.term();
-        let name = order.name;
-        let mut hosts = order.hosts;
-        hosts.sort_by_key(|host| host.info.id);
-        let mut locks = Vec::new();
-        for host in &hosts {
-            locks.push(self.locks.for_removal(host.info.id).await);
-        }
-        let on: BTreeSet<NodeId> = hosts.iter().map(|host| host.info.id).collect();
-        self.expect_unmounted(name, on.clone(), order.in_part)
-            .await?;
-        let (up, down): (Vec<_>, Vec<_>) = hosts.into_iter().partition(|host| host.is_up());
-        if let Some(host) = down.first().filter(|_| !order.force) {
-            host.ready()?;
-        }
-        let (mut gone, mut had_it) = (Vec::new(), !down.is_empty() || up.is_empty());
-        let mut due: Vec<_> = down.iter().map(|host| host.info.id).collect();
-        let mut unanswered = None;
-        let mut outcome = Ok(VolumeRemoval::Done);
-        for host in &up {
-            // If one is left, its engine refuses the removal.
-            let result = self.cleanup.remove_kept_users(host, name).await;
-            log_if_failed(host, &name, &result);
-            match host
-                .within(REMOVE_TIMEOUT, host.call(order.call.clone()))
-                .await
-            {
-                Ok(reply) if reply.status.is_success() => {
-                    had_it = true;
-                    gone.push(host.info.id);
-                }
-                Ok(reply) if reply.status == StatusCode::NOT_FOUND => gone.push(host.info.id),
-                Ok(reply) => outcome = Ok(VolumeRemoval::Refused(reply)),
-                Err(error) => {
-                    if order.force {
-                        // After this, the manager knows whether the node is down.
-                        host.reread(ListKind::Volumes).await;
-                    }
-                    if order.force && !host.is_up() {
+    pub fn remove_volume<'a>(
+        &'a self,
+        order: VolumeRemovalRequest<'a>,
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<VolumeRemoval, Error>> {
+        Box::pin(async move {
+            let term = self.core.term();
+            let name = order.name;
+            let mut hosts = order.hosts;
+            hosts.sort_by_key(|host| host.info.id);
+            let mut locks = Vec::new();
+            for host in &hosts {
+                locks.push(self.locks.for_removal(host.info.id).await);
+            }
+            let on: BTreeSet<NodeId> = hosts.iter().map(|host| host.info.id).collect();
+            self.expect_unmounted(name, on.clone(), order.in_part)
+                .await?;
+            let (up, down): (Vec<_>, Vec<_>) = hosts.into_iter().partition(|host| host.is_up());
+            if let Some(host) = down.first().filter(|_| !order.force) {
+                host.ready()?;
+            }
+            let (mut gone, mut had_it) = (Vec::new(), !down.is_empty() || up.is_empty());
+            let mut due: Vec<_> = down.iter().map(|host| host.info.id).collect();
+            let mut unanswered = None;
+            let mut outcome = Ok(VolumeRemoval::Done);
+            for host in &up {
+                // If one is left, its engine refuses the removal.
+                let result = self.cleanup.remove_kept_users(host, name).await;
+                log_if_failed(host, &name, &result);
+                match host
+                    .within(REMOVE_TIMEOUT, host.call(order.call.clone()))
+                    .await
+                {
+                    Ok(reply) if reply.status.is_success() => {
                         had_it = true;
-                        due.push(host.info.id);
-                        unanswered = Some(error);
-                    } else {
-                        outcome = Err(error.into());
+                        gone.push(host.info.id);
+                    }
+                    Ok(reply) if reply.status == StatusCode::NOT_FOUND => gone.push(host.info.id),
+                    Ok(reply) => outcome = Ok(VolumeRemoval::Refused(reply)),
+                    Err(error) => {
+                        if order.force {
+                            // After this, the manager knows whether the node is down.
+                            host.reread(ListKind::Volumes).await;
+                        }
+                        if order.force && !host.is_up() {
+                            had_it = true;
+                            due.push(host.info.id);
+                            unanswered = Some(error);
+                        } else {
+                            outcome = Err(error.into());
+                        }
                     }
                 }
             }
-        }
-        // A container that has mounted the volume in the meantime would see the data left on these nodes.
-        let mut is_kept = false;
-        if matches!(outcome, Ok(VolumeRemoval::Done)) && !order.in_part {
-            let has_data = !due.is_empty();
-            let is_forgotten = forget_volume(&term, name, None, due, caller).await?;
-            is_kept = has_data && !is_forgotten;
-        } else {
-            for node in gone {
-                forget_volume(&term, name, Some(node), Vec::new(), caller).await?;
+            // A container that has mounted the volume in the meantime would see the data left on these nodes.
+            let mut is_kept = false;
+            if matches!(outcome, Ok(VolumeRemoval::Done)) && !order.in_part {
+                let has_data = !due.is_empty();
+                let is_forgotten = forget_volume(&term, name, None, due, caller).await?;
+                is_kept = has_data && !is_forgotten;
+            } else {
+                for node in gone {
+                    forget_volume(&term, name, Some(node), Vec::new(), caller).await?;
+                }
+                for node in due.into_iter().filter(|_| outcome.is_ok()) {
+                    let forgotten = forget_volume(&term, name, Some(node), vec![node], caller);
+                    is_kept |= !forgotten.await?;
+                }
             }
-            for node in due.into_iter().filter(|_| outcome.is_ok()) {
-                let forgotten = forget_volume(&term, name, Some(node), vec![node], caller);
-                is_kept |= !forgotten.await?;
+            if is_kept {
+                // The engine may still carry out the removal.
+                if let Some(error) = unanswered {
+                    return Err(error.into());
+                }
+                self.expect_unmounted(name, on, order.in_part).await?;
+                let why = format!("remove {name}: volume is in use");
+                return Err(Error::Conflict(why));
             }
-        }
-        if is_kept {
-            // The engine may still carry out the removal.
-            if let Some(error) = unanswered {
-                return Err(error.into());
+            // A create that waits for the lock relies on the list to know that it must recreate the volume.
+            for host in &up {
+                host.reread(ListKind::Volumes).await;
             }
-            self.expect_unmounted(name, on, order.in_part).await?;
-            let why = format!("remove {name}: volume is in use");
-            return Err(Error::Conflict(why));
-        }
-        // A create that waits for the lock relies on the list to know that it must recreate the volume.
-        for host in &up {
-            host.reread(ListKind::Volumes).await;
-        }
-        drop(locks);
-        match outcome {
-            Ok(VolumeRemoval::Done) if !had_it => Ok(VolumeRemoval::Missing),
-            outcome => outcome,
-        }
+            drop(locks);
+            match outcome {
+                Ok(VolumeRemoval::Done) if !had_it => Ok(VolumeRemoval::Missing),
+                outcome => outcome,
+            }
+        })
     }
 
     /// Forgets the volumes that a node's engine has pruned. The caller must hold the node's `VolumeRemovalGuard`. Returns
     /// the names that the cluster no longer has.
-    pub async fn volumes_pruned(
-        &self,
-        host: &Host,
-        names: &[String],
-        caller: &Caller,
-    ) -> Vec<String> {
-        let term = self.core.term();
-        let mut gone = Vec::new();
-        for name in names {
-            let forgotten =
-                forget_volume(&term, name, Some(host.info.id), Vec::new(), caller).await;
-            self.core.log_failure(forgotten);
-            // A shared volume that other nodes still have is not lost.
-            let is_shared = |volume: &Arc<Volume>| volume.spec.kind() == VolumeKind::Shared;
-            if !self
-                .core
-                .cluster()
-                .volume(Realm::DEFAULT, name)
-                .is_some_and(is_shared)
-            {
-                gone.push(name.clone());
+    pub fn volumes_pruned<'a>(
+        &'a self,
+        host: &'a Host,
+        names: &'a [String],
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(async move {
+            let term = self.core.term();
+            let mut gone = Vec::new();
+            for name in names {
+                let forgotten =
+                    forget_volume(&term, name, Some(host.info.id), Vec::new(), caller).await;
+                self.core.log_failure(forgotten);
+                // A shared volume that other nodes still have is not lost.
+                let is_shared = |volume: &Arc<Volume>| volume.spec.kind() == VolumeKind::Shared;
+                if !self
+                    .core
+                    .cluster()
+                    .volume(Realm::DEFAULT, name)
+                    .is_some_and(is_shared)
+                {
+                    gone.push(name.clone());
+                }
             }
-        }
-        gone
+            gone
+        })
     }
 
     /// Forgets records of volumes that no node has. Returns the names that were forgotten; volumes in use stay.

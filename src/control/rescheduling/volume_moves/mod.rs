@@ -31,7 +31,7 @@ use flotilla_planner::scheduler::{Departures, NodeLossPlan, VolumeDeparture, Wit
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::either;
 use flotilla_state::{Cluster, Command, MoveReason, volume_moves};
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use http::StatusCode;
 
 use super::Rescheduler;
@@ -97,17 +97,19 @@ fn check_no_service(
 
 impl Rescheduler {
     /// Determines which containers and other volumes would move with a volume.
-    pub async fn plan_volume_move(
-        &self,
-        order: &VolumeMoveOrder,
-    ) -> Result<VolumeDeparture, Error> {
-        let plan = self.volume_plan(order).await;
-        let departure = self
-            .core
-            .schedule(|scheduler, view| scheduler.volume_departure(view, &plan));
-        let departure = departure?;
-        check_no_service(&self.core.cluster(), order.from, &departure.volumes)?;
-        Ok(departure)
+    pub fn plan_volume_move<'a>(
+        &'a self,
+        order: &'a VolumeMoveOrder,
+    ) -> BoxFuture<'a, Result<VolumeDeparture, Error>> {
+        Box::pin(async move {
+            let plan = self.volume_plan(order).await;
+            let departure = self
+                .core
+                .schedule(|scheduler, view| scheduler.volume_departure(view, &plan));
+            let departure = departure?;
+            check_no_service(&self.core.cluster(), order.from, &departure.volumes)?;
+            Ok(departure)
+        })
     }
 
     async fn volume_plan(&self, order: &VolumeMoveOrder) -> NodeLossPlan {
@@ -119,42 +121,44 @@ impl Rescheduler {
     }
 
     /// Starts a volume move in the background, and returns its ID.
-    pub async fn begin_volume_move(
-        &self,
-        order: &VolumeMoveOrder,
+    pub fn begin_volume_move<'a>(
+        &'a self,
+        order: &'a VolumeMoveOrder,
         is_drain: bool,
-        caller: &Caller,
-    ) -> Result<RequestId, Error> {
-        let departure = self.plan_volume_move(order).await?;
-        self.prepare_volume_move(order, &departure, caller).await?;
-        let plan = self.volume_plan(order).await;
-        let id = RequestId::from_bytes(clock::random_bytes());
-        let term = self.core.term();
-        let begun = term.log.decide(|cluster| {
-            let departure = self.core.schedule_on(&term, cluster, |scheduler, view| {
-                scheduler.volume_departure(view, &plan)
-            })?;
-            check_no_service(cluster, order.from, &departure.volumes)?;
-            let begin = VolumeMove {
-                id,
-                realm: Realm::DEFAULT,
-                volumes: departure.volumes,
-                from: order.from,
-                to: order.to,
-                running: departure.running,
-                by: caller.to_string(),
-                is_drain,
-                since: clock::now(),
-                phase: VolumeMovePhase::Copying,
-            };
-            let command = Command::BeginVolumeMove(begin);
-            Ok::<_, Error>((
-                crate::leader::log::Proposal::new(id, caller.clone(), command),
-                (),
-            ))
-        });
-        begun.await?;
-        Ok(id)
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<RequestId, Error>> {
+        Box::pin(async move {
+            let departure = self.plan_volume_move(order).await?;
+            self.prepare_volume_move(order, &departure, caller).await?;
+            let plan = self.volume_plan(order).await;
+            let id = RequestId::from_bytes(clock::random_bytes());
+            let term = self.core.term();
+            let begun = term.log.decide(|cluster| {
+                let departure = self.core.schedule_on(&term, cluster, |scheduler, view| {
+                    scheduler.volume_departure(view, &plan)
+                })?;
+                check_no_service(cluster, order.from, &departure.volumes)?;
+                let begin = VolumeMove {
+                    id,
+                    realm: Realm::DEFAULT,
+                    volumes: departure.volumes,
+                    from: order.from,
+                    to: order.to,
+                    running: departure.running,
+                    by: caller.to_string(),
+                    is_drain,
+                    since: clock::now(),
+                    phase: VolumeMovePhase::Copying,
+                };
+                let command = Command::BeginVolumeMove(begin);
+                Ok::<_, Error>((
+                    crate::leader::log::Proposal::new(id, caller.clone(), command),
+                    (),
+                ))
+            });
+            begun.await?;
+            Ok(id)
+        })
     }
 
     /// Begins to move the next volumes off a drained node, one group at a time.
