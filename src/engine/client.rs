@@ -174,11 +174,7 @@ impl Client {
         target: &str,
         mut request: Request<Body>,
     ) -> Result<Response<Incoming>, Error> {
-        let target = self.versioned(request.method(), version, target);
-        *request.uri_mut() = self.uri("", &target)?;
-        request
-            .headers_mut()
-            .insert(HOST, HeaderValue::from_static("docker"));
+        self.address(&mut request, version, target)?;
         let connection = self.dial().await?;
         let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
             .preserve_header_case(true)
@@ -290,11 +286,7 @@ impl Client {
         target: &str,
         mut request: Request<Body>,
     ) -> Result<Response<Incoming>, Error> {
-        let target = self.versioned(request.method(), version, target);
-        *request.uri_mut() = self.uri("", &target)?;
-        request
-            .headers_mut()
-            .insert(HOST, HeaderValue::from_static("docker"));
+        self.address(&mut request, version, target)?;
         let connection = self.dial().await?;
         let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
             .preserve_header_case(true)
@@ -340,6 +332,19 @@ impl Client {
             node: self.node.clone(),
             why: why.to_string(),
         }
+    }
+
+    /// Sets the target and host of a request for a dedicated connection.
+    fn address(
+        &self,
+        request: &mut Request<Body>,
+        version: ApiVersion,
+        target: &str,
+    ) -> Result<(), Error> {
+        *request.uri_mut() = self.uri("", &self.versioned(request.method(), version, target))?;
+        let host = HeaderValue::from_static("docker");
+        request.headers_mut().insert(HOST, host);
+        Ok(())
     }
 
     fn uri(&self, origin: &str, target: &str) -> Result<Uri, Error> {

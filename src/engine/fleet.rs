@@ -260,35 +260,17 @@ impl Fleet {
         let probe_dial = dial.for_probes().unwrap_or(dial);
         let probe = Arc::new(Client::new(info.name.clone(), probe_dial));
         let (commands, receiver) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
-        let (health, committed) = match absence {
-            None => {
-                let last_seen = clock::now();
-                let (liveness, reason) = (Liveness::Ready, String::new());
-                (
-                    Health {
-                        liveness,
-                        last_seen,
-                        reason,
-                        may_still_run: liveness == Liveness::Down,
-                    },
-                    Vec::new(),
-                )
-            }
-            Some(absence) => {
-                let (liveness, last_seen) = (Liveness::Down, absence.since);
-                let reason = absence.reason;
-                (
-                    Health {
-                        liveness,
-                        last_seen,
-                        reason,
-                        may_still_run: liveness == Liveness::Down,
-                    },
-                    absence.committed,
-                )
-            }
+        let is_absent = absence.is_some();
+        let (liveness, last_seen, reason, committed) = match absence {
+            None => (Liveness::Ready, clock::now(), String::new(), Vec::new()),
+            Some(it) => (Liveness::Down, it.since, it.reason, it.committed),
         };
-        let is_absent = health.liveness == Liveness::Down;
+        let health = Health {
+            liveness,
+            last_seen,
+            reason,
+            may_still_run: is_absent,
+        };
         let info = Arc::new(info);
         let observed = Node::new(Arc::clone(&info), facts, health.clone());
         let host = Arc::new(Host {

@@ -440,19 +440,14 @@ impl Host {
         Box::pin(self.measured(kind, Box::pin(reply)))
     }
 
-    /// Runs a request unless the node is or goes down, and records its duration if the engine responds.
+    /// Like [`Self::unless_down`], and records the duration if the engine responds.
     pub(super) async fn measured<T>(
         &self,
         kind: &'static str,
         request: BoxFuture<'_, Result<T, Error>>,
     ) -> Result<T, Error> {
-        self.ready()?;
         let started_at = clock::instant();
-        let result = tokio::select! {
-            biased;
-            result = request => self.probe_on_failure(result),
-            lost = self.lost() => Err(lost),
-        };
+        let result = self.unless_down(|| request).await;
         if matches!(result, Ok(_) | Err(Error::Refused { .. })) {
             self.metrics.observe(kind, started_at);
         }
@@ -471,14 +466,7 @@ impl Host {
         target: &'a str,
         request: Request<Body>,
     ) -> BoxFuture<'a, Result<Response<Incoming>, Error>> {
-        Box::pin(async move {
-            self.ready()?;
-            tokio::select! {
-                biased;
-                reply = self.client.send(version, target, request) => self.probe_on_failure(reply),
-                lost = self.lost() => Err(lost),
-            }
-        })
+        Box::pin(self.unless_down(move || self.client.send(version, target, request)))
     }
 
     /// Like [`Self::send`], for a large body. See [`Client::send_large`].
@@ -488,14 +476,7 @@ impl Host {
         target: &'a str,
         request: Request<Body>,
     ) -> BoxFuture<'a, Result<Response<Incoming>, Error>> {
-        Box::pin(async move {
-            self.ready()?;
-            tokio::select! {
-                biased;
-                reply = self.client.send_large(version, target, request) => self.probe_on_failure(reply),
-                lost = self.lost() => Err(lost),
-            }
-        })
+        Box::pin(self.unless_down(move || self.client.send_large(version, target, request)))
     }
 
     /// Sends a request that may be upgraded, see `Client::send_upgradable`.
@@ -505,30 +486,26 @@ impl Host {
         target: &'a str,
         request: Request<Body>,
     ) -> BoxFuture<'a, Result<Response<Incoming>, Error>> {
-        Box::pin(async move {
-            self.ready()?;
-            tokio::select! {
-                biased;
-                reply = self.client.send_upgradable(version, target, request) => self.probe_on_failure(reply),
-                lost = self.lost() => Err(lost),
-            }
-        })
+        Box::pin(self.unless_down(move || self.client.send_upgradable(version, target, request)))
     }
 
     /// Opens a raw connection to the engine.
     pub fn dial(&self) -> BoxFuture<'_, Result<Connection, Error>> {
-        Box::pin(async move {
-            self.ready()?;
-            tokio::select! {
-                biased;
-                connection = self.client.dial() => self.probe_on_failure(connection),
-                lost = self.lost() => Err(lost),
-            }
-        })
+        Box::pin(self.unless_down(move || self.client.dial()))
     }
 
-    /// Triggers a probe if a connection failed.
-    fn probe_on_failure<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+    /// Runs a request unless the node is or goes down. Triggers a probe if the connection fails. `request` is a closure,
+    /// so that its large future is stored only once.
+    async fn unless_down<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        request: impl FnOnce() -> F,
+    ) -> Result<T, Error> {
+        self.ready()?;
+        let result = tokio::select! {
+            biased;
+            result = request() => result,
+            lost = self.lost() => return Err(lost),
+        };
         if matches!(result, Err(Error::Unreachable { .. })) {
             self.probe_now.notify_one();
         }

@@ -24,7 +24,7 @@ use flotilla_model::inventory::tag_name;
 use flotilla_model::{Caller, ContainerId, NodeId, Platform, Realm, RequestId, Tag};
 use flotilla_planner::view::Image;
 use flotilla_runtime::clock;
-use flotilla_state::{Change, Command, ImageRemoval, deferred};
+use flotilla_state::{Change, Command, ImageRemoval};
 
 use super::Images;
 use crate::Error;
@@ -192,13 +192,6 @@ impl Images {
         let hosts = nodes.iter().filter_map(|node| self.core.fleet.host(node));
         hosts.for_each(|host| host.forget_image(&image));
         Ok(())
-    }
-
-    /// Returns true if the node has a deferred removal of this name.
-    pub fn has_deferred_image_removal(&self, host: &Host, name: &str) -> bool {
-        let cluster = self.core.cluster();
-        let mut due = deferred::deferred_images_on(&cluster, host.info.id);
-        due.any(|(image, _)| image == name)
     }
 
     pub(super) async fn commit_tag(

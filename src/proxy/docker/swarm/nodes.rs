@@ -296,18 +296,22 @@ impl Entry {
         })
     }
 
+    fn meta(&self) -> Meta<'_> {
+        Meta {
+            id: &self.id,
+            version: self.version(),
+            created_at: self.since,
+            updated_at: self.since,
+        }
+    }
+
     fn engine_json(&self, node: &flotilla_model::Node, host: &Host) -> String {
         let (facts, health) = (host.facts(), host.health());
         let info = json_view::View::parse(&facts.info).ok();
         let architecture = info.map(|info| info.text_of("Architecture").into_owned());
         let generic = node.generic();
         responses::json(&responses::Node {
-            meta: Meta {
-                id: &self.id,
-                version: self.version(),
-                created_at: self.since,
-                updated_at: self.since,
-            },
+            meta: self.meta(),
             spec: responses::NodeSpec {
                 name: "",
                 labels: &node.labels,
@@ -348,12 +352,7 @@ impl Entry {
         let none = BTreeMap::new();
         let is_reachable = self.manager.as_ref().is_some_and(|it| it.reachable);
         responses::json(&responses::Node {
-            meta: Meta {
-                id: &self.id,
-                version: self.version(),
-                created_at: self.since,
-                updated_at: self.since,
-            },
+            meta: self.meta(),
             spec: responses::NodeSpec {
                 name: "",
                 labels: &none,
