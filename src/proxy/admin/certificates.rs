@@ -47,10 +47,8 @@ pub(super) async fn revoke(proxy: &Proxy, client: &str, caller: Caller) -> Outco
             "No such certificate: {client} (`flotilla client-cert ls` shows those that can be revoked)"
         )));
     }
-    let revoked = proxy
-        .manager
-        .core
-        .revoke_certificates(serials.clone(), caller);
+    let core = &proxy.manager.core;
+    let revoked = core.revoke_certificates(serials.clone(), caller);
     revoked.await.map_err(from_manager)?;
     let cluster = proxy.manager.cluster();
     let revoked = cluster

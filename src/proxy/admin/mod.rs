@@ -254,16 +254,14 @@ async fn wait_reason(proxy: &Proxy, container: &Container) -> Option<String> {
 
 async fn plan(proxy: &Proxy, query: &Query, body: &Bytes) -> Outcome {
     let request = crate::admin::requests::plan(body)?;
+    let rescheduler = &proxy.manager.rescheduler;
     let losing = match request.lose {
         Some(node) => {
             let because = match request.drain {
                 true => MoveReason::Planned,
                 false => MoveReason::Lost,
             };
-            let plan = proxy
-                .manager
-                .rescheduler
-                .node_loss_plan(find(proxy, &node)?, because);
+            let plan = rescheduler.node_loss_plan(find(proxy, &node)?, because);
             let volumes = match request.with_volumes {
                 true => WithVolumes::Leave,
                 false => WithVolumes::Stay,
@@ -310,10 +308,8 @@ async fn update(proxy: &Proxy, node: &str, body: &Bytes) -> Outcome {
 async fn set_endpoint(proxy: &Proxy, reference: &str, body: &Bytes) -> Outcome {
     let (endpoint, address) = crate::admin::requests::endpoint(body)?;
     let node = find(proxy, reference)?;
-    let changed = proxy
-        .manager
-        .nodes
-        .set_node_endpoint(node, &endpoint, address);
+    let nodes = &proxy.manager.nodes;
+    let changed = nodes.set_node_endpoint(node, &endpoint, address);
     changed
         .await
         .map_err(|error| endpoint_change_error(reference, &endpoint, error))?;

@@ -25,10 +25,8 @@ pub(super) async fn rotate(
     let signal = request.signal.as_deref().map(read_signal).transpose()?;
     let spec = serde_json::json!({"Name": name, "Data": request.data});
     let data = FileSpec::parse(kind, &spec.to_string())?.data;
-    let rotated = proxy
-        .manager
-        .services
-        .rotate_file(&known, data, signal, caller);
+    let services = &proxy.manager.services;
+    let rotated = services.rotate_file(&known, data, signal, caller);
     reply::ok_json(&rotated.await.map_err(from_manager)?)
 }
 

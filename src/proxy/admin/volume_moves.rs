@@ -36,8 +36,9 @@ pub(super) async fn begin(
         return Err(ApiError::conflict(why));
     }
     let order = VolumeMoveOrder { volume, from, to };
+    let rescheduler = &proxy.manager.rescheduler;
     if request.dry_run {
-        let departure = proxy.manager.rescheduler.plan_volume_move(&order).await;
+        let departure = rescheduler.plan_volume_move(&order).await;
         let departure = departure.map_err(from_manager)?;
         let name = |node| proxy.manager.view(|view| view.node_name(node));
         return reply::ok_json(&VolumeMove {
@@ -55,10 +56,7 @@ pub(super) async fn begin(
             since: None,
         });
     }
-    let begun = proxy
-        .manager
-        .rescheduler
-        .begin_volume_move(&order, false, &caller);
+    let begun = rescheduler.begin_volume_move(&order, false, &caller);
     begun.await.map_err(from_manager)?;
     show(proxy, &order.volume)
 }
@@ -77,10 +75,8 @@ pub(super) fn show(proxy: &Proxy, volume: &str) -> Outcome {
 /// Cancels a volume move.
 pub(super) async fn stop(proxy: &Proxy, volume: &str, caller: Caller) -> Outcome {
     let known = latest(proxy, volume)?;
-    let cancelled = proxy
-        .manager
-        .rescheduler
-        .abort_volume_move(known.id, &caller);
+    let rescheduler = &proxy.manager.rescheduler;
+    let cancelled = rescheduler.abort_volume_move(known.id, &caller);
     cancelled.await.map_err(from_manager)?;
     Ok(reply::status(StatusCode::NO_CONTENT))
 }

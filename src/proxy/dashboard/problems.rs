@@ -98,16 +98,10 @@ pub(super) async fn loss(
     node: NodeId,
     because: MoveReason,
 ) -> Result<Loss, ApiError> {
-    let losing = proxy
-        .manager
-        .rescheduler
-        .node_loss_plan(node, because)
-        .await;
-    let plan = proxy
-        .manager
-        .core
-        .plan(None, Some(&losing))
-        .map_err(from_manager)?;
+    let rescheduler = &proxy.manager.rescheduler;
+    let losing = rescheduler.node_loss_plan(node, because).await;
+    let core = &proxy.manager.core;
+    let plan = core.plan(None, Some(&losing)).map_err(from_manager)?;
     Ok(plan.loss.unwrap_or_default())
 }
 

@@ -77,10 +77,8 @@ pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     for name in builtin {
         filters.add("network", &name);
     }
-    proxy
-        .manager
-        .rescheduler
-        .add_new_ids(&mut filters, "container");
+    let rescheduler = &proxy.manager.rescheduler;
+    rescheduler.add_new_ids(&mut filters, "container");
     let selection = Selection {
         filters,
         version: exchange.version,

@@ -119,10 +119,8 @@ async fn reconcile(
     let (Some(node), Some(directory), Some(at)) = (here, directory, *opened) else {
         return Ok(());
     };
-    let replaced = proxy
-        .manager
-        .services
-        .replace_disconnected_tasks(node, directory, at);
+    let services = &proxy.manager.services;
+    let replaced = services.replace_disconnected_tasks(node, directory, at);
     replaced.await.map_err(|error| error.to_string())?;
     if let Err(error) = permitted {
         tracing::warn!(%error, "only tasks that run as root can use the manager's socket: it cannot get the group of the engine's");

@@ -53,12 +53,8 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         is_repeated: exchange.attempt.is_repeated,
         ..request.order(exchange.peer.caller.clone(), exchange.attempt.request)
     };
-    let created = proxy
-        .manager
-        .containers
-        .create(order)
-        .await
-        .map_err(from_manager)?;
+    let containers = &proxy.manager.containers;
+    let created = containers.create(order).await.map_err(from_manager)?;
     let mut reply = reply::pass_through(created.reply.clone());
     let mut warnings: Vec<String> = created.warning.iter().cloned().collect();
     let ineffective = proxy

@@ -56,16 +56,14 @@ pub(super) async fn change(proxy: &Proxy, exchange: Exchange) -> Outcome {
     if operation == Operation::ContainerRemove && exchange.query()?.bool("link") {
         return unlink(proxy, exchange).await;
     }
+    let containers = &proxy.manager.containers;
     if operation == Operation::ContainerRemove
         && let Some((host, placement)) = proxy.manager.core.last_known(exchange.name())
         && !host.is_up()
         && exchange.query()?.bool("force")
     {
         let caller = &exchange.peer.caller;
-        let removed = proxy
-            .manager
-            .containers
-            .remove_last_known(&host, &placement, caller);
+        let removed = containers.remove_last_known(&host, &placement, caller);
         removed.await.map_err(from_manager)?;
         return Ok(reply::status(StatusCode::NO_CONTENT));
     }
@@ -87,27 +85,12 @@ pub(super) async fn change(proxy: &Proxy, exchange: Exchange) -> Outcome {
     };
     if is_stop(operation, &signal) && host.is_up() {
         // A volume move has already stopped the container and will restart it.
-        let stays = proxy
-            .manager
-            .containers
-            .check_volumes_not_moving(&container);
+        let stays = containers.check_volumes_not_moving(&container);
         stays.map_err(from_manager)?;
         let caller = &exchange.peer.caller;
         let recorded = match operation == Operation::ContainerStop || is_sigkill(&signal) {
-            true => {
-                proxy
-                    .manager
-                    .containers
-                    .begin_stop(&container, caller)
-                    .await
-            }
-            false => {
-                proxy
-                    .manager
-                    .containers
-                    .keep_stopped(&container, caller)
-                    .await
-            }
+            true => containers.begin_stop(&container, caller).await,
+            false => containers.keep_stopped(&container, caller).await,
         };
         recorded.map_err(from_manager)?;
     }
@@ -136,11 +119,8 @@ async fn stop(
     host: Arc<Host>,
     container: Arc<Container>,
 ) -> Outcome {
-    let changing = proxy
-        .manager
-        .containers
-        .changing(&container)
-        .map_err(from_manager)?;
+    let containers = &proxy.manager.containers;
+    let changing = containers.changing(&container).map_err(from_manager)?;
     let is_kill = exchange.route.operation == Operation::ContainerKill;
     let (at, stopped) = (Arc::clone(&host), Arc::clone(&container));
     // The event `stop` may come before `die`, and only `die` changes the container's state.
@@ -153,11 +133,11 @@ async fn stop(
                 .wait_until_observed(inventory, &host, &container)
                 .await;
         }
-        let recorded = proxy.manager.containers.record_stop(&changing).await;
+        let recorded = containers.record_stop(&changing).await;
         let recorded = recorded.map_err(|error| not_recorded(&container, "stopped", error));
         outcome = recorded.and(outcome);
     }
-    proxy.manager.containers.finish_change(changing).await;
+    containers.finish_change(changing).await;
     outcome
 }
 
@@ -189,17 +169,10 @@ async fn start(
     container: Arc<Container>,
     last: &'static str,
 ) -> Outcome {
-    let changing = proxy
-        .manager
-        .containers
-        .changing(&container)
-        .map_err(from_manager)?;
+    let containers = &proxy.manager.containers;
+    let changing = containers.changing(&container).map_err(from_manager)?;
     let caller = exchange.peer.caller.clone();
-    let reserved = proxy
-        .manager
-        .containers
-        .reserve_for_start(&container, &caller)
-        .await;
+    let reserved = containers.reserve_for_start(&container, &caller).await;
     let outcome = match reserved {
         Ok(_starting) => {
             // The engine is about to bind the container's ports, so the managers must release them.
@@ -209,11 +182,7 @@ async fn start(
                 .and_then(|request| cluster.placement(request));
             if let Some(placement) = placement {
                 let ports = &placement.ports;
-                proxy
-                    .manager
-                    .containers
-                    .release_ports(host.info.id, ports)
-                    .await;
+                containers.release_ports(host.info.id, ports).await;
             }
             let is_repeated = exchange.attempt.is_repeated;
             let exchange = without_cancellation(exchange);
@@ -231,11 +200,7 @@ async fn start(
                         StatusCode::SERVICE_UNAVAILABLE | StatusCode::MISDIRECTED_REQUEST
                     );
                     if !is_undecided {
-                        let stays = proxy
-                            .manager
-                            .containers
-                            .keep_stopped(&container, &caller)
-                            .await;
+                        let stays = containers.keep_stopped(&container, &caller).await;
                         stays.map_err(from_manager)?;
                     }
                     let is_alone = proxy.fleet.only().is_some();
@@ -246,9 +211,9 @@ async fn start(
                 Ok(reply) => {
                     let recording = async {
                         if needs_confirmation(proxy, &host, &container, last) {
-                            proxy.manager.containers.confirm_term(&changing).await?;
+                            containers.confirm_term(&changing).await?;
                         }
-                        proxy.manager.containers.record_start(&changing).await
+                        containers.record_start(&changing).await
                     };
                     let recorded = recording.await.map(|()| reply);
                     recorded.map_err(|error| not_recorded(&container, "started", error))
@@ -257,7 +222,7 @@ async fn start(
         }
         Err(error) => Err(from_manager(error)),
     };
-    proxy.manager.containers.finish_change(changing).await;
+    containers.finish_change(changing).await;
     outcome.map_err(|error| explain_volume_error(proxy, &host, &container, error))
 }
 
@@ -320,11 +285,8 @@ async fn finish(
     container: Arc<Container>,
     last: Option<&'static str>,
 ) -> Outcome {
-    let changing = proxy
-        .manager
-        .containers
-        .changing(&container)
-        .map_err(from_manager)?;
+    let containers = &proxy.manager.containers;
+    let changing = containers.changing(&container).map_err(from_manager)?;
     let change = host.change(container.id).await;
     let reply = forward_to(&host, exchange, &container).await;
     // An earlier leader may have started or stopped the container, unseen by this one.
@@ -336,7 +298,7 @@ async fn finish(
         _ => change.finish(None).await,
     }
     proxy.entry.follows(&container).await;
-    proxy.manager.containers.finish_change(changing).await;
+    containers.finish_change(changing).await;
     reply
 }
 
@@ -360,15 +322,12 @@ async fn remove(
     // Without a binding, a new term would create such a container again while it is being removed.
     let cluster = proxy.manager.cluster();
     let placement = container.request.and_then(|id| cluster.placement(id));
+    let containers = &proxy.manager.containers;
     if !container.volumes.is_empty() || placement.is_some_and(|it| it.is_created_by_cluster()) {
-        let bound = proxy.manager.containers.ensure_bound(&container).await;
+        let bound = containers.ensure_bound(&container).await;
         bound.map_err(from_manager)?;
     }
-    let changing = proxy
-        .manager
-        .containers
-        .changing(&container)
-        .map_err(from_manager)?;
+    let changing = containers.changing(&container).map_err(from_manager)?;
     let change = host.change(container.id).await;
     let reply = match exchange.attempt.is_repeated {
         true => finish_removal(&host, exchange, &container).await,
@@ -380,9 +339,7 @@ async fn remove(
     };
     if gone {
         change.removed().await;
-        proxy
-            .manager
-            .containers
+        containers
             .removed(&container, &caller)
             .await
             .map_err(from_manager)?;
@@ -390,7 +347,7 @@ async fn remove(
         return reply;
     }
     change.finish(None).await;
-    proxy.manager.containers.finish_change(changing).await;
+    containers.finish_change(changing).await;
     if can_wait && reply.is_err() && !host.is_up() {
         // The node was lost during the removal. The outcome is unknown until it returns.
         let deferred = remove_later(proxy, &host, &container, &caller).await;
@@ -428,11 +385,8 @@ async fn remove_later(
     container: &Container,
     caller: &Caller,
 ) -> Outcome {
-    let deferred = proxy
-        .manager
-        .containers
-        .remove_later(host, container, caller)
-        .await;
+    let containers = &proxy.manager.containers;
+    let deferred = containers.remove_later(host, container, caller).await;
     deferred.map_err(from_manager)?;
     proxy.fleet.hide_lost(&container.id);
     Ok(reply::status(StatusCode::NO_CONTENT))
@@ -456,20 +410,15 @@ async fn rename(
         return Err(ApiError::bad_parameter(SAME_NAME));
     }
     let caller = exchange.peer.caller.clone();
-    let bound = proxy.manager.containers.ensure_bound(&container).await;
+    let containers = &proxy.manager.containers;
+    let bound = containers.ensure_bound(&container).await;
     bound.map_err(from_manager)?;
     // The engine reports invalid names itself.
     let is_valid = check_name(&new_name).is_ok();
     let needs_reservation = is_valid && !is_own;
-    let changing = proxy
-        .manager
-        .containers
-        .changing(&container)
-        .map_err(from_manager)?;
+    let changing = containers.changing(&container).map_err(from_manager)?;
     if needs_reservation {
-        proxy
-            .manager
-            .containers
+        containers
             .begin_rename(&container, &new_name, &caller)
             .await
             .map_err(|error| {
@@ -493,19 +442,13 @@ async fn rename(
     let is_gone = matches!(&reply, Err(error) if error.status == StatusCode::NOT_FOUND)
         && proxy.fleet.inventory.get(&container.id).is_none();
     let ended = match is_valid {
-        true if is_gone => proxy.manager.containers.removed(&container, &caller).await,
-        true => {
-            proxy
-                .manager
-                .containers
-                .end_rename(&container, &caller)
-                .await
-        }
+        true if is_gone => containers.removed(&container, &caller).await,
+        true => containers.end_rename(&container, &caller).await,
         false => Ok(()),
     };
     let ended = ended.and_then(|()| changing.expect_same_term());
     let is_taken = is_reserved_for_another(&proxy.manager.cluster(), &container, &new_name);
-    proxy.manager.containers.finish_change(changing).await;
+    containers.finish_change(changing).await;
     let now = proxy.fleet.inventory.get(&container.id);
     let is_as_before = now.is_some_and(|now| now.names == container.names);
     match reply {
@@ -539,14 +482,11 @@ async fn update(
     container: Arc<Container>,
 ) -> Outcome {
     let body = exchange.read_body().await?;
+    let containers = &proxy.manager.containers;
     // Keeps observations from before the engine's response from undoing the new reservation.
-    let changing = proxy
-        .manager
-        .containers
-        .changing(&container)
-        .map_err(from_manager)?;
+    let changing = containers.changing(&container).map_err(from_manager)?;
     // The cluster restarts exclusive containers, so the engine's restart policy must not change.
-    let taken = proxy.manager.containers.restart_policy(&container);
+    let taken = containers.restart_policy(&container);
     let taken = taken.and_then(|_| restart_policy::take(&body).ok());
     let (body, policy) = match taken {
         Some((rest, policy)) => {
@@ -567,15 +507,11 @@ async fn update(
         reply = changed.map_err(from_manager).and(reply);
     }
     if reply.is_ok() {
-        let confirmed = proxy.manager.containers.confirm_term(&changing).await;
+        let confirmed = containers.confirm_term(&changing).await;
         reply = confirmed.map_err(from_manager).and(reply);
     }
-    proxy.manager.containers.finish_change(changing).await;
-    proxy
-        .manager
-        .containers
-        .until_create_spec_refreshed(&container)
-        .await;
+    containers.finish_change(changing).await;
+    containers.until_create_spec_refreshed(&container).await;
     reply
 }
 
@@ -588,11 +524,10 @@ async fn reserve_and_update(
 ) -> Outcome {
     let caller = exchange.peer.caller.clone();
     let before = proxy.manager.view(|view| view.claim_of(container));
+    let containers = &proxy.manager.containers;
     if let Some(requested) = resources_after_update(&host, container, &body).await {
         let claim = proxy.manager.cluster().policy().claim(requested);
-        proxy
-            .manager
-            .containers
+        containers
             .reserve_for_update(container, claim, &caller)
             .await
             .map_err(from_manager)?;
@@ -603,9 +538,7 @@ async fn reserve_and_update(
         .as_ref()
         .is_ok_and(|reply| reply.status().is_success())
     {
-        proxy
-            .manager
-            .containers
+        containers
             .restore_reservation(container, before, &caller)
             .await;
     }

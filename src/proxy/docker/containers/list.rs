@@ -35,10 +35,8 @@ const SIZE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     proxy.fleet.until_listed().await;
     let mut query = ListQuery::parse(&exchange.query()?)?;
-    proxy
-        .manager
-        .rescheduler
-        .add_new_ids(query.filters_mut(), "id");
+    let rescheduler = &proxy.manager.rescheduler;
+    rescheduler.add_new_ids(query.filters_mut(), "id");
     let project = query.compose_project();
     projects::check_single_project(proxy, project)?;
     if query.ancestors().next().is_some() {

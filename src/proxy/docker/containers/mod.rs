@@ -38,6 +38,7 @@ pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     if let Some(error) = validation::malformed_for_container(proxy, &mut exchange).await {
         return Err(error);
     }
+    let containers = &proxy.manager.containers;
     match exchange.route.operation {
         O::ContainerList => list::list(proxy, exchange).await,
         O::ContainerCreate => create::create(proxy, exchange).await,
@@ -62,10 +63,7 @@ pub(crate) async fn handle(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         // Writes to a volume that is being copied would be lost.
         O::ContainerExtract => {
             let (host, container) = proxy.container(exchange.name())?;
-            let stays = proxy
-                .manager
-                .containers
-                .check_volumes_not_moving(&container);
+            let stays = containers.check_volumes_not_moving(&container);
             stays.map_err(reply::from_manager)?;
             forward_to(&host, exchange, &container).await
         }

@@ -30,12 +30,9 @@ pub(super) async fn tag(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let query = exchange.query()?;
     let name = joined(query.text("repo"), query.text("tag"));
     let caller = exchange.peer.caller.clone();
-    let moved = proxy.manager.images.begin_tag_move(&name);
-    let pointed = proxy
-        .manager
-        .images
-        .point_tag_at(&name, &found, &caller)
-        .await;
+    let images = &proxy.manager.images;
+    let moved = images.begin_tag_move(&name);
+    let pointed = images.point_tag_at(&name, &found, &caller).await;
     pointed.map_err(from_manager)?;
     let outcome = tag_on_holders(proxy, &found, &reference, exchange).await;
     // If no engine has moved the tag, neither may the record.
@@ -43,13 +40,10 @@ pub(super) async fn tag(proxy: &Proxy, exchange: Exchange) -> Outcome {
         .as_ref()
         .is_ok_and(|reply| reply.status().is_success())
     {
-        let restored = proxy
-            .manager
-            .images
-            .undo_tag_move(&name, &found.id, moved, &caller);
+        let restored = images.undo_tag_move(&name, &found.id, moved, &caller);
         restored.await.map_err(from_manager)?;
     } else {
-        proxy.manager.images.untag_former(&name, moved.before).await;
+        images.untag_former(&name, moved.before).await;
     }
     outcome
 }

@@ -114,7 +114,8 @@ pub(super) async fn connect_or_disconnect(proxy: &Proxy, exchange: Exchange) -> 
         }
         Err(error) => return Err(error),
     };
-    let bound = proxy.manager.containers.ensure_bound(&container).await;
+    let containers = &proxy.manager.containers;
+    let bound = containers.ensure_bound(&container).await;
     bound.map_err(from_manager)?;
     let placement = || {
         let manager = &proxy.manager;
@@ -127,22 +128,14 @@ pub(super) async fn connect_or_disconnect(proxy: &Proxy, exchange: Exchange) -> 
         let is_of_cluster = placement().is_some();
         return Err(membership::disconnect_error(down(&host), is_of_cluster));
     }
-    let changing = proxy
-        .manager
-        .containers
-        .changing(&container)
-        .map_err(from_manager)?;
+    let changing = containers.changing(&container).map_err(from_manager)?;
     let mut outcome = change(proxy, &request, &host, &container).await;
     if status_of(&outcome).is_success() {
-        let confirmed = proxy.manager.containers.confirm_term(&changing).await;
+        let confirmed = containers.confirm_term(&changing).await;
         outcome = confirmed.map_err(from_manager).and(outcome);
     }
-    proxy.manager.containers.finish_change(changing).await;
-    proxy
-        .manager
-        .containers
-        .until_create_spec_refreshed(&container)
-        .await;
+    containers.finish_change(changing).await;
+    containers.until_create_spec_refreshed(&container).await;
     if request.is_forced_disconnect() && outcome.is_err() && !host.is_up() {
         // The node was lost during the request. The outcome is unknown until it returns.
         return defer_disconnect(proxy, &request, &host, placement()).await;

@@ -85,11 +85,8 @@ async fn list(proxy: &Proxy, exchange: Exchange, kind: Kind) -> Outcome {
 async fn create(proxy: &Proxy, mut exchange: Exchange, kind: Kind) -> Outcome {
     let spec = FileSpec::parse(kind, &body_of(&mut exchange).await?)?;
     let (request, caller) = (exchange.attempt.request, &exchange.peer.caller);
-    let created = proxy
-        .manager
-        .services
-        .create_file(kind, spec, request, caller)
-        .await;
+    let services = &proxy.manager.services;
+    let created = services.create_file(kind, spec, request, caller).await;
     let id = created.map_err(from_manager)?;
     let body = serde_json::json!({ "ID": id }).to_string();
     Ok(reply::json(StatusCode::CREATED, body))
@@ -101,14 +98,12 @@ async fn update(proxy: &Proxy, mut exchange: Exchange, kind: Kind) -> Outcome {
         version.map_err(|_| ApiError::bad_parameter(format!("invalid {kind} version")))?;
     let body = body_of(&mut exchange).await?;
     let known = named(&proxy.manager.cluster(), kind, exchange.name())?;
-    let data = proxy.manager.services.file_data(&known).await;
+    let services = &proxy.manager.services;
+    let data = services.file_data(&known).await;
     let spec = spec_of(&known, data.map_err(from_manager)?);
     let labels = spec.labels_of_update(kind, &body)?;
     let caller = &exchange.peer.caller;
-    let updated = proxy
-        .manager
-        .services
-        .label_file(known.id, version, labels.clone(), caller);
+    let updated = services.label_file(known.id, version, labels.clone(), caller);
     let updated = updated.await;
     let cluster = proxy.manager.cluster();
     let matches_request = cluster
@@ -121,10 +116,8 @@ async fn update(proxy: &Proxy, mut exchange: Exchange, kind: Kind) -> Outcome {
 
 async fn remove(proxy: &Proxy, exchange: Exchange, kind: Kind) -> Outcome {
     let known = named(&proxy.manager.cluster(), kind, exchange.name())?;
-    let removed = proxy
-        .manager
-        .services
-        .remove_file(known.id, &exchange.peer.caller);
+    let services = &proxy.manager.services;
+    let removed = services.remove_file(known.id, &exchange.peer.caller);
     removed.await.map_err(from_manager)?;
     Ok(reply::status(StatusCode::NO_CONTENT))
 }

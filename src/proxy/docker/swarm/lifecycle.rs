@@ -64,10 +64,8 @@ async fn init(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     if let Some(pool) = &request.address_pool {
         set_overlay_pool(proxy, pool, &exchange.peer.caller).await?;
     }
-    let begun = proxy
-        .manager
-        .services
-        .init_swarm(request.spec, &exchange.peer.caller);
+    let services = &proxy.manager.services;
+    let begun = services.init_swarm(request.spec, &exchange.peer.caller);
     begun.await.map_err(from_manager)?;
     let all = nodes::entries(proxy);
     let own = nodes::own(proxy, &all).map(nodes::Entry::id);
@@ -79,10 +77,8 @@ async fn set_overlay_pool(proxy: &Proxy, pool: &str, caller: &Caller) -> Result<
     let mut policy = before;
     set_policy(&mut policy, "overlay-pool", pool)
         .map_err(|why| ApiError::bad_parameter(format!("--default-addr-pool: {why}")))?;
-    let changed = proxy
-        .manager
-        .core
-        .set_policy(before, policy, caller.clone());
+    let core = &proxy.manager.core;
+    let changed = core.set_policy(before, policy, caller.clone());
     changed.await.map_err(from_manager)
 }
 

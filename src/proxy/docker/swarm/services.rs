@@ -28,10 +28,8 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let given = exchange.headers().get(REGISTRY_AUTH).cloned();
     let (spec, not_pinned) = pinned(proxy, spec, exchange.version, given).await?;
     let (auth, request) = (registry_auth(&exchange), exchange.attempt.request);
-    let created = proxy
-        .manager
-        .services
-        .create_service(spec, auth, request, &exchange.peer.caller);
+    let services = &proxy.manager.services;
+    let created = services.create_service(spec, auth, request, &exchange.peer.caller);
     let id = created.await.map_err(from_manager)?;
     let warnings = warnings(proxy, id, not_pinned.into_iter().collect()).await;
     let body = serde_json::json!({"ID": id, "Warnings": warnings});
@@ -68,10 +66,8 @@ pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         ServiceOrder::Rollback => None,
     };
     let (request, caller) = (exchange.attempt.request, &exchange.peer.caller);
-    let updated = proxy
-        .manager
-        .services
-        .update_service(id, version, order, request, caller);
+    let services = &proxy.manager.services;
+    let updated = services.update_service(id, version, order, request, caller);
     let updated = updated.await;
     let service = proxy.manager.cluster().service(id).cloned();
     let matches_request = service
@@ -137,10 +133,8 @@ async fn warnings(proxy: &Proxy, id: ServiceId, mut warnings: Vec<String>) -> Ve
 /// `DELETE /services/{id}`.
 pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let id = id_of(proxy, &exchange)?;
-    let removed = proxy
-        .manager
-        .services
-        .remove_service(id, &exchange.peer.caller);
+    let services = &proxy.manager.services;
+    let removed = services.remove_service(id, &exchange.peer.caller);
     removed.await.map_err(from_manager)?;
     Ok(reply::status(StatusCode::OK))
 }

@@ -103,10 +103,8 @@ async fn record(proxy: &Proxy, host: &Host, name: &str, caller: &Caller) -> Resu
         // The node was lost before it listed the volume, or the volume was removed directly on the engine.
         return host.ready().map_err(from_engine);
     };
-    let added = proxy
-        .manager
-        .volumes
-        .add_volume(spec, Some(host.info.id), caller);
+    let volumes = &proxy.manager.volumes;
+    let added = volumes.add_volume(spec, Some(host.info.id), caller);
     added.await.map_err(|error| create_error(name, error))
 }
 
@@ -124,14 +122,9 @@ async fn create_on_node(
     caller: &Caller,
 ) -> Result<String, ApiError> {
     let name = spec.name.clone();
+    let volumes = &proxy.manager.volumes;
     let created = match proxy.fleet.host(&node) {
-        Some(host) => {
-            proxy
-                .manager
-                .volumes
-                .add_volume_on(spec, &host, caller)
-                .await
-        }
+        Some(host) => volumes.add_volume_on(spec, &host, caller).await,
         None => Err(flotilla_control::Error::Refused(Refusal::NoSuchNode {
             node,
         })),

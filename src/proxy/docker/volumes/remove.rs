@@ -126,7 +126,8 @@ async fn prune_one(
     call: &EngineCall,
     caller: &Caller,
 ) -> (Parts, Vec<String>) {
-    let _permit = proxy.manager.volumes.lock_for_removal(host.info.id).await;
+    let volumes = &proxy.manager.volumes;
+    let _permit = volumes.lock_for_removal(host.info.id).await;
     let cluster = proxy.manager.cluster();
     let mut recreating = cluster.being_rescheduled();
     if recreating.any(|placement| placement.node == host.info.id && !placement.volumes.is_empty()) {
@@ -143,11 +144,7 @@ async fn prune_one(
         let names = pruned.volumes_deleted.unwrap_or_default();
         if response.status.is_success() && !names.is_empty() {
             host.reread(ListKind::Volumes).await;
-            gone = proxy
-                .manager
-                .volumes
-                .volumes_pruned(&host, &names, caller)
-                .await;
+            gone = volumes.volumes_pruned(&host, &names, caller).await;
         }
     }
     (parts, gone)
