@@ -76,7 +76,7 @@ pub struct RequestedAddresses {
 }
 
 impl RequestedAddresses {
-    /// Reads a body that `network_create::Create` has accepted.
+    /// Reads a body that `networks::create::Create` has accepted.
     pub fn read(body: &[u8]) -> Result<Self, ApiError> {
         let root = View::parse(body).map_err(|error| ApiError::bad_parameter(error.to_string()))?;
         let is_true = |field: &str| root.get_folded(field).and_then(|on| on.bool()) == Some(true);
