@@ -12,7 +12,6 @@ pub mod parse;
 pub mod policy_settings;
 pub mod resources;
 mod subnet_layout;
-mod write_receipt;
 
 mod backoff;
 mod caller;
@@ -38,7 +37,6 @@ mod volume;
 mod volume_move;
 
 pub use crate::subnet_layout::{SMALLEST_SUBNET, SubnetLayout, SubnetLayoutError};
-pub use crate::write_receipt::{Seen, Touched};
 pub use backoff::Backoff;
 pub use caller::{Caller, Realm};
 pub use certificate::{BadClientName, ClientCertificate, ClientName};

@@ -1,6 +1,5 @@
 //! One engine as it was last observed.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api_compat::json::view::View;
@@ -101,10 +100,5 @@ impl Node {
     pub fn has_live_restore(&self) -> bool {
         let info = View::parse(&self.facts.info).ok();
         info.and_then(|info| info.get("LiveRestoreEnabled")?.bool()) == Some(true)
-    }
-
-    /// Returns the names of the volumes that the engine last listed.
-    pub fn volume_names(&self) -> &BTreeSet<String> {
-        &self.volumes.names
     }
 }
