@@ -55,11 +55,7 @@ pub fn placements<'a>(
     cluster: &'a Cluster,
     before: &'a Cluster,
 ) -> impl Iterator<Item = &'a Arc<Placement>> {
-    let changed = before.placements.diff(&cluster.placements);
-    changed.map(|item| match item {
-        DiffItem::Add(_, placement) | DiffItem::Remove(_, placement) => placement,
-        DiffItem::Update { new: (_, now), .. } => now,
-    })
+    before.placements.diff(&cluster.placements).map(latest)
 }
 
 /// Returns the records of replaced containers that differ from `before`. Linear in the number of changes.
@@ -67,11 +63,7 @@ pub fn replaced<'a>(
     cluster: &'a Cluster,
     before: &'a Cluster,
 ) -> impl Iterator<Item = &'a Replaced> {
-    let changed = before.replaced.diff(&cluster.replaced);
-    changed.map(|item| match item {
-        DiffItem::Add(_, record) | DiffItem::Remove(_, record) => record,
-        DiffItem::Update { new: (_, now), .. } => now,
-    })
+    before.replaced.diff(&cluster.replaced).map(latest)
 }
 
 /// Returns the networks that differ from `before`. Linear in the number of changes.
@@ -79,11 +71,7 @@ pub fn networks<'a>(
     cluster: &'a Cluster,
     before: &'a Cluster,
 ) -> impl Iterator<Item = &'a Arc<Network>> {
-    let changed = before.networks.diff(&cluster.networks);
-    changed.map(|item| match item {
-        DiffItem::Add(_, network) | DiffItem::Remove(_, network) => network,
-        DiffItem::Update { new: (_, now), .. } => now,
-    })
+    before.networks.diff(&cluster.networks).map(latest)
 }
 
 /// Returns the nodes that need reconciling because of changes since `before`. Linear in the number of changes.
@@ -186,11 +174,7 @@ pub fn volume_moves<'a>(
     cluster: &'a Cluster,
     before: &'a Cluster,
 ) -> impl Iterator<Item = &'a Arc<VolumeMove>> {
-    let changed = before.volume_moves.diff(&cluster.volume_moves);
-    changed.map(|item| match item {
-        DiffItem::Add(_, one) | DiffItem::Remove(_, one) => one,
-        DiffItem::Update { new: (_, one), .. } => one,
-    })
+    before.volume_moves.diff(&cluster.volume_moves).map(latest)
 }
 
 /// Returns the containers whose volume moves differ from `before`.
@@ -199,4 +183,15 @@ pub fn waiting_containers(cluster: &Cluster, before: &Cluster) -> BTreeSet<Reque
     changed
         .flat_map(|one| one.running.keys().copied())
         .collect()
+}
+
+/// Returns the new value, or the old one if it was removed.
+fn latest<'a, K, V>(item: DiffItem<'a, 'a, K, V>) -> &'a V {
+    match item {
+        DiffItem::Add(_, value)
+        | DiffItem::Remove(_, value)
+        | DiffItem::Update {
+            new: (_, value), ..
+        } => value,
+    }
 }
