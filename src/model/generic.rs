@@ -140,7 +140,7 @@ pub struct Left {
 }
 
 impl GenericCapacity {
-    /// Creates the stock of a node that has `has`, with `taken` in use.
+    /// Creates the capacity of a node that declares `has`, with `taken` in use.
     pub fn new(has: Counts, taken: Taken) -> Self {
         Self { has, taken }
     }
@@ -192,7 +192,7 @@ impl GenericCapacity {
     }
 
     /// Returns the first insufficient resource, or `None` if the request fits.
-    pub fn scarcity(&self, requests: &GenericRequests) -> Option<GenericShortfall> {
+    pub fn shortfall(&self, requests: &GenericRequests) -> Option<GenericShortfall> {
         requests.iter().find_map(|(name, need)| {
             let left = self.left(name).filter(|left| left.of > 0);
             let enough = left.is_some_and(|Left { free, of }| match need {
@@ -277,7 +277,7 @@ mod tests {
     fn shortages_report_amounts() {
         let check = |used: &[&str], requested: &str, expected: &str| {
             let stock = GenericCapacity::new(node(), taken(used));
-            let message = stock.scarcity(&requests(requested));
+            let message = stock.shortfall(&requests(requested));
             let message = message.map_or_else(String::new, |short| short.to_string());
             assert_eq!(message, expected, "{used:?} {requested}");
         };

@@ -19,7 +19,7 @@ pub const NO_NODES: &str = "the cluster has no nodes: add one with `flotilla nod
 pub const OLDEST_ENGINE_API: ApiVersion = ApiVersion::new(1, 41);
 
 /// How long a node must stay up to no longer count as flapping.
-const STEADY_AFTER: SignedDuration = SignedDuration::from_mins(10);
+const FLAPPING_WINDOW: SignedDuration = SignedDuration::from_mins(10);
 
 /// The cluster's record of one engine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,7 +128,7 @@ impl Node {
 
     /// Returns true if the status has been stable long enough to disregard earlier losses.
     pub fn has_stabilised(&self, now: Timestamp) -> bool {
-        now.duration_since(self.since) >= STEADY_AFTER
+        now.duration_since(self.since) >= FLAPPING_WINDOW
     }
 
     /// Returns true if the node is lost.

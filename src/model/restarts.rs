@@ -23,7 +23,8 @@ pub struct Restarts {
     /// The number of its restarts.
     pub count: u32,
     /// The number of restarts since the backoff was reset.
-    pub in_a_row: u32,
+    #[serde(rename = "in_a_row")]
+    pub consecutive: u32,
     /// The time at which the cluster saw it run again. `None` before its first restart.
     pub since: Option<Timestamp>,
     /// The time of the pending restart.
@@ -39,14 +40,17 @@ impl Restarts {
     pub fn ended(self, now: Timestamp) -> Self {
         let ran = self.since.map(|since| now.duration_since(since));
         let ran = ran.map(|ran| Duration::try_from(ran).unwrap_or_default());
-        let in_a_row = match ran {
-            Some(ran) if ran < BACKOFF_RESET => self.in_a_row.saturating_add(1),
+        let consecutive = match ran {
+            Some(ran) if ran < BACKOFF_RESET => self.consecutive.saturating_add(1),
             _ => 1,
         };
         Self {
             count: self.count.saturating_add(1),
-            in_a_row,
-            due: Some(now.saturating_add(BACKOFF.delay(in_a_row)).unwrap_or(now)),
+            consecutive,
+            due: Some(
+                now.saturating_add(BACKOFF.delay(consecutive))
+                    .unwrap_or(now),
+            ),
             ..self
         }
     }

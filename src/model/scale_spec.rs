@@ -28,7 +28,7 @@ pub struct ScaleSpec {
     /// The target load per replica, for each metric.
     pub targets: Vec<(Measure, f64)>,
     /// The stabilisation window: how long a peak delays scaling down.
-    pub calm: Duration,
+    pub stabilisation: Duration,
     /// Advisory mode: decisions are reported but not applied.
     pub is_advice: bool,
 }
@@ -67,7 +67,7 @@ impl ScaleSpec {
             min,
             max,
             targets: targets(spec)?,
-            calm: option(spec, ".calm", "a time such as 5m", lenient::duration)?
+            stabilisation: option(spec, ".calm", "a time such as 5m", lenient::duration)?
                 .unwrap_or(DEFAULT_STABILISATION),
             is_advice: option(spec, ".mode", "advise or auto", mode)?.unwrap_or(false),
         };

@@ -334,7 +334,8 @@ pub struct Attempts {
     /// The number with the same spec.
     pub all: u32,
     /// The number of consecutive early exits among them.
-    pub in_a_row: u32,
+    #[serde(rename = "in_a_row")]
+    pub consecutive: u32,
 }
 
 impl Task {

@@ -26,19 +26,19 @@ impl Cluster {
                 Some(before) if before != cluster => {
                     Err(Refusal::AlreadyInitialised { cluster: before })
                 }
-                Some(_) => Ok(Change::Founded(cluster)),
+                Some(_) => Ok(Change::Initialised(cluster)),
                 None => {
-                    self.founding = Some(Initialisation {
+                    self.initialisation = Some(Initialisation {
                         id: cluster,
                         settings,
                         feature_level,
                         at: self.now,
                     });
-                    Ok(Change::Founded(cluster))
+                    Ok(Change::Initialised(cluster))
                 }
             };
         }
-        if self.founding.is_none() {
+        if self.initialisation.is_none() {
             return Err(Refusal::NotInitialised);
         }
         let is_raise = matches!(body, Command::RaiseFeatureLevel { .. });
@@ -46,11 +46,11 @@ impl Cluster {
             return Err(Refusal::TooNew);
         }
         match body {
-            Command::InitCluster { cluster, .. } => Ok(Change::Founded(cluster)),
+            Command::InitCluster { cluster, .. } => Ok(Change::Initialised(cluster)),
             Command::RaiseFeatureLevel { level } => Ok(raise_feature_level(self, level)),
             Command::SetPolicy(policy) => {
-                if let Some(founding) = &mut self.founding {
-                    founding.settings.policy = policy;
+                if let Some(initialisation) = &mut self.initialisation {
+                    initialisation.settings.policy = policy;
                 }
                 Ok(Change::Policy)
             }
@@ -310,8 +310,8 @@ impl Cluster {
 }
 
 fn raise_feature_level(cluster: &mut Cluster, level: u32) -> Change {
-    if let Some(founding) = &mut cluster.founding {
-        founding.feature_level = founding.feature_level.max(level);
+    if let Some(initialisation) = &mut cluster.initialisation {
+        initialisation.feature_level = initialisation.feature_level.max(level);
     }
     Change::FeatureLevel(cluster.feature_level())
 }

@@ -55,7 +55,7 @@ pub fn audit(cluster: &Cluster) -> Vec<Broken> {
 }
 
 fn audit_whole(cluster: &Cluster, report: &mut impl FnMut(String)) {
-    if cluster.founding.is_none() && !is_empty(cluster) {
+    if cluster.initialisation.is_none() && !is_empty(cluster) {
         report("something exists in a cluster that was never initialised".to_owned());
     }
     if cluster.feature_level() > FEATURE_LEVEL {

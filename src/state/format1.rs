@@ -226,8 +226,8 @@ fn translate_settings(parent: &mut Object) {
 
 fn translate_snapshot(snapshot: &mut Object) {
     let mut deferred = Vec::new();
-    if let Some(Value::Object(founding)) = snapshot.get_mut("founding") {
-        translate_settings(founding);
+    if let Some(Value::Object(initialisation)) = snapshot.get_mut("founding") {
+        translate_settings(initialisation);
     }
     for node in objects(snapshot, "nodes") {
         let was_ready = node.get("verdict").is_some_and(|it| it != "joining");

@@ -80,7 +80,7 @@ pub struct ImageObservation<'a> {
 ///
 /// The tag's recorded image wins while a ready node has it (`is_held` is called with each of its IDs). Otherwise the
 /// image that most nodes have under the name wins, then the newest, then the one with the smallest ID.
-pub fn meant<'a>(
+pub fn resolve_image<'a>(
     tag: Option<&'a Tag>,
     seen: &[ImageObservation<'a>],
     is_held: impl Fn(&str) -> bool,
@@ -133,7 +133,7 @@ mod tests {
             })
             .collect();
         let is_held = |id: &str| held.split_whitespace().any(|held| held == id);
-        let found = meant(pointed.as_ref(), &seen, is_held).unwrap_or_default();
+        let found = resolve_image(pointed.as_ref(), &seen, is_held).unwrap_or_default();
         assert_eq!(found, expected, "{pointed:?} {seen:?} {held}");
     }
 
@@ -171,10 +171,10 @@ mod tests {
                 .collect();
             let pointed = pointed.and_then(|id| tag(&id));
             let is_held = |id: &str| words.iter().any(|(image, _)| image == id);
-            let first = meant(pointed.as_ref(), &seen, is_held);
+            let first = resolve_image(pointed.as_ref(), &seen, is_held);
             let offset = offset.min(seen.len());
             seen.rotate_left(offset);
-            prop_assert_eq!(meant(pointed.as_ref(), &seen, is_held), first);
+            prop_assert_eq!(resolve_image(pointed.as_ref(), &seen, is_held), first);
             if let Some(pointed) = pointed.as_ref().filter(|pointed| is_held(&pointed.image)) {
                 prop_assert_eq!(first, Some(pointed.image.as_str()));
             }

@@ -74,7 +74,7 @@ pub use envelope::{
 pub use files::NewFile;
 pub use format1::Format1Replay;
 pub use image_ids::ImageIds;
-pub use images::{ImageObservation, meant};
+pub use images::{ImageObservation, resolve_image};
 pub use index::Totals;
 pub use machine::{Outcome, read_outcome};
 pub use node_numbers::{is_full_for, is_number_free};
@@ -96,7 +96,7 @@ pub type View = Arc<Cluster>;
 /// The replicated state of the cluster. Clones share unchanged parts.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Cluster {
-    founding: Option<Initialisation>,
+    initialisation: Option<Initialisation>,
     /// The newest timestamp of any command.
     now: Timestamp,
     nodes: OrdMap<NodeId, Arc<Node>>,
@@ -181,18 +181,22 @@ impl Cluster {
 
     /// Returns the cluster's ID, once initialised.
     pub fn id(&self) -> Option<ClusterId> {
-        self.founding.as_ref().map(|founding| founding.id)
+        self.initialisation
+            .as_ref()
+            .map(|initialisation| initialisation.id)
     }
 
     /// Returns the start of the log behind this state. The cluster itself may be older.
     pub fn log_started_at(&self) -> Timestamp {
-        let founding = self.founding.as_ref();
-        founding.map_or(Timestamp::UNIX_EPOCH, |founding| founding.at)
+        let initialisation = self.initialisation.as_ref();
+        initialisation.map_or(Timestamp::UNIX_EPOCH, |initialisation| initialisation.at)
     }
 
     /// Returns the cluster's settings, once initialised.
     pub fn settings(&self) -> Option<&Settings> {
-        self.founding.as_ref().map(|founding| &founding.settings)
+        self.initialisation
+            .as_ref()
+            .map(|initialisation| &initialisation.settings)
     }
 
     /// Returns the cluster settings.
@@ -204,9 +208,9 @@ impl Cluster {
 
     /// Returns the feature level that every manager of the cluster understands.
     pub fn feature_level(&self) -> u32 {
-        self.founding
+        self.initialisation
             .as_ref()
-            .map_or(FEATURE_LEVEL, |founding| founding.feature_level)
+            .map_or(FEATURE_LEVEL, |initialisation| initialisation.feature_level)
     }
 
     /// Returns the newest timestamp of any command.

@@ -173,7 +173,7 @@ pub(super) fn realise_network(
     let network = expect_network(cluster, id)?;
     check_not_elsewhere(cluster, network, node)?;
     if network.node() != Some(node) {
-        return Err(Refusal::NetworkNotThere {
+        return Err(Refusal::NetworkNotBound {
             network: network.name.clone(),
             node: wanted,
         });

@@ -596,10 +596,10 @@ pub(super) fn check_generic(cluster: &Cluster, id: NodeId, claim: &Counts) -> Re
     if requests.is_empty() {
         return Ok(());
     }
-    match cluster.stock(id).scarcity(&requests) {
-        Some(scarcity) => Err(Refusal::Scarce {
+    match cluster.stock(id).shortfall(&requests) {
+        Some(shortfall) => Err(Refusal::LacksGeneric {
             node: node.name.clone(),
-            scarcity,
+            shortfall,
         }),
         None => Ok(()),
     }

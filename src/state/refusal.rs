@@ -16,7 +16,8 @@ use crate::restarts::exclusive_conflict_message;
 #[serde(rename_all = "snake_case")]
 pub enum Change {
     /// The cluster exists.
-    Founded(ClusterId),
+    #[serde(rename = "founded")]
+    Initialised(ClusterId),
     /// The settings were updated.
     Policy,
     /// The cluster has a certificate authority.
@@ -164,12 +165,14 @@ pub enum Refusal {
         short: Shortfall,
     },
     /// The node has too little of a generic resource, or none.
-    #[error("node {node} {scarcity}")]
-    Scarce {
+    #[error("node {node} {shortfall}")]
+    #[serde(rename = "scarce")]
+    LacksGeneric {
         /// The node.
         node: NodeName,
         /// The missing amount.
-        scarcity: GenericShortfall,
+        #[serde(rename = "scarcity")]
+        shortfall: GenericShortfall,
     },
     /// Another placement holds the port.
     #[error("port {port} on node {node} is held by container {holder}")]
@@ -251,7 +254,8 @@ pub enum Refusal {
     },
     /// No placement on that node joins the network.
     #[error("network {network} is not bound to node {node}")]
-    NetworkNotThere {
+    #[serde(rename = "network_not_there")]
+    NetworkNotBound {
         /// The network's name.
         network: String,
         /// The node in the command.

@@ -30,7 +30,8 @@ const FORMAT: u32 = 1;
 #[derive(Serialize)]
 struct SnapshotRef<'a> {
     format: u32,
-    founding: &'a Option<Initialisation>,
+    #[serde(rename = "founding")]
+    initialisation: &'a Option<Initialisation>,
     now: Timestamp,
     nodes: Vec<&'a Node>,
     placements: Vec<&'a Placement>,
@@ -60,7 +61,8 @@ struct SnapshotRef<'a> {
 
 #[derive(Deserialize)]
 struct Snapshot {
-    founding: Option<Initialisation>,
+    #[serde(rename = "founding")]
+    initialisation: Option<Initialisation>,
     now: Timestamp,
     nodes: Vec<Node>,
     placements: Vec<Placement>,
@@ -102,8 +104,8 @@ struct Header {
 impl Cluster {
     /// Sets the start time of the log. Older objects that are missing from the state are recovered from the engines.
     pub fn begin_log_at(&mut self, at: Timestamp) {
-        if let Some(founding) = &mut self.founding {
-            founding.at = at;
+        if let Some(initialisation) = &mut self.initialisation {
+            initialisation.at = at;
         }
     }
 
@@ -121,7 +123,7 @@ impl Cluster {
             return Err(newer("format", header.format, FORMAT));
         }
         let read: Snapshot = serde_json::from_slice(snapshot)?;
-        let level = read.founding.as_ref().map_or(0, |f| f.feature_level);
+        let level = read.initialisation.as_ref().map_or(0, |f| f.feature_level);
         if level > FEATURE_LEVEL {
             return Err(newer("feature level", level, FEATURE_LEVEL));
         }
@@ -132,7 +134,7 @@ impl Cluster {
         let placements = read.placements.iter();
         placements.for_each(|placement| index.add_placement(placement));
         let mut cluster = Self {
-            founding: read.founding,
+            initialisation: read.initialisation,
             now: read.now,
             nodes: read
                 .nodes
@@ -202,7 +204,7 @@ impl Cluster {
 pub(super) fn to_snapshot(cluster: &Cluster) -> Bytes {
     let written = SnapshotRef {
         format: FORMAT,
-        founding: &cluster.founding,
+        initialisation: &cluster.initialisation,
         now: cluster.now,
         nodes: cluster.nodes.values().map(Arc::as_ref).collect(),
         placements: cluster.placements.values().map(Arc::as_ref).collect(),

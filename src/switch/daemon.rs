@@ -225,7 +225,7 @@ impl Switch {
     fn handle_request(&mut self, line: &[u8]) {
         let reject = |message: String| {
             send_report(&Report::Trouble {
-                trouble: Trouble::BadOrder,
+                trouble: Trouble::BadRequest,
                 message,
             });
         };

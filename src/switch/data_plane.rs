@@ -196,7 +196,7 @@ fn classify(error: &io::Error, device: &Device) -> ApplyError {
             format!("UDP port {port} is already in use on this host"),
         ),
         Some(Errno::PERM) => (
-            Trouble::HostIsClosed,
+            Trouble::HostNamespaceDenied,
             "the engine denies containers access to the host's network (user namespaces)"
                 .to_owned(),
         ),
@@ -230,7 +230,7 @@ mod tests {
         };
         check(Errno::EXIST, Trouble::VniInUse(99));
         check(Errno::ADDRINUSE, Trouble::Other);
-        check(Errno::PERM, Trouble::HostIsClosed);
+        check(Errno::PERM, Trouble::HostNamespaceDenied);
         check(Errno::NODEV, Trouble::Other);
     }
 }

@@ -11,7 +11,7 @@ use flotilla_model::Endpoint;
 use serde_json::{Value, json};
 
 /// An unsatisfiable constraint for global services, which cannot be scaled to 0.
-const NOWHERE: &str = "node.id==nowhere";
+const UNSATISFIABLE: &str = "node.id==nowhere";
 
 /// References in a spec: the list's JSON pointer, the ID field and the name field.
 const REFERENCES: [(&str, &str, &str); 4] = [
@@ -146,7 +146,7 @@ fn suspend(spec: &mut Value, mode: Mode) {
             let all: Value = items(constraints)
                 .iter()
                 .cloned()
-                .chain([json!(NOWHERE)])
+                .chain([json!(UNSATISFIABLE)])
                 .collect();
             *constraints = all;
         }
@@ -157,7 +157,7 @@ fn suspend(spec: &mut Value, mode: Mode) {
 /// since it would rerun the job.
 pub(super) fn switch_over(service: &Value, swarm_docker: &str) -> Option<String> {
     let name = name_of(service);
-    let release = format!("docker service update -d --constraint-rm {NOWHERE} {name}");
+    let release = format!("docker service update -d --constraint-rm {UNSATISFIABLE} {name}");
     Some(match mode_of(service).ok()? {
         Mode::Replicated { replicas } => {
             format!(
@@ -166,7 +166,7 @@ pub(super) fn switch_over(service: &Value, swarm_docker: &str) -> Option<String>
         }
         Mode::Global => {
             format!(
-                "{swarm_docker} service update -d --constraint-add {NOWHERE} {name} && {release}"
+                "{swarm_docker} service update -d --constraint-add {UNSATISFIABLE} {name} && {release}"
             )
         }
         Mode::GlobalJob => format!("# runs the job: {release}"),

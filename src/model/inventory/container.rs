@@ -28,7 +28,7 @@ const UNKNOWN_IMAGE: &str = "(not known)";
 const NANOS: i64 = 1_000_000_000;
 /// The accepted times in seconds since the Unix epoch, from 1843 to 2255. Sums and differences of such times in
 /// nanoseconds fit an `i64`, whatever an engine reports.
-const TIMES: RangeInclusive<i64> = -4_000_000_000..=9_000_000_000;
+const VALID_TIMESTAMPS: RangeInclusive<i64> = -4_000_000_000..=9_000_000_000;
 
 /// The details that an inspect adds to a list item.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -240,7 +240,10 @@ impl Container {
         Ok(Self {
             id,
             host: Arc::clone(host),
-            created_nanos: head.created.clamp(*TIMES.start(), *TIMES.end()) * NANOS,
+            created_nanos: head
+                .created
+                .clamp(*VALID_TIMESTAMPS.start(), *VALID_TIMESTAMPS.end())
+                * NANOS,
             state: RunState::read(&head.state),
             since: Since::default(),
             request,

@@ -9,7 +9,7 @@ use flotilla_model::admin_api::ScaleDecision;
 use flotilla_model::{Measure, ScaleSpec, Scaling, Service};
 use humantime::format_duration;
 
-use crate::reconcile::scale::{Demand, Limits, Sample, Why};
+use crate::reconcile::scale::{Demand, Limits, Sample, ScaleReason};
 
 /// The minimum demand of a service that has clients. Short connections may all fall between two samples.
 const IN_USE: f64 = 0.001;
@@ -69,7 +69,12 @@ impl ScaledService {
             .filter(|it| !it.is_off)?
             .replicas;
         let spec = ScaleSpec::read(&service.spec.read().ok()?).ok()??;
-        let ScaleSpec { min, max, calm, .. } = spec;
+        let ScaleSpec {
+            min,
+            max,
+            stabilisation,
+            ..
+        } = spec;
         let (demand, last) = match known.filter(|known| known.spec == spec) {
             Some(mut known) => {
                 known
@@ -77,7 +82,17 @@ impl ScaledService {
                     .record_manual_change(now, known.replicas, replicas);
                 (known.demand, known.last)
             }
-            None => (Demand::new(Limits { min, max, calm }, now), None),
+            None => (
+                Demand::new(
+                    Limits {
+                        min,
+                        max,
+                        stabilisation,
+                    },
+                    now,
+                ),
+                None,
+            ),
         };
         Some(Self {
             service: Arc::clone(service),
@@ -145,35 +160,41 @@ impl ScaledService {
         each.fold(IN_USE, f64::max)
     }
 
-    fn describe(&self, why: Why) -> String {
+    fn describe(&self, why: ScaleReason) -> String {
         let targets = self
             .spec
             .targets
             .iter()
             .map(|(measure, target)| format!("{target} {measure}"));
-        let (each, calm) = (
+        let (each, stabilisation) = (
             targets.collect::<Vec<_>>().join(" or "),
-            format_duration(self.spec.calm),
+            format_duration(self.spec.stabilisation),
         );
         match why {
-            Why::Recent(needed) => {
+            ScaleReason::Recent(needed) => {
                 format!("the last 15s needed {needed:.1} replicas, at {each} each")
             }
-            Why::Burst(needed) => self.describe(Why::Recent(needed)) + "; it grows if that lasts",
-            Why::Peak(0.0) => format!("no client came for {calm}"),
-            Why::Peak(peak) => {
-                format!("the peak of the last {calm} needed {peak:.1} replicas, at {each} each")
+            ScaleReason::Burst(needed) => {
+                self.describe(ScaleReason::Recent(needed)) + "; it grows if that lasts"
             }
-            Why::Near(peak) => {
-                self.describe(Why::Peak(peak)) + "; fewer are not worth a change yet"
+            ScaleReason::Peak(0.0) => format!("no client came for {stabilisation}"),
+            ScaleReason::Peak(peak) => {
+                format!(
+                    "the peak of the last {stabilisation} needed {peak:.1} replicas, at {each} each"
+                )
             }
-            Why::Unwatched => {
-                format!("nothing shrinks for {calm} after a client's change or a new leader")
+            ScaleReason::Near(peak) => {
+                self.describe(ScaleReason::Peak(peak)) + "; fewer are not worth a change yet"
             }
-            Why::Unmeasured => {
+            ScaleReason::Unwatched => {
+                format!(
+                    "nothing shrinks for {stabilisation} after a client's change or a new leader"
+                )
+            }
+            ScaleReason::Unmeasured => {
                 "nothing shrinks while a replica or a manager gives no figures".to_owned()
             }
-            Why::Updating => "nothing shrinks during an update".to_owned(),
+            ScaleReason::Updating => "nothing shrinks during an update".to_owned(),
         }
     }
 }

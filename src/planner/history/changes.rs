@@ -50,7 +50,7 @@ impl StateDiff<'_> {
     }
 
     /// Returns why workloads must leave a node, or `None` if they can stay.
-    pub(super) fn why_left(&self, id: NodeId) -> Option<String> {
+    pub(super) fn evacuation_reason(&self, id: NodeId) -> Option<String> {
         let name = self.node_name(id);
         let Some(node) = self.now.node(id) else {
             return Some(format!("{name} was removed"));
@@ -141,7 +141,11 @@ impl StateDiff<'_> {
             Kind::Move,
             &format!("{} moved from {from} to {to}", new.name),
         )
-        .because(self.why_left(old.node).as_deref().unwrap_or(planned))
+        .because(
+            self.evacuation_reason(old.node)
+                .as_deref()
+                .unwrap_or(planned),
+        )
         .about([Subject::Node(from)])
     }
 
@@ -162,7 +166,7 @@ impl StateDiff<'_> {
         if old.is_some_and(|old| !old.is_copying() || one.is_copying()) {
             return None;
         }
-        let requested = self.why_left(one.from).filter(|_| one.is_drain);
+        let requested = self.evacuation_reason(one.from).filter(|_| one.is_drain);
         let requested = requested.unwrap_or_else(|| format!("requested by {}", one.by));
         let (kind, verb, why) = match &one.phase {
             VolumeMovePhase::Copying => (Kind::Move, "began to move", &requested),

@@ -49,7 +49,9 @@ impl StateDiff<'_> {
                 new.error.clone().unwrap_or_default(),
             ),
             false => {
-                let why = self.why_left(new.node?).or_else(|| new.error.clone())?;
+                let why = self
+                    .evacuation_reason(new.node?)
+                    .or_else(|| new.error.clone())?;
                 (Kind::Move, "was evicted", why)
             }
         };

@@ -233,8 +233,9 @@ fn idle_port_holder<'a>(
         .ports
         .iter()
         .filter(|claim| claim.origin == PortOrigin::Asked);
-    let holds = asked.filter_map(|claim| cluster.ports().holder_on(placement.node, &claim.port));
-    let mut holders = holds.filter_map(|hold| cluster.placement(hold.request));
+    let port_holders =
+        asked.filter_map(|claim| cluster.ports().holder_on(placement.node, &claim.port));
+    let mut holders = port_holders.filter_map(|hold| cluster.placement(hold.request));
     let idle = holders.find(|holder| {
         let seen = holder.container.and_then(|id| view.inventory.get(&id));
         seen.is_some_and(|seen| seen.state == RunState::Created)

@@ -13,7 +13,7 @@ pub const TICK: Duration = Duration::from_secs(5);
 /// The number of samples averaged for the current demand.
 const RECENT: usize = 3;
 /// Two samples above this multiple of the target indicate a jump. The mean lags, so the latest sample is used.
-const JUMP: f64 = 1.2;
+const JUMP_FACTOR: f64 = 1.2;
 /// A service scales up above this multiple of the target.
 const HIGH: f64 = 1.1;
 /// A service scales down once it has stayed below this multiple of the target.
@@ -29,7 +29,7 @@ pub struct Limits {
     /// The maximum replica count.
     pub max: u64,
     /// The stabilisation window: how long a peak is remembered.
-    pub calm: Duration,
+    pub stabilisation: Duration,
 }
 
 /// One measurement of a service.
@@ -43,7 +43,7 @@ pub struct Sample {
 
 /// The reason for a number of replicas.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Why {
+pub enum ScaleReason {
     /// The demand of the last 15 seconds.
     Recent(f64),
     /// The recent demand, which may be a single short burst.
@@ -80,7 +80,7 @@ impl Demand {
             now,
             recent: VecDeque::new(),
             peaks: VecDeque::new(),
-            held_until: now + limits.calm,
+            held_until: now + limits.stabilisation,
         }
     }
 
@@ -92,9 +92,9 @@ impl Demand {
         self.recent.push_front(sample);
         self.recent.truncate(2 * RECENT);
         self.now = now;
-        let (needed, calm) = (self.needed(), self.limits.calm);
+        let (needed, stabilisation) = (self.needed(), self.limits.stabilisation);
         self.peaks
-            .retain(|(at, peak)| *peak > needed && now < *at + calm);
+            .retain(|(at, peak)| *peak > needed && now < *at + stabilisation);
         // A mean has the time of its middle sample.
         self.peaks.push_back((now.saturating_sub(TICK), needed));
     }
@@ -102,7 +102,7 @@ impl Demand {
     /// Records a manual change. An increase holds for one stabilisation window; a decrease clears the history.
     pub fn record_manual_change(&mut self, now: Duration, from: u64, to: u64) {
         if to > from {
-            self.held_until = now + self.limits.calm;
+            self.held_until = now + self.limits.stabilisation;
         } else if to < from {
             *self = Self::new(self.limits, now);
         }
@@ -114,7 +114,7 @@ impl Demand {
     }
 
     /// Returns the desired replica count, given the current one.
-    pub fn decide(&self, replicas: u64, is_updating: bool) -> (u64, Why) {
+    pub fn decide(&self, replicas: u64, is_updating: bool) -> (u64, ScaleReason) {
         let (wanted, why) = match self.needed() > replicas as f64 * HIGH {
             true => self.grow(replicas),
             false => self.shrink(replicas, is_updating),
@@ -135,52 +135,52 @@ impl Demand {
 
     /// Scales up after a second high sample. The first covers only part of a step, so acting on it would cause two
     /// changes.
-    fn grow(&self, replicas: u64) -> (u64, Why) {
+    fn grow(&self, replicas: u64) -> (u64, ScaleReason) {
         let before = self.recent.get(1).filter(|one| one.is_complete);
         let lasting = before.map_or(self.latest(), |one| one.needed.min(self.latest()));
         let have = replicas as f64;
-        let needed = match lasting > have * JUMP {
+        let needed = match lasting > have * JUMP_FACTOR {
             true => self.needed().max(self.latest()),
             false => self.needed(),
         };
         let wanted = (needed.ceil() as u64).min(replicas + STEP);
         match lasting > have || self.mean(RECENT) > have * HIGH {
-            true => (wanted, Why::Recent(needed)),
-            false => (replicas, Why::Burst(needed)),
+            true => (wanted, ScaleReason::Recent(needed)),
+            false => (replicas, ScaleReason::Burst(needed)),
         }
     }
 
-    fn shrink(&self, replicas: u64, is_updating: bool) -> (u64, Why) {
+    fn shrink(&self, replicas: u64, is_updating: bool) -> (u64, ScaleReason) {
         let peak = self.peaks.front().map_or(0.0, |(_, peak)| *peak);
         if self.recent.front().is_none_or(|last| !last.is_complete) {
-            (replicas, Why::Unmeasured)
+            (replicas, ScaleReason::Unmeasured)
         } else if (peak.ceil() as u64).max(self.limits.min) >= replicas {
-            (replicas, Why::Peak(peak))
-        } else if peak.max(self.latest()) > replicas as f64 * LOW || self.will_fall(peak) {
-            (replicas, Why::Near(peak))
+            (replicas, ScaleReason::Peak(peak))
+        } else if peak.max(self.latest()) > replicas as f64 * LOW || self.is_about_to_drop(peak) {
+            (replicas, ScaleReason::Near(peak))
         } else if is_updating {
-            (replicas, Why::Updating)
+            (replicas, ScaleReason::Updating)
         } else if self.now < self.held_until {
-            (replicas, Why::Unwatched)
+            (replicas, ScaleReason::Unwatched)
         } else {
-            (enough_for(peak), Why::Peak(peak))
+            (replicas_for(peak), ScaleReason::Peak(peak))
         }
     }
 
     /// Returns true if the peak is about to expire and the next is much lower. Waiting causes one change instead of
     /// three.
-    fn will_fall(&self, peak: f64) -> bool {
+    fn is_about_to_drop(&self, peak: f64) -> bool {
         let soon = self.now + TICK * RECENT as u32;
         let next = self
             .peaks
             .iter()
-            .find(|(at, _)| soon < *at + self.limits.calm);
+            .find(|(at, _)| soon < *at + self.limits.stabilisation);
         next.is_some_and(|(_, next)| *next < peak * LOW)
     }
 }
 
 /// Returns the replica count for a peak, rounded to the nearest integer unless that would trigger a scale-up.
-fn enough_for(peak: f64) -> u64 {
+fn replicas_for(peak: f64) -> u64 {
     peak.round().max((peak / HIGH).ceil()) as u64
 }
 

@@ -17,8 +17,8 @@ pub(super) fn confirmation(view: &View<'_>, node: NodeId) -> Option<Action> {
 pub fn missing_volumes(cluster: &Cluster, node: NodeId, has: impl Fn(&str) -> bool) -> Vec<String> {
     let is_gone = |volume: &Volume| {
         let name = &volume.spec.name;
-        let was_made = !matches!(volume.residence, VolumeLocation::On { made: false, .. });
-        was_made && cluster.volume_users(volume.realm, name) == 0 && !has(name)
+        let was_created = !matches!(volume.residence, VolumeLocation::On { made: false, .. });
+        was_created && cluster.volume_users(volume.realm, name) == 0 && !has(name)
     };
     let gone = cluster.volumes_on(node).filter(|volume| is_gone(volume));
     let gone = gone.map(|volume| volume.spec.name.as_str());

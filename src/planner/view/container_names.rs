@@ -23,7 +23,7 @@ impl View<'_> {
     pub fn is_former_holder(&self, container: &Container, name: &str) -> bool {
         is_listed_as(container, name)
             && match self.placement_of(container) {
-                Some(placement) => !holds(placement, name),
+                Some(placement) => !reserves_name(placement, name),
                 None => self.is_removed(container),
             }
     }
@@ -49,9 +49,13 @@ impl View<'_> {
         let name = reference.rsplit('/').next().unwrap_or(reference);
         let is_unobserved = match placement.container {
             Some(id) => match self.inventory.get(&id) {
-                Some(listed) => holds(&placement, name) && !is_listed_as(listed, name),
+                Some(listed) => reserves_name(&placement, name) && !is_listed_as(listed, name),
                 // A name takes precedence over an ID prefix.
-                None if !holds(&placement, name) && !self.inventory.named(name).is_empty() => false,
+                None if !reserves_name(&placement, name)
+                    && !self.inventory.named(name).is_empty() =>
+                {
+                    false
+                }
                 None => !self.inventory.was_destroyed(&id),
             },
             None => {
@@ -79,7 +83,7 @@ impl View<'_> {
 }
 
 /// Returns true if the name is reserved for the placement. During a rename, two names are.
-fn holds(placement: &Placement, name: &str) -> bool {
+fn reserves_name(placement: &Placement, name: &str) -> bool {
     placement.name == name || placement.renaming.as_deref() == Some(name)
 }
 

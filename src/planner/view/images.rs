@@ -9,7 +9,7 @@ use api_compat::containers::create::Create;
 use api_compat::extensions::labels::COMPOSE_PROJECT;
 use flotilla_model::inventory::{Container, Images, Liveness, Node, tag_name};
 use flotilla_model::{NodeId, Realm, Tag};
-use flotilla_state::{ImageIds, ImageObservation, meant};
+use flotilla_state::{ImageIds, ImageObservation, resolve_image};
 use jiff::SignedDuration;
 
 use super::{View, project_of};
@@ -133,7 +133,9 @@ impl View<'_> {
             let has_it = |images: &Images| known.all(id).any(|id| images.with_id(id).is_some());
             nodes.iter().any(|node| has_it(&node.images))
         };
-        let id = known.shown(meant(pointed, &seen, is_held)?).to_owned();
+        let id = known
+            .shown(resolve_image(pointed, &seen, is_held)?)
+            .to_owned();
         let ids: Vec<String> = known.all(&id).map(str::to_owned).collect();
         let mut created = 0;
         let mut holders = Vec::new();

@@ -52,7 +52,7 @@ pub use overlay::{
     has_current_block, is_internal, members,
 };
 pub use projects::{ProjectHome, project_of};
-pub use quiet_period::NotNow;
+pub use quiet_period::Postponement;
 pub use service_addresses::address_in;
 pub use services::{DisplayedTask, ServiceStatus, TaskObservation};
 pub use settings::Settings;

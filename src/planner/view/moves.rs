@@ -47,8 +47,9 @@ pub fn replacement_needing_port<'a>(
         .ports
         .iter()
         .filter(|claim| claim.origin != PortOrigin::Exposed);
-    let holds = claims.filter_map(|claim| view.cluster.ports().holder_on(own.node, &claim.port));
-    let mut holders = holds.filter_map(|hold| view.cluster.placement(hold.request));
+    let port_holders =
+        claims.filter_map(|claim| view.cluster.ports().holder_on(own.node, &claim.port));
+    let mut holders = port_holders.filter_map(|hold| view.cluster.placement(hold.request));
     holders.find(|holder| {
         holder.request != own.request
             && holder.is_rescheduled()

@@ -15,7 +15,7 @@ const COOLDOWN: SignedDuration = SignedDuration::from_mins(10);
 
 /// The reason why no containers should move now.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NotNow {
+pub struct Postponement {
     /// A human-readable reason.
     pub why: String,
     /// The remaining time, if the condition clears by itself.
@@ -24,8 +24,8 @@ pub struct NotNow {
 
 impl View<'_> {
     /// Returns why no containers should move now. Every node must have been ready for `quiet_period`.
-    pub fn rebalance_blocker(&self, quiet_period: Duration) -> Option<NotNow> {
-        let indefinitely = |why: String| Some(NotNow { why, wait: None });
+    pub fn rebalance_blocker(&self, quiet_period: Duration) -> Option<Postponement> {
+        let indefinitely = |why: String| Some(Postponement { why, wait: None });
         if self.cluster.feature_level() < MOVES {
             return indefinitely(
                 "a manager runs an older version that does not support moves".to_owned(),
@@ -43,7 +43,7 @@ impl View<'_> {
         let fresh = nodes
             .iter()
             .find(|node| !node.is_ready() || !wait(node.since).is_zero());
-        fresh.map(|node| NotNow {
+        fresh.map(|node| Postponement {
             why: format!(
                 "node {} has not been ready for {} yet",
                 node.name,

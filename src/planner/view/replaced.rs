@@ -13,7 +13,7 @@ use crate::view::overlay;
 
 /// The time for which a kept container that gets another name on its engine is renamed back. A rename that was sent
 /// before the move may still arrive.
-const LATE_RENAMES: Duration = Duration::from_mins(10);
+const LATE_RENAME_WINDOW: Duration = Duration::from_mins(10);
 
 impl View<'_> {
     /// Returns the record of a container that is kept after its replacement, or `None` if a user has taken it over.
@@ -26,7 +26,7 @@ impl View<'_> {
     /// Returns true if a container was kept so recently that requests from before its move may still arrive.
     pub fn is_newly_kept(&self, container: &Container) -> bool {
         let since = self.kept(container).and_then(|record| record.since);
-        since.is_some_and(|since| age(self, since) < LATE_RENAMES)
+        since.is_some_and(|since| age(self, since) < LATE_RENAME_WINDOW)
     }
 
     /// Returns the time until a kept container is removed, or `None` if it has not been stopped yet.

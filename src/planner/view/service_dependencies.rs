@@ -18,7 +18,7 @@ impl View<'_> {
     /// Returns why the tasks of a service get no nodes yet, or `None` if it waits for no other service.
     pub fn unmet_dependency(&self, service: &Service, spec: &ServiceSpec) -> Option<String> {
         let dependencies = spec.dependencies();
-        if dependencies.is_empty() || has_had_a_node(self, service) {
+        if dependencies.is_empty() || was_ever_placed(self, service) {
             return None;
         }
         dependencies.iter().find_map(|dependency| {
@@ -31,7 +31,7 @@ impl View<'_> {
 }
 
 /// Returns true once a task of the current spec has had a node.
-fn has_had_a_node(view: &View<'_>, service: &Service) -> bool {
+fn was_ever_placed(view: &View<'_>, service: &Service) -> bool {
     let mut tasks = view.cluster.tasks_of(service.id);
     tasks.any(|task| service.is_current(task) && (task.request.is_some() || task.attempts.all > 0))
 }

@@ -240,11 +240,11 @@ pub fn displayed_desired_state(view: &View<'_>, task: &Task) -> TaskState {
 
 /// Returns true for a global task on a down node. Nothing waits for such a task.
 pub fn is_spared(view: &View<'_>, task: &Task) -> bool {
-    matches!(task.slot, Slot::OnNode(_)) && is_away(view, task)
+    matches!(task.slot, Slot::OnNode(_)) && is_on_down_node(view, task)
 }
 
 /// Returns true if the task has not ended, and its node is down.
-fn is_away(view: &View<'_>, task: &Task) -> bool {
+fn is_on_down_node(view: &View<'_>, task: &Task) -> bool {
     let node = task.node.and_then(|node| view.cluster.node(node));
     !task.has_ended() && node.is_some_and(|node| node.is_down())
 }
@@ -298,7 +298,7 @@ pub fn service_status(view: &View<'_>, service: &Service, desired: Option<u64>) 
         |is_counted: &dyn Fn(&Task) -> bool| tasks().filter(|task| is_counted(task)).count() as u64;
     let is_of_this_run = |task: &Task| task.job_iteration == service.job_iteration;
     ServiceStatus {
-        running: count(&|task| task.state == TaskState::Running && !is_away(view, task)),
+        running: count(&|task| task.state == TaskState::Running && !is_on_down_node(view, task)),
         desired: desired.unwrap_or_else(|| count(&|task| task.is_live() && !is_spared(view, task))),
         completed: count(&|task| is_of_this_run(task) && task.state == TaskState::Complete),
     }

@@ -826,7 +826,7 @@ fn outcomes_survive_the_log() {
     assert_eq!(apply(add_node(1)), Err(Refusal::NotInitialised));
     assert_eq!(
         apply(init_cluster()),
-        Ok(Change::Founded(ClusterId::from_bytes([9; 16])))
+        Ok(Change::Initialised(ClusterId::from_bytes([9; 16])))
     );
     assert_eq!(apply(add_node(1)), Ok(Change::Node(node(1))));
     let reserve = Command::Reserve(reservation(1, "web", 1));
@@ -855,7 +855,7 @@ fn a_newer_command_waits_until_all_managers_understand_it() {
         assert!(message.starts_with(expected), "{message}");
     };
     let raise = |level| Command::RaiseFeatureLevel { level };
-    check(1, init_cluster(), "Founded");
+    check(1, init_cluster(), "Initialised");
     check(1, add_node(1), "Node");
     check(
         2,

@@ -267,7 +267,7 @@ fn an_abandoned_create_makes_unrecorded_volumes_strays() {
 
 #[test]
 fn a_kept_stray_is_recorded_if_its_name_is_free() {
-    let residence_after = |spec: Option<VolumeSpec>| {
+    let location_after = |spec: Option<VolumeSpec>| {
         let mut world = World::new();
         world.ok(Command::RaiseFeatureLevel { level: SAFE_MOVES });
         world.ok(mounting(1, 1, &["data"]));
@@ -287,6 +287,6 @@ fn a_kept_stray_is_recorded_if_its_name_is_free() {
         node: node(1),
         made: true,
     };
-    assert_eq!(residence_after(Some(VolumeSpec::plain("data"))), Some(made));
-    assert_eq!(residence_after(None), None);
+    assert_eq!(location_after(Some(VolumeSpec::plain("data"))), Some(made));
+    assert_eq!(location_after(None), None);
 }

@@ -194,9 +194,11 @@ pub enum Trouble {
     /// This VNI is already in use on the host. The switch retries until it is assigned another one.
     VniInUse(u32),
     /// The engine denies containers access to the host's network namespace.
-    HostIsClosed,
+    #[serde(rename = "host_is_closed")]
+    HostNamespaceDenied,
     /// The last line was not a valid request and was ignored.
-    BadOrder,
+    #[serde(rename = "bad_order")]
+    BadRequest,
     /// Any other error. The switch keeps retrying.
     Other,
 }

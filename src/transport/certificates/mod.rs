@@ -35,5 +35,5 @@ pub use machine::outward_address;
 pub use names::is_name;
 pub use names::{HostNames, advertised};
 pub use request::Request;
-pub use server::{Admits, Error as ServerError, Server, check_files};
+pub use server::{Error as ServerError, SerialCheck, Server, check_files};
 pub use subject::Subject;

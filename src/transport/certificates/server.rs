@@ -27,7 +27,7 @@ use super::subject::Subject;
 use crate::verify_signatures;
 
 /// Returns true if the certificate with this serial number is authorised.
-pub type Admits = Arc<dyn Fn(Serial) -> bool + Send + Sync>;
+pub type SerialCheck = Arc<dyn Fn(Serial) -> bool + Send + Sync>;
 
 /// A failure to build the TLS configuration.
 #[derive(Debug, thiserror::Error)]
@@ -74,7 +74,7 @@ impl Server {
     pub fn of_cluster(
         authority: Authority,
         names: Vec<String>,
-        admits: Admits,
+        admits: SerialCheck,
     ) -> Result<Self, Error> {
         let key = KeyPair::generate().map_err(super::authority::Error::from)?;
         let provider = provider();
@@ -184,7 +184,7 @@ pub(super) fn settings(
 /// Accepts only certificates that the cluster has on record.
 struct RevocationVerifier {
     signed: Arc<dyn ClientCertVerifier>,
-    admits: Admits,
+    admits: SerialCheck,
     provider: Arc<CryptoProvider>,
 }
 

@@ -128,14 +128,14 @@ fn after_end(
     }
     let ran = last.ran_at.map(|at| last.state_since.duration_since(at));
     let ran = ran.and_then(|ran| Duration::try_from(ran).ok());
-    let in_a_row = match ran {
+    let consecutive = match ran {
         Some(ran) if ran >= BACKOFF_RESET => 1,
-        _ => last.attempts.in_a_row.saturating_add(1),
+        _ => last.attempts.consecutive.saturating_add(1),
     };
-    let not_before = after(last.state_since, backoff(policy.delay, in_a_row));
+    let not_before = after(last.state_since, backoff(policy.delay, consecutive));
     let attempts = Attempts {
         all: last.attempts.all.saturating_add(1),
-        in_a_row,
+        consecutive,
     };
     Some((Some(not_before), attempts))
 }
@@ -175,8 +175,8 @@ fn is_exhausted(policy: &RestartPolicy, last: &Task, tasks: &[ObservedTask<'_>])
 }
 
 /// Returns the restart delay, which backs off exponentially after repeated early exits.
-fn backoff(delay: Duration, in_a_row: u32) -> Duration {
-    let times = in_a_row.saturating_sub(BACKOFF_THRESHOLD);
+fn backoff(delay: Duration, consecutive: u32) -> Duration {
+    let times = consecutive.saturating_sub(BACKOFF_THRESHOLD);
     if times == 0 {
         return delay;
     }

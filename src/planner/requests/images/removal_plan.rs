@@ -103,7 +103,7 @@ impl Removal {
         let recorded_ids: Vec<&str> = pointed.into_iter().flat_map(|tag| tag.ids()).collect();
         let known = || self.targets.iter().filter(|target| !target.id.is_empty());
         let copies: Vec<_> = known().map(Copy::of).collect();
-        if !another_is_lost(&copies, &recorded_ids) {
+        if !would_lose_other_image(&copies, &recorded_ids) {
             return Ok(());
         }
         let reference = &self.reference;
@@ -244,7 +244,7 @@ impl<'a> Copy<'a> {
 
 /// Returns true if the copies differ and an unintended one would be lost. `recorded_ids` has the IDs that the cluster has
 /// recorded for the name, if any.
-fn another_is_lost(copies: &[Copy<'_>], recorded_ids: &[&str]) -> bool {
+fn would_lose_other_image(copies: &[Copy<'_>], recorded_ids: &[&str]) -> bool {
     copies.iter().any(|copy| {
         let differs = |other: &Copy<'_>| !copy.is(other, recorded_ids);
         copy.can_be_lost && !recorded_ids.contains(&copy.id) && copies.iter().any(differs)
@@ -275,7 +275,7 @@ pub fn gone(view: &View<'_>, removed: Vec<Vec<Record>>, lost: &[Target]) -> Vec<
     let lost_nodes: Vec<_> = lost.iter().map(|target| target.node.info.id).collect();
     let mut all = Vec::new();
     for records in removed {
-        for record in gone_of(records, |record| record.is_left(view, &lost_nodes)) {
+        for record in cluster_wide_records(records, |record| record.is_left(view, &lost_nodes)) {
             if !all.contains(&record) {
                 all.push(record);
             }
@@ -289,7 +289,10 @@ pub fn gone(view: &View<'_>, removed: Vec<Vec<Record>>, lost: &[Target]) -> Vec<
 
 /// Returns the records of one engine that hold for the whole cluster. An engine lists an image's layers after the
 /// image. If the image is still on another node, so are they.
-fn gone_of(mut records: Vec<Record>, is_left: impl Fn(&Record) -> bool) -> Vec<Record> {
+fn cluster_wide_records(
+    mut records: Vec<Record>,
+    is_left: impl Fn(&Record) -> bool,
+) -> Vec<Record> {
     let stays = |record: &Record| record.deleted.is_some() && is_left(record);
     if let Some(at) = records.iter().position(stays) {
         records.truncate(at);
@@ -454,7 +457,7 @@ mod tests {
             })
             .collect();
         assert_eq!(
-            another_is_lost(&copies, recorded_ids),
+            would_lose_other_image(&copies, recorded_ids),
             is_refused,
             "{read:?}"
         );
@@ -486,7 +489,7 @@ mod tests {
             };
             let records = |text: &str| text.split_whitespace().map(record).collect::<Vec<_>>();
             let left = records(left);
-            let reported = gone_of(records(removed), |record| left.contains(record));
+            let reported = cluster_wide_records(records(removed), |record| left.contains(record));
             assert_eq!(reported, records(wanted), "{removed} but {left:?}");
         };
         check("-it:1 !image !layer", "", "-it:1 !image !layer");

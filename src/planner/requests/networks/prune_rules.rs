@@ -24,7 +24,7 @@ pub fn unused(view: &View<'_>, wanted: &Filters) -> Result<Vec<Arc<Network>>, Ap
         let labelled = Create::read(network.spec.as_bytes())
             .is_ok_and(|spec| wanted.match_labels_and_not(|label| spec.label(label)));
         let is_old = until.is_none_or(|until| network.created < until);
-        is_on_wanted(view, network, wanted)
+        is_on_selected_node(view, network, wanted)
             && labelled
             && is_old
             && service_networks::service_using_network(view.cluster, network.id).is_none()
@@ -35,7 +35,7 @@ pub fn unused(view: &View<'_>, wanted: &Filters) -> Result<Vec<Arc<Network>>, Ap
 }
 
 /// Returns true if the network is on a node that the filters select, or on none and the filters select no node.
-fn is_on_wanted(view: &View<'_>, network: &Network, wanted: &Filters) -> bool {
+fn is_on_selected_node(view: &View<'_>, network: &Network, wanted: &Filters) -> bool {
     let node = network.node().and_then(|node| view.inventory.node(node));
     match node.map(|node| &node.info) {
         Some(node) => {

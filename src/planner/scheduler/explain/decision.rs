@@ -109,7 +109,7 @@ fn shown(request: &Request, candidate: &Candidate) -> Standing {
                 Strategy::Spread => spread::left(request, &summary),
                 Strategy::Binpack | Strategy::Random => summary.left(request.claim),
             };
-            strategies::share(left, candidate.capacity) / (strategies::WHOLE / 1000)
+            strategies::share(left, candidate.capacity) / (strategies::FULL_SHARE / 1000)
         },
         free: candidate.free(),
         stock: {

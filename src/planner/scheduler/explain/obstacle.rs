@@ -36,8 +36,8 @@ impl Incompatible {
             Reason::Pinned { why } => format!("remove the dependency on {why}"),
             Reason::Port { by, .. } => format!("publish another port, or stop {by}"),
             Reason::Lacks(short) => capacity_remedy(short),
-            Reason::Scarce(scarcity) => {
-                format!("ask for less {}, or add some there", scarcity.name)
+            Reason::LacksGeneric(shortfall) => {
+                format!("ask for less {}, or add some there", shortfall.name)
             }
             Reason::Image { image } => format!("docker pull {image}"),
         }

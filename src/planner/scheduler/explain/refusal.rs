@@ -46,7 +46,10 @@ impl Refusal {
         unfit.iter().any(|unfit| {
             matches!(
                 unfit.reason,
-                Reason::Lacks(_) | Reason::Scarce(_) | Reason::Port { .. } | Reason::Slots { .. }
+                Reason::Lacks(_)
+                    | Reason::LacksGeneric(_)
+                    | Reason::Port { .. }
+                    | Reason::Slots { .. }
             )
         })
     }
@@ -123,7 +126,7 @@ pub enum Reason {
         /// The API version that introduced the field.
         since: ApiVersion,
         /// The newest API version that the engine supports.
-        speaks: ApiVersion,
+        max_api: ApiVersion,
     },
     /// The node lacks something that the container depends on.
     Pinned {
@@ -140,7 +143,7 @@ pub enum Reason {
     /// The node has too little free CPU or memory.
     Lacks(Shortfall),
     /// The node has too little of a generic resource, or none.
-    Scarce(GenericShortfall),
+    LacksGeneric(GenericShortfall),
     /// The node lacks the image.
     Image {
         /// The image.
@@ -156,8 +159,8 @@ impl Reason {
             (Self::Lacks(one), Self::Lacks(other)) => {
                 (one.kind, one.need, one.of) == (other.kind, other.need, other.of)
             }
-            (Self::Scarce(one), Self::Scarce(other)) => {
-                let of = |scarcity: &GenericShortfall| scarcity.left.map(|left| left.of);
+            (Self::LacksGeneric(one), Self::LacksGeneric(other)) => {
+                let of = |shortfall: &GenericShortfall| shortfall.left.map(|left| left.of);
                 (&one.name, one.need, of(one)) == (&other.name, other.need, of(other))
             }
             (Self::Port { port, .. }, Self::Port { port: other, .. }) => port == other,
@@ -271,12 +274,12 @@ fn write_group(f: &mut fmt::Formatter<'_>, group: &[&Incompatible]) -> fmt::Resu
         Reason::Feature {
             field,
             since,
-            speaks,
+            max_api,
         } => {
             let speak = if many { "speak" } else { "speaks" };
             write!(
                 f,
-                " {speak} API {speaks} at most, and {field} needs {since}"
+                " {speak} API {max_api} at most, and {field} needs {since}"
             )
         }
         Reason::Pinned { why } => write!(f, " excluded by {why}"),
@@ -294,8 +297,8 @@ fn write_group(f: &mut fmt::Formatter<'_>, group: &[&Incompatible]) -> fmt::Resu
             )
         }
         Reason::Lacks(short) => write!(f, " {lack} {} ({short})", short.kind),
-        Reason::Scarce(scarcity) if many => {
-            let GenericShortfall { name, need, left } = scarcity;
+        Reason::LacksGeneric(shortfall) if many => {
+            let GenericShortfall { name, need, left } = shortfall;
             match left {
                 Some(left) => write!(
                     f,
@@ -306,7 +309,7 @@ fn write_group(f: &mut fmt::Formatter<'_>, group: &[&Incompatible]) -> fmt::Resu
                 None => write!(f, " have no {name}"),
             }
         }
-        Reason::Scarce(scarcity) => write!(f, " {scarcity}"),
+        Reason::LacksGeneric(shortfall) => write!(f, " {shortfall}"),
         Reason::Image { image } => write!(f, " {lack} image {image}"),
     }
 }
@@ -314,8 +317,8 @@ fn write_group(f: &mut fmt::Formatter<'_>, group: &[&Incompatible]) -> fmt::Resu
 /// Returns the free amounts on the nodes, in the order of the nodes.
 fn amounts(group: &[&Incompatible]) -> String {
     let amount = |unfit: &&Incompatible| {
-        if let Reason::Scarce(scarcity) = &unfit.reason {
-            return Some(scarcity.left?.free.to_string());
+        if let Reason::LacksGeneric(shortfall) = &unfit.reason {
+            return Some(shortfall.left?.free.to_string());
         }
         let Reason::Lacks(short) = unfit.reason else {
             return None;

@@ -57,7 +57,7 @@ fn kind(reason: &Reason) -> &'static str {
         Reason::Port { .. } => "port",
         Reason::Lacks(lack) if lack.kind == Kind::Cpu => "cpu",
         Reason::Lacks(_) => "memory",
-        Reason::Scarce(_) => "generic",
+        Reason::LacksGeneric(_) => "generic",
         Reason::Image { .. } => "image",
     }
 }

@@ -22,17 +22,17 @@ pub(crate) fn reason(request: &Request, candidate: &Candidate) -> Option<Reason>
 /// Returns the first hard constraint that the node does not meet.
 fn unmet<'a>(request: &'a Request, candidate: &Candidate) -> Option<&'a Constraint> {
     let mut hard = request.constraints.iter().filter(|one| !one.is_soft());
-    hard.find(|constraint| !holds(constraint, candidate))
+    hard.find(|constraint| !is_satisfied(constraint, candidate))
 }
 
 /// Returns the number of soft constraints that the node does not meet.
 pub(crate) fn broken(request: &Request, candidate: &Candidate) -> usize {
     let soft = request.constraints.iter().filter(|one| one.is_soft());
-    soft.filter(|constraint| !holds(constraint, candidate))
+    soft.filter(|constraint| !is_satisfied(constraint, candidate))
         .count()
 }
 
-fn holds(constraint: &Constraint, candidate: &Candidate) -> bool {
+fn is_satisfied(constraint: &Constraint, candidate: &Candidate) -> bool {
     // Nearly all constraints are about labels, so labels are compared without a copy.
     if let Some(label) = label(constraint.key(), candidate) {
         return constraint.allows(&[label]);

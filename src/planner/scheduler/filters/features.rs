@@ -11,18 +11,18 @@ pub(crate) fn passes(request: &Request, candidate: &Candidate) -> bool {
 
 pub(crate) fn reason(request: &Request, candidate: &Candidate) -> Option<Reason> {
     let Feature { field, since } = *lacking(request, candidate)?;
-    let speaks = candidate.newest_api?;
+    let max_api = candidate.newest_api?;
     Some(Reason::Feature {
         field,
         since,
-        speaks,
+        max_api,
     })
 }
 
 fn lacking<'a>(request: &'a Request, candidate: &Candidate) -> Option<&'a Feature> {
-    let speaks = candidate.newest_api?;
+    let max_api = candidate.newest_api?;
     request
         .features
         .iter()
-        .find(|feature| feature.since > speaks)
+        .find(|feature| feature.since > max_api)
 }

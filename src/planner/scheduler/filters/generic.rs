@@ -7,10 +7,10 @@
 use crate::scheduler::{Candidate, Reason, Request};
 
 pub(crate) fn passes(request: &Request, candidate: &Candidate) -> bool {
-    request.generic.is_empty() || candidate.stock.scarcity(&request.generic).is_none()
+    request.generic.is_empty() || candidate.stock.shortfall(&request.generic).is_none()
 }
 
 pub(crate) fn reason(request: &Request, candidate: &Candidate) -> Option<Reason> {
-    let scarcity = candidate.stock.scarcity(&request.generic)?;
-    Some(Reason::Scarce(scarcity))
+    let shortfall = candidate.stock.shortfall(&request.generic)?;
+    Some(Reason::LacksGeneric(shortfall))
 }

@@ -69,7 +69,7 @@ impl Standby {
     fn has_capacity(&self, load: &Load) -> bool {
         self.takes_work
             && load.amount.fits_in(self.free)
-            && self.stock.scarcity(&load.generic).is_none()
+            && self.stock.shortfall(&load.generic).is_none()
     }
 
     fn take(&mut self, load: &Load) {
@@ -108,7 +108,7 @@ impl Survival {
         let mut at_risk = Vec::new();
         for lost in nodes {
             let plan = self.plans.get(&lost.node);
-            if plan.is_some_and(|plan| plan.holds(lost, &by_id, &tracked)) {
+            if plan.is_some_and(|plan| plan.is_still_valid(lost, &by_id, &tracked)) {
                 continue;
             }
             // The old plan stays until there is a new one. This may be a trial, and a packing may not find the plan
@@ -136,7 +136,7 @@ impl Survival {
 }
 
 impl Plan {
-    fn holds(
+    fn is_still_valid(
         &self,
         lost: &Standby,
         by_id: &BTreeMap<NodeId, &Standby>,

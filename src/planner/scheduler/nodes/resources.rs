@@ -87,10 +87,10 @@ pub fn check_generic(view: &View<'_>, placement: &Placement) -> Result<(), Refus
     let Some(node) = node.filter(|_| !requested.is_empty()) else {
         return Ok(());
     };
-    match view.stock(placement.node).scarcity(&requested) {
-        Some(scarcity) => Err(Refusal::Scarce {
+    match view.stock(placement.node).shortfall(&requested) {
+        Some(shortfall) => Err(Refusal::LacksGeneric {
             node: node.name.clone(),
-            scarcity,
+            shortfall,
         }),
         None => Ok(()),
     }

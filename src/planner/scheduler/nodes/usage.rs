@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 use flotilla_model::{NodeId, Placement, Resources};
 use jiff::Timestamp;
 
-use crate::scheduler::strategies::WHOLE;
-use crate::scheduler::strategies::spread::NOMINAL;
+use crate::scheduler::strategies::FULL_SHARE;
+use crate::scheduler::strategies::spread::NOMINAL_REQUEST;
 use crate::view::View;
 
 /// The deviation from the average, in millionths, beyond which a node is over- or underloaded.
-const IMBALANCE_THRESHOLD: u64 = WHOLE * 15 / 100;
+const IMBALANCE_THRESHOLD: u64 = FULL_SHARE * 15 / 100;
 /// Containers move until such a node is this close to the average.
-const TOLERANCE: u64 = WHOLE * 5 / 100;
+const TOLERANCE: u64 = FULL_SHARE * 5 / 100;
 
 /// The usage of one node, or of all nodes together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -40,7 +40,7 @@ pub(crate) enum Gauge {
     /// The reserved share of CPU or memory, whichever is larger.
     Reserved,
     /// The number of containers without resource requests, relative to the node's size.
-    Unstated,
+    WithoutRequests,
 }
 
 impl Gauge {
@@ -48,7 +48,7 @@ impl Gauge {
     pub(crate) fn of(self, usage: &Usage) -> u64 {
         match self {
             Self::Reserved => share(usage.reserved, usage.capacity),
-            Self::Unstated => share(nominal(usage.unstated), usage.capacity),
+            Self::WithoutRequests => share(nominal(usage.unstated), usage.capacity),
         }
     }
 
@@ -57,7 +57,7 @@ impl Gauge {
         let (load, average) = (self.of(node), self.of(all));
         match self {
             Self::Reserved => load > average + IMBALANCE_THRESHOLD,
-            Self::Unstated => load > average + average / 4 && !self.is_relieved(node, all),
+            Self::WithoutRequests => load > average + average / 4 && !self.is_relieved(node, all),
         }
     }
 
@@ -66,7 +66,7 @@ impl Gauge {
         let (load, average) = (self.of(node), self.of(all));
         match self {
             Self::Reserved => load + IMBALANCE_THRESHOLD < average,
-            Self::Unstated => load + average / 4 < average && !self.is_filled(node, all),
+            Self::WithoutRequests => load + average / 4 < average && !self.is_filled(node, all),
         }
     }
 
@@ -75,7 +75,7 @@ impl Gauge {
         let (load, average) = (self.of(node), self.of(all));
         match self {
             Self::Reserved => load + TOLERANCE >= average,
-            Self::Unstated => load + share(nominal(1), node.capacity) > average,
+            Self::WithoutRequests => load + share(nominal(1), node.capacity) > average,
         }
     }
 
@@ -85,20 +85,20 @@ impl Gauge {
         match self {
             Self::Reserved => load <= average + TOLERANCE,
             // It has less than one container too many.
-            Self::Unstated => load < average + share(nominal(1), node.capacity),
+            Self::WithoutRequests => load < average + share(nominal(1), node.capacity),
         }
     }
 
     /// Returns a sentence that compares a node with the average.
     pub(crate) fn describe(self, name: &str, node: &Usage, all: &Usage) -> String {
-        let percent = |usage: &Usage| (self.of(usage) + WHOLE / 200) * 100 / WHOLE;
+        let percent = |usage: &Usage| (self.of(usage) + FULL_SHARE / 200) * 100 / FULL_SHARE;
         match self {
             Self::Reserved => format!(
                 "node {name} is reserved to {} %, the average is {} %",
                 percent(node),
                 percent(all)
             ),
-            Self::Unstated => format!(
+            Self::WithoutRequests => format!(
                 "node {name} runs {} of the {} containers without CPU or memory requests",
                 node.unstated, all.unstated
             ),
@@ -109,7 +109,7 @@ impl Gauge {
 impl Usage {
     /// Returns the reserved share of CPU or memory, whichever is larger, in thousandths.
     pub fn reserved_per_mille(&self) -> u64 {
-        Gauge::Reserved.of(self) * 1000 / WHOLE
+        Gauge::Reserved.of(self) * 1000 / FULL_SHARE
     }
 
     pub(crate) fn with(&self, more: &Self) -> Self {
@@ -154,15 +154,15 @@ impl Usage {
 fn nominal(containers: u32) -> Resources {
     let containers = u64::from(containers);
     Resources::new(
-        NOMINAL.cpu_nanos.saturating_mul(containers),
-        NOMINAL.memory_bytes.saturating_mul(containers),
+        NOMINAL_REQUEST.cpu_nanos.saturating_mul(containers),
+        NOMINAL_REQUEST.memory_bytes.saturating_mul(containers),
     )
 }
 
 /// Returns the share of CPU or memory, whichever is larger, in millionths.
 fn share(part: Resources, of: Resources) -> u64 {
     let share = |part: u64, of: u64| {
-        let share = u128::from(part) * u128::from(WHOLE) / u128::from(of.max(1));
+        let share = u128::from(part) * u128::from(FULL_SHARE) / u128::from(of.max(1));
         u64::try_from(share).unwrap_or(u64::MAX)
     };
     share(part.cpu_nanos, of.cpu_nanos).max(share(part.memory_bytes, of.memory_bytes))
@@ -243,10 +243,10 @@ mod tests {
         check(Gauge::Reserved, (7, 0), (15, 0), "too full");
         check(Gauge::Reserved, (6, 0), (15, 0), "tolerable");
         check(Gauge::Reserved, (5, 0), (15, 0), "good");
-        check(Gauge::Unstated, (0, 10), (0, 20), "too full");
-        check(Gauge::Unstated, (0, 8), (0, 20), "tolerable");
-        check(Gauge::Unstated, (0, 7), (0, 20), "good");
-        check(Gauge::Unstated, (0, 2), (0, 3), "too full");
-        check(Gauge::Unstated, (0, 1), (0, 1), "good");
+        check(Gauge::WithoutRequests, (0, 10), (0, 20), "too full");
+        check(Gauge::WithoutRequests, (0, 8), (0, 20), "tolerable");
+        check(Gauge::WithoutRequests, (0, 7), (0, 20), "good");
+        check(Gauge::WithoutRequests, (0, 2), (0, 3), "too full");
+        check(Gauge::WithoutRequests, (0, 1), (0, 1), "good");
     }
 }

@@ -29,7 +29,7 @@ impl Movable {
     /// Returns the gauge that drops when this group leaves.
     pub(crate) fn gauge(&self) -> Gauge {
         match self.usage.unstated == self.usage.running {
-            true => Gauge::Unstated,
+            true => Gauge::WithoutRequests,
             false => Gauge::Reserved,
         }
     }
@@ -51,7 +51,7 @@ impl Scheduler {
         let (mut movable, mut stay) = (Vec::new(), Vec::new());
         for (at, group) in groups.iter().enumerate() {
             let mut others = groups.iter().enumerate().filter(|(other, _)| *other != at);
-            let reasons = why_all_stay(view, plan, group).or_else(|| {
+            let reasons = group_stay_reason(view, plan, group).or_else(|| {
                 let (_, other) = others.find(|(_, other)| has_affinity_to(other, group))?;
                 let why = format!("{} has an affinity to it", other.members[0].name);
                 Some(group.running().map(|one| stays(one, &why)).collect())
@@ -66,12 +66,12 @@ impl Scheduler {
 }
 
 /// Returns the reasons why the members of a group stay, or `None` if they may move.
-fn why_all_stay(view: &View<'_>, plan: &NodeLossPlan, group: &Group) -> Option<Vec<Stranded>> {
+fn group_stay_reason(view: &View<'_>, plan: &NodeLossPlan, group: &Group) -> Option<Vec<Stranded>> {
     if let Some(stranded) = group.stays() {
         return Some(stranded);
     }
     let mut members = group.members.iter();
-    let (tied, why) = members.find_map(|one| Some((one, why_it_stays(view, plan, one)?)))?;
+    let (tied, why) = members.find_map(|one| Some((one, stay_reason(view, plan, one)?)))?;
     let describe = |member: &Workload| match member.name == tied.name {
         true => stays(member, &why),
         false => stays(member, &format!("it stays with {}: {why}", tied.name)),
@@ -87,7 +87,7 @@ fn stays(member: &Workload, why: &str) -> Stranded {
     }
 }
 
-fn why_it_stays(view: &View<'_>, plan: &NodeLossPlan, member: &Workload) -> Option<String> {
+fn stay_reason(view: &View<'_>, plan: &NodeLossPlan, member: &Workload) -> Option<String> {
     let placement = view.cluster.placement(member.placement?)?;
     if let Some(why) = &member.follows {
         return Some(why.clone());

@@ -21,7 +21,7 @@ use super::filters::image::Sources;
 use super::headroom::HeadroomDryRun;
 use super::nodes::usage::{Gauge, Usage};
 use super::rescheduling::{Departure, NodeLossPlan, leaving};
-use super::strategies::WHOLE;
+use super::strategies::FULL_SHARE;
 use super::{Scheduler, broken, passes};
 use crate::scheduler::nodes::usage;
 use crate::view::View;
@@ -30,7 +30,7 @@ use eligibility::Movable;
 /// Maximum number of source nodes per plan. The others wait for the next plan.
 const MAX_SOURCE_NODES: usize = 16;
 /// The utilisation limit for `binpack`, which leaves capacity for containers that restart.
-const BINPACK_LIMIT: u64 = WHOLE * 90 / 100;
+const BINPACK_LIMIT: u64 = FULL_SHARE * 90 / 100;
 
 /// Containers that move together.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,7 +99,7 @@ pub fn nodes_to_relieve(view: &View<'_>) -> Vec<NodeId> {
     let mut nodes: Vec<_> = usage.iter().collect();
     match view.policy().strategy {
         Strategy::Spread | Strategy::Random => {
-            let gauges = [Gauge::Reserved, Gauge::Unstated];
+            let gauges = [Gauge::Reserved, Gauge::WithoutRequests];
             let is_lacking = |gauge: &Gauge| {
                 let mut nodes = usage.values();
                 nodes.any(|node| gauge.is_underloaded(node, &all))
@@ -180,7 +180,7 @@ impl Scheduler {
         let strategy = view.policy().strategy;
         match strategy {
             Strategy::Spread | Strategy::Random => {
-                for gauge in [Gauge::Reserved, Gauge::Unstated] {
+                for gauge in [Gauge::Reserved, Gauge::WithoutRequests] {
                     self.even_out(&mut balance, gauge, limit);
                 }
             }
@@ -384,7 +384,7 @@ impl Balance<'_> {
 fn gain(gauge: Gauge, from: &Usage, to: &Usage, moved: &Usage) -> Option<u128> {
     let (left, reached) = (from.without(moved), to.with(moved));
     // `spread` would bring the next such container back otherwise.
-    if gauge == Gauge::Unstated && reached.spread_utilisation() > from.spread_utilisation() {
+    if gauge == Gauge::WithoutRequests && reached.spread_utilisation() > from.spread_utilisation() {
         return None;
     }
     let square = |usage: &Usage| u128::from(gauge.of(usage)).pow(2);
@@ -406,7 +406,7 @@ fn why(
         ));
     }
     let all = sum(usage);
-    [Gauge::Reserved, Gauge::Unstated]
+    [Gauge::Reserved, Gauge::WithoutRequests]
         .into_iter()
         .find_map(|gauge| {
             let is_far = |node| gauge.is_overloaded(node, &all) || gauge.is_underloaded(node, &all);

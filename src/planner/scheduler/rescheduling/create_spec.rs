@@ -86,13 +86,14 @@ pub(super) fn observed_spec(view: &View<'_>, container: &Container) -> Option<Cr
 
 /// Returns true if every host has this path, so that a container finds it on any node.
 fn is_everywhere(path: &str) -> bool {
-    const SAME: [&str; 3] = ["/var/run/docker.sock", "/run/docker.sock", "/etc/localtime"];
+    const PORTABLE_PATHS: [&str; 3] =
+        ["/var/run/docker.sock", "/run/docker.sock", "/etc/localtime"];
     const SYSTEM: [&str; 3] = ["/dev", "/proc", "/sys"];
     let is_in = |directory: &&str| {
         let rest = path.strip_prefix(*directory);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    SAME.contains(&path) || SYSTEM.iter().any(is_in)
+    PORTABLE_PATHS.contains(&path) || SYSTEM.iter().any(is_in)
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use crate::view::{Image, OriginalImage, View, images};
 
 /// A dependency that makes all containers that share it move together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Tie {
+enum SharedDependency {
     /// Membership in this single-host network.
     Network(NetworkId),
     /// Being this container, or depending on it.
@@ -31,9 +31,9 @@ pub fn reschedulable_images(view: &View<'_>) -> Vec<String> {
         |one: &Placement| one.moves(setting) || (one.belongs_to_task() && one.should_be_running());
     let placements = view.cluster.placements().map(AsRef::as_ref);
     let (mut leaving, others): (Vec<_>, Vec<_>) = placements.partition(|one| is_replaceable(one));
-    let mut tied: BTreeMap<Tie, Vec<&Placement>> = BTreeMap::new();
+    let mut tied: BTreeMap<SharedDependency, Vec<&Placement>> = BTreeMap::new();
     for placement in others {
-        for tie in ties(view, placement) {
+        for tie in shared_dependencies(view, placement) {
             tied.entry(tie).or_default().push(placement);
         }
     }
@@ -42,8 +42,12 @@ pub fn reschedulable_images(view: &View<'_>) -> Vec<String> {
         let image = seen(view, placement).and_then(Container::image);
         originals.extend(image.clone().filter(|_| !placement.belongs_to_task()));
         names.extend(image.map(|(name, _)| name));
-        let ties = ties(view, placement).into_iter();
-        leaving.extend(ties.filter_map(|tie| tied.remove(&tie)).flatten());
+        let shared_dependencies = shared_dependencies(view, placement).into_iter();
+        leaving.extend(
+            shared_dependencies
+                .filter_map(|tie| tied.remove(&tie))
+                .flatten(),
+        );
     }
     let by_id = |(name, id): (String, String)| match images::original_image(view, &name, &id) {
         OriginalImage::ById(id) => Some(id),
@@ -57,13 +61,15 @@ fn seen<'a>(view: &'a View<'a>, placement: &Placement) -> Option<&'a Container> 
     view.inventory.get(&placement.container?).map(AsRef::as_ref)
 }
 
-fn ties(view: &View<'_>, placement: &Placement) -> Vec<Tie> {
+fn shared_dependencies(view: &View<'_>, placement: &Placement) -> Vec<SharedDependency> {
     let networks = single_host_networks(view, placement.networks.iter().copied());
     let details = seen(view, placement).and_then(|seen| seen.details.as_ref());
     let needs = details.into_iter().flat_map(|details| &details.needs);
     let needed = needs.filter_map(|name| Some(pins::needed(view, name).ok()??.id));
-    let networks = networks.into_iter().map(Tie::Network);
-    let containers = needed.chain(placement.container).map(Tie::Container);
+    let networks = networks.into_iter().map(SharedDependency::Network);
+    let containers = needed
+        .chain(placement.container)
+        .map(SharedDependency::Container);
     networks.chain(containers).collect()
 }
 

@@ -148,7 +148,7 @@ enum Packing {
     /// The cluster's strategy.
     ByStrategy,
     /// Best fit, to place as many containers as possible.
-    Tight,
+    BestFit,
 }
 
 impl Scheduler {
@@ -270,7 +270,7 @@ impl Scheduler {
         if held(&by_strategy) == 0 {
             return Ok(by_strategy);
         }
-        let tight = self.assign_nodes(view, plan, groups, added, Packing::Tight);
+        let tight = self.assign_nodes(view, plan, groups, added, Packing::BestFit);
         Ok(match held(&tight) < held(&by_strategy) {
             true => tight,
             false => by_strategy,
@@ -363,7 +363,7 @@ impl Scheduler {
             });
             let chosen = match packing {
                 Packing::ByStrategy => nodes.choose(request),
-                Packing::Tight => best_fit(request, nodes.nodes()).map(Chosen::of),
+                Packing::BestFit => best_fit(request, nodes.nodes()).map(Chosen::of),
             };
             match chosen {
                 Ok(chosen) => {

@@ -5,10 +5,10 @@
 //! decreasing; first fit needs 1.0061 times, and weighing only the scarcer resource 1.0063 times.
 
 use super::node_summary::NodeSummary;
-use super::{WHOLE, mean_share};
+use super::{FULL_SHARE, mean_share};
 use crate::scheduler::Request;
 
 pub(crate) fn weigh(request: &Request, node: &NodeSummary) -> (u64, u32) {
     let left = mean_share(node.left(request.claim), node.capacity);
-    (WHOLE.saturating_sub(left), node.containers)
+    (FULL_SHARE.saturating_sub(left), node.containers)
 }

@@ -40,18 +40,18 @@ pub(super) fn rank(request: &Request, node: &NodeSummary) -> Rank {
 }
 
 /// The whole of a node: shares are in millionths.
-pub(super) const WHOLE: u64 = 1_000_000;
+pub(super) const FULL_SHARE: u64 = 1_000_000;
 
 /// Returns the share of the node that is left, of CPU or memory, whichever is scarcer.
 pub(super) fn share(left: Resources, of: Resources) -> u64 {
     let (cpu, memory) = shares(left, of);
-    (cpu.min(memory) * WHOLE as f64) as u64
+    (cpu.min(memory) * FULL_SHARE as f64) as u64
 }
 
 /// Returns the share of the node that is left: the mean of CPU and memory.
 pub(super) fn mean_share(left: Resources, of: Resources) -> u64 {
     let (cpu, memory) = shares(left, of);
-    ((cpu + memory) * (WHOLE / 2) as f64) as u64
+    ((cpu + memory) * (FULL_SHARE / 2) as f64) as u64
 }
 
 /// Returns the shares of CPU and memory that are left. Floating-point sums, products and quotients round the same way

@@ -12,7 +12,7 @@ use super::share;
 use crate::scheduler::Request;
 
 /// The nominal request of a container that has none: 0.1 CPU and 200 MiB.
-pub(crate) const NOMINAL: Resources = Resources::new(100_000_000, 200 << 20);
+pub(crate) const NOMINAL_REQUEST: Resources = Resources::new(100_000_000, 200 << 20);
 
 pub(crate) fn weigh(request: &Request, node: &NodeSummary) -> (u64, u32) {
     let left = share(left(request, node), node.capacity);
@@ -27,7 +27,7 @@ pub(crate) fn left(request: &Request, node: &NodeSummary) -> Resources {
     }
     let containers = u64::from(node.containers) + 1;
     left.saturating_sub(Resources::new(
-        NOMINAL.cpu_nanos.saturating_mul(containers),
-        NOMINAL.memory_bytes.saturating_mul(containers),
+        NOMINAL_REQUEST.cpu_nanos.saturating_mul(containers),
+        NOMINAL_REQUEST.memory_bytes.saturating_mul(containers),
     ))
 }

@@ -197,10 +197,10 @@ fn may_run(request: &Request, on: &Candidate, all: &[Candidate]) -> bool {
         && on.usage_known
         && gpus
         && platform_fits(request, on)
-        && request
-            .features
-            .iter()
-            .all(|feature| on.newest_api.is_some_and(|speaks| speaks >= feature.since))
+        && request.features.iter().all(|feature| {
+            on.newest_api
+                .is_some_and(|max_api| max_api >= feature.since)
+        })
         && request.pins.iter().all(|pin| pin.nodes.contains(&on.node))
         && request
             .constraints

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::loads::{Rng, noisy};
 use crate::rules::{Kind, LIMITS};
 use crate::run::{SATURATION, WARM_UP, changes, simulate};
-use crate::scale::{Demand, Limits, Sample, Share, TICK, Why, share};
+use crate::scale::{Demand, Limits, Sample, ScaleReason, Share, TICK, share};
 
 fn seeds() -> std::ops::Range<u64> {
     0..std::env::var("SEEDS").map_or(2000, |text| text.parse().expect("a number"))
@@ -19,7 +19,7 @@ fn any_load_keeps_the_range_and_shrinks_only_for_a_reason() {
         let limits = Limits {
             min,
             max: min + 1 + rng.below(30),
-            calm: TICK * rng.below(12) as u32,
+            stabilisation: TICK * rng.below(12) as u32,
         };
         let mut both = [0, 1].map(|_| Demand::new(limits, Duration::ZERO));
         let (mut replicas, mut level) = (min, 0.0);
@@ -46,11 +46,11 @@ fn any_load_keeps_the_range_and_shrinks_only_for_a_reason() {
             assert!(of_more >= wanted, "seed {seed}: more load, fewer replicas");
             if wanted < replicas {
                 assert!(
-                    is_complete && !is_updating && now >= limits.calm,
+                    is_complete && !is_updating && now >= limits.stabilisation,
                     "seed {seed}: shrank too early"
                 );
                 assert!(
-                    matches!(why, Why::Peak(peak) if (both[0].needed()..=wanted as f64 * 1.1).contains(&peak)),
+                    matches!(why, ScaleReason::Peak(peak) if (both[0].needed()..=wanted as f64 * 1.1).contains(&peak)),
                     "seed {seed}: {why:?}"
                 );
             }

@@ -9,7 +9,7 @@ const WINDOW: usize = 300;
 pub(crate) const LIMITS: Limits = Limits {
     min: 2,
     max: 40,
-    calm: Duration::from_secs(WINDOW as u64),
+    stabilisation: Duration::from_secs(WINDOW as u64),
 };
 
 /// The input of an algorithm in one second.
