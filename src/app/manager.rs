@@ -130,7 +130,7 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
         tasks.clone(),
     );
     tasks.spawn(
-        tracing::info_span!("entry point"),
+        tracing::info_span!("ingress"),
         Arc::clone(&ingress).run(tasks.stopping()),
     );
     tasks.spawn_until_stopped(
@@ -188,7 +188,7 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
         );
     }
     tasks.spawn(
-        tracing::info_span!("own node"),
+        tracing::info_span!("local node"),
         flotilla_proxy::serve_local_node(socket.clone(), Arc::clone(&proxy), tasks.stopping()),
     );
     if let Some(socket) = socket {

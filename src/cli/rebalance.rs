@@ -113,7 +113,7 @@ async fn move_all(
                 (None, _) if rest == Some(0) => {
                     writeln!(
                         out,
-                        "{started} moves were made, as many as --max-moves allows"
+                        "{started} moves were started, as many as --max-moves allows"
                     )?;
                     return Ok(());
                 }

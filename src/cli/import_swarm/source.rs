@@ -97,7 +97,7 @@ impl Engine {
             address: self.address.clone(),
             why: match error {
                 client::Error::Unreachable { source, .. } => source.to_string(),
-                client::Error::NotAManager { .. } => "no Docker Engine answers there".to_owned(),
+                client::Error::NotAManager { .. } => "no Docker Engine responds there".to_owned(),
                 other => other.to_string(),
             },
         })

@@ -187,14 +187,12 @@ impl ScaledService {
                 self.describe(ScaleReason::Peak(peak)) + "; fewer are not worth a change yet"
             }
             ScaleReason::Unwatched => {
-                format!(
-                    "nothing shrinks for {stabilisation} after a client's change or a new leader"
-                )
+                format!("no scale-down for {stabilisation} after a client's change or a new leader")
             }
             ScaleReason::Unmeasured => {
-                "nothing shrinks while a replica or a manager gives no figures".to_owned()
+                "no scale-down while a replica or a manager reports no metrics".to_owned()
             }
-            ScaleReason::Updating => "nothing shrinks during an update".to_owned(),
+            ScaleReason::Updating => "no scale-down during an update".to_owned(),
         }
     }
 }
@@ -228,8 +226,8 @@ pub fn explained(
         !scaling.is_off && (scaling.is_advice || recommendation.granted == scaling.replicas)
     });
     let otherwise = match scaling.is_off {
-        true => "a client has scaled it to 0, so it is off until one asks for more",
-        false => "the leader looks at its load every 5s",
+        true => "a client has scaled it to 0, so it is off until one scales it up",
+        false => "the leader checks its load every 5s",
     };
     ScaleDecision {
         service: name.to_owned(),

@@ -68,7 +68,7 @@ fn node_problem(one: &NetworkNode) -> Option<NetworkProblem> {
         SwitchState::Connected => return None,
         SwitchState::NodeDown => problem(
             format!("node {node} cannot be reached"),
-            "`flotilla node ls` says why",
+            "see `flotilla node ls`",
         ),
         SwitchState::Stopped if switch.is_empty() => problem(
             format!("node {node} has no switch"),
@@ -278,7 +278,7 @@ mod tests {
                 "the switch on b does not run | the cluster starts it",
                 "the switch on c does not answer | `docker rm -f flotilla-switch-1` on c",
                 "the switch on d is not connected: port in use",
-                "node e cannot be reached | `flotilla node ls` says why",
+                "node e cannot be reached | see `flotilla node ls`",
             ],
         );
     }

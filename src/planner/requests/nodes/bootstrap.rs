@@ -97,7 +97,7 @@ fn without_effect(node: &Node, member: &Member) -> Option<String> {
             node.name
         )),
         (None, Some(address)) => Some(format!(
-            "node {} keeps the address {}, though the settings say {address}: `flotilla node update {} --address {address}` \
+            "node {} keeps the address {}, though the settings have {address}: `flotilla node update {} --address {address}` \
              changes it",
             node.name,
             node.address.as_deref().unwrap_or("(none)"),

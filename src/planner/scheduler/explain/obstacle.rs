@@ -37,7 +37,7 @@ impl Incompatible {
             Reason::Port { by, .. } => format!("publish another port, or stop {by}"),
             Reason::Lacks(short) => capacity_remedy(short),
             Reason::LacksGeneric(shortfall) => {
-                format!("ask for less {}, or add some there", shortfall.name)
+                format!("request less {}, or add some there", shortfall.name)
             }
             Reason::Image { image } => format!("docker pull {image}"),
         }

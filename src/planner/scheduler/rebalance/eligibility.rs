@@ -102,7 +102,7 @@ fn stay_reason(view: &View<'_>, plan: &NodeLossPlan, member: &Workload) -> Optio
         }
         _ if must_stop_first(placement) => "it has volumes, so it would be interrupted",
         _ if view.moved_recently(placement) => "it was started or moved less than 10 minutes ago",
-        _ if !usage::may_move(view, placement) => "the setting on-node-loss says hold",
+        _ if !usage::may_move(view, placement) => "the setting on-node-loss is hold",
         _ => return None,
     };
     Some(why.to_owned())

@@ -198,7 +198,7 @@ impl Scheduler {
                 })
                 .or_else(|| {
                     let is_held = requested == Some(OnNodeLoss::Hold);
-                    is_held.then(|| format!("its label {} says hold", labels::ON_NODE_LOSS))
+                    is_held.then(|| format!("its label {} is hold", labels::ON_NODE_LOSS))
                 })
                 .or_else(|| {
                     stored
@@ -236,9 +236,9 @@ fn why_not_rescheduled(
     }
     let why = match placement.if_lost {
         _ if !is_running => "it does not run",
-        RescheduleInfo { asked: Some(_), .. } => "its label says hold",
+        RescheduleInfo { asked: Some(_), .. } => "its label is hold",
         RescheduleInfo { restarts: true, .. } if setting == OnNodeLoss::Hold => {
-            "the setting on-node-loss says hold"
+            "the setting on-node-loss is hold"
         }
         // It was started a moment ago.
         RescheduleInfo { restarts: true, .. } => return None,
