@@ -15,7 +15,7 @@ use api_compat::ApiVersion;
 use api_compat::extensions::constraint::Constraint;
 use flotilla_model::generic::GenericCapacity;
 use flotilla_model::{Availability, NodeId, NodeStatus, Platform, Resources, Strategy};
-use flotilla_planner::scheduler::{Candidate, Ledger, Near, Request, Traits};
+use flotilla_planner::scheduler::{AffinityMatches, Attributes, Candidate, Ledger, Request};
 use integration::bench::{self, Table, quantile};
 
 const GIB: u64 = 1 << 30;
@@ -86,7 +86,7 @@ fn latency(table: &mut Table) -> Result<()> {
             let started = Instant::now();
             let chosen = ledger.place(&request, "it").context("a node fits")?;
             took.push(started.elapsed().as_secs_f64() * 1000.0);
-            ledger.give_back(chosen.node, &request);
+            ledger.release(chosen.node, &request);
         }
         let (half, most) = (quantile(&mut took, 0.5), quantile(&mut took, 0.99));
         table.at_most(
@@ -316,7 +316,7 @@ fn node(number: u64, cpus: u64, gib: u64) -> Candidate {
         name: format!("host{number}").parse().expect("a name"),
         status: NodeStatus::Ready,
         suspect: false,
-        unsteady: false,
+        is_flapping: false,
         availability: Availability::Active,
         usage_known: true,
         platform: Some(Platform {
@@ -327,15 +327,15 @@ fn node(number: u64, cpus: u64, gib: u64) -> Candidate {
         capacity: Resources::new(cpus * CPU, gib * GIB),
         claimed: Resources::ZERO,
         unmanaged: Resources::ZERO,
-        stock: GenericCapacity::default(),
+        generic_capacity: GenericCapacity::default(),
         containers: 0,
         slots: None,
         newest_api: Some(ApiVersion::MAX),
         has_image: true,
         taken: Vec::new(),
-        traits: Arc::new(Traits {
+        attributes: Arc::new(Attributes {
             node_labels: labels.into(),
-            ..Traits::default()
+            ..Attributes::default()
         }),
     }
 }
@@ -365,7 +365,7 @@ fn request(random: &mut Random, rules: bool) -> Request {
         let read = texts.map(|text| Constraint::parse(text).expect("a constraint"));
         request.constraints = read.to_vec();
         let nodes: BTreeSet<_> = (0..50).map(|_| id(random.below(5_000))).collect();
-        request.affinities = vec![Near {
+        request.affinities = vec![AffinityMatches {
             text: "app!=web".to_owned(),
             negated: true,
             soft: false,

@@ -85,7 +85,7 @@ impl Output {
     pub fn error_text(self) -> Result<String> {
         if self.code == 0 {
             bail!(
-                "`{}` succeeded and said: {}{}",
+                "`{}` succeeded with output: {}{}",
                 self.line,
                 self.stdout,
                 self.stderr.trim_end()

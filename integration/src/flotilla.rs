@@ -293,7 +293,7 @@ impl Flotilla {
         self.watchdog = Some(Watchdog::new(&child)?);
         self.child = Some(child);
         let endpoint = self.unix();
-        let response = wait::until("an answer of flotilla", self.timeout, || {
+        let response = wait::until("a response from flotilla", self.timeout, || {
             if let Some(child) = &mut self.child
                 && let Some(status) = child.try_wait()?
             {

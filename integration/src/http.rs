@@ -61,7 +61,7 @@ pub fn request(
         .write_all(head.as_bytes())
         .and_then(|()| stream.write_all(body))
         .and_then(|()| stream.read_to_end(&mut bytes))
-        .with_context(|| format!("no answer of {endpoint} to {method} {path}"))?;
+        .with_context(|| format!("no response from {endpoint} to {method} {path}"))?;
     parse(&bytes).with_context(|| format!("{method} {path} at {endpoint}"))
 }
 
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn a_response_is_split_at_the_blank_line() {
         let reply = parse(b"HTTP/1.0 404 Not Found\r\nA: b\r\n\r\n{\"message\":\"x\"}")
-            .expect("a whole answer");
+            .expect("a complete response");
         assert_eq!(reply.status, 404);
         assert_eq!(reply.json().expect("json")["message"], "x");
         assert!(parse(b"HTTP/1.0 200 OK\r\n").is_err());

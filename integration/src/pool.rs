@@ -121,7 +121,7 @@ impl Pool {
         let output = self.ok(line)?;
         ensure!(
             output == expected,
-            "`docker {line}` said {output:?}, not {expected:?}"
+            "`docker {line}` printed {output:?}, not {expected:?}"
         );
         Ok(())
     }
@@ -131,7 +131,7 @@ impl Pool {
         let output = self.error_text(line)?;
         ensure!(
             output.contains(expected),
-            "`docker {line}` said {output:?}, without {expected:?}"
+            "`docker {line}` printed {output:?}, without {expected:?}"
         );
         Ok(())
     }
@@ -153,14 +153,14 @@ impl Pool {
     pub fn wait_for_output(&self, line: &str, expected: &str, limit: Duration) -> Result<()> {
         let mut last = String::new();
         wait::until_true(
-            &format!("`docker {line}` to say {expected:?}"),
+            &format!("`docker {line}` to print {expected:?}"),
             limit,
             || {
                 last = self.ok(line)?;
                 Ok(last == expected)
             },
         )
-        .with_context(|| format!("it said {last:?}"))
+        .with_context(|| format!("last output: {last:?}"))
     }
 
     /// Starts `docker <line>` on a terminal.

@@ -69,7 +69,7 @@ pub(crate) fn run(command: &mut Command, stdin: &[u8], limit: Duration) -> Resul
     }
     let Some(status) = status else {
         bail!(
-            "{name} was still running after {limit:?}; it said: {}{}",
+            "{name} was still running after {limit:?}; output: {}{}",
             text(&stdout),
             text(&stderr)
         );

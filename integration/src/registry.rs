@@ -75,7 +75,7 @@ impl Registry {
         let endpoint = format!("tcp://{}", registry.address);
         let response = if private { 401 } else { 200 };
         let ready = || Ok(http::get(&endpoint, "/v2/", Duration::from_secs(2))?.status == response);
-        wait::until_true("an answer of the registry", START, ready)
+        wait::until_true("a response from the registry", START, ready)
             .with_context(|| format!("its log ends with\n{}", tail(&registry.log())))?;
         Ok(registry)
     }

@@ -26,9 +26,11 @@ pub fn until<T>(
         if Instant::now() >= deadline {
             match last {
                 Some(error) => {
-                    return Err(error.context(format!("waited {limit:?} in vain for {what}")));
+                    return Err(
+                        error.context(format!("timed out after {limit:?} waiting for {what}"))
+                    );
                 }
-                None => bail!("waited {limit:?} in vain for {what}"),
+                None => bail!("timed out after {limit:?} waiting for {what}"),
             }
         }
         let remaining = deadline.saturating_duration_since(Instant::now());

@@ -153,7 +153,7 @@ impl Wire {
         let mut words = status_line.splitn(3, ' ');
         ensure!(
             words.next().is_some_and(|word| word.starts_with("HTTP/1.")),
-            "not an answer: {head}"
+            "invalid response: {head}"
         );
         let status = words
             .next()

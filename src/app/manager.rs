@@ -106,7 +106,7 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
         cluster: data.cluster,
         cluster_name: cluster_name.clone(),
         prefix_names: config.names == Names::Node,
-        given_names: config.given_names(),
+        configured_names: config.configured_names(),
         switch_images,
     };
     let log = flotilla_control::Log {
@@ -233,7 +233,7 @@ async fn apply_config(config: &Config, manager: &Arc<Manager>) -> Result<(), Err
         let me = manager.core.as_caller();
         manager.core.set_policy(before, policy, me).await?;
         let is_new = manager.cluster().nodes().next().is_none();
-        manager.pool(members(config, is_new)).await;
+        manager.connect_nodes(members(config, is_new)).await;
         return Ok(());
     }
     if policy != before {
@@ -257,7 +257,7 @@ async fn apply_config(config: &Config, manager: &Arc<Manager>) -> Result<(), Err
         );
     }
     // The configuration has this machine's TLS paths for these engines.
-    manager.pool(known).await;
+    manager.connect_nodes(known).await;
     Ok(())
 }
 

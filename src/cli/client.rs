@@ -45,7 +45,7 @@ pub enum Error {
     Address(#[from] address::Error),
     /// The manager is unreachable.
     #[error(
-        "no manager answers at {address}: {source} (is `flotilla serve` running? set its address with --host or FLOTILLA_HOST)"
+        "no manager responds at {address}: {source} (is `flotilla serve` running? set its address with --host or FLOTILLA_HOST)"
     )]
     Unreachable {
         /// The address.
@@ -340,7 +340,7 @@ async fn with_timeout<T>(
         let seconds = timeout.as_secs();
         Err(io::Error::new(
             io::ErrorKind::TimedOut,
-            format!("no answer within {seconds}s"),
+            format!("no response within {seconds}s"),
         ))
     };
     tokio::time::timeout(timeout, work)

@@ -100,7 +100,7 @@ fn switch(node: &NetworkNode) -> String {
     let state = match node.state {
         SwitchState::Connected => "connected",
         SwitchState::NotConnected => "not connected",
-        SwitchState::Silent => "does not answer",
+        SwitchState::Silent => "does not respond",
         SwitchState::Stopped => "does not run",
         SwitchState::NodeDown => "node unreachable",
     };

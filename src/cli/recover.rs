@@ -4,7 +4,7 @@ use std::io::{self, BufRead as _, IsTerminal as _, Write};
 use std::path::PathBuf;
 
 use clap::Args;
-use flotilla_peers::storage::recovery::{self, Left};
+use flotilla_peers::storage::recovery::{self, RecoveryPlan};
 
 use crate::restore::summarize;
 
@@ -34,7 +34,7 @@ impl Recover {
     /// Prints the consequences, prompts for confirmation and recovers.
     pub fn run(self, out: &mut dyn Write) -> anyhow::Result<()> {
         let data = std::path::absolute(&self.data)?;
-        let survivor = recovery::look(&data)?;
+        let survivor = recovery::inspect(&data)?;
         writeln!(out, "{}", plan(&survivor))?;
         if !self.yes && !is_confirmed(out)? {
             anyhow::bail!("nothing was changed");
@@ -66,7 +66,7 @@ fn is_confirmed(out: &mut dyn Write) -> anyhow::Result<bool> {
 }
 
 /// Describes the recovery and the data that may be lost.
-fn plan(survivor: &Left) -> String {
+fn plan(survivor: &RecoveryPlan) -> String {
     let others = survivor.others.iter().map(|(id, address)| {
         let address = address.as_deref().unwrap_or("no address");
         format!("  {id}  {address}\n")

@@ -143,15 +143,15 @@ pub enum Error {
     /// The image has another platform than the client asked for. The text is an engine's, because clients pull the
     /// right image when they see it.
     #[error(
-        "image with reference {image} was found but its platform ({made_for}) does not match the specified platform ({asked})"
+        "image with reference {image} was found but its platform ({image_platform}) does not match the specified platform ({requested})"
     )]
     OtherPlatform {
         /// The image, as the user wrote it.
         image: String,
         /// The image's platform.
-        made_for: Platform,
+        image_platform: Platform,
         /// The requested platform, as the user wrote it.
-        asked: String,
+        requested: String,
     },
     /// No node can take the container.
     #[error(transparent)]

@@ -55,7 +55,7 @@ pub use crate::nodes::engine_tls::ReplicatedTlsFiles;
 pub use crate::nodes::lost_containers::MovingContainer;
 pub use crate::nodes::reachability::REACHED_PATH;
 pub use crate::rescheduling::Rescheduler;
-pub use crate::rescheduling::volume_moves::{Copied, VolumeMoveOrder};
+pub use crate::rescheduling::volume_moves::{Copied, VolumeMoveInput};
 pub use crate::rescheduling::wait_reasons::Waiting;
 pub use crate::services::Services;
 pub use crate::services::connections::CONNECTIONS_PATH;

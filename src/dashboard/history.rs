@@ -99,7 +99,7 @@ mod tests {
             .about([Subject::Container("web".into())]);
         let all = [
             moved.because("host1 was lost"),
-            entry(Kind::Node, "host1 was lost").because("<no answer>"),
+            entry(Kind::Node, "host1 was lost").because("<no response>"),
             entry(Kind::Node, "host1 was added"),
         ];
         let search = Search::of(&Query::parse_lossy("q=LOST"));

@@ -124,7 +124,7 @@ impl Problem {
                 .node
                 .and_then(|node| view.cluster.node(node))
                 .is_some_and(|node| node.is_down());
-            is_node_down && task.is_live() && !services::is_spared(view, task)
+            is_node_down && task.is_live() && !services::is_global_on_down_node(view, task)
         };
         let task = view
             .cluster

@@ -18,7 +18,7 @@ const BUFFER_BYTES: usize = 4096;
 
 impl Host {
     /// Writes `text` to a container's standard input, and collects its output until `read` parses a response from it.
-    pub async fn say<T>(
+    pub async fn attach_and_send<T>(
         &self,
         container: ContainerId,
         text: &str,

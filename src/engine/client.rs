@@ -12,7 +12,7 @@ use api_compat::protocol::older_client::OlderClient;
 use api_compat::protocol::version::ApiVersion;
 use flotilla_model::{ApiRange, NodeName, OLDEST_ENGINE_API};
 use flotilla_transport::{
-    Body, BoxError, Connection, Dial, Dialling, HostProbe, empty, full, io_cause,
+    Body, BoxError, Connection, Dial, DialFuture, HostProbe, empty, full, io_cause,
 };
 use futures_util::future::BoxFuture;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST};
@@ -275,7 +275,7 @@ impl Client {
     }
 
     /// Like [`Self::call`], but any status other than 2xx is an error with the engine's message.
-    pub async fn ask(&self, call: EngineCall) -> Result<EngineReply, Error> {
+    pub async fn call_checked(&self, call: EngineCall) -> Result<EngineReply, Error> {
         self.call(call).await?.error_for_status(&self.node)
     }
 
@@ -413,7 +413,7 @@ impl tower_service::Service<Uri> for Connector {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let dialling: Dialling = self.dial.dial();
+        let dialling: DialFuture = self.dial.dial();
         Box::pin(async move { Ok(TokioIo::new(Pooled(dialling.await?))) })
     }
 }

@@ -53,7 +53,7 @@ pub(super) fn read(
                     })
             })
             .collect(),
-        says: builtin_labels(info),
+        builtin_labels: builtin_labels(info),
         experimental: parsed.experimental_build.unwrap_or(false),
         images_in_containerd: keeps_images_in_containerd(&parsed.driver_status.unwrap_or_default()),
         system_time: parsed
@@ -174,7 +174,7 @@ mod tests {
         assert_eq!(facts.capacity.cpu_nanos, 2_000_000_000);
         assert_eq!(facts.labels["disk"], "ssd");
         assert_eq!(facts.labels["old"], "");
-        assert_eq!(facts.says.len(), 1, "{:?}", facts.says);
+        assert_eq!(facts.builtin_labels.len(), 1, "{:?}", facts.builtin_labels);
         assert!(facts.images_in_containerd);
         assert_eq!(facts.system_time, now);
     }

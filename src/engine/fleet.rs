@@ -75,7 +75,7 @@ pub struct Fleet {
     pub metrics: RequestMetrics,
     pub(super) usage: Arc<Usage>,
     /// Throttles first contacts and initial syncs.
-    pub turns: Arc<Throttle>,
+    pub sync_throttle: Arc<Throttle>,
     /// Permits for inspects of containers.
     inspects: Arc<Semaphore>,
     /// The time without a response after which a node is down.
@@ -97,7 +97,7 @@ impl Fleet {
             ring: Arc::new(EventLog::new()),
             metrics: RequestMetrics::default(),
             usage: Usage::new(tasks.clone()),
-            turns: Arc::default(),
+            sync_throttle: Arc::default(),
             inspects: Arc::new(Semaphore::new(MAX_CONCURRENT_INSPECTS)),
             node_timeout: watch::Sender::new(Policy::default().node_timeout),
             dials,
@@ -220,7 +220,7 @@ impl Fleet {
                         source: std::io::Error::new(
                             std::io::ErrorKind::TimedOut,
                             format!(
-                                "connected, but no answer within {}s",
+                                "connected, but no response within {}s",
                                 CONTACT_TIMEOUT.as_secs()
                             ),
                         ),
@@ -296,7 +296,7 @@ impl Fleet {
             Arc::clone(&self.inventory),
             Arc::clone(&self.ring),
             receiver,
-            Arc::clone(&self.turns),
+            Arc::clone(&self.sync_throttle),
             Arc::clone(&self.inspects),
             self.tasks.stopping(),
         );
@@ -531,7 +531,7 @@ async fn ping(probe: &Client, timeout: Duration) -> (ProbeResult, String) {
         Ok(Err(error)) => (ProbeResult::Missed, cause(&error)),
         Err(_) => (
             ProbeResult::Missed,
-            format!("no answer within {}s", timeout.as_secs()),
+            format!("no response within {}s", timeout.as_secs()),
         ),
     }
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use api_compat::protocol::version::ApiVersion;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use flotilla_model::inventory::{
-    Details, Evidence, Facts, FoundImages, Health, Images, Liveness, Look, Networks, Node,
+    Details, Evidence, Facts, FoundImages, Health, ImageInspect, Images, Liveness, Networks, Node,
     NodeInfo, Volumes,
 };
 use flotilla_model::{ContainerId, RequestId};
@@ -177,7 +177,7 @@ impl Host {
     /// Records images that were inspected again.
     pub(super) fn apply_image_inspects(
         &self,
-        inspects: &[Look],
+        inspects: &[ImageInspect],
     ) -> serde_json::Result<FoundImages> {
         let mut unlisted = self.unlisted();
         let (images, found) = self.images().with(inspects)?;
@@ -404,7 +404,7 @@ impl Host {
 
     /// Creates the error for a request that timed out.
     pub fn timeout_error(&self, timeout: Duration) -> Error {
-        let why = format!("no answer within {}s", timeout.as_secs());
+        let why = format!("no response within {}s", timeout.as_secs());
         Error::Unreachable {
             node: self.info.name.clone(),
             source: std::io::Error::new(std::io::ErrorKind::TimedOut, why),
@@ -455,7 +455,7 @@ impl Host {
     }
 
     /// Like [`Self::call`], but any status other than 2xx is an error with the engine's message.
-    pub async fn ask(&self, call: EngineCall) -> Result<EngineReply, Error> {
+    pub async fn call_checked(&self, call: EngineCall) -> Result<EngineReply, Error> {
         self.call(call).await?.error_for_status(&self.info.name)
     }
 

@@ -21,7 +21,7 @@ use api_compat::protocol::filters::Filters;
 use api_compat::protocol::query::Query;
 use api_compat::protocol::route::Operation;
 use api_compat::system::event::Event;
-use flotilla_model::inventory::{FoundImages, Look};
+use flotilla_model::inventory::{FoundImages, ImageInspect};
 use http::StatusCode;
 use jiff::Timestamp;
 
@@ -70,7 +70,7 @@ async fn read_incrementally(host: &Host, task: ImageRead) -> Result<Vec<EventKey
     let (names, pulled) = unresolved_names(touched, &host.images(), &found);
     let by_name = inspect_images(host, names).await?;
     found.nameless.extend(by_name.nameless);
-    let is_new = |id: &String| !found.there.contains(id) && !by_name.there.contains(id);
+    let is_new = |id: &String| !found.present.contains(id) && !by_name.present.contains(id);
     inspect_images(
         host,
         found
@@ -103,7 +103,7 @@ async fn inspect_images(host: &Host, references: BTreeSet<String>) -> Result<Fou
                 });
             }
         };
-        inspects.push(Look {
+        inspects.push(ImageInspect {
             reference,
             inspected,
         });
@@ -118,7 +118,7 @@ async fn inspect_images(host: &Host, references: BTreeSet<String>) -> Result<Fou
 /// Fetches the image events from `since` to the engine's current time. The stream is not enough: it lags, and never
 /// signals that it has caught up.
 async fn missed(host: &Host, since: i64) -> Result<Vec<(EventKey, ImageRef)>, Error> {
-    let info = with_timeout(host, host.client.ask(EngineCall::get("/info"))).await?;
+    let info = with_timeout(host, host.client.call_checked(EngineCall::get("/info"))).await?;
     let invalid_response = |error: &dyn std::fmt::Display| host.client.invalid_response(error);
     let info = View::parse(&info.body).map_err(|error| invalid_response(&error))?;
     let now: Timestamp = info
@@ -133,7 +133,9 @@ async fn missed(host: &Host, since: i64) -> Result<Vec<(EventKey, ImageRef)>, Er
     query.set("until", &seconds(now));
     query.set("filters", &filters.to_json());
     let call = EngineCall::get(format!("/events?{}", query.encode()));
-    let events = with_timeout(host, host.client.ask(call)).await?.body;
+    let events = with_timeout(host, host.client.call_checked(call))
+        .await?
+        .body;
     let lines = events.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
     lines
         .filter(|line| !line.is_empty())

@@ -74,7 +74,7 @@ pub(super) async fn read_facts(client: &Arc<Client>) -> Result<Facts, Error> {
     let version = serde_json::from_slice(&body).map_err(|error| client.invalid_response(error))?;
     let window = facts::window(client.node(), &version)?;
     client.set_window(window);
-    let info = client.ask(EngineCall::get("/info")).await?.body;
+    let info = client.call_checked(EngineCall::get("/info")).await?.body;
     facts::read(version, window, &info, clock::now())
         .map_err(|error| client.invalid_response(format_args!("/info: {error}")))
 }
@@ -85,7 +85,7 @@ pub(super) async fn read_container(
     id: ContainerId,
 ) -> Result<Option<Box<Container>>, Error> {
     let target = format!("/containers/json?all=1&filters=%7B%22id%22%3A%5B%22{id}%22%5D%7D");
-    let body = with_timeout(host, host.client.ask(EngineCall::get(target)))
+    let body = with_timeout(host, host.client.call_checked(EngineCall::get(target)))
         .await?
         .body;
     let items: Vec<&RawValue> =
@@ -139,7 +139,7 @@ pub(super) async fn inspect(host: &Host, id: ContainerId) -> Result<Inspected, E
     let body = with_timeout(
         host,
         host.client
-            .ask(EngineCall::get(format!("/containers/{id}/json"))),
+            .call_checked(EngineCall::get(format!("/containers/{id}/json"))),
     )
     .await?
     .body;
@@ -194,9 +194,13 @@ pub(super) async fn read_list(host: &Host, kind: ListKind) -> Result<(), Error> 
         ListKind::Networks => ("/networks", READ_TIMEOUT),
         ListKind::Volumes => ("/volumes", READ_TIMEOUT),
     };
-    let body = within(limit, host, host.client.ask(EngineCall::get(target)))
-        .await?
-        .body;
+    let body = within(
+        limit,
+        host,
+        host.client.call_checked(EngineCall::get(target)),
+    )
+    .await?
+    .body;
     let invalid_response = |error| host.client.invalid_response(error);
     match kind {
         ListKind::Images => host.set_images(Images::read(&body).map_err(invalid_response)?),
@@ -227,7 +231,7 @@ async fn within<T>(
     tokio::time::timeout(limit, read).await.unwrap_or_else(|_| {
         Err(Error::Unreachable {
             node: host.info.name.clone(),
-            source: std::io::Error::new(std::io::ErrorKind::TimedOut, "no answer to a read"),
+            source: std::io::Error::new(std::io::ErrorKind::TimedOut, "no response to a read"),
         })
     })
 }

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use flotilla_model::inventory::{
-    Contact, Container, Found, Inventory, Node, NodeCounts, NodeTotals, Order, Standing,
+    Classification, Contact, Container, Found, Inventory, Node, NodeCounts, NodeTotals, SortKey,
 };
 use flotilla_model::{ContainerId, Key, NetworkId, NodeId, PublishedPort};
 use flotilla_runtime::clock;
@@ -30,7 +30,7 @@ pub struct SharedInventory {
 }
 
 /// Classifies a container against the committed state.
-struct Classifier(Box<dyn Fn(&Container) -> Standing + Send + Sync>);
+struct Classifier(Box<dyn Fn(&Container) -> Classification + Send + Sync>);
 
 impl std::fmt::Debug for Classifier {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -87,7 +87,10 @@ impl SharedInventory {
     }
 
     /// Sets the classifier that decides how containers with cluster labels are listed. Must be called at most once.
-    pub fn register(&self, register: impl Fn(&Container) -> Standing + Send + Sync + 'static) {
+    pub fn register(
+        &self,
+        register: impl Fn(&Container) -> Classification + Send + Sync + 'static,
+    ) {
         let result = self.register.set(Classifier(Box::new(register)));
         debug_assert!(result.is_ok(), "the classifier is already set");
     }
@@ -98,12 +101,14 @@ impl SharedInventory {
             return None;
         }
         let register = self.register.get().filter(|_| container.request.is_some());
-        match register.map_or(Standing::AsLabelled, |register| register.0(&container)) {
-            Standing::AsLabelled => Some(container),
-            Standing::Removed => None,
+        match register.map_or(Classification::AsLabelled, |register| {
+            register.0(&container)
+        }) {
+            Classification::AsLabelled => Some(container),
+            Classification::Removed => None,
             // The container was parsed before, so this cannot fail.
-            Standing::Superseded => container.superseded(false).ok(),
-            Standing::Kept => container.superseded(true).ok(),
+            Classification::Superseded => container.superseded(false).ok(),
+            Classification::Kept => container.superseded(true).ok(),
         }
     }
 
@@ -351,7 +356,7 @@ impl SharedInventory {
         /// Containers read under one lock, so that writers never wait for a whole scan.
         const CHUNK: usize = 256;
         let mut found = Vec::with_capacity(limit.min(CHUNK));
-        let mut after: Option<Order> = None;
+        let mut after: Option<SortKey> = None;
         loop {
             let missing = limit.saturating_sub(found.len()).max(16);
             let chunk = self.read().page_after(after, CHUNK.min(missing), running);
@@ -424,7 +429,7 @@ impl SharedInventory {
     }
 
     /// See [`Inventory::unmanaged_generic`].
-    pub fn unmanaged_generic(&self, node: &NodeId) -> flotilla_model::generic::Taken {
+    pub fn unmanaged_generic(&self, node: &NodeId) -> flotilla_model::generic::GenericUsage {
         self.read().unmanaged_generic(node)
     }
 
@@ -461,7 +466,7 @@ impl SharedInventory {
 
 /// Returns the keys of a container's overlay networks, whose DNS records change with it.
 fn overlay_keys(container: &Container) -> impl Iterator<Item = Key> {
-    let memberships = container.crossing.iter();
+    let memberships = container.overlay_memberships.iter();
     memberships.map(|membership| Key::Network(membership.network))
 }
 

@@ -155,7 +155,7 @@ pub(super) fn unresolved_names(
     for image in touched {
         let Some(name) = image.name else { continue };
         let is_known = match images.named(&name) {
-            Some(holder) => found.there.contains(&holder.id),
+            Some(holder) => found.present.contains(&holder.id),
             None => image.id.is_some(),
         };
         match is_known {

@@ -234,7 +234,7 @@ impl IngressServer {
             let _ = tokio::time::timeout(SYNC_TIMEOUT, self.fleet.until_listed()).await;
             let maintenance = Arc::clone(&self).maintenance();
             self.tasks
-                .spawn_until_stopped(tracing::info_span!("upkeep"), maintenance);
+                .spawn_until_stopped(tracing::info_span!("maintenance"), maintenance);
             let mut revision = self.fleet.inventory.follow_published();
             let mut commits = self.manager.watch();
             let mut seen = Arc::default();

@@ -58,7 +58,7 @@ impl IngressServer {
     pub(super) fn address_for(&self, wanted: Option<IpAddr>) -> Result<Option<IpAddr>, String> {
         match (wanted, self.address) {
             (Some(wanted), Some(only)) if wanted != only && !only.is_unspecified() => Err(format!(
-                "{} asks for {wanted}, but --entry-point-address allows only {only}",
+                "{} requests {wanted}, but --entry-point-address allows only {only}",
                 labels::LISTEN
             )),
             _ => Ok(wanted.or(self.address)),

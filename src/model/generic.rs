@@ -79,13 +79,13 @@ impl From<&Counts> for GenericRequests {
 
 /// The resources that containers use, added up without knowing the node's amounts.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Taken {
+pub struct GenericUsage {
     counted: Counts,
     /// The number of containers that use all of a resource.
     exclusive: Counts,
 }
 
-impl Taken {
+impl GenericUsage {
     /// Creates a sum of fixed amounts.
     pub fn counted(counted: Counts) -> Self {
         Self {
@@ -127,12 +127,12 @@ impl Taken {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GenericCapacity {
     has: Counts,
-    taken: Taken,
+    taken: GenericUsage,
 }
 
 /// The free part of one resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Left {
+pub struct FreeAmount {
     /// The free amount.
     pub free: u64,
     /// The total amount.
@@ -141,7 +141,7 @@ pub struct Left {
 
 impl GenericCapacity {
     /// Creates the capacity of a node that declares `has`, with `taken` in use.
-    pub fn new(has: Counts, taken: Taken) -> Self {
+    pub fn new(has: Counts, taken: GenericUsage) -> Self {
         Self { has, taken }
     }
 
@@ -152,7 +152,7 @@ impl GenericCapacity {
 
     /// Adds `taken` to the amounts in use.
     #[must_use]
-    pub fn less(mut self, taken: &Taken) -> Self {
+    pub fn less(mut self, taken: &GenericUsage) -> Self {
         for (name, count) in taken.counted.iter() {
             self.taken.counted.add(name, count);
         }
@@ -163,10 +163,10 @@ impl GenericCapacity {
     }
 
     /// Returns the free part of a resource, or `None` if the node does not declare it.
-    pub fn left(&self, name: &str) -> Option<Left> {
+    pub fn left(&self, name: &str) -> Option<FreeAmount> {
         let of = self.has.get(name)?;
         let free = of.saturating_sub(self.taken.of(name, of));
-        Some(Left { free, of })
+        Some(FreeAmount { free, of })
     }
 
     /// Returns true if more of a resource is in use than the node has.
@@ -176,7 +176,7 @@ impl GenericCapacity {
     }
 
     /// Returns the free part of each declared resource, sorted by name.
-    pub fn all_left(&self) -> impl Iterator<Item = (&str, Left)> {
+    pub fn all_left(&self) -> impl Iterator<Item = (&str, FreeAmount)> {
         let names = self.has.iter();
         names.filter_map(|(name, _)| Some((name, self.left(name)?)))
     }
@@ -187,7 +187,7 @@ impl GenericCapacity {
     }
 
     /// Removes one container.
-    pub fn give_back(&mut self, requests: &GenericRequests) {
+    pub fn release(&mut self, requests: &GenericRequests) {
         self.taken.remove(requests);
     }
 
@@ -195,7 +195,7 @@ impl GenericCapacity {
     pub fn shortfall(&self, requests: &GenericRequests) -> Option<GenericShortfall> {
         requests.iter().find_map(|(name, need)| {
             let left = self.left(name).filter(|left| left.of > 0);
-            let enough = left.is_some_and(|Left { free, of }| match need {
+            let enough = left.is_some_and(|FreeAmount { free, of }| match need {
                 Amount::Count(count) => u64::from(count) <= free,
                 Amount::All => free == of,
             });
@@ -228,14 +228,16 @@ pub struct GenericShortfall {
     /// The requested amount.
     pub need: Amount,
     /// The free part. `None` if the node has none at all.
-    pub left: Option<Left>,
+    pub left: Option<FreeAmount>,
 }
 
 impl fmt::Display for GenericShortfall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, need, left } = self;
         match left {
-            Some(Left { free, of }) => write!(f, "lacks {name} (need {need}, {free} free of {of})"),
+            Some(FreeAmount { free, of }) => {
+                write!(f, "lacks {name} (need {need}, {free} free of {of})")
+            }
             None => write!(f, "has no {name}"),
         }
     }
@@ -261,8 +263,8 @@ mod tests {
         requests
     }
 
-    fn taken(all: &[&str]) -> Taken {
-        let mut taken = Taken::default();
+    fn taken(all: &[&str]) -> GenericUsage {
+        let mut taken = GenericUsage::default();
         for one in all {
             taken.add(&requests(one));
         }
@@ -276,8 +278,8 @@ mod tests {
     #[test]
     fn shortages_report_amounts() {
         let check = |used: &[&str], requested: &str, expected: &str| {
-            let stock = GenericCapacity::new(node(), taken(used));
-            let message = stock.shortfall(&requests(requested));
+            let generic_capacity = GenericCapacity::new(node(), taken(used));
+            let message = generic_capacity.shortfall(&requests(requested));
             let message = message.map_or_else(String::new, |short| short.to_string());
             assert_eq!(message, expected, "{used:?} {requested}");
         };
@@ -302,19 +304,19 @@ mod tests {
 
     #[test]
     fn release_undoes_reserve() {
-        let mut stock = GenericCapacity::new(node(), taken(&["gpu 1"]));
-        let before = stock.clone();
+        let mut generic_capacity = GenericCapacity::new(node(), taken(&["gpu 1"]));
+        let before = generic_capacity.clone();
         for requested in ["gpu 2, fpga 1", "gpu all", "tpu 3"] {
-            stock.take(&requests(requested));
-            assert_ne!(stock, before);
-            stock.give_back(&requests(requested));
-            assert_eq!(stock, before, "{requested}");
+            generic_capacity.take(&requests(requested));
+            assert_ne!(generic_capacity, before);
+            generic_capacity.release(&requests(requested));
+            assert_eq!(generic_capacity, before, "{requested}");
         }
-        assert!(!stock.is_overcommitted());
-        stock.take(&requests("gpu 4"));
-        assert!(stock.is_overcommitted());
-        stock.give_back(&requests("gpu 4"));
-        let left: Vec<_> = stock
+        assert!(!generic_capacity.is_overcommitted());
+        generic_capacity.take(&requests("gpu 4"));
+        assert!(generic_capacity.is_overcommitted());
+        generic_capacity.release(&requests("gpu 4"));
+        let left: Vec<_> = generic_capacity
             .all_left()
             .map(|(name, left)| (name, left.free))
             .collect();
@@ -332,10 +334,11 @@ mod tests {
         };
         assert_eq!(counts("gpu all, tpu 2"), "gpu 4, tpu 2");
         assert_eq!(counts("tpu all, ssd all"), "");
-        let used = Taken::counted(on_node(&requests("gpu 2"), &node()));
-        let stock = GenericCapacity::new(node(), used).less(&taken(&["gpu 1", "fpga all"]));
+        let used = GenericUsage::counted(on_node(&requests("gpu 2"), &node()));
+        let generic_capacity =
+            GenericCapacity::new(node(), used).less(&taken(&["gpu 1", "fpga all"]));
         assert_eq!(
-            stock,
+            generic_capacity,
             GenericCapacity::new(node(), taken(&["gpu 3", "fpga all"]))
         );
     }

@@ -29,7 +29,8 @@ pub struct Network {
     #[serde(default)]
     pub pinned: bool,
     /// The state of the network on engines.
-    pub realised: NetworkBinding,
+    #[serde(rename = "realised")]
+    pub binding: NetworkBinding,
     /// Set for overlay networks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlay: Option<Overlay>,
@@ -44,7 +45,7 @@ pub struct Network {
 impl Network {
     /// Returns the node that it is bound to.
     pub fn node(&self) -> Option<NodeId> {
-        match self.realised {
+        match self.binding {
             NetworkBinding::On { node, .. } => Some(node),
             NetworkBinding::Unbound | NetworkBinding::Fabric => None,
         }

@@ -219,7 +219,7 @@ pub struct Platform {
 
 impl Platform {
     /// Reads `--platform`. `None` if the text leaves the choice to the engine, or is invalid.
-    pub fn asked(text: &str) -> Option<Self> {
+    pub fn parse_requested(text: &str) -> Option<Self> {
         platform::parse(text).map(|(os, arch)| Self { os, arch })
     }
 

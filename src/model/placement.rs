@@ -111,7 +111,8 @@ pub struct RescheduleInfo {
     /// The container has a restart policy.
     pub restarts: bool,
     /// The container's own policy, which overrides the cluster setting.
-    pub asked: Option<OnNodeLoss>,
+    #[serde(rename = "asked")]
+    pub own_policy: Option<OnNodeLoss>,
     /// The container was started. It should be running for as long as it also holds resources.
     pub was_started: bool,
     /// The container has anonymous volumes.
@@ -173,8 +174,8 @@ impl Placement {
             return false;
         }
         let by_policy = self.if_lost.restarts && setting == OnNodeLoss::Move;
-        let is_move = |asked| asked == OnNodeLoss::Move;
-        self.should_be_running() && self.if_lost.asked.map_or(by_policy, is_move)
+        let is_move = |own_policy| own_policy == OnNodeLoss::Move;
+        self.should_be_running() && self.if_lost.own_policy.map_or(by_policy, is_move)
     }
 
     /// Returns true if the container was rescheduled from another node.

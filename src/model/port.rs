@@ -107,7 +107,8 @@ pub struct PortClaim {
 #[serde(rename_all = "snake_case")]
 pub enum PortOrigin {
     /// Chosen by the user. Held while the container runs, as on an engine.
-    Asked,
+    #[serde(rename = "asked")]
+    Requested,
     /// Chosen by the cluster. Unique in the cluster, and kept until the container is removed.
     Chosen,
     /// Chosen by the user while another container of the node held it. Not held: the engine decides when this container

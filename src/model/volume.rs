@@ -27,7 +27,8 @@ pub struct Volume {
     /// The reason why it has a record.
     pub origin: VolumeOrigin,
     /// The state of the volume on engines.
-    pub residence: VolumeLocation,
+    #[serde(rename = "residence")]
+    pub location: VolumeLocation,
     /// The time of its first record.
     pub created: Timestamp,
 }
@@ -63,7 +64,8 @@ pub enum VolumeKind {
 #[serde(rename_all = "snake_case")]
 pub enum VolumeOrigin {
     /// A user created it.
-    Asked,
+    #[serde(rename = "asked")]
+    Requested,
     /// A managed container mounts it, or did.
     Mounted,
 }
@@ -79,7 +81,8 @@ pub enum VolumeLocation {
         /// The node. All containers that mount the volume must run there.
         node: NodeId,
         /// True if the engine is known to have it.
-        made: bool,
+        #[serde(rename = "made")]
+        is_created: bool,
     },
     /// The same data on every node.
     Shared {
@@ -154,15 +157,15 @@ impl VolumeLocation {
     }
 
     /// Adds a node that has the volume. `None` if the volume is bound to another node.
-    pub fn with(&self, node: NodeId, made: bool) -> Option<Self> {
+    pub fn with(&self, node: NodeId, is_created: bool) -> Option<Self> {
         Some(match self {
-            Self::Unbound => Self::On { node, made },
+            Self::Unbound => Self::On { node, is_created },
             Self::On {
                 node: bound,
-                made: before,
+                is_created: before,
             } => (*bound == node).then_some(Self::On {
                 node,
-                made: made || *before,
+                is_created: is_created || *before,
             })?,
             Self::Shared { nodes } => Self::Shared {
                 nodes: joined(nodes, node),

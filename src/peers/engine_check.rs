@@ -47,7 +47,7 @@ async fn check_engine(endpoint: &str) -> Result<(), String> {
 /// Opens a connection. Only an attempt that times out is repeated.
 async fn connect(dialler: &dyn Dial, attempts: u32) -> io::Result<()> {
     let attempt = || async {
-        let message = format!("no answer within {}s", TIMEOUT.as_secs());
+        let message = format!("no response within {}s", TIMEOUT.as_secs());
         match tokio::time::timeout(TIMEOUT, dialler.dial()).await {
             Ok(dialled) => dialled.map(drop),
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, message)),
@@ -84,14 +84,14 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
 
     use super::*;
-    use flotilla_transport::Dialling;
+    use flotilla_transport::DialFuture;
 
     /// A host that times out this many times and then refuses.
     #[derive(Debug)]
     struct Slow(AtomicU32);
 
     impl Dial for Slow {
-        fn dial(&self) -> Dialling {
+        fn dial(&self) -> DialFuture {
             let kind = match self.0.fetch_sub(1, Ordering::Relaxed) {
                 0 => io::ErrorKind::PermissionDenied,
                 _ => io::ErrorKind::TimedOut,

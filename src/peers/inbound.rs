@@ -29,7 +29,7 @@ pub enum InboundPeer {
 
 impl Managers {
     /// Completes the handshake of a connection with this purpose.
-    pub fn meet(
+    pub fn accept_handshake(
         &self,
         start: StartHandshake<TcpStream>,
         purpose: Purpose,

@@ -62,7 +62,7 @@ use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
 use flotilla_state::Cluster;
 use flotilla_transport::certificates::outward_address;
-use flotilla_transport::{Connection, Dial, Dialling};
+use flotilla_transport::{Connection, Dial, DialFuture};
 use futures_util::future::BoxFuture;
 
 use crate::storage::backup::Source;
@@ -214,7 +214,7 @@ struct PeerDial {
 }
 
 impl Dial for PeerDial {
-    fn dial(&self) -> Dialling {
+    fn dial(&self) -> DialFuture {
         let (managers, manager) = (Arc::clone(&self.managers), self.manager);
         Box::pin(async move { managers.connect(manager).await })
     }

@@ -67,12 +67,12 @@ pub enum Error {
     Ambiguous(String),
     /// The leader cannot remove itself.
     #[error("manager {0} is the leader: transfer leadership first (`flotilla manager step-down`)")]
-    Leads(ManagerId),
+    IsLeader(ManagerId),
     /// The manager is still reachable.
     #[error("manager {0} is still reachable: stop it first, or force it (--force, force=1)")]
-    Answers(ManagerId),
+    StillReachable(ManagerId),
     /// The operation requires the leader.
-    #[error("this manager does not lead{}", .0.as_ref().map_or_else(|| ", and knows no leader now: try again".to_owned(), |at| format!(": ask the one at {at}")))]
+    #[error("this manager is not the leader{}", .0.as_ref().map_or_else(|| ", and no leader is known: try again".to_owned(), |at| format!(": use the one at {at}")))]
     NotLeader(Option<String>),
     /// No other manager can lead.
     #[error(
@@ -105,10 +105,10 @@ impl Managers {
             let all = self.list();
             let matched = find(&all, reference)?;
             if matched.leads() {
-                return Err(Error::Leads(matched.id));
+                return Err(Error::IsLeader(matched.id));
             }
             if !force && self.is_reachable(matched.id).await {
-                return Err(Error::Answers(matched.id));
+                return Err(Error::StillReachable(matched.id));
             }
             let change = Change::Remove(MemberId(*matched.id.as_bytes()));
             let deadline = clock::deadline(REMOVAL_TIMEOUT);

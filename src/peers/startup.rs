@@ -186,7 +186,7 @@ impl Managers {
         match purpose.ok_or_else(early)? {
             Purpose::Api => Err(early()),
             purpose @ (Purpose::Log | Purpose::Join) => {
-                let visit = self.meet(start, purpose).await?;
+                let visit = self.accept_handshake(start, purpose).await?;
                 drop(self.receive(visit));
                 Ok(())
             }

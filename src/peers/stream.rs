@@ -71,7 +71,7 @@ pub(super) async fn with_timeout<T>(
     work: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
     let late = |_| {
-        let text = format!("no answer within {}s", timeout.as_secs());
+        let text = format!("no response within {}s", timeout.as_secs());
         Err(io::Error::new(io::ErrorKind::TimedOut, text))
     };
     tokio::time::timeout(timeout, work)

@@ -195,7 +195,10 @@ async fn a_manager_that_was_removed_ends() {
     })
     .await;
     let refused = first.managers.remove(&second.address, false).await;
-    assert_eq!(refused, Err(MemberError::Answers(second.managers.me())));
+    assert_eq!(
+        refused,
+        Err(MemberError::StillReachable(second.managers.me()))
+    );
     first
         .managers
         .remove(&second.address, true)
@@ -204,7 +207,7 @@ async fn a_manager_that_was_removed_ends() {
     let ended = tokio::time::timeout(TIMEOUT, second.managers.store.ended()).await;
     assert_eq!(ended, Ok(raft_store::Ended::Removed));
     let leads = first.managers.remove(&first.address, true).await;
-    assert_eq!(leads, Err(MemberError::Leads(first.managers.me())));
+    assert_eq!(leads, Err(MemberError::IsLeader(first.managers.me())));
 }
 
 async fn join_error(directory: &Path, invitation: &JoinOptions, own: &str) -> String {
@@ -281,7 +284,10 @@ async fn requests_go_from_one_manager_to_another() {
         let start = tokio_rustls::LazyConfigAcceptor::new(acceptor, stream).await;
         let start = start.expect("a first message");
         let purpose = Purpose::of(&start.client_hello()).expect("a manager");
-        let visit = managers.meet(start, purpose).await.expect("met");
+        let visit = managers
+            .accept_handshake(start, purpose)
+            .await
+            .expect("met");
         let (mut connection, from) = managers.receive(visit).expect("requests");
         let text = from.to_string();
         connection

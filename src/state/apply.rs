@@ -254,9 +254,11 @@ impl Cluster {
                 nodes,
                 removal,
             } => deferred::defer_image_removal(self, image, &nodes, removal),
-            Command::AddVolume { spec, on, made } => {
-                volumes::add_volume(self, realm, spec, on, made)
-            }
+            Command::AddVolume {
+                spec,
+                on,
+                is_created,
+            } => volumes::add_volume(self, realm, spec, on, is_created),
             Command::RemoveVolume { name, on, due } => {
                 volumes::remove_volume(self, realm, name, on, due)
             }
@@ -302,9 +304,9 @@ impl Cluster {
             Command::RemoveFile { file } => files::remove_file(self, file),
             Command::StepTasks {
                 service,
-                made,
+                tasks_created,
                 steps,
-            } => tasks::step_tasks(self, service, made, steps),
+            } => tasks::step_tasks(self, service, tasks_created, steps),
         }
     }
 }

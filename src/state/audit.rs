@@ -110,7 +110,7 @@ fn audit_retired(cluster: &Cluster, report: &mut impl FnMut(String)) {
 
 fn audit_network(cluster: &Cluster, network: &Network, report: &mut impl FnMut(String)) {
     let name = &network.name;
-    if let NetworkBinding::On { node, .. } = &network.realised
+    if let NetworkBinding::On { node, .. } = &network.binding
         && cluster.node(*node).is_none()
     {
         report(format!("network {name} is on a node that is gone"));
@@ -145,7 +145,7 @@ fn audit_volume_moves(cluster: &Cluster, report: &mut impl FnMut(String)) {
     for one in cluster.volume_moves().filter(|one| one.is_open()) {
         let is_on_source = |name: &String| {
             let record = cluster.volume(one.realm, name);
-            record.is_some_and(|record| record.residence.bound() == Some(one.from))
+            record.is_some_and(|record| record.location.bound() == Some(one.from))
         };
         if !one.volumes.iter().all(is_on_source) {
             report(format!(
@@ -238,15 +238,21 @@ fn has_number(network: &Network, node: NodeId) -> bool {
 fn audit_volume(cluster: &Cluster, volume: &Volume, report: &mut impl FnMut(String)) {
     let name = &volume.spec.name;
     if volume
-        .residence
+        .location
         .nodes()
         .any(|node| cluster.node(node).is_none())
     {
         report(format!("volume {name} is on a node that is gone"));
     }
     let users = cluster.volume_users(volume.realm, name);
-    let is_reserved = matches!(volume.residence, VolumeLocation::On { made: false, .. });
-    let nowhere = volume.residence.nodes().next().is_none();
+    let is_reserved = matches!(
+        volume.location,
+        VolumeLocation::On {
+            is_created: false,
+            ..
+        }
+    );
+    let nowhere = volume.location.nodes().next().is_none();
     if volume.origin == VolumeOrigin::Mounted && users == 0 && (is_reserved || nowhere) {
         report(format!("volume {name} is reserved but not mounted"));
     }
@@ -278,7 +284,7 @@ fn audit_placement(cluster: &Cluster, placement: &Placement, report: &mut impl F
         report(format!("container {container} has two placements"));
     }
     for volume in volumes(placement) {
-        let has = |record: &Volume| record.residence.nodes().any(|node| node == placement.node);
+        let has = |record: &Volume| record.location.nodes().any(|node| node == placement.node);
         if !cluster
             .volumes
             .get(&volume)
@@ -295,7 +301,7 @@ fn audit_placement(cluster: &Cluster, placement: &Placement, report: &mut impl F
             report(format!("container {name} joins a network that is gone"));
             continue;
         };
-        match &network.realised {
+        match &network.binding {
             NetworkBinding::On { node, .. } if *node == placement.node => {}
             NetworkBinding::Fabric if has_number(network, placement.node) => {}
             NetworkBinding::Fabric => report(format!(

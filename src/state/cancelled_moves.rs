@@ -57,7 +57,7 @@ pub(super) fn original_of(
     }
     let names = placement.volumes.iter();
     let volumes = names.filter_map(|name| cluster.volume(placement.realm, name));
-    let local = volumes.filter(|volume| volume.residence.bound().is_some());
+    let local = volumes.filter(|volume| volume.location.bound().is_some());
     Some(Original {
         placement: placement.clone(),
         volumes: local.map(|volume| Volume::clone(volume)).collect(),
@@ -148,9 +148,15 @@ fn end_replacement(cluster: &mut Cluster, replacement: &Placement) {
 /// node `to`. Returns false if a user has removed the old volume or used the new one.
 fn restore_volume(cluster: &mut Cluster, volume: &Volume, to: NodeId, is_created: bool) -> bool {
     let (realm, name) = (volume.realm, &volume.spec.name);
-    let from = volume.residence.bound();
-    let new = cluster.volume(realm, name).map(|new| &new.residence);
-    let exists = matches!(new, Some(VolumeLocation::On { made: true, .. }));
+    let from = volume.location.bound();
+    let new = cluster.volume(realm, name).map(|new| &new.location);
+    let exists = matches!(
+        new,
+        Some(VolumeLocation::On {
+            is_created: true,
+            ..
+        })
+    );
     if !from.is_some_and(|from| superseded::is_superseded_volume(cluster, from, name))
         || exists != is_created
         || cluster.volume_users(realm, name) > 0
@@ -180,7 +186,7 @@ fn check_restorable(cluster: &Cluster, original: &Placement) -> Result<(), Refus
     }
     let is_on_node = |name: &String| {
         let volume = cluster.volume(original.realm, name);
-        volume.is_some_and(|volume| volume.residence.nodes().any(|at| at == node))
+        volume.is_some_and(|volume| volume.location.nodes().any(|at| at == node))
     };
     match original.volumes.iter().all(is_on_node) {
         true => Ok(()),

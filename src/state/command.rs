@@ -468,7 +468,8 @@ pub enum Command {
         /// The node that has the volume or will have it.
         on: Option<NodeId>,
         /// The node is known to have the volume.
-        made: bool,
+        #[serde(rename = "made")]
+        is_created: bool,
     },
     /// Deletes a volume, or one node's copy of it. Rejected while placements there mount it.
     RemoveVolume {
@@ -575,7 +576,8 @@ pub enum Command {
         service: ServiceId,
         /// [`Service::tasks_created`](flotilla_model::Service::tasks_created) at the time of the decision. New tasks are
         /// rejected if it has changed.
-        made: u64,
+        #[serde(rename = "made")]
+        tasks_created: u64,
         /// The steps.
         steps: Vec<TaskStep>,
     },
@@ -692,7 +694,8 @@ pub struct NewCreateSpec {
     /// The container has a restart policy.
     pub restarts: bool,
     /// The container's own node loss policy.
-    pub asked: Option<OnNodeLoss>,
+    #[serde(rename = "asked")]
+    pub own_policy: Option<OnNodeLoss>,
     /// The requested restart policy of an exclusive container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exclusive: Option<RestartPolicy>,
@@ -727,7 +730,8 @@ pub struct NewVolume {
     /// The volume's specification.
     pub spec: VolumeSpec,
     /// The node already has the volume.
-    pub made: bool,
+    #[serde(rename = "made")]
+    pub is_created: bool,
 }
 
 /// The options of an image removal.

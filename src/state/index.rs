@@ -117,13 +117,13 @@ impl Index {
 
     pub(super) fn add_volume(&mut self, volume: &Volume) {
         let name = Name::volume(volume.realm, &volume.spec.name);
-        let places = volume.residence.nodes().map(|node| (node, name.clone()));
+        let places = volume.location.nodes().map(|node| (node, name.clone()));
         self.volumes_by_node.extend(places);
     }
 
     pub(super) fn remove_volume(&mut self, volume: &Volume) {
         let name = Name::volume(volume.realm, &volume.spec.name);
-        for node in volume.residence.nodes() {
+        for node in volume.location.nodes() {
             self.volumes_by_node.remove(&(node, name.clone()));
         }
     }

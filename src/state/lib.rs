@@ -50,7 +50,7 @@ mod volumes;
 
 use std::sync::Arc;
 
-use flotilla_model::generic::{GenericCapacity, GenericRequests, Taken};
+use flotilla_model::generic::{GenericCapacity, GenericRequests, GenericUsage};
 use flotilla_model::{
     Availability, BlobId, ClientCertificate, ClusterId, ContainerId, FileId, Name, NameHolder,
     Network, NetworkId, Node, NodeId, NodeName, Placement, Policy, Realm, RequestId, Resources,
@@ -368,11 +368,11 @@ impl Cluster {
 
     /// Returns the node's generic resources, and how much of them placements hold. Does not subtract what unmanaged
     /// containers use.
-    pub fn stock(&self, node: NodeId) -> GenericCapacity {
+    pub fn generic_capacity(&self, node: NodeId) -> GenericCapacity {
         let has = self.nodes.get(&node).map(|node| node.generic());
         GenericCapacity::new(
             has.unwrap_or_default(),
-            Taken::counted(self.index.generic_on(node)),
+            GenericUsage::counted(self.index.generic_on(node)),
         )
     }
 
@@ -563,7 +563,7 @@ impl Cluster {
         }
         self.index.add_volume(&volume);
         if !self.superseded_volumes.is_empty() {
-            for node in volume.residence.nodes() {
+            for node in volume.location.nodes() {
                 self.superseded_volumes
                     .remove(&(node, volume.spec.name.clone()));
             }

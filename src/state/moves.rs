@@ -37,13 +37,13 @@ impl Reservation {
         let volumes = volumes.filter_map(|name| cluster.volume(replaced.realm, name));
         let new_volumes = volumes.map(|volume| NewVolume {
             spec: volume.spec.clone(),
-            made: false,
+            is_created: false,
         });
         // The scheduler chose a node where the ports are free, so none is waiting.
         let mut ports = replaced.ports.clone();
         for claim in &mut ports {
             if claim.origin == PortOrigin::Waiting {
-                claim.origin = PortOrigin::Asked;
+                claim.origin = PortOrigin::Requested;
             }
         }
         Self {
@@ -110,7 +110,7 @@ pub(super) fn set_create_spec(
         placement.create_spec_outdated = 0;
         placement.disconnected_from.clear();
         placement.if_lost.restarts = new.restarts;
-        placement.if_lost.asked = new.asked;
+        placement.if_lost.own_policy = new.own_policy;
         placement.if_lost.exclusive = new.exclusive;
         cluster.put(placement);
     }

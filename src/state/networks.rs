@@ -100,7 +100,7 @@ pub(super) fn add_network(
     if let Some(overlay) = &new.overlay {
         check_addresses(cluster, overlay)?;
     }
-    let realised = match new.node {
+    let binding = match new.node {
         _ if new.overlay.is_some() => NetworkBinding::Fabric,
         Some(node) => NetworkBinding::On {
             node: nodes::expect_node(cluster, node)?.id,
@@ -124,7 +124,7 @@ pub(super) fn add_network(
         created: cluster.now,
         group,
         pinned: node.is_some() && overlay.is_none(),
-        realised,
+        binding,
         overlay,
         deleting: false,
         unmanaged_use: BTreeMap::new(),
@@ -178,12 +178,12 @@ pub(super) fn realise_network(
             node: wanted,
         });
     }
-    let realised = NetworkBinding::On {
+    let binding = NetworkBinding::On {
         node,
         engine_id: Some(engine_id),
     };
     cluster.put_network(Network {
-        realised,
+        binding,
         ..network.clone()
     });
     Ok(Change::Network(id))
@@ -407,13 +407,13 @@ pub(super) fn bind_network(cluster: &mut Cluster, id: NetworkId, node: NodeId) {
         }
         return;
     }
-    if let Some(network) = unbound.filter(|network| network.realised == NetworkBinding::Unbound) {
-        let realised = NetworkBinding::On {
+    if let Some(network) = unbound.filter(|network| network.binding == NetworkBinding::Unbound) {
+        let binding = NetworkBinding::On {
             node,
             engine_id: None,
         };
         cluster.put_network(Network {
-            realised,
+            binding,
             ..network.as_ref().clone()
         });
     }
@@ -430,7 +430,7 @@ pub(super) fn unbind_unused(cluster: &mut Cluster, networks: &[NetworkId]) {
             .cloned();
         if let Some(network) = unused {
             cluster.put_network(Network {
-                realised: NetworkBinding::Unbound,
+                binding: NetworkBinding::Unbound,
                 ..network.as_ref().clone()
             });
         }
@@ -458,7 +458,7 @@ pub(super) fn unbind_networks_of(cluster: &mut Cluster, gone: NodeId) {
         .collect();
     for network in bound {
         cluster.put_network(Network {
-            realised: NetworkBinding::Unbound,
+            binding: NetworkBinding::Unbound,
             pinned: false,
             ..network.as_ref().clone()
         });

@@ -596,7 +596,7 @@ pub(super) fn check_generic(cluster: &Cluster, id: NodeId, claim: &Counts) -> Re
     if requests.is_empty() {
         return Ok(());
     }
-    match cluster.stock(id).shortfall(&requests) {
+    match cluster.generic_capacity(id).shortfall(&requests) {
         Some(shortfall) => Err(Refusal::LacksGeneric {
             node: node.name.clone(),
             shortfall,

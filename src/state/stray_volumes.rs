@@ -49,7 +49,7 @@ pub fn is_stray_volume(cluster: &Cluster, node: NodeId, name: &str) -> bool {
         return false;
     }
     let record = cluster.volume(Realm::DEFAULT, name);
-    let is_recorded = record.is_some_and(|it| it.residence.nodes().any(|at| at == node));
+    let is_recorded = record.is_some_and(|it| it.location.nodes().any(|at| at == node));
     let removal = DeferredJob::RemoveVolume {
         name: name.to_owned(),
     };
@@ -90,12 +90,15 @@ pub(super) fn unwatch_volume(
     let is_confirmed = spec.is_some();
     if kept && is_stray_volume(cluster, node, &name) {
         let record = cluster.volume(Realm::DEFAULT, &name);
-        match (record.map(|it| &it.residence), spec) {
+        match (record.map(|it| &it.location), spec) {
             (Some(VolumeLocation::On { .. }), _) => {
                 cluster.superseded_volumes.insert((node, name.clone()));
             }
             (None | Some(VolumeLocation::Unbound), Some(spec)) => {
-                let found = NewVolume { spec, made: true };
+                let found = NewVolume {
+                    spec,
+                    is_created: true,
+                };
                 volumes::mount(cluster, Realm::DEFAULT, &name, node, &[found]);
             }
             (None | Some(VolumeLocation::Unbound), None)

@@ -135,11 +135,13 @@ impl TaskStep {
 pub(super) fn step_tasks(
     cluster: &mut Cluster,
     id: ServiceId,
-    made: u64,
+    tasks_created: u64,
     steps: Vec<TaskStep>,
 ) -> Result<Change, Refusal> {
     let adds = |step: &TaskStep| matches!(step, TaskStep::Add { .. });
-    if steps.iter().any(adds) && services::expect_service(cluster, id)?.tasks_created != made {
+    if steps.iter().any(adds)
+        && services::expect_service(cluster, id)?.tasks_created != tasks_created
+    {
         return Err(Refusal::StaleTasks { service: id });
     }
     let had_old_tasks = cluster

@@ -91,9 +91,9 @@ pub(super) fn begin_volume_move(
     for name in &new.volumes {
         check_not_moving(cluster, new.realm, name)?;
         let record = cluster.volume(new.realm, name);
-        let bound = record.and_then(|record| record.residence.bound());
-        let (node, made) = (new.from, true);
-        if record.is_none_or(|record| record.residence != VolumeLocation::On { node, made }) {
+        let bound = record.and_then(|record| record.location.bound());
+        let (node, is_created) = (new.from, true);
+        if record.is_none_or(|record| record.location != VolumeLocation::On { node, is_created }) {
             return Err(Refusal::VolumeElsewhere {
                 volume: name.clone(),
                 bound: bound.map_or_else(|| "none".to_owned(), |node| cluster.node_label(node)),
@@ -159,9 +159,9 @@ pub(super) fn complete_volume_move(cluster: &mut Cluster, id: RequestId) -> Resu
         let Some(volume) = cluster.volume(known.realm, name) else {
             return Err(Refusal::NoSuchVolumeMove);
         };
-        let (node, made) = (known.to, true);
+        let (node, is_created) = (known.to, true);
         let moved = Volume {
-            residence: VolumeLocation::On { node, made },
+            location: VolumeLocation::On { node, is_created },
             ..Volume::clone(volume)
         };
         cluster.put_volume(moved);

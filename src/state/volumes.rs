@@ -24,7 +24,15 @@ impl Cluster {
         self.placement(request).is_some_and(|placement| {
             let names = placement.volumes.iter();
             let mut volumes = names.filter_map(|name| self.volume(placement.realm, name));
-            volumes.any(|volume| matches!(volume.residence, VolumeLocation::On { made: false, .. }))
+            volumes.any(|volume| {
+                matches!(
+                    volume.location,
+                    VolumeLocation::On {
+                        is_created: false,
+                        ..
+                    }
+                )
+            })
         })
     }
 }
@@ -34,7 +42,7 @@ pub(super) fn add_volume(
     realm: Realm,
     spec: VolumeSpec,
     on: Option<NodeId>,
-    made: bool,
+    is_created: bool,
 ) -> Result<Change, Refusal> {
     let name = spec.name.clone();
     if let Some(node) = on {
@@ -49,14 +57,14 @@ pub(super) fn add_volume(
         });
     }
     let volume = before.map_or_else(
-        || new_volume(cluster, realm, spec, VolumeOrigin::Asked),
+        || new_volume(cluster, realm, spec, VolumeOrigin::Requested),
         |before| Volume {
-            origin: VolumeOrigin::Asked,
+            origin: VolumeOrigin::Requested,
             ..Volume::clone(before)
         },
     );
     cluster.put_volume(match on {
-        Some(node) => placed(volume, node, made),
+        Some(node) => placed(volume, node, is_created),
         None => volume,
     });
     Ok(Change::Volume(name))
@@ -78,9 +86,9 @@ pub(super) fn remove_volume(
     let volume = cluster.volumes.get(&key).cloned();
     match (volume, on) {
         (None, _) => {}
-        (Some(volume), Some(node)) if !volume.residence.nodes().any(|at| at == node) => {}
+        (Some(volume), Some(node)) if !volume.location.nodes().any(|at| at == node) => {}
         (Some(volume), Some(node)) => {
-            let is_used_there = match volume.residence {
+            let is_used_there = match volume.location {
                 VolumeLocation::Unbound => false,
                 VolumeLocation::On { .. } => users > 0,
                 VolumeLocation::Shared { .. } | VolumeLocation::PerNode { .. } => {
@@ -124,7 +132,7 @@ pub(super) fn check_mountable(
     volume_moves::check_not_moving(cluster, realm, name)?;
     let bound = cluster
         .volume(realm, name)
-        .and_then(|volume| volume.residence.bound());
+        .and_then(|volume| volume.location.bound());
     match bound {
         Some(bound) if bound != node => Err(Refusal::VolumeElsewhere {
             volume: name.to_owned(),
@@ -144,7 +152,7 @@ pub(super) fn mount(
     new: &[NewVolume],
 ) {
     let known = new.iter().find(|new| new.spec.name == name);
-    let made = known.is_some_and(|known| known.made);
+    let is_created = known.is_some_and(|known| known.is_created);
     let volume = cluster.volume(realm, name).map_or_else(
         || {
             let spec = known.map_or_else(|| VolumeSpec::plain(name), |known| known.spec.clone());
@@ -152,7 +160,7 @@ pub(super) fn mount(
         },
         |volume| Volume::clone(volume),
     );
-    cluster.put_volume(placed(volume, node, made));
+    cluster.put_volume(placed(volume, node, is_created));
 }
 
 /// Marks a container's volumes as created, since the engine creates them with the container.
@@ -180,10 +188,17 @@ pub(super) fn keep_volumes_of_replacement(cluster: &mut Cluster, placement: &Pla
         let volume = cluster
             .volume(placement.realm, name)
             .map(|v| Volume::clone(v));
-        let is_pending =
-            |it: &Volume| matches!(it.residence, VolumeLocation::On { made: false, .. });
+        let is_pending = |it: &Volume| {
+            matches!(
+                it.location,
+                VolumeLocation::On {
+                    is_created: false,
+                    ..
+                }
+            )
+        };
         if let Some(volume) = volume.filter(is_pending) {
-            let origin = VolumeOrigin::Asked;
+            let origin = VolumeOrigin::Requested;
             cluster.put_volume(Volume { origin, ..volume });
         }
     }
@@ -197,7 +212,13 @@ pub(super) fn release_volumes(cluster: &mut Cluster, placement: &Placement) {
         else {
             continue;
         };
-        if matches!(volume.residence, VolumeLocation::On { made: false, .. }) {
+        if matches!(
+            volume.location,
+            VolumeLocation::On {
+                is_created: false,
+                ..
+            }
+        ) {
             leave(cluster, &volume, placement.node);
         }
     }
@@ -207,7 +228,13 @@ pub(super) fn release_volumes(cluster: &mut Cluster, placement: &Placement) {
 pub(super) fn forget_volumes_of(cluster: &mut Cluster, node: NodeId) {
     let had: Vec<_> = cluster.volumes_on(node).cloned().collect();
     for volume in had {
-        if matches!(volume.residence, VolumeLocation::On { made: true, .. }) {
+        if matches!(
+            volume.location,
+            VolumeLocation::On {
+                is_created: true,
+                ..
+            }
+        ) {
             cluster.take_volume(&key_of(&volume));
         } else {
             leave(cluster, &volume, node);
@@ -233,16 +260,22 @@ pub(super) fn record_mounted_volumes(cluster: &mut Cluster) {
 /// Removes a node from a volume's record. Deletes the record if the volume existed only there, or is on no node and
 /// not user-created.
 fn leave(cluster: &mut Cluster, volume: &Volume, node: NodeId) {
-    let was_created = matches!(volume.residence, VolumeLocation::On { made: true, .. });
-    let residence = volume.residence.without(node);
-    let is_nowhere = residence.nodes().next().is_none();
+    let was_created = matches!(
+        volume.location,
+        VolumeLocation::On {
+            is_created: true,
+            ..
+        }
+    );
+    let location = volume.location.without(node);
+    let is_nowhere = location.nodes().next().is_none();
     let is_kept = !was_created
-        && (volume.origin == VolumeOrigin::Asked
+        && (volume.origin == VolumeOrigin::Requested
             || !is_nowhere
             || cluster.volume_users(volume.realm, &volume.spec.name) > 0);
     if is_kept {
         cluster.put_volume(Volume {
-            residence,
+            location,
             ..volume.clone()
         });
     } else {
@@ -259,7 +292,7 @@ fn is_mounted_on(cluster: &Cluster, realm: Realm, name: &str, node: NodeId) -> b
 fn new_volume(cluster: &Cluster, realm: Realm, spec: VolumeSpec, origin: VolumeOrigin) -> Volume {
     Volume {
         realm,
-        residence: VolumeLocation::nowhere(spec.kind()),
+        location: VolumeLocation::nowhere(spec.kind()),
         spec,
         origin,
         created: cluster.now,
@@ -267,10 +300,10 @@ fn new_volume(cluster: &Cluster, realm: Realm, spec: VolumeSpec, origin: VolumeO
 }
 
 /// Returns the volume with one more node that has it. Callers make sure that it is bound to no other node.
-fn placed(volume: Volume, node: NodeId, made: bool) -> Volume {
-    let residence = volume.residence.with(node, made);
+fn placed(volume: Volume, node: NodeId, is_created: bool) -> Volume {
+    let location = volume.location.with(node, is_created);
     Volume {
-        residence: residence.unwrap_or_else(|| volume.residence.clone()),
+        location: location.unwrap_or_else(|| volume.location.clone()),
         ..volume
     }
 }

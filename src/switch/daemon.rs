@@ -18,7 +18,7 @@ use crate::data_plane::{ApplyError, DataPlane};
 use crate::names::Names;
 use crate::prober::Prober;
 use crate::resolver::Resolver;
-use crate::{Configuration, Order, Report, Trouble};
+use crate::{Configuration, Report, SwitchRequest, Trouble};
 
 /// The file in which the configuration survives a restart.
 const CONFIGURATION_PATH: &str = "/configuration.json";
@@ -234,7 +234,7 @@ impl Switch {
             return;
         }
         match serde_json::from_slice(line) {
-            Ok(Order::Configure(new)) => match new.check() {
+            Ok(SwitchRequest::Configure(new)) => match new.check() {
                 Ok(()) if new.revision < self.configuration.revision => self.report_status(),
                 Ok(()) => {
                     save(&new);
@@ -243,7 +243,7 @@ impl Switch {
                 }
                 Err(message) => reject(message),
             },
-            Ok(Order::Report) => self.report_status(),
+            Ok(SwitchRequest::Report) => self.report_status(),
             Err(error) => reject(format!("invalid request: {error}")),
         }
     }

@@ -25,7 +25,7 @@ pub struct Names {
     /// Addresses that the manager did not list in time.
     unlisted: BTreeSet<Ipv4Addr>,
     own_servers: Vec<Ipv4Addr>,
-    with_way_out: Option<Vec<Ipv4Addr>>,
+    with_egress: Option<Vec<Ipv4Addr>>,
 }
 
 /// The names of one network.
@@ -62,7 +62,7 @@ impl Names {
             }),
             unlisted: BTreeSet::new(),
             own_servers: configuration.own_servers.clone(),
-            with_way_out: configuration.with_way_out.clone(),
+            with_egress: configuration.with_egress.clone(),
         }
     }
 
@@ -73,8 +73,8 @@ impl Names {
         if let Some(listed) = self.clients.as_ref().and_then(|all| all.get(&address)) {
             return Cow::Borrowed(listed);
         }
-        let with_way_out = self.with_way_out.as_ref();
-        let has_external_access = with_way_out.is_none_or(|all| all.contains(&address));
+        let with_egress = self.with_egress.as_ref();
+        let has_external_access = with_egress.is_none_or(|all| all.contains(&address));
         Cow::Owned(Client {
             address,
             networks: vec![self.network.clone()],

@@ -222,7 +222,7 @@ mod tests {
             departed: vec![Ipv4Addr::new(10, 99, 1, 9)],
             members: vec![],
             own_servers: vec![],
-            with_way_out: None,
+            with_egress: None,
             service_block: Some("10.99.0.0/24".parse().expect("a block")),
             virtual_addresses: vec![],
             resolution: None,

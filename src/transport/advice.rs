@@ -21,7 +21,7 @@ pub(super) fn address(host: &str, port: u16) -> String {
 /// Advice for a connection that timed out.
 pub(super) fn of_timeout(address: &str, timeout: Duration) -> String {
     format!(
-        "no answer from {address} within {}s: is the host up, and does the firewall allow the connection?",
+        "no response from {address} within {}s: is the host up, and does the firewall allow the connection?",
         timeout.as_secs()
     )
 }
@@ -42,7 +42,7 @@ pub(super) fn of_tcp(error: &io::Error, address: &str) -> String {
         ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable => {
             format!("no route to {address}: is the host up, and the address right?")
         }
-        ErrorKind::TimedOut => format!("no answer from {address}: is the host up?"),
+        ErrorKind::TimedOut => format!("no response from {address}: is the host up?"),
         _ => format!("cannot connect to {address}: {error}"),
     }
 }
@@ -283,7 +283,7 @@ const SSH: &[Rule] = &[
     Rule {
         patterns: &["timed out", "not responding"],
         kind: ErrorKind::TimedOut,
-        advice: "no answer from the ssh port of {target}: is the host up, and does the firewall allow the connection?",
+        advice: "no response from the ssh port of {target}: is the host up, and does the firewall allow the connection?",
     },
     Rule {
         patterns: &["bad configuration option", "bad owner or permissions"],
@@ -326,7 +326,7 @@ mod tests {
             ),
             (ErrorKind::HostUnreachable, "no route to [fd00::1]:2375"),
             (ErrorKind::NetworkUnreachable, "no route to [fd00::1]:2375"),
-            (ErrorKind::TimedOut, "no answer from [fd00::1]:2375"),
+            (ErrorKind::TimedOut, "no response from [fd00::1]:2375"),
             (
                 ErrorKind::AddrNotAvailable,
                 "cannot connect to [fd00::1]:2375: ",
@@ -450,12 +450,12 @@ mod tests {
             (
                 "ssh: connect to host h port 2222: Connection timed out",
                 ErrorKind::TimedOut,
-                "no answer from the ssh port",
+                "no response from the ssh port",
             ),
             (
                 "Timeout, server h not responding.",
                 ErrorKind::TimedOut,
-                "no answer from the ssh port",
+                "no response from the ssh port",
             ),
             (
                 "kex_exchange_identification: Connection closed by remote host",

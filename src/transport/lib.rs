@@ -55,7 +55,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 pub type Connection = Box<dyn Stream>;
 
 /// The future that [`Dial::dial`] returns.
-pub type Dialling = Pin<Box<dyn Future<Output = io::Result<Connection>> + Send>>;
+pub type DialFuture = Pin<Box<dyn Future<Output = io::Result<Connection>> + Send>>;
 
 /// The future that [`DialFactory::resolve`] returns.
 pub type Resolving = Pin<Box<dyn Future<Output = Vec<IpAddr>> + Send>>;
@@ -90,7 +90,7 @@ impl HostProbe {
 /// Opens connections to one engine.
 pub trait Dial: fmt::Debug + Send + Sync + 'static {
     /// Opens a connection. Fails after the transport's own timeout.
-    fn dial(&self) -> Dialling;
+    fn dial(&self) -> DialFuture;
 
     /// Returns a separate transport for health probes, if a burst of requests can delay new connections of this one.
     fn for_probes(&self) -> Option<Arc<dyn Dial>> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::net::{TcpStream, UnixStream};
 
 use crate::resolve::LastAddresses;
-use crate::{Connection, Dial, Dialling, HostProbe, HostProbeFuture, advice, with_timeout};
+use crate::{Connection, Dial, DialFuture, HostProbe, HostProbeFuture, advice, with_timeout};
 
 /// Connects to a unix socket.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ impl UnixDial {
 }
 
 impl Dial for UnixDial {
-    fn dial(&self) -> Dialling {
+    fn dial(&self) -> DialFuture {
         let path = self.path.clone();
         Box::pin(async move {
             let address = path.display().to_string();
@@ -67,7 +67,7 @@ impl Dial for TcpDial {
         })
     }
 
-    fn dial(&self) -> Dialling {
+    fn dial(&self) -> DialFuture {
         let tcp = self.clone();
         Box::pin(async move {
             let connecting = async { Ok(Box::new(connect(&tcp).await?) as Connection) };

@@ -23,7 +23,7 @@ use crate::certificates::{
     BadFile, Reloading, TlsContent, TlsFiles, bad_key, certificates, private_key, roots,
 };
 use crate::plain::{TcpDial, connect};
-use crate::{Connection, Dial, Dialling, HostProbeFuture, advice, with_timeout};
+use crate::{Connection, Dial, DialFuture, HostProbeFuture, advice, with_timeout};
 
 /// Checks that a directory has valid files for TLS to an engine.
 pub fn check_files(dir: &Path) -> Result<(), BadFile> {
@@ -70,7 +70,7 @@ impl<S: Fn() -> Option<TlsContent> + Send + Sync + 'static> Dial for TlsDial<S> 
         self.tcp.probe_host()
     }
 
-    fn dial(&self) -> Dialling {
+    fn dial(&self) -> DialFuture {
         let (tcp, dir) = (self.tcp.clone(), self.dir.clone());
         let (host, port) = (tcp.host.clone(), tcp.port);
         let config = self.config();

@@ -251,7 +251,7 @@ fn engines(engines: usize, each: usize) -> Result<Fleet> {
 pub(crate) fn poll_slowly(what: &str, mut is_met: impl FnMut() -> Result<bool>) -> Result<()> {
     let started = Instant::now();
     while !is_met()? {
-        ensure!(started.elapsed() < TIMEOUT, "waited in vain for {what}");
+        ensure!(started.elapsed() < TIMEOUT, "timed out waiting for {what}");
         sleep(PAUSE.max(started.elapsed() / 20));
     }
     Ok(())

@@ -4,7 +4,7 @@
 
 use api_compat::extensions::labels;
 use flotilla_switch_protocol::configuration::VARIABLE;
-use flotilla_switch_protocol::{Configuration, Order, Report};
+use flotilla_switch_protocol::{Configuration, Report, SwitchRequest};
 use serde_json::Value;
 
 use crate::Engine;
@@ -41,7 +41,7 @@ impl Engine {
         let switch = state.containers.get_mut(id);
         let switch = switch.filter(|container| container.phase.is_up())?;
         let known = switch.configuration.as_mut()?;
-        if let Order::Configure(new) = order
+        if let SwitchRequest::Configure(new) = order
             && new.revision >= known.revision
         {
             *known = new;

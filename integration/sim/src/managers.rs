@@ -11,7 +11,7 @@ use std::time::Duration;
 use flotilla_model::ManagerId;
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, FEATURE_LEVEL};
-use flotilla_transport::{Dial, Dialling};
+use flotilla_transport::{Dial, DialFuture};
 use raft_store::sim::SeededRng;
 use raft_store::{Change, MemberId, Message, Peer, Role, Status, Store, Transport, to_promote};
 
@@ -261,7 +261,7 @@ struct PeerDial {
 }
 
 impl Dial for PeerDial {
-    fn dial(&self) -> Dialling {
+    fn dial(&self) -> DialFuture {
         let (others, to) = (self.others.clone(), self.to);
         Box::pin(async move {
             let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);

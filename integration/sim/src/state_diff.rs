@@ -85,8 +85,8 @@ fn volumes(before: &Cluster, now: &Cluster) -> Vec<String> {
             lines.push(format!("volume {name} is known"));
         }
         let (was, node) = (
-            known.and_then(|known| known.residence.bound()),
-            volume.residence.bound(),
+            known.and_then(|known| known.location.bound()),
+            volume.location.bound(),
         );
         match node.map(|node| node_name(now, node)) {
             _ if was == node => {}
@@ -122,8 +122,8 @@ pub(super) fn new_volumes(before: &Cluster, now: &Cluster) -> Vec<(String, Strin
     let is_kept_stray = |volume: &Volume| {
         let name = &volume.spec.name;
         let is_requested =
-            volume.origin == VolumeOrigin::Asked && before.volume(volume.realm, name).is_none();
-        let node = volume.residence.bound();
+            volume.origin == VolumeOrigin::Requested && before.volume(volume.realm, name).is_none();
+        let node = volume.location.bound();
         node.is_some_and(|node| stray_volumes::is_stray_volume(before, node, name))
             && now.volume_users(volume.realm, name) == 0
             && !is_requested
@@ -131,7 +131,7 @@ pub(super) fn new_volumes(before: &Cluster, now: &Cluster) -> Vec<(String, Strin
     let is_new = |volume: &&Arc<Volume>| {
         let known = before.volume(volume.realm, &volume.spec.name);
         is_created(volume)
-            && known.is_none_or(|known| known.residence != volume.residence)
+            && known.is_none_or(|known| known.location != volume.location)
             && !is_kept_stray(volume)
     };
     let is_newly_bound = |placement: &&Arc<Placement>| {
@@ -147,7 +147,7 @@ pub(super) fn new_volumes(before: &Cluster, now: &Cluster) -> Vec<(String, Strin
         });
     let new = now.volumes().filter(is_new).chain(mounted);
     let new = new.filter_map(|volume| {
-        let node = node_name(now, volume.residence.bound()?);
+        let node = node_name(now, volume.location.bound()?);
         Some((node, volume.spec.name.clone()))
     });
     new.collect()
@@ -155,7 +155,13 @@ pub(super) fn new_volumes(before: &Cluster, now: &Cluster) -> Vec<(String, Strin
 
 /// Returns true if the node that a volume is bound to is known to have it.
 pub(super) fn is_created(volume: &Volume) -> bool {
-    matches!(volume.residence, VolumeLocation::On { made: true, .. })
+    matches!(
+        volume.location,
+        VolumeLocation::On {
+            is_created: true,
+            ..
+        }
+    )
 }
 
 /// Reports the deferred jobs of ready nodes. A settled cluster has none.
@@ -260,13 +266,13 @@ fn overcommitted(before: &Cluster, now: &Cluster) -> Vec<String> {
     let over = new.filter_map(|placement| {
         let node = now.node(placement.node)?;
         let (claimed, has) = (now.totals(node.id).claimed, node.capacity());
-        let (wants, stock) = (placement.claim, now.stock(node.id));
+        let (wants, generic_capacity) = (placement.claim, now.generic_capacity(node.id));
         let is_over = (wants.cpu_nanos > 0 && claimed.cpu_nanos > has.cpu_nanos)
             || (wants.memory_bytes > 0 && claimed.memory_bytes > has.memory_bytes)
-            || (!placement.generic.is_empty() && stock.is_overcommitted());
+            || (!placement.generic.is_empty() && generic_capacity.is_overcommitted());
         is_over.then(|| {
             format!(
-                "{} is reserved on {}, which has {has:?} and reserved {claimed:?}, of {stock:?}",
+                "{} is reserved on {}, which has {has:?} and reserved {claimed:?}, of {generic_capacity:?}",
                 placement.name, node.name
             )
         })

@@ -118,7 +118,7 @@ impl Client {
         read?;
         ensure!(
             status == expected,
-            "{method} {path} answered {status}: {}",
+            "{method} {path} returned {status}: {}",
             String::from_utf8_lossy(&self.body)
         );
         Ok(&self.body)
@@ -130,7 +130,7 @@ impl Client {
         let (status, length) = self.head("GET")?;
         let mut count = 0;
         self.read_body(length, &mut |bytes| count += bytes.len() as u64)?;
-        ensure!(status == 200, "GET {path} answered {status}");
+        ensure!(status == 200, "GET {path} returned {status}");
         Ok(count)
     }
 
@@ -141,7 +141,7 @@ impl Client {
         );
         self.send(request.as_bytes())?;
         let (status, _) = self.head("POST")?;
-        ensure!(status == 101, "POST {path} answered {status}");
+        ensure!(status == 101, "POST {path} returned {status}");
         let mut count = 0;
         self.read_body(Length::UntilEnd, &mut |bytes| count += bytes.len() as u64)?;
         Ok(count)
@@ -168,7 +168,7 @@ impl Client {
         self.send(b"0\r\n\r\n")?;
         let (status, length) = self.head("PUT")?;
         self.read_body(length, &mut |_| {})?;
-        ensure!(status == 200, "PUT {path} answered {status}");
+        ensure!(status == 200, "PUT {path} returned {status}");
         Ok(())
     }
 
@@ -176,7 +176,7 @@ impl Client {
     pub fn follow(mut self, path: &str) -> Result<Stream> {
         self.send(format!("GET {path} HTTP/1.1\r\nHost: docker\r\n\r\n").as_bytes())?;
         let (status, length) = self.head("GET")?;
-        ensure!(status == 200, "GET {path} answered {status}");
+        ensure!(status == 200, "GET {path} returned {status}");
         ensure!(
             matches!(length, Length::Chunked),
             "GET {path} is no stream of chunks"

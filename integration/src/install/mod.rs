@@ -185,7 +185,7 @@ pub fn busybox() -> Result<PathBuf, Unavailable> {
     };
     created
         .map(|()| path)
-        .map_err(|error| Unavailable(format!("the busybox image cannot be made: {error:#}")))
+        .map_err(|error| Unavailable(format!("the busybox image cannot be built: {error:#}")))
 }
 
 /// Returns the path of Docker's registry program.
@@ -767,7 +767,7 @@ impl Archive {
         }
         for part in ["sources", "lists/partial", "cache/archives/partial", "none"] {
             fs::create_dir_all(archive.dir.join(part))
-                .context("cannot create the package folders")?;
+                .context("cannot create the package directories")?;
         }
         let source = sources::derive(&machine_sources(), &codename()?, suite).ok_or_else(|| {
             anyhow!(

@@ -236,7 +236,7 @@ impl Host {
 
     /// Waits until the engine responds over the network.
     pub fn wait_until_responsive(&self) -> Result<()> {
-        wait::until_true(&format!("an answer of {}", self.name), START, || {
+        wait::until_true(&format!("a response from {}", self.name), START, || {
             Ok(self.answers())
         })
     }
@@ -324,7 +324,7 @@ impl Host {
             let what = if ended {
                 "ended while it started"
             } else {
-                "does not answer"
+                "does not respond"
             };
             bail!(
                 "the engine of {} {what}; its log ends with\n{}",
@@ -470,7 +470,7 @@ impl Host {
                 drop(outer.kill());
                 drop(outer.wait());
                 let output = fs::read_to_string(self.dir.join("host.log")).unwrap_or_default();
-                Err(error.context(format!("it said: {}", tail(&output))))
+                Err(error.context(format!("output: {}", tail(&output))))
             }
         }
     }
@@ -595,10 +595,10 @@ fn expect(answers: &mut BufReader<ChildStdout>, word: &str) -> Result<()> {
     let mut line = String::new();
     answers
         .read_line(&mut line)
-        .context("cannot read an answer")?;
+        .context("cannot read a response")?;
     ensure!(
         line.trim() == word,
-        "the host said `{}`, not `{word}`",
+        "the host sent `{}`, not `{word}`",
         line.trim()
     );
     Ok(())

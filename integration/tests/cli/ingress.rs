@@ -56,7 +56,7 @@ fn call(address: &str, port: u16) -> Result<String> {
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
-    let (head, body) = response.split_once("\r\n\r\n").context("no answer")?;
+    let (head, body) = response.split_once("\r\n\r\n").context("no response")?;
     ensure!(head.contains(" 200 "), "{head}");
     Ok(body.trim().to_owned())
 }
@@ -472,7 +472,7 @@ fn dead(lab: &Lab) -> Result<()> {
 /// Accepts the error of a connection that was open when its container was killed.
 fn tolerate(error: &anyhow::Error) -> Result<()> {
     let text = format!("{error:#}");
-    if text.contains("reset") || text.contains("no answer") {
+    if text.contains("reset") || text.contains("no response") {
         return Ok(());
     }
     bail!("{text}")

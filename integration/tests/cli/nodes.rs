@@ -329,7 +329,7 @@ fn invalid_requests(lab: &Lab) -> Result<()> {
     let refused = pool.flotilla("node ls -H tcp://127.0.0.1:1")?;
     contains(
         &refused.error_text()?,
-        "no manager answers at tcp://127.0.0.1:1: Connection refused",
+        "no manager responds at tcp://127.0.0.1:1: Connection refused",
     )
 }
 

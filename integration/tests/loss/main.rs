@@ -551,7 +551,7 @@ fn exclusive(lab: &Lab) -> Result<()> {
     let refused = pool
         .flotilla(&format!("node confirm-lost {up}"))?
         .error_text()?;
-    ensure!(refused.contains("answers, so it is not lost"), "{refused}");
+    ensure!(refused.contains("responds, so it is not lost"), "{refused}");
     host.power_off()?;
     let confirm = format!("node confirm-lost {}", host.name());
     pool.flotilla(&confirm)?.ok()?;

@@ -83,7 +83,7 @@ pub(crate) fn a_switch(lab: &Lab) -> Result<()> {
     let third = lab.host(2);
     let switch = third.docker(&["ps", "-q", "-f", "label=com.flotilla.switch"])?;
     third.docker(&["pause", switch.trim()])?;
-    wait_for_report(&pool, "the switch on host3 does not answer")?;
+    wait_for_report(&pool, "the switch on host3 does not respond")?;
     // Follow the advice in the message.
     third.docker(&["rm", "-f", switch.trim()])?;
     wait_for_report(&pool, "No problems found")?;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use flotilla_model::SubnetLayout;
 use flotilla_planner::overlay::protocol::configuration::{FORMAT, Path};
 use flotilla_planner::overlay::protocol::{
-    Configuration, Device, Member, Mode, Order, Peer, Report,
+    Configuration, Device, Member, Mode, Peer, Report, SwitchRequest,
 };
 use flotilla_planner::overlay::{Switch, bridge};
 use integration::lab::{EngineVersion, Host, Lab};
@@ -82,7 +82,7 @@ impl<'lab> Joined<'lab> {
             departed: vec![],
             members: vec![],
             own_servers: vec![],
-            with_way_out: None,
+            with_egress: None,
             service_block: None,
             virtual_addresses: vec![],
             resolution: None,
@@ -177,7 +177,7 @@ impl<'lab> Joined<'lab> {
             configuration.revision = self.revision;
         }
         for (host, configuration) in self.hosts.iter().zip(&self.configurations) {
-            let order = Order::Configure(Box::new(configuration.clone()));
+            let order = SwitchRequest::Configure(Box::new(configuration.clone()));
             let revision = self.revision;
             self.tell(host, &order, |report| {
                 matches!(report, Report::State { revision: now, connected: true } if *now == revision)
@@ -205,7 +205,7 @@ impl<'lab> Joined<'lab> {
     pub(crate) fn paths(&self, host: &Host) -> Result<Vec<Path>> {
         let mut paths = Vec::new();
         let expected = self.hosts.len() - 1;
-        self.tell(host, &Order::Report, |report| {
+        self.tell(host, &SwitchRequest::Report, |report| {
             if let Report::Path(path) = report {
                 paths.push(path.clone());
             }
@@ -215,7 +215,7 @@ impl<'lab> Joined<'lab> {
     }
 
     fn wait_until_connected(&self, host: &Host) -> Result<()> {
-        self.tell(host, &Order::Report, |report| {
+        self.tell(host, &SwitchRequest::Report, |report| {
             matches!(
                 report,
                 Report::State {
@@ -239,7 +239,7 @@ impl<'lab> Joined<'lab> {
     fn tell(
         &self,
         host: &Host,
-        order: &Order,
+        order: &SwitchRequest,
         mut is_last: impl FnMut(&Report) -> bool,
     ) -> Result<()> {
         let mut wire = Wire::open(&host.tcp())?;

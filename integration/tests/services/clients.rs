@@ -61,7 +61,7 @@ impl Clients {
     /// Fails with the first error if any client got no response.
     pub(crate) fn assert_all_succeeded(self, when: &str) -> Result<()> {
         let lost = self.count(when, None)?;
-        ensure!(lost == 0, "{when}: {lost} clients had no answer");
+        ensure!(lost == 0, "{when}: {lost} clients had no response");
         Ok(())
     }
 

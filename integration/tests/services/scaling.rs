@@ -171,14 +171,14 @@ impl<'a> Shop<'a> {
         )?;
         self.shows(
             "/flotilla/dashboard/service?name=greedy",
-            "Room: 4 of 6 wanted",
+            "Capacity: 4 of 6 wanted",
         )?;
         self.docker("service rm greedy").map(drop)
     }
 
     /// Wakes the service with one client of a follower, and compares that with an equivalent plain container.
     fn wakes(&self) -> Result<()> {
-        self.explains("shop_web", "It is at 0: no client came")?;
+        self.explains("shop_web", "It is at 0: no clients")?;
         wait::until_true("no container to be left", SETTLE_TIMEOUT, || {
             Ok(self.docker("ps -aq")?.is_empty())
         })?;

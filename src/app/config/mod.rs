@@ -270,7 +270,7 @@ impl Config {
 
     /// Returns the configured node names. They are reserved even before their engines join, so no hostname can take
     /// them.
-    pub fn given_names(&self) -> BTreeMap<Endpoint, NodeName> {
+    pub fn configured_names(&self) -> BTreeMap<Endpoint, NodeName> {
         self.engines
             .iter()
             .filter_map(|engine| Some((engine.endpoint.clone(), engine.name.clone()?)))

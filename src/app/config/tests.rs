@@ -113,7 +113,7 @@ fn flags_win_over_the_environment_over_the_file() {
         .map(|engine| engine.endpoint.to_string())
         .collect();
     assert_eq!(engines, ["tcp://10.0.0.1:2375", "tcp://10.0.0.2:2375"]);
-    let given = config.given_names();
+    let given = config.configured_names();
     let given: Vec<_> = given.values().map(NodeName::as_str).collect();
     assert_eq!(given, ["a"]);
 }

@@ -78,7 +78,7 @@ impl Autoscaler {
             wanted: 1,
             granted: 1,
             why: "a client has connected".to_owned(),
-            room: None,
+            capacity_limit: None,
         };
         self.grant(&self.core.term(), &mut [recommendation]).await;
     }

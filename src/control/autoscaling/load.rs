@@ -134,7 +134,7 @@ impl Autoscaler {
 
     /// Returns a task's CPU usage in cores. Usage during startup is ignored.
     fn cores_of(&self, view: &View<'_>, task: &Task) -> Option<f64> {
-        match services::sight(view, task) {
+        match services::observe(view, task) {
             TaskObservation::Running => {
                 let used = self.core.fleet.used_by(view.container_of_task(task)?)?;
                 let nanos = used
@@ -142,7 +142,7 @@ impl Autoscaler {
                     .filter(|_| clock::instant() < used.at + STALE)?;
                 Some(nanos as f64 / 1e9)
             }
-            TaskObservation::Unseen => None,
+            TaskObservation::Unreachable => None,
             _ => Some(0.0),
         }
     }

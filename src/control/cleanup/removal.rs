@@ -68,8 +68,8 @@ impl Cleanup {
     /// Finds the container of a create that was abandoned, with an unknown outcome, while its node was down.
     fn find_unbound(&self, tombstone: &Tombstone) -> Option<ContainerId> {
         let named = self.core.fleet.inventory.named(&tombstone.name);
-        let made = named.iter().find(|it| is_removed_unbound(it, tombstone));
-        made.map(|container| container.id)
+        let existing = named.iter().find(|it| is_removed_unbound(it, tombstone));
+        existing.map(|container| container.id)
     }
 
     /// Removes a container on its engine. Without `force`, a container that a user has started in the meantime stays.

@@ -20,7 +20,7 @@ use flotilla_engine::{EngineReply, Host};
 use flotilla_model::inventory::Details;
 use flotilla_model::{BlobId, Caller, ContainerId, NodeId, NodeName, PortClaim, Realm, RequestId};
 use flotilla_planner::requests::containers::retry::Step;
-use flotilla_planner::scheduler::{Choice, CreateOrder, PendingContainer, Scheduler, Unplaceable};
+use flotilla_planner::scheduler::{Choice, CreateInput, PendingContainer, Scheduler, Unplaceable};
 use flotilla_planner::view::{Image, images};
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::poll_until;
@@ -85,64 +85,64 @@ impl Drop for Pending {
 
 impl Containers {
     /// Creates a container on the best node. When this returns, the manager's inventory shows the container.
-    pub fn create<'a>(&'a self, order: CreateOrder<'a>) -> BoxFuture<'a, Result<Created, Error>> {
+    pub fn create<'a>(&'a self, input: CreateInput<'a>) -> BoxFuture<'a, Result<Created, Error>> {
         Box::pin(async move {
             self.until_a_node_is_synced().await;
-            if order.is_repeated {
+            if input.is_repeated {
                 self.until_log_is_applied().await?;
             }
             // A create that waits for its name must not continue in a later term: another leader may have refused it
             // meanwhile.
             let term = self.core.term();
-            let mut attempt = match self.resume_create(&order).await {
+            let mut attempt = match self.resume_create(&input).await {
                 Ok(created) => return Ok(created),
                 Err(next) => next,
             };
-            self.expect_decided(&order, attempt)?;
+            self.expect_decided(&input, attempt)?;
             let mut not_on = BTreeSet::new();
             let mut earlier = None;
             let mut was_discarded = false;
             let deadline = clock::deadline(OUTCOME_TIMEOUT);
             loop {
-                let name = match &order.name {
+                let name = match &input.name {
                     Some(name) => match self.expect_free_name(name, None).await {
                         Ok(()) => name.clone(),
                         Err(Error::NameInUse { holder, .. })
-                            if self.is_held_by_late_create(&order, holder, deadline).await =>
+                            if self.is_held_by_late_create(&input, holder, deadline).await =>
                         {
                             continue;
                         }
-                        Err(error) => return self.unless_own(&order, error),
+                        Err(error) => return self.accept_own_conflict(&input, error),
                     },
                     None => self.free_name(),
                 };
-                let request = id_of_attempt(order.request, attempt);
+                let request = id_of_attempt(input.request, attempt);
                 term.ensure_current()?;
                 let _busy = term.busy_with(request);
-                let reserved = self.reserve(&term, &order, &name, request, &not_on);
+                let reserved = self.reserve(&term, &input, &name, request, &not_on);
                 let reserved = match reserved.await {
                     Ok(reserved) => reserved,
                     // The name was generated, so another one will do.
-                    Err(Error::NameInUse { .. }) if order.name.is_none() => continue,
+                    Err(Error::NameInUse { .. }) if input.name.is_none() => continue,
                     Err(Error::NameInUse { holder, .. })
-                        if self.is_held_by_late_create(&order, holder, deadline).await =>
+                        if self.is_held_by_late_create(&input, holder, deadline).await =>
                     {
                         continue;
                     }
-                    Err(error) => return self.unless_own(&order, error),
+                    Err(error) => return self.accept_own_conflict(&input, error),
                 };
                 // Only reservations count as attempts, because only they are visible to a later leader.
                 attempt = attempt.wrapping_add(1);
                 let choice = &reserved.choice;
                 let Some(host) = self.core.fleet.host(&choice.node) else {
-                    self.release(request, &order.caller).await?;
+                    self.release(request, &input.caller).await?;
                     let gone = "the chosen node has just left the cluster: try again";
                     return Err(Error::Conflict(gone.to_owned()));
                 };
-                let image = self.core.image(&order.wanted.image);
+                let image = self.core.image(&input.wanted.image);
                 let outcome = async {
                     self.until_name_released(&host, &name, None).await?;
-                    self.prepare_and_create(&order, &name, request, choice, &host)
+                    self.prepare_and_create(&input, &name, request, choice, &host)
                         .await
                 };
                 let outcome = outcome.await;
@@ -160,19 +160,19 @@ impl Containers {
                 term.ensure_current()?;
                 match container {
                     Some(container) if is_outdated => {
-                        self.discard(&host, request, container, &order.caller)
+                        self.discard(&host, request, container, &input.caller)
                             .await?;
                         was_discarded = true;
                         continue;
                     }
                     Some(container) if self.must_bind_first(request, container) => {
-                        self.commit_binding(&term, request, container, &order.caller)
+                        self.commit_binding(&term, request, container, &input.caller)
                             .await?;
                     }
-                    Some(container) => self.bind(&term, request, container, &order.caller).await,
-                    None => self.release(request, &order.caller).await?,
+                    Some(container) => self.bind(&term, request, container, &input.caller).await,
+                    None => self.release(request, &input.caller).await?,
                 }
-                let may_own_name = order.is_repeated && clock::instant() < deadline;
+                let may_own_name = input.is_repeated && clock::instant() < deadline;
                 let step = failure(&outcome).map(|it| it.next_step(not_on.len() + 1, may_own_name));
                 if step == Some(Step::Retry) {
                     // The engine may still be processing an earlier leader's create. The inventory will soon show the
@@ -181,7 +181,7 @@ impl Containers {
                     continue;
                 }
                 not_on.insert(choice.node);
-                if step == Some(Step::OtherNode) && self.place(&order, &not_on).is_ok() {
+                if step == Some(Step::OtherNode) && self.place(&input, &not_on).is_ok() {
                     let reason = failure_reason(&outcome);
                     tracing::warn!(node = %host.info.name, name, reason, "a container could not be created, trying another node");
                     earlier = outcome.err();
@@ -198,11 +198,11 @@ impl Containers {
     }
 
     /// Checks that a node fits, without remembering the decision.
-    fn place(&self, order: &CreateOrder<'_>, not_on: &BTreeSet<NodeId>) -> Result<Choice, Error> {
-        let image = self.core.image(&order.wanted.image);
+    fn place(&self, input: &CreateInput<'_>, not_on: &BTreeSet<NodeId>) -> Result<Choice, Error> {
+        let image = self.core.image(&input.wanted.image);
         let choice = self.core.with_random(|random| {
             self.core.schedule(|scheduler, view| {
-                scheduler.place(view, order, image.as_deref(), not_on, None, random)
+                scheduler.place(view, input, image.as_deref(), not_on, None, random)
             })
         });
         Ok(choice?)
@@ -212,14 +212,14 @@ impl Containers {
     async fn reserve(
         &self,
         term: &Term,
-        order: &CreateOrder<'_>,
+        input: &CreateInput<'_>,
         name: &str,
         request: RequestId,
         not_on: &BTreeSet<NodeId>,
     ) -> Result<Reserved, Error> {
         let mut was_refused = false;
         loop {
-            let image = self.core.image(&order.wanted.image);
+            let image = self.core.image(&input.wanted.image);
             let reserved = term.log.decide(|cluster| {
                 // A re-elected manager may still be handling an earlier copy of the request. This error triggers a
                 // retry, which finds that copy's container.
@@ -227,7 +227,7 @@ impl Containers {
                     return Err(Error::Commit(ProposeError::NotLeader { hint: None }));
                 }
                 let image = image.as_deref();
-                Ok(self.reservation(term, cluster, order, image, (request, name), not_on)?)
+                Ok(self.reservation(term, cluster, input, image, (request, name), not_on)?)
             });
             match reserved.await {
                 Ok((_, reserved)) => return Ok(reserved),
@@ -252,25 +252,25 @@ impl Containers {
         &self,
         term: &Term,
         cluster: &Arc<Cluster>,
-        order: &CreateOrder<'_>,
+        input: &CreateInput<'_>,
         image: Option<&Image>,
         named: (RequestId, &str),
         not_on: &BTreeSet<NodeId>,
     ) -> Result<(Proposal, Reserved), Unplaceable> {
         let (request, name) = named;
-        let spec = self.encrypted_spec(order, image, request);
+        let spec = self.encrypted_spec(input, image, request);
         self.core.schedule_on(term, cluster, |scheduler, view| {
             let (choice, warning) = self.core.with_random(|random| {
-                scheduler.place_with_headroom(view, order, image, not_on, named, random)
+                scheduler.place_with_headroom(view, input, image, not_on, named, random)
             })?;
             let blob = spec.as_ref().map(|blob| BlobId::from_bytes(blob.id.0));
-            let mut reservation = choice.reservation(view, order, named, blob);
+            let mut reservation = choice.reservation(view, input, named, blob);
             self.volumes.discount_listed(&mut reservation);
-            let pending = PendingContainer::new(order.wanted, name, choice.node);
+            let pending = PendingContainer::new(input.wanted, name, choice.node);
             scheduler.pending.add(request, pending);
             let proposal = Proposal {
                 request,
-                caller: order.caller.clone(),
+                caller: input.caller.clone(),
                 command: Command::Reserve(reservation),
                 blobs: spec.into_iter().collect(),
             };
@@ -289,39 +289,39 @@ impl Containers {
     /// Prepares the node for the container, then creates it there.
     pub(crate) async fn prepare_and_create(
         &self,
-        order: &CreateOrder<'_>,
+        input: &CreateInput<'_>,
         name: &str,
         request: RequestId,
         choice: &Choice,
         host: &Arc<Host>,
     ) -> Result<EngineReply, Error> {
-        let paths = &order.wanted.host_paths;
-        if order.paths_must_exist && !paths.is_empty() {
+        let paths = &input.wanted.host_paths;
+        if input.paths_must_exist && !paths.is_empty() {
             let response = host.within(PATHS_TIMEOUT, bind_paths::path_probe(host, paths));
             bind_paths::check_path_probe(&response.await?, &host.info.name)?;
         }
         if choice.foreign.is_some() {
             self.images
-                .check_platform(&order.wanted.image, order.query.text("platform"), host)
+                .check_platform(&input.wanted.image, input.query.text("platform"), host)
                 .await?;
         }
         let mut known = BTreeMap::new();
         let mut pinned_tags = Vec::new();
-        let mounted = order.wanted.mounted_images.iter();
-        for image in std::iter::once(&order.wanted.image).chain(mounted) {
+        let mounted = input.wanted.mounted_images.iter();
+        for image in std::iter::once(&input.wanted.image).chain(mounted) {
             pinned_tags.push(self.images.pin_tag(host.info.id, image));
             if self
                 .core
-                .view(|view| images::keeps_local_image(view, order.wanted, image, host.info.id))
+                .view(|view| images::keeps_local_image(view, input.wanted, image, host.info.id))
             {
                 continue;
             }
-            if let Some(there) = self.images.ensure_image(image, host, &order.caller).await? {
+            if let Some(there) = self.images.ensure_image(image, host, &input.caller).await? {
                 known.insert(&**image, there);
             }
         }
         let reply = self
-            .create_on_engine(order, name, &known, request, choice, host)
+            .create_on_engine(input, name, &known, request, choice, host)
             .await?;
         match &choice.foreign {
             // The engine reports an image of another platform. A pull would not help the client.
@@ -338,7 +338,7 @@ impl Containers {
     /// references to the IDs that the engine knows, where the engine does not know the client's own reference.
     async fn create_on_engine(
         &self,
-        order: &CreateOrder<'_>,
+        input: &CreateInput<'_>,
         name: &str,
         images: &BTreeMap<&str, String>,
         request: RequestId,
@@ -360,16 +360,16 @@ impl Containers {
         };
         let call = self
             .core
-            .view(|view| engine_create::call(view, order, &prepared))?;
+            .view(|view| engine_create::call(view, input, &prepared))?;
         let dns = call.body.as_deref().and_then(ContainerDns::of_create);
-        let (_guard, refused) = self.volumes.ensure_volumes(order.wanted, host).await?;
+        let (_guard, refused) = self.volumes.ensure_volumes(input.wanted, host).await?;
         if let Some(refused) = refused {
             return Ok(refused);
         }
         let creation = host.creation(request).await;
         let reply = tokio::time::timeout(CREATE_TIMEOUT, host.call(call)).await;
         // The engine may still create the container, so this is not an error that leads to another node.
-        let late = |_| Err(self.invalid_response(host, "it did not answer the create in time"));
+        let late = |_| Err(self.invalid_response(host, "it did not respond to the create in time"));
         let reply = reply.unwrap_or_else(late)?;
         if reply.status != StatusCode::CREATED {
             return Ok(reply);
@@ -381,16 +381,16 @@ impl Containers {
             .finish(
                 container,
                 Details {
-                    claim: self.core.view(|view| view.claim(order.wanted)),
-                    generic: order.wanted.generic.clone(),
+                    claim: self.core.view(|view| view.claim(input.wanted)),
+                    generic: input.wanted.generic.clone(),
                     exposed: choice.exposed(),
-                    needs: order.wanted.needed().collect(),
+                    needs: input.wanted.needed().collect(),
                     dns: dns.map(Arc::new),
                     stop_timeout: None,
-                    auto_remove: order.wanted.auto_remove,
+                    auto_remove: input.wanted.auto_remove,
                     outdated: false,
                 },
-                order.wanted.linked().collect(),
+                input.wanted.linked().collect(),
             )
             .await;
         Ok(reply)
@@ -520,12 +520,12 @@ impl Containers {
         let mut up = hosts.values().filter(|host| host.is_up()).peekable();
         clock::instant().duration_since(self.core.began) < SYNC_TIMEOUT
             && up.peek().is_some()
-            && !up.any(|host| self.takes_work(host))
+            && !up.any(|host| self.accepts_containers(host))
     }
 
     /// Returns true if the node accepts containers: its containers are listed, their usage is known, and its deferred
     /// jobs have been tried.
-    pub fn takes_work(&self, host: &Host) -> bool {
+    pub fn accepts_containers(&self, host: &Host) -> bool {
         let cluster = self.core.cluster();
         let node = cluster.node(host.info.id);
         host.usage_known() && node.is_some_and(|node| node.is_ready())

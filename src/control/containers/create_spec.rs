@@ -13,7 +13,7 @@ use api_compat::protocol::query::Query;
 use bytes::Bytes;
 use flotilla_model::RequestId;
 use flotilla_model::encryption::DecryptionError;
-use flotilla_planner::scheduler::CreateOrder;
+use flotilla_planner::scheduler::CreateInput;
 use flotilla_planner::view::Image;
 use raft_store::BlobError;
 use serde::{Deserialize, Serialize};
@@ -82,11 +82,11 @@ struct Written<'a> {
 
 impl CreateSpec {
     /// Returns the create spec of a new container.
-    pub(crate) fn of(order: &CreateOrder<'_>, image: Option<&Image>) -> Self {
+    pub(crate) fn of(input: &CreateInput<'_>, image: Option<&Image>) -> Self {
         Self {
-            version: order.version,
-            query: order.query.clone(),
-            body: Bytes::copy_from_slice(order.body),
+            version: input.version,
+            query: input.query.clone(),
+            body: Bytes::copy_from_slice(input.body),
             image: image.map(|image| image.id.clone()),
         }
     }

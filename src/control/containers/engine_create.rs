@@ -18,7 +18,7 @@ use flotilla_model::{ContainerId, RequestId, SubnetLayout};
 use flotilla_planner::overlay::protocol::Subnet;
 use flotilla_planner::overlay::switch_resolver_count;
 use flotilla_planner::requests::containers::retry::Failure;
-use flotilla_planner::scheduler::{self, Choice, CreateOrder, shared_ingress_ports};
+use flotilla_planner::scheduler::{self, Choice, CreateInput, shared_ingress_ports};
 use flotilla_planner::view::{View, is_internal, networks, overlay, precedence};
 use http::StatusCode;
 
@@ -44,33 +44,33 @@ pub(crate) struct Prepared<'a> {
 /// Returns the request to the engine.
 pub(crate) fn call(
     view: &View<'_>,
-    order: &CreateOrder<'_>,
+    input: &CreateInput<'_>,
     prepared: &Prepared<'_>,
 ) -> Result<EngineCall, Error> {
-    let with_needs = with_needs(view, order.body, prepared)?;
-    let mut body = parsed(with_needs.as_deref().unwrap_or(order.body))?;
+    let with_needs = with_needs(view, input.body, prepared)?;
+    let mut body = parsed(with_needs.as_deref().unwrap_or(input.body))?;
     let (request, cluster) = (
         prepared.request.to_string(),
         view.settings.cluster.to_string(),
     );
-    let restart = order.wanted.exclusive.map(|policy| policy.to_string());
+    let restart = input.wanted.exclusive.map(|policy| policy.to_string());
     let mut managed = vec![(labels::ID, &*request), (labels::CLUSTER, &*cluster)];
     if let Some(restart) = &restart {
         managed.push((labels::RESTART, restart));
         body.never_restart();
     }
-    let at_managers = shared_ingress_ports(order.wanted, &prepared.choice.numbers);
+    let at_managers = shared_ingress_ports(input.wanted, &prepared.choice.numbers);
     let at_managers = ingress::write(&at_managers);
     if !at_managers.is_empty() {
         managed.push((labels::INGRESS, &at_managers));
     }
-    for label in inherited_labels(view, order, prepared, &mut body) {
+    for label in inherited_labels(view, input, prepared, &mut body) {
         if managed.iter().all(|(own, _)| *own != label) {
             managed.push((label, ""));
         }
     }
     body.add_labels(&managed);
-    if let Some(image) = prepared.images.get(&*order.wanted.image) {
+    if let Some(image) = prepared.images.get(&*input.wanted.image) {
         body.set_image(image);
     }
     body.set_mounted_images(|named| prepared.images.get(named).cloned());
@@ -79,23 +79,23 @@ pub(crate) fn call(
         let managed = prepared.networks.get(reference).cloned();
         managed.or_else(|| networks::unmanaged_network_on(view, prepared.choice.node, reference))
     });
-    let body = with_cluster_names(view, body.finish(), prepared, order.version)?;
-    let body = Requested::record_more(order.body, body, Some(&request));
-    let mut query = order.query.clone();
+    let body = with_cluster_names(view, body.finish(), prepared, input.version)?;
+    let body = Requested::record_more(input.body, body, Some(&request));
+    let mut query = input.query.clone();
     query.set("name", prepared.name);
     let target = format!("/containers/create?{}", query.encode());
-    Ok(EngineCall::post(target, Some(Bytes::from(body))).at(order.version))
+    Ok(EngineCall::post(target, Some(Bytes::from(body))).at(input.version))
 }
 
 /// Returns the reserved labels that the container would inherit, for example from an image that was committed from a
 /// task.
 fn inherited_labels(
     view: &View<'_>,
-    order: &CreateOrder<'_>,
+    input: &CreateInput<'_>,
     prepared: &Prepared<'_>,
     body: &mut Body<'_>,
 ) -> Vec<&'static str> {
-    let reference = &*order.wanted.image;
+    let reference = &*input.wanted.image;
     let reference = prepared
         .images
         .get(reference)
@@ -116,18 +116,21 @@ fn with_cluster_names(
 ) -> Result<Vec<u8>, Error> {
     let joins = prepared.choice.joins.ids().into_iter();
     let joins = joins.filter_map(|id| view.cluster.network(id));
-    let mut crossing: Vec<_> = joins.filter(|network| network.is_overlay()).collect();
-    if crossing.is_empty() {
+    let mut overlay_networks: Vec<_> = joins.filter(|network| network.is_overlay()).collect();
+    if overlay_networks.is_empty() {
         return Ok(body);
     }
-    crossing.sort_by_key(|&network| precedence(is_internal(network), network));
-    let names: Vec<_> = crossing.iter().map(|network| &*network.name).collect();
-    let blocks = crossing.iter().filter_map(|network| {
+    overlay_networks.sort_by_key(|&network| precedence(is_internal(network), network));
+    let names: Vec<_> = overlay_networks
+        .iter()
+        .map(|network| &*network.name)
+        .collect();
+    let blocks = overlay_networks.iter().filter_map(|network| {
         SubnetLayout::block_of(network.overlay.as_ref()?, prepared.choice.node)
     });
     let mut servers: Vec<_> = blocks.map(Subnet::switch).collect();
     for (name, address) in static_addresses(&body) {
-        let network = crossing.iter().find(|network| network.name == name);
+        let network = overlay_networks.iter().find(|network| network.name == name);
         if let Some(why) =
             network.and_then(|network| overlay::invalid_address_reason(network, address))
         {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use flotilla_engine::Host;
 use flotilla_model::generic::Amount;
-use flotilla_model::inventory::{Container, RunState, Standing};
+use flotilla_model::inventory::{Classification, Container, RunState};
 use flotilla_model::{Caller, ContainerId, NetworkId, Placement, RequestId, Resources};
 use flotilla_planner::reconcile::{
     after_start, after_stop, end_of_rename, is_late_create, matches_reservation,
@@ -494,8 +494,9 @@ impl Containers {
     fn remove_former(&self, id: ContainerId) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let former = self.core.fleet.inventory.get(&id);
-            let is_due =
-                |it: &Arc<Container>| self.core.view(|view| view.standing(it)) == Standing::Removed;
+            let is_due = |it: &Arc<Container>| {
+                self.core.view(|view| view.classification(it)) == Classification::Removed
+            };
             let Some(former) = former.filter(is_due) else {
                 return;
             };
@@ -529,7 +530,9 @@ impl Containers {
             match removed {
                 Some(Change::Removed { deferred: true, .. }) => Ok(()),
                 // The container has no placement, so nothing would remember the removal.
-                _ => Err(host.ready().map_or_else(Error::from, |()| is_back(host))),
+                _ => Err(host
+                    .ready()
+                    .map_or_else(Error::from, |()| node_returned_error(host))),
             }
         })
     }
@@ -582,7 +585,7 @@ impl Containers {
     ) -> Result<Change, Error> {
         let remove = Proposal::new(request, caller.clone(), Command::Remove { request });
         let decide = |cluster: &Arc<Cluster>| match cluster.node(host.info.id) {
-            Some(node) if !node.is_down() => Err(is_back(host)),
+            Some(node) if !node.is_down() => Err(node_returned_error(host)),
             _ if let Some(new) = cluster.successor_of(request) => Err(has_moved(&new.name)),
             _ => Ok((remove.clone(), ())),
         };
@@ -618,7 +621,7 @@ fn has_moved(name: &str) -> Error {
     }
 }
 
-fn is_back(host: &Host) -> Error {
+fn node_returned_error(host: &Host) -> Error {
     let node = &host.info.name;
     Error::Conflict(format!("node {node} has just come back: try again"))
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use flotilla_engine::EngineReply;
 use flotilla_model::{ContainerId, Placement, Realm, RequestId};
-use flotilla_planner::scheduler::CreateOrder;
+use flotilla_planner::scheduler::CreateInput;
 use flotilla_runtime::clock;
 use http::{HeaderMap, StatusCode};
 use raft_store::ProposeError;
@@ -52,13 +52,13 @@ impl Containers {
     }
 
     /// Returns the container that an earlier leader has created for this request, or the number of the next attempt.
-    pub(super) async fn resume_create(&self, order: &CreateOrder<'_>) -> Result<Created, u8> {
-        if !order.is_repeated {
+    pub(super) async fn resume_create(&self, input: &CreateInput<'_>) -> Result<Created, u8> {
+        if !input.is_repeated {
             return Err(0);
         }
         let deadline = clock::deadline(OUTCOME_TIMEOUT);
         for number in 0..=u8::MAX {
-            let request = id_of_attempt(order.request, number);
+            let request = id_of_attempt(input.request, number);
             // Reconciliation either finds the container or releases the reservation.
             let timeout = deadline.saturating_duration_since(clock::instant());
             let _ = self.until_bound(request, timeout).await;
@@ -77,7 +77,7 @@ impl Containers {
     /// removed. Returns false if another container has the name.
     pub(super) async fn is_held_by_late_create(
         &self,
-        order: &CreateOrder<'_>,
+        input: &CreateInput<'_>,
         holder: Option<ContainerId>,
         deadline: Instant,
     ) -> bool {
@@ -87,7 +87,7 @@ impl Containers {
         let seen = self.core.fleet.inventory.get(&holder);
         let request = seen.map(|holder| holder.request);
         let is_own = request.is_none_or(|request| {
-            request.is_some_and(|request| is_attempt_of(order.request, request))
+            request.is_some_and(|request| is_attempt_of(input.request, request))
         });
         // If it is not seen, it was removed since the name was looked up.
         let is_leaving = is_own && self.core.cluster().placement_of(holder).is_none();
@@ -100,9 +100,9 @@ impl Containers {
 
     /// Turns a name conflict into success if the holder is an earlier attempt's container, kept because another client
     /// used it.
-    pub(super) fn unless_own(
+    pub(super) fn accept_own_conflict(
         &self,
-        order: &CreateOrder<'_>,
+        input: &CreateInput<'_>,
         error: Error,
     ) -> Result<Created, Error> {
         let cluster = self.core.cluster();
@@ -110,31 +110,31 @@ impl Containers {
             Error::NameInUse { holder, .. } => holder.and_then(|id| cluster.placement_of(id)),
             _ => None,
         };
-        let own = own.filter(|own| is_attempt_of(order.request, own.request));
+        let own = own.filter(|own| is_attempt_of(input.request, own.request));
         let created = own.and_then(|own| self.created_before(own));
-        created.ok_or_else(|| self.unless_undecided(order, error))
+        created.ok_or_else(|| self.timeout_if_undecided(input, error))
     }
 
     /// Turns a name conflict into a timeout if the name is reserved by an earlier attempt whose node is unresponsive.
-    fn unless_undecided(&self, order: &CreateOrder<'_>, error: Error) -> Error {
+    fn timeout_if_undecided(&self, input: &CreateInput<'_>, error: Error) -> Error {
         let Error::NameInUse { name, holder: None } = &error else {
             return error;
         };
         let cluster = self.core.cluster();
         let placement = cluster.placement_named(Realm::DEFAULT, name);
-        let own = placement.filter(|own| is_attempt_of(order.request, own.request));
+        let own = placement.filter(|own| is_attempt_of(input.request, own.request));
         let host = own.and_then(|own| self.core.fleet.host(&own.node));
         host.map_or(error, |host| host.timeout_error(OUTCOME_TIMEOUT).into())
     }
 
     /// Fails if the attempt before `next` still has a reservation and no container. Its engine may have created one, and without a
     /// name nothing else would prevent a second.
-    pub(super) fn expect_decided(&self, order: &CreateOrder<'_>, next: u8) -> Result<(), Error> {
-        let Some(last) = next.checked_sub(1).filter(|_| order.name.is_none()) else {
+    pub(super) fn expect_decided(&self, input: &CreateInput<'_>, next: u8) -> Result<(), Error> {
+        let Some(last) = next.checked_sub(1).filter(|_| input.name.is_none()) else {
             return Ok(());
         };
         let cluster = self.core.cluster();
-        let placement = cluster.placement(id_of_attempt(order.request, last));
+        let placement = cluster.placement(id_of_attempt(input.request, last));
         let undecided = placement.filter(|placement| placement.container.is_none());
         match undecided.and_then(|placement| self.core.fleet.host(&placement.node)) {
             Some(host) => Err(host.timeout_error(OUTCOME_TIMEOUT).into()),

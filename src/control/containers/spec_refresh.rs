@@ -144,7 +144,7 @@ impl Containers {
             create_spec_id: BlobId::from_bytes(blob.id.0),
             outdated: placement.create_spec_outdated,
             restarts: preferences.restarts,
-            asked: preferences.asked,
+            own_policy: preferences.own_policy,
             exclusive,
         });
         let proposal = Proposal {

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use flotilla_model::{BlobId, RequestId};
-use flotilla_planner::scheduler::CreateOrder;
+use flotilla_planner::scheduler::CreateInput;
 use flotilla_planner::view::Image;
 use flotilla_runtime::clock;
 use raft_store::Blob;
@@ -17,11 +17,11 @@ impl Containers {
     /// Returns the encrypted create spec of a new container. `None` if it is too large.
     pub(super) fn encrypted_spec(
         &self,
-        order: &CreateOrder<'_>,
+        input: &CreateInput<'_>,
         image: Option<&Image>,
         request: RequestId,
     ) -> Option<Blob> {
-        self.encrypt_spec(&CreateSpec::of(order, image), request)
+        self.encrypt_spec(&CreateSpec::of(input, image), request)
     }
 
     /// Encrypts a create spec for a request.

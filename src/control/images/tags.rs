@@ -50,11 +50,13 @@ impl Images {
     pub(crate) async fn check_platform(
         &self,
         reference: &str,
-        asked: &str,
+        requested: &str,
         host: &Host,
     ) -> Result<(), Error> {
-        let (Some(image), Some(wanted)) = (self.core.image(reference), Platform::asked(asked))
-        else {
+        let (Some(image), Some(wanted)) = (
+            self.core.image(reference),
+            Platform::parse_requested(requested),
+        ) else {
             return Ok(());
         };
         if image.id_on(&host.images()).is_some() {
@@ -62,10 +64,10 @@ impl Images {
         }
         let inspected = self.inspect_image(&image).await;
         match inspected.and_then(|reply| sole_platform(&reply.body)) {
-            Some(made_for) if !wanted.runs(&made_for) => Err(Error::OtherPlatform {
+            Some(image_platform) if !wanted.runs(&image_platform) => Err(Error::OtherPlatform {
                 image: reference.to_owned(),
-                made_for,
-                asked: asked.to_owned(),
+                image_platform,
+                requested: requested.to_owned(),
             }),
             _ => Ok(()),
         }

@@ -142,8 +142,7 @@ impl Images {
                     place.insert(flight.clone());
                     let images = Arc::clone(self);
                     let (image, host) = (image.clone(), Arc::clone(host));
-                    let span =
-                        tracing::info_span!("bring", image = image.id, node = %host.info.name);
+                    let span = tracing::info_span!("image transfer", image = image.id, node = %host.info.name);
                     spawn_detached(span, async move {
                         let guard = TransferGuard { images, key };
                         let outcome = guard.images.run_transfer(&image, &host).await;
@@ -155,11 +154,7 @@ impl Images {
             };
             let landed = flight.wait_for(Option::is_some).await;
             let outcome = landed.ok().and_then(|outcome| outcome.clone());
-            let broken = || {
-                Err(vec![Reason::permanent(
-                    "the manager failed: its log says why",
-                )])
-            };
+            let broken = || Err(vec![Reason::permanent("the manager failed: see its log")]);
             outcome.unwrap_or_else(broken).map_err(|reasons| {
                 let texts: Vec<_> = reasons.iter().map(|reason| reason.text.as_str()).collect();
                 Error::ImageTransferFailed {
@@ -254,7 +249,7 @@ impl Images {
         let silent = || {
             self.transfers.pause(&name.domain);
             let seconds = PULL_START_TIMEOUT.as_secs();
-            Reason::permanent(format!("{} did not answer within {seconds}s", name.domain))
+            Reason::permanent(format!("{} did not respond within {seconds}s", name.domain))
         };
         let tag = match image.tag.as_deref().map(ImageRef::parse) {
             // In containerd's image store, a digest is a name like any other and would keep the image from being
@@ -462,7 +457,7 @@ pub(crate) async fn finished(
             return failure(&buffer).map_or(Ok(()), |why| Err(Reason::permanent(why)));
         };
         let frame = frame.map_err(|error| {
-            Reason::transient(format!("the engine's answer broke off: {error}"))
+            Reason::transient(format!("the engine's response was interrupted: {error}"))
         })?;
         let Ok(part) = frame.into_data() else {
             continue;
@@ -475,7 +470,7 @@ pub(crate) async fn finished(
         }
         if buffer.len() > LINE_MAX_BYTES {
             return Err(Reason::permanent(
-                "the engine's answer has a line that does not end",
+                "the engine's response has an unterminated line",
             ));
         }
     }

@@ -14,7 +14,7 @@ use super::Core;
 use crate::Error;
 
 /// Binds the sealed key to its purpose.
-const SEALED_FOR: &[u8] = b"certificate authority";
+const ENCRYPTION_CONTEXT: &[u8] = b"certificate authority";
 
 impl Core {
     /// Opens the cluster's certificate authority. Creates it if the cluster has none yet.
@@ -24,7 +24,9 @@ impl Core {
             None => {
                 let serial = Serial::from_random(clock::random_bytes());
                 let new = Authority::create(self.settings.cluster, serial, clock::now())?;
-                let sealed_key = self.seal.seal(SEALED_FOR, clock::random_bytes(), &new.key);
+                let sealed_key =
+                    self.seal
+                        .seal(ENCRYPTION_CONTEXT, clock::random_bytes(), &new.key);
                 let new = flotilla_state::Authority {
                     certificate: new.certificate,
                     sealed_key,
@@ -34,7 +36,7 @@ impl Core {
                 self.cluster().authority().cloned().unwrap_or(new)
             }
         };
-        let key = self.seal.open(SEALED_FOR, &kept.sealed_key);
+        let key = self.seal.open(ENCRYPTION_CONTEXT, &kept.sealed_key);
         let key = key.map_err(AuthorityError::Sealed)?;
         Ok(Authority::open(kept.certificate, &key)?)
     }

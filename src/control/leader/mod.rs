@@ -20,7 +20,7 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use flotilla_engine::Fleet;
 use flotilla_model::encryption::Seal;
-use flotilla_model::inventory::Standing;
+use flotilla_model::inventory::Classification;
 use flotilla_model::{Caller, ClusterId, ManagerId, NodeId, Policy, Protocol, RequestId};
 use flotilla_planner::history::History;
 use flotilla_planner::scheduler::{Random, Scheduler};
@@ -123,12 +123,14 @@ impl Core {
         }
         let core = Arc::new(core);
         let weak = Arc::downgrade(&core);
-        let standing = move |container: &_| {
+        let classification = move |container: &_| {
             let core = weak.upgrade()?;
-            Some(core.view(|view| view.standing(container)))
+            Some(core.view(|view| view.classification(container)))
         };
         let inventory = &core.fleet.inventory;
-        inventory.register(move |container| standing(container).unwrap_or(Standing::AsLabelled));
+        inventory.register(move |container| {
+            classification(container).unwrap_or(Classification::AsLabelled)
+        });
         Ok(core)
     }
 

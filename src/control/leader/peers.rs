@@ -237,7 +237,8 @@ impl Core {
         let mut request = Request::new(full(body.clone()));
         *request.method_mut() = Method::POST;
         let reply = self.send_to_manager(leader, COMMANDS_PATH, request).await;
-        let reply = reply.inspect_err(|error| tracing::debug!(%error, "the leader did not answer"));
+        let reply =
+            reply.inspect_err(|error| tracing::debug!(%error, "the leader did not respond"));
         let reply = reply
             .ok()
             .filter(|reply| reply.status() == StatusCode::OK)?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use flotilla_engine::Host;
 use flotilla_model::Placement;
 use flotilla_model::admin_api::{Decision, Plan};
-use flotilla_planner::scheduler::{CreateOrder, NodeLossPlan, Shared};
+use flotilla_planner::scheduler::{CreateInput, NodeLossPlan, Shared};
 
 use super::Core;
 use crate::{Error, Leader};
@@ -21,13 +21,13 @@ impl Core {
     /// Plans the nodes of `count` containers like this one, and then the loss of the node `lose`.
     pub fn plan(
         &self,
-        order: Option<(&CreateOrder<'_>, u32)>,
+        input: Option<(&CreateInput<'_>, u32)>,
         lose: Option<&NodeLossPlan>,
     ) -> Result<Plan, Error> {
-        let image = order.and_then(|(order, _)| self.image(&order.wanted.image));
+        let image = input.and_then(|(input, _)| self.image(&input.wanted.image));
         let plan = self.with_random(|random| {
             self.schedule(|scheduler, view| {
-                scheduler.plan(view, order, image.as_deref(), lose, random)
+                scheduler.plan(view, input, image.as_deref(), lose, random)
             })
         });
         Ok(plan?)

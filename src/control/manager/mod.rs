@@ -120,7 +120,7 @@ impl Manager {
     /// Connects to the known nodes and the engines in `given`, and starts the background tasks. Returns once each
     /// engine has responded or failed, so duplicate host names are numbered in the order of `given`, and the first
     /// client sees the containers of all responsive engines.
-    pub fn pool(self: &Arc<Self>, given: Vec<Member>) -> BoxFuture<'_, ()> {
+    pub fn connect_nodes(self: &Arc<Self>, given: Vec<Member>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let (tasks, nodes) = (&self.core.tasks, || Arc::clone(&self.nodes));
             self.nodes.connect_all(given).await;

@@ -252,7 +252,7 @@ fn is_unstarted_and_unwanted(view: &View<'_>, id: ContainerId) -> bool {
         let placement = view.placement_of_task(task);
         !task.is_live()
             && placement.is_some_and(|placement| placement.holds_resources)
-            && services::sight(view, task) == TaskObservation::Made
+            && services::observe(view, task) == TaskObservation::Created
     })
 }
 

@@ -106,7 +106,7 @@ impl Networks {
         // The engine has a network of that name. It may be this one, created before a crash, or an earlier one of the
         // cluster, or an unmanaged one.
         host.reread(ListKind::Networks).await;
-        let mut all = host.info.networks.here().into_iter();
+        let mut all = host.info.networks.on_engine().into_iter();
         match all.find(|own| own.name == network.name) {
             Some(own) if own.id == network.id => return Ok(own),
             Some(earlier) => self.free_network_name(host, &earlier).await,
@@ -356,7 +356,7 @@ fn lacks_addresses(message: &str) -> bool {
 /// next node would be lost too, so no other node is tried.
 fn lost(network: &Network, error: flotilla_engine::Error) -> Error {
     let subnets = subnets(network.spec.as_bytes());
-    if subnets.is_empty() || !is_silence(&error) {
+    if subnets.is_empty() || !is_unresponsive(&error) {
         return error.into();
     }
     Error::NodeLostCreatingNetwork {
@@ -367,7 +367,7 @@ fn lost(network: &Network, error: flotilla_engine::Error) -> Error {
 }
 
 /// Returns true if the node does not respond at all. A machine whose engine has stopped still refuses connections.
-fn is_silence(error: &flotilla_engine::Error) -> bool {
+fn is_unresponsive(error: &flotilla_engine::Error) -> bool {
     match error {
         flotilla_engine::Error::Down { .. } => true,
         flotilla_engine::Error::Unreachable { source, .. } => matches!(
@@ -398,7 +398,7 @@ fn may_have_been_orphaned(
 
 /// Returns true if the state has the ID of the engine's network.
 fn is_recorded(network: &Network, node: NodeId, own: &ClusterNetwork) -> bool {
-    network.realised
+    network.binding
         == NetworkBinding::On {
             node,
             engine_id: Some(own.engine_id),
@@ -453,7 +453,7 @@ mod tests {
                 created: Timestamp::UNIX_EPOCH,
                 group: None,
                 pinned: false,
-                realised: NetworkBinding::Unbound,
+                binding: NetworkBinding::Unbound,
                 overlay: None,
                 deleting: false,
                 unmanaged_use: BTreeMap::new(),

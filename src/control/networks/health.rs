@@ -11,7 +11,7 @@ use std::time::Duration;
 use flotilla_engine::Host;
 use flotilla_model::admin_api::NetworkCheck;
 use flotilla_model::{ContainerId, Network};
-use flotilla_planner::overlay::protocol::Order;
+use flotilla_planner::overlay::protocol::SwitchRequest;
 use flotilla_planner::overlay::{SwitchStatus, problems, warnings};
 use flotilla_planner::view::{Switches, overlay};
 use flotilla_runtime::clock;
@@ -115,10 +115,13 @@ pub(crate) async fn request_report(
     host: Arc<Host>,
     switch: ContainerId,
 ) -> (Arc<Host>, Option<SwitchStatus>) {
-    let order = serde_json::to_string(&Order::Report).expect("an order is plain data");
+    let request = serde_json::to_string(&SwitchRequest::Report).expect("a request is plain data");
     // An earlier connection may have ended in the middle of a line.
-    let lines = format!("\n{order}\n");
-    let sending = tokio::time::timeout(TIMEOUT, host.say(switch, &lines, SwitchStatus::read));
+    let lines = format!("\n{request}\n");
+    let sending = tokio::time::timeout(
+        TIMEOUT,
+        host.attach_and_send(switch, &lines, SwitchStatus::read),
+    );
     let report = sending.await.ok().and_then(Result::ok);
     (host, report)
 }

@@ -210,7 +210,7 @@ impl Networks {
                     Ok(_) => break,
                     Err(Error::Refused(refusal @ Refusal::NetworkInUse { .. })) => {
                         // An engine may have removed the containers a moment ago, and the manager does not know it yet.
-                        let forgotten = self.forget_one_gone(id).await;
+                        let forgotten = self.release_one_missing(id).await;
                         if !matches!(forgotten, Ok(true)) {
                             self.core.log_failure(forgotten);
                             return Err(self.in_use_error(id, &silent, refusal));
@@ -290,7 +290,7 @@ impl Networks {
 
     /// Asks engines about the placements in the network. Ends the first one whose container is gone, and returns true
     /// if there was one.
-    async fn forget_one_gone(&self, id: NetworkId) -> Result<bool, Error> {
+    async fn release_one_missing(&self, id: NetworkId) -> Result<bool, Error> {
         for placement in self
             .core
             .view(|view| networks::placements_in_network(view, id))
@@ -437,7 +437,7 @@ impl Networks {
             flotilla_planner::view::overlay::is_network_needed_on(view, network, host.info.id)
         }) {
             return Err(Error::Conflict(format!(
-                "network {} is not on node {} yet: it comes with the first container that the cluster makes there",
+                "network {} is not on node {} yet: it is created with the cluster's first container there",
                 network.name, host.info.name
             )));
         }

@@ -30,10 +30,10 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The default resolver options of nodes, as found in the files of their switches.
 #[derive(Debug, Default)]
-pub(crate) struct DefaultOptions(Mutex<BTreeMap<NodeId, OfNode>>);
+pub(crate) struct DefaultOptions(Mutex<BTreeMap<NodeId, OptionsBySwitch>>);
 
 /// The options by switch and by its start time, since an engine writes the file at each start.
-type OfNode = BTreeMap<(ContainerId, Option<i64>), Arc<OnceCell<Vec<String>>>>;
+type OptionsBySwitch = BTreeMap<(ContainerId, Option<i64>), Arc<OnceCell<Vec<String>>>>;
 
 impl Networks {
     /// Returns the resolver options that a node's engine gives a container without any. Empty if none of the networks

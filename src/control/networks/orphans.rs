@@ -20,7 +20,7 @@ impl Networks {
         name_is_needed: bool,
     ) -> Result<(), JobError> {
         let node = host.info.id;
-        let is_overlay = host.info.networks.crosses(id) || self.has_switch(node, id);
+        let is_overlay = host.info.networks.is_overlay(id) || self.has_switch(node, id);
         let _guard = match is_overlay {
             true => self.locks.lock_on(id, node).await,
             false => self.locks.lock(id).await,

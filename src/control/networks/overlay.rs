@@ -121,7 +121,7 @@ impl Networks {
             let image = self
                 .core
                 .view(|view| overlay::switch_image(view, &host.observed()).cloned());
-            let image = image.map_err(|why| unable(host, &network, &why))?;
+            let image = image.map_err(|why| overlay_error(host, &network, &why))?;
             if host.inspect_image(&image.name()).await?.status == StatusCode::NOT_FOUND {
                 import_image(host, &image).await?;
             }
@@ -138,7 +138,7 @@ impl Networks {
         let obstacle = self
             .core
             .view(|view| overlay::overlay_obstacle(view, network, &host.observed()));
-        obstacle.map_or(Ok(()), |why| Err(unable(host, network, &why)))
+        obstacle.map_or(Ok(()), |why| Err(overlay_error(host, network, &why)))
     }
 
     /// Returns the body that creates the bridge.
@@ -180,7 +180,7 @@ impl Networks {
         let image = self
             .core
             .view(|view| overlay::switch_image(view, &host.observed()).cloned());
-        let image = image.map_err(|why| unable(host, network, &why))?;
+        let image = image.map_err(|why| overlay_error(host, network, &why))?;
         let body = self.switch_body(host, network, &image)?;
         let mut created = host.create_container(Some(&name), body.clone()).await?;
         if created.status == StatusCode::NOT_FOUND {
@@ -262,7 +262,7 @@ pub(super) fn switch_name(network: NetworkId) -> String {
     format!("{SWITCH_NAME_PREFIX}{}", &network.to_string()[..12])
 }
 
-fn unable(host: &Host, network: &Network, why: &str) -> Error {
+fn overlay_error(host: &Host, network: &Network, why: &str) -> Error {
     Error::Conflict(format!(
         "node {} cannot take part in overlay network {}: {why}",
         host.info.name, network.name

@@ -130,7 +130,7 @@ impl Round {
         for container in redirected {
             let running = view.inventory.get(&container).filter(|it| it.state.is_up());
             let target = running.and_then(|running| {
-                let first = running.crossing.first();
+                let first = running.overlay_memberships.first();
                 let clients = first.map(|membership| self.clients(view, membership.network));
                 let mut clients = clients.iter().flat_map(|clients| clients.iter());
                 let is_restored = match clients.find(|one| one.container.id == container) {

@@ -15,7 +15,7 @@ use flotilla_engine::Host;
 use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, Key, NetworkId};
 use flotilla_planner::overlay::ConfigResponse;
-use flotilla_planner::overlay::protocol::Order;
+use flotilla_planner::overlay::protocol::SwitchRequest;
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::wait_until;
 use futures_util::StreamExt as _;
@@ -176,7 +176,10 @@ impl Networks {
         let Some(now) = now.filter(|now| now.state.is_up()) else {
             return;
         };
-        let memberships = before.crossing.iter().chain(&now.crossing);
+        let memberships = before
+            .overlay_memberships
+            .iter()
+            .chain(&now.overlay_memberships);
         let networks: Vec<_> = memberships.map(|membership| membership.network).collect();
         let term = self.core.term();
         let _ = tokio::time::timeout(NAMES_TIMEOUT, term.switches.until_updated(&networks)).await;
@@ -251,7 +254,7 @@ impl Networks {
         };
         let node = &host.info.name;
         let known = match send_update(&host, &one).await {
-            Ok(ConfigResponse::Taken) => Some(Known {
+            Ok(ConfigResponse::Applied) => Some(Known {
                 revision,
                 content: Some(one.content),
             }),
@@ -274,17 +277,17 @@ impl Networks {
 /// Encodes the configuration, followed by a report request that acknowledges it. The leading newline ends any partial
 /// line from an earlier connection.
 fn lines(one: &Update) -> String {
-    let configure = Order::Configure(Box::new(one.complete()));
-    let orders = [configure, Order::Report].map(|order| {
-        let order = serde_json::to_string(&order).expect("an order is plain data");
-        order + "\n"
+    let configure = SwitchRequest::Configure(Box::new(one.complete()));
+    let requests = [configure, SwitchRequest::Report].map(|request| {
+        let request = serde_json::to_string(&request).expect("a request is plain data");
+        request + "\n"
     });
-    format!("\n{}", orders.concat())
+    format!("\n{}", requests.concat())
 }
 
 async fn send_update(host: &Host, one: &Update) -> Result<ConfigResponse, flotilla_engine::Error> {
     let lines = lines(one);
     let response = |output: &[u8]| ConfigResponse::read(output, one.configuration.revision);
-    let exchange = host.say(one.switch, &lines, response);
+    let exchange = host.attach_and_send(one.switch, &lines, response);
     host.within(TIMEOUT, exchange).await
 }

@@ -27,7 +27,7 @@ impl Nodes {
             let name = &host.info.name;
             if responds(&host).await {
                 return Err(Error::Conflict(format!(
-                    "node {name} answers, so it is not lost: `flotilla node drain {name}` has its containers leave it"
+                    "node {name} responds, so it is not lost: `flotilla node drain {name}` has its containers leave it"
                 )));
             }
             if self.is_reached_elsewhere(node).await {

@@ -142,7 +142,7 @@ impl Nodes {
                 self.update_outage();
             }
             poll_until(ATTEMPT_INTERVAL, || is_silent() || !is_doubtful()).await;
-            if self.is_back_for_others(host.info.id).await {
+            if self.is_reachable_by_peer(host.info.id).await {
                 host.update_evidence(|evidence| *evidence = Evidence::UNKNOWN);
                 tokio::time::sleep(HOST_INTERVAL).await;
                 continue;
@@ -178,7 +178,7 @@ impl Nodes {
     }
 
     /// Returns true if this manager is the leader and another manager can reach a node that is marked down.
-    async fn is_back_for_others(&self, node: NodeId) -> bool {
+    async fn is_reachable_by_peer(&self, node: NodeId) -> bool {
         let is_leader = self.core.store.status().borrow().is_leader();
         is_leader && self.core.cluster().is_down(node) && self.is_reached_elsewhere(node).await
     }
@@ -254,7 +254,7 @@ impl Nodes {
             let containers = self.core.view(|view| view.ports_to_check(host.info.id));
             let checks: Vec<_> = containers
                 .into_iter()
-                .map(|(request, ports)| self.if_serving(host, request, ports))
+                .map(|(request, ports)| self.probe_container_ports(host, request, ports))
                 .collect();
             let results = stream::iter(checks).buffer_unordered(CONCURRENT_CHECKS);
             let serving: BTreeSet<_> = results.filter_map(std::future::ready).collect().await;
@@ -266,7 +266,7 @@ impl Nodes {
     }
 
     /// Returns the container if one of its ports accepts a connection.
-    async fn if_serving(
+    async fn probe_container_ports(
         &self,
         host: &Host,
         container: RequestId,

@@ -30,9 +30,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time after a node's timeout until it is down in the state too, unless another manager reaches it.
 const DECISION_DELAY: Duration = Duration::from_secs(3);
 /// The prefix of the health reason when only this follower cannot reach a node.
-const MISSED_HERE: &str = "this manager does not reach it, others do";
+const UNREACHABLE_FROM_FOLLOWER: &str = "this manager does not reach it, others do";
 /// The same at the leader, whose view counts when containers are placed.
-const MISSED_BY_LEADER: &str =
+const UNREACHABLE_FROM_LEADER: &str =
     "another manager reaches it, but not the one that leads (`flotilla manager step-down`)";
 /// The delay before the other managers are asked again, while a client waits.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -109,8 +109,8 @@ impl Nodes {
         let is_undecided = Duration::try_from(silent).unwrap_or_default() < decided;
         let is_missed = health.liveness == Liveness::Down && !is_down && !is_undecided;
         let elsewhere = match self.core.leader() {
-            Leader::Me if !self.core.is_alone() => Some(MISSED_BY_LEADER),
-            Leader::Other(_) => Some(MISSED_HERE),
+            Leader::Me if !self.core.is_alone() => Some(UNREACHABLE_FROM_LEADER),
+            Leader::Other(_) => Some(UNREACHABLE_FROM_FOLLOWER),
             Leader::Me | Leader::Nobody => None,
         };
         if let Some(elsewhere) = elsewhere.filter(|_| is_missed) {

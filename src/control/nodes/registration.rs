@@ -46,7 +46,12 @@ impl Nodes {
                     self.resolve_address(&member.endpoint, address, None),
                 )
             };
-            let (contacted, address) = self.core.fleet.turns.take(Box::pin(connecting)).await;
+            let (contacted, address) = self
+                .core
+                .fleet
+                .sync_throttle
+                .take(Box::pin(connecting))
+                .await;
             (contact, contacted, address)
         });
         for (contact, contacted, address) in futures_util::future::join_all(contacts).await {
@@ -57,13 +62,18 @@ impl Nodes {
                 tracing::warn!(
                     engine,
                     reason,
-                    "no engine was given, and this machine has none that answers"
+                    "no engine was given, and this machine has none that responds"
                 );
                 tracing::warn!("{NO_NODES}");
                 continue;
             }
             // An engine that accepts a connection and does not respond may be starting.
-            let silent = |_| Err(format!("no answer within {}ms", START_TIMEOUT.as_millis()));
+            let silent = |_| {
+                Err(format!(
+                    "no response within {}ms",
+                    START_TIMEOUT.as_millis()
+                ))
+            };
             let contacted = contacted.unwrap_or_else(silent);
             match contact.node {
                 Some(node) => self.resume(node, &contact.member, contacted, address),
@@ -136,8 +146,8 @@ impl Nodes {
     }
 
     /// Returns the name that the configuration gives to the engine at this endpoint.
-    pub fn given_name(&self, endpoint: &Endpoint) -> Option<&NodeName> {
-        self.core.settings.given_names.get(endpoint)
+    pub fn configured_name(&self, endpoint: &Endpoint) -> Option<&NodeName> {
+        self.core.settings.configured_names.get(endpoint)
     }
 
     /// Changes an operator's settings of a node.
@@ -268,11 +278,11 @@ impl Nodes {
             return;
         }
         let span = tracing::info_span!("join", engine = member.endpoint.shown());
-        let joining = Arc::clone(self).keep_trying(member);
+        let joining = Arc::clone(self).retry_registration(member);
         self.core.tasks.spawn_until_stopped(span, joining);
     }
 
-    async fn keep_trying(self: Arc<Self>, member: Member) {
+    async fn retry_registration(self: Arc<Self>, member: Member) {
         loop {
             tokio::time::sleep(CONNECT_INTERVAL).await;
             let contacted = self.contact_engine(&member).await;

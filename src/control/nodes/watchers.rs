@@ -195,7 +195,7 @@ impl Nodes {
             tokio::time::timeout(START_TIMEOUT, self.contact_engine(&member)),
             self.resolve_address(&member.endpoint, node.address.as_deref(), None),
         );
-        let contacted = contacted.unwrap_or_else(|_| Err("no answer".to_owned()));
+        let contacted = contacted.unwrap_or_else(|_| Err("no response".to_owned()));
         self.core.fleet.remove(&node.id).await;
         self.resume(node.id, &member, contacted, address);
         self.core.fleet.set_join_error(&member.endpoint, None);

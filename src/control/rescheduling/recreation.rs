@@ -19,7 +19,7 @@ use flotilla_model::inventory::{Container, tag_name};
 use flotilla_model::{BlobId, ContainerId, Key, NetworkId, Placement, RequestId};
 use flotilla_planner::reconcile::{Job, unchecked_replacement};
 use flotilla_planner::requests::containers::create::uses_exposed_ports;
-use flotilla_planner::scheduler::{Choice, CreateOrder, retained_port_numbers};
+use flotilla_planner::scheduler::{Choice, CreateInput, retained_port_numbers};
 use flotilla_planner::view::{Joins, OriginalImage, View, images, moves, networks, overlay};
 use flotilla_runtime::clock;
 use flotilla_state::{Command, RestartStep};
@@ -235,12 +235,12 @@ impl Rescheduler {
             .with_node_socket(first, placement, host)
             .await?;
         let policies = Policies::default();
-        let order = CreateOrder {
+        let input = CreateInput {
             name: Some(placement.name.clone()),
             body: &first,
             query: spec.query.clone(),
             version: spec.version,
-            ..CreateOrder::new(&wanted, &policies, self.core.as_caller(), placement.request)
+            ..CreateInput::new(&wanted, &policies, self.core.as_caller(), placement.request)
         };
         let choice = Choice {
             node: placement.node,
@@ -254,7 +254,7 @@ impl Rescheduler {
         let (name, request) = (&placement.name, placement.request);
         let outcome = self
             .containers
-            .prepare_and_create(&order, name, request, &choice, host);
+            .prepare_and_create(&input, name, request, &choice, host);
         let outcome = outcome.await?;
         if let Some(container) = created(&outcome).filter(|_| !others.is_empty()) {
             let joined = self.join_others(host, container, request, &choice.joins, others);

@@ -55,7 +55,7 @@ impl Services {
         let _guard = self.pulls.lock(image.to_owned()).await;
         match self.image_for_task(image) {
             Some(_) => Ok(()),
-            None => self.pull_somewhere(service, image).await,
+            None => self.pull_on_any_node(service, image).await,
         }
     }
 
@@ -76,7 +76,7 @@ impl Services {
         }
     }
 
-    async fn pull_somewhere(&self, service: &Service, image: &str) -> Result<(), Reason> {
+    async fn pull_on_any_node(&self, service: &Service, image: &str) -> Result<(), Reason> {
         let auth = self.registry_auth(service);
         let mut reasons = Vec::new();
         for host in self.pulling_hosts(service, &[]) {
@@ -132,7 +132,7 @@ impl Services {
         });
         let unfit = unfit.unwrap_or_default();
         let cluster = self.core.cluster();
-        let takes_work = |host: &Arc<Host>| {
+        let accepts_containers = |host: &Arc<Host>| {
             let node = cluster.node(host.info.id);
             node.is_some_and(|node| node.is_ready() && node.availability == Availability::Active)
         };
@@ -141,7 +141,9 @@ impl Services {
         let mut seen = BTreeSet::new();
         let chosen = preferred
             .chain(hosts.values())
-            .filter(|host| host.is_up() && takes_work(host) && !unfit.contains(&host.info.id))
+            .filter(|host| {
+                host.is_up() && accepts_containers(host) && !unfit.contains(&host.info.id)
+            })
             .filter(|host| seen.insert(host.info.id));
         chosen.take(MAX_PULL_NODES).cloned().collect()
     }

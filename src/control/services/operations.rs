@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use flotilla_model::{Caller, Protocol, RequestId, Sealed, Service, ServiceId};
-use flotilla_planner::requests::services::spec_change::{ServiceOrder, Specs, read};
+use flotilla_planner::requests::services::spec_change::{ServiceUpdate, Specs, read};
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, Refusal};
 use futures_util::future::BoxFuture;
@@ -91,17 +91,17 @@ impl Services {
         &'a self,
         id: ServiceId,
         version: u64,
-        order: ServiceOrder,
+        update: ServiceUpdate,
         request: RequestId,
         caller: &'a Caller,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let sealed = order.registry_auth().map(|auth| self.seal_auth(id, auth));
+            let sealed = update.registry_auth().map(|auth| self.seal_auth(id, auth));
             let decide = |cluster: &Arc<Cluster>| {
                 let command = Command::UpdateService {
                     service: id,
                     version,
-                    change: self.specs(cluster).change(id, &order, sealed.clone())?,
+                    change: self.specs(cluster).change(id, &update, sealed.clone())?,
                 };
                 let proposal = Proposal::new(request, caller.clone(), command);
                 Ok::<_, Error>((proposal, ()))

@@ -104,7 +104,7 @@ impl Services {
         let reload = Box::pin(self.reload_task(task, new, signal));
         let why = match tokio::time::timeout(TIMEOUT, reload).await {
             Ok(done) => done.err()?.to_string(),
-            Err(_) => "it has not started, or its node does not answer".to_owned(),
+            Err(_) => "it has not started, or its node does not respond".to_owned(),
         };
         Some(format!("task {}: {why}", task.id))
     }
@@ -139,7 +139,7 @@ impl Services {
             let task = view.cluster.task(task.service, task.id);
             let task = task.filter(|task| task.is_live() && task.desired >= TaskState::Running)?;
             let placement = Placement::clone(view.placement_of_task(task)?);
-            Some((placement, services::sight(view, task).is_up()))
+            Some((placement, services::observe(view, task).is_up()))
         };
         let observed = |view: &View<'_>| match current(view) {
             Some((

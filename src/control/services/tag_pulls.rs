@@ -31,7 +31,7 @@ use crate::services::images::{PULL_STALL_TIMEOUT, begin_pull};
 /// How long tasks wait for a registry's first response. The pull itself continues.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the result of a pull is remembered at least.
-const REMEMBERED: Duration = Duration::from_secs(3600);
+const RESULT_TTL: Duration = Duration::from_secs(3600);
 
 /// The latest pull of each tag. A service with registry credentials has its own.
 #[derive(Debug, Default)]
@@ -204,7 +204,7 @@ impl TagPulls {
         };
         if pulls.insert(key, pull.clone()).is_none() {
             let now = clock::instant();
-            pulls.retain(|_, pull| now.saturating_duration_since(pull.deadline) < REMEMBERED);
+            pulls.retain(|_, pull| now.saturating_duration_since(pull.deadline) < RESULT_TTL);
         }
         pull
     }

@@ -68,12 +68,14 @@ impl Services {
 
     /// Waits until no switch passes new connections to a task that is to stop.
     async fn leave_addresses(&self, term: &Term, id: ContainerId) {
-        let crossing = self.core.view(|view| {
+        let overlay_memberships = self.core.view(|view| {
             let container = view.inventory.get(&id);
-            let joined = container.into_iter().flat_map(|one| &one.crossing);
+            let joined = container
+                .into_iter()
+                .flat_map(|one| &one.overlay_memberships);
             joined.map(|joined| joined.network).collect::<Vec<_>>()
         });
-        if crossing.is_empty() {
+        if overlay_memberships.is_empty() {
             return;
         }
         let is_taking = |view: &View<'_>| {
@@ -83,7 +85,7 @@ impl Services {
         self.core
             .until_view(|_| vec![Key::Container(id)], |view| !is_taking(view))
             .await;
-        term.switches.until_updated(&crossing).await;
+        term.switches.until_updated(&overlay_memberships).await;
     }
 
     /// Removes a task's container and its anonymous volumes.

@@ -226,14 +226,14 @@ impl Services {
         {
             return why;
         }
-        let why = self.why_it_waits(task);
+        let why = self.wait_reason(task);
         let mut cache = self.pending_reasons.lock();
         cache.retain(|_, (until, _)| now < *until);
         cache.insert(key, (clock::deadline(CACHE_TTL), why.clone()));
         why
     }
 
-    fn why_it_waits(&self, task: &Task) -> Option<Obstacle> {
+    fn wait_reason(&self, task: &Task) -> Option<Obstacle> {
         let term = self.core.term();
         let cluster = self.core.cluster();
         let waiting = Waiting::find(&cluster, task.service, task.id)?;

@@ -37,7 +37,11 @@ impl Volumes {
     fn missing_volume(&self, name: &str) -> Option<(Arc<Host>, VolumeSpec)> {
         let cluster = self.core.cluster();
         let volume = cluster.volume(Realm::DEFAULT, name)?;
-        let VolumeLocation::On { node, made: true } = volume.residence else {
+        let VolumeLocation::On {
+            node,
+            is_created: true,
+        } = volume.location
+        else {
             return None;
         };
         let host = self.core.fleet.host(&node)?;

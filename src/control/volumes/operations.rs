@@ -100,7 +100,7 @@ pub struct VolumeRemovalRequest<'a> {
     /// The nodes that have the volume.
     pub hosts: Vec<Arc<Host>>,
     /// Remove only these nodes' copies, and keep the volume's record.
-    pub in_part: bool,
+    pub is_partial: bool,
     /// The request for each engine.
     pub call: EngineCall,
     /// Defer the removal on nodes that are down.
@@ -116,8 +116,8 @@ impl Volumes {
         caller: &'a Caller,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let made = has_it.is_some();
-            self.record_volume(spec, has_it, made, caller).await
+            let is_created = has_it.is_some();
+            self.record_volume(spec, has_it, is_created, caller).await
         })
     }
 
@@ -149,7 +149,7 @@ impl Volumes {
                 refused => refused,
             };
             // A previously unbound volume becomes unbound again.
-            let was_here = |before: &Arc<Volume>| before.residence.nodes().any(|at| at == node);
+            let was_here = |before: &Arc<Volume>| before.location.nodes().any(|at| at == node);
             if !before.as_ref().is_some_and(was_here) {
                 let on = before.map(|_| node);
                 self.core
@@ -163,11 +163,15 @@ impl Volumes {
         &self,
         spec: VolumeSpec,
         on: Option<NodeId>,
-        made: bool,
+        is_created: bool,
         caller: &Caller,
     ) -> Result<(), Error> {
         let request = RequestId::from_bytes(flotilla_runtime::clock::random_bytes());
-        let add = Command::AddVolume { spec, on, made };
+        let add = Command::AddVolume {
+            spec,
+            on,
+            is_created,
+        };
         self.core
             .commit_for(request, caller.clone(), add)
             .await
@@ -212,7 +216,13 @@ impl Volumes {
             let watch = stray_volumes::volume_watch(&cluster, node, name);
             let record = cluster.volume(Realm::DEFAULT, name);
             watch.is_some_and(|watch| watch.reserved <= term.last_earlier_command)
-                && record.is_some_and(|it| it.residence == VolumeLocation::On { node, made: false })
+                && record.is_some_and(|it| {
+                    it.location
+                        == VolumeLocation::On {
+                            node,
+                            is_created: false,
+                        }
+                })
         };
         let mut mounted = wanted.volumes.iter();
         if flotilla_runtime::clock::instant() >= until
@@ -256,7 +266,7 @@ impl Volumes {
     /// show the removed volume, whose new record would then outlast a failed create.
     pub(crate) fn discount_listed(&self, reservation: &mut Reservation) {
         for volume in &mut reservation.new_volumes {
-            volume.made &= self.locks.0.can_share(&reservation.node);
+            volume.is_created &= self.locks.0.can_share(&reservation.node);
         }
     }
 
@@ -264,23 +274,23 @@ impl Volumes {
     /// deferred.
     pub fn remove_volume<'a>(
         &'a self,
-        order: VolumeRemovalRequest<'a>,
+        removal: VolumeRemovalRequest<'a>,
         caller: &'a Caller,
     ) -> BoxFuture<'a, Result<VolumeRemoval, Error>> {
         Box::pin(async move {
             let term = self.core.term();
-            let name = order.name;
-            let mut hosts = order.hosts;
+            let name = removal.name;
+            let mut hosts = removal.hosts;
             hosts.sort_by_key(|host| host.info.id);
             let mut locks = Vec::new();
             for host in &hosts {
                 locks.push(self.locks.for_removal(host.info.id).await);
             }
             let on: BTreeSet<NodeId> = hosts.iter().map(|host| host.info.id).collect();
-            self.expect_unmounted(name, on.clone(), order.in_part)
+            self.expect_unmounted(name, on.clone(), removal.is_partial)
                 .await?;
             let (up, down): (Vec<_>, Vec<_>) = hosts.into_iter().partition(|host| host.is_up());
-            if let Some(host) = down.first().filter(|_| !order.force) {
+            if let Some(host) = down.first().filter(|_| !removal.force) {
                 host.ready()?;
             }
             let (mut gone, mut had_it) = (Vec::new(), !down.is_empty() || up.is_empty());
@@ -292,7 +302,7 @@ impl Volumes {
                 let result = self.cleanup.remove_kept_users(host, name).await;
                 log_if_failed(host, &name, &result);
                 match host
-                    .within(REMOVE_TIMEOUT, host.call(order.call.clone()))
+                    .within(REMOVE_TIMEOUT, host.call(removal.call.clone()))
                     .await
                 {
                     Ok(reply) if reply.status.is_success() => {
@@ -302,11 +312,11 @@ impl Volumes {
                     Ok(reply) if reply.status == StatusCode::NOT_FOUND => gone.push(host.info.id),
                     Ok(reply) => outcome = Ok(VolumeRemoval::Refused(reply)),
                     Err(error) => {
-                        if order.force {
+                        if removal.force {
                             // After this, the manager knows whether the node is down.
                             host.reread(ListKind::Volumes).await;
                         }
-                        if order.force && !host.is_up() {
+                        if removal.force && !host.is_up() {
                             had_it = true;
                             due.push(host.info.id);
                             unanswered = Some(error);
@@ -318,7 +328,7 @@ impl Volumes {
             }
             // A container that has mounted the volume in the meantime would see the data left on these nodes.
             let mut is_kept = false;
-            if matches!(outcome, Ok(VolumeRemoval::Done)) && !order.in_part {
+            if matches!(outcome, Ok(VolumeRemoval::Done)) && !removal.is_partial {
                 let has_data = !due.is_empty();
                 let is_forgotten = forget_volume(&term, name, None, due, caller).await?;
                 is_kept = has_data && !is_forgotten;
@@ -336,7 +346,7 @@ impl Volumes {
                 if let Some(error) = unanswered {
                     return Err(error.into());
                 }
-                self.expect_unmounted(name, on, order.in_part).await?;
+                self.expect_unmounted(name, on, removal.is_partial).await?;
                 let why = format!("remove {name}: volume is in use");
                 return Err(Error::Conflict(why));
             }
@@ -398,17 +408,17 @@ impl Volumes {
         gone
     }
 
-    /// Fails like an engine if a container mounts the volume. Checks the given nodes and, unless `in_part` is set, all
+    /// Fails like an engine if a container mounts the volume. Checks the given nodes and, unless `is_partial` is set, all
     /// nodes of the volume's record. A container may have been removed a moment ago, so its engine is queried.
     async fn expect_unmounted(
         &self,
         name: &str,
         mut nodes: BTreeSet<NodeId>,
-        in_part: bool,
+        is_partial: bool,
     ) -> Result<(), Error> {
         let cluster = self.core.cluster();
-        if let Some(volume) = cluster.volume(Realm::DEFAULT, name).filter(|_| !in_part) {
-            nodes.extend(volume.residence.nodes());
+        if let Some(volume) = cluster.volume(Realm::DEFAULT, name).filter(|_| !is_partial) {
+            nodes.extend(volume.location.nodes());
         }
         let mut in_use = Vec::new();
         for node in nodes {

@@ -66,7 +66,7 @@ impl Notice {
             Self::CrossOrigin => (S::FORBIDDEN, "Cross-site request blocked", "The dashboard accepts requests from its own pages only.".into()),
             Self::MissingIdentity => (S::FORBIDDEN, "The proxy did not identify you", "It must set X-Forwarded-User, and X-Flotilla-Role to look, operate or all.".into()),
             Self::NoPage => (S::NOT_FOUND, "No such page", String::new()),
-            Self::NoManager(why) => (S::BAD_GATEWAY, "The manager does not answer", why.replace('&', "&amp;").replace('<', "&lt;")),
+            Self::NoManager(why) => (S::BAD_GATEWAY, "The manager does not respond", why.replace('&', "&amp;").replace('<', "&lt;")),
         }
     }
 }

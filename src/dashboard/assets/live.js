@@ -21,7 +21,7 @@ function connect() {
   stream = new EventSource(main.dataset.live);
   stream.onmessage = (event) => show(JSON.parse(event.data));
   stream.onerror = () => {
-    notice.textContent = "The manager does not answer, so this page may be out of date. Trying again.";
+    notice.textContent = "The manager does not respond, so this page may be out of date. Trying again.";
     reconnectAfter(RETRY_MS);
   };
 }

@@ -56,7 +56,7 @@ fn report_engine(world: &mut World, node: NodeId) {
         capacity: Resources::new(4_000_000_000, 8 * GIB),
         allocatable: None,
         generic: Default::default(),
-        platform: Platform::asked("linux/amd64").unwrap(),
+        platform: Platform::parse_requested("linux/amd64").unwrap(),
         engine_version: "28.5.2".to_owned(),
         api: ApiRange {
             min: ApiVersion::MAX,
@@ -115,7 +115,7 @@ fn with_service() -> World {
     };
     world.apply(Command::StepTasks {
         service,
-        made: 0,
+        tasks_created: 0,
         steps: (1..=3).map(add).collect(),
     });
     let task = world
@@ -136,7 +136,7 @@ fn with_service() -> World {
     }];
     world.apply(Command::StepTasks {
         service,
-        made: 3,
+        tasks_created: 3,
         steps,
     });
     world
@@ -221,7 +221,7 @@ fn waiting_page_shows_reasons_and_remedies() {
     let mut world = with_service();
     world.apply(
         serde_json::from_value(
-            json!({"command": "mark_node_down", "node": id(2), "reason": "no answer"}),
+            json!({"command": "mark_node_down", "node": id(2), "reason": "no response"}),
         )
         .unwrap(),
     );

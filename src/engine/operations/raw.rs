@@ -75,7 +75,7 @@ impl Host {
     }
 
     fn body_of(&self, call: EngineCall) -> Pending<'_, Bytes> {
-        Box::pin(self.ask(call).map_ok(|reply| reply.body))
+        Box::pin(self.call_checked(call).map_ok(|reply| reply.body))
     }
 }
 
@@ -135,7 +135,7 @@ impl Host {
         noprune: bool,
     ) -> Pending<'_, ()> {
         let target = format!("/images/{}?force={force}&noprune={noprune}", escape(image));
-        Box::pin(self.ask(EngineCall::delete(target)).map_ok(drop))
+        Box::pin(self.call_checked(EngineCall::delete(target)).map_ok(drop))
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use flotilla_model::inventory::NodeInfo;
 use flotilla_model::{ClusterId, Endpoint, NodeId, NodeName};
 use flotilla_runtime::spawn::{Tasks, spawn_detached};
-use flotilla_transport::{Connection, Dial, DialFactory, Dialling};
+use flotilla_transport::{Connection, Dial, DialFactory, DialFuture};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
 
 use crate::client::REPLY_MAX_BYTES;
@@ -69,7 +69,7 @@ impl Engine {
 }
 
 impl Dial for Engine {
-    fn dial(&self) -> Dialling {
+    fn dial(&self) -> DialFuture {
         let (engine, (client, server)) = (*self, tokio::io::duplex(CHUNK_BYTES));
         // A client that has reached its limit closes the connection.
         let responding = async move { drop(engine.respond(server).await) };

@@ -107,7 +107,9 @@ impl Watcher {
     fn network_line(&self, event: &Event<'_>) -> Option<Result<Vec<u8>, Malformed>> {
         let node = &self.host.info;
         let name = event.attribute("name").unwrap_or_default();
-        let managed_id = node.networks.told(&event.action, &event.actor, name);
+        let managed_id = node
+            .networks
+            .id_for_event(&event.action, &event.actor, name);
         // Until the engine has listed a part, only its name identifies it.
         let is_overlay = self.ring.is_overlay(name)
             || managed_id.is_some_and(|id| node.networks.was_overlay(id));

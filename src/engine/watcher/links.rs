@@ -29,9 +29,9 @@ impl Watcher {
     pub(super) fn resolve_on_node(&self, references: &[String]) -> Vec<ContainerId> {
         let node = &self.host.info;
         let find = |reference: &String| {
-            let there = self.inventory.find(&format!("{}/{reference}", node.name));
-            match (there, self.inventory.find(reference)) {
-                (Found::One(there), _) => Some(there.id),
+            let present = self.inventory.find(&format!("{}/{reference}", node.name));
+            match (present, self.inventory.find(reference)) {
+                (Found::One(present), _) => Some(present.id),
                 (_, Found::One(found)) if found.host.id == node.id => Some(found.id),
                 _ => None,
             }

@@ -48,7 +48,7 @@ impl Watcher {
         let has_image_events = host.facts().has_image_events();
         self.pending_reads.push(Box::pin(async move {
             let all = EngineCall::get("/containers/json?all=1");
-            let listed = with_timeout(&host, host.client.ask(all)).await;
+            let listed = with_timeout(&host, host.client.call_checked(all)).await;
             ReadResult::All(listed.map(|listed| listed.body))
         }));
         // Engines with complete image events are slow to list images.
@@ -73,7 +73,7 @@ impl Watcher {
         };
         let items = items.into_iter().map(|item| item.get().as_bytes());
         let listed = items.filter_map(|item| Container::read(item, &self.host.info).ok());
-        let mut unlisted = self.known_here();
+        let mut unlisted = self.known_containers();
         let mut changed = Vec::new();
         for container in listed {
             unlisted.remove(&container.id);
@@ -88,7 +88,7 @@ impl Watcher {
         }
     }
 
-    fn known_here(&self) -> BTreeSet<ContainerId> {
+    fn known_containers(&self) -> BTreeSet<ContainerId> {
         let inventory = self.inventory.read();
         let node = self.host.info.id;
         let switches = inventory.switches.on(node);

@@ -36,7 +36,7 @@ pub(super) async fn open(host: Arc<Host>, last_event: Option<i64>) -> Result<Ope
     let events = with_timeout(&host, follow(&host, last_event)).await?;
     // Read sequentially over one connection, because at startup all nodes sync at once.
     let all = EngineCall::get("/containers/json?all=1");
-    let containers = with_timeout(&host, host.client.ask(all)).await?;
+    let containers = with_timeout(&host, host.client.call_checked(all)).await?;
     for kind in [ListKind::Images, ListKind::Networks, ListKind::Volumes] {
         read_list(&host, kind).await?;
     }

@@ -50,7 +50,7 @@ impl ScaleDecision {
             format!("{service} scales from {min} to {max} replicas, and has {replicas}."),
             format!("{verb} {wanted}: {why}."),
         ];
-        lines.extend(self.room.iter().map(|room| format!("Room: {room}.")));
+        lines.extend(self.room.iter().map(|room| format!("Capacity: {room}.")));
         lines.extend(
             self.last_change
                 .iter()

@@ -45,7 +45,7 @@ struct Known {
 
 impl ClusterNetworks {
     /// Returns the networks that the engine has.
-    pub fn here(&self) -> Vec<ClusterNetwork> {
+    pub fn on_engine(&self) -> Vec<ClusterNetwork> {
         self.read().here.clone()
     }
 
@@ -91,11 +91,11 @@ impl ClusterNetworks {
     }
 
     /// Returns true if the cluster network is an overlay.
-    pub fn crosses(&self, id: NetworkId) -> bool {
+    pub fn is_overlay(&self, id: NetworkId) -> bool {
         self.overlay_subnet(id).is_some()
     }
 
-    /// Like [`Self::crosses`], even if the network was just removed.
+    /// Like [`Self::is_overlay`], even if the network was just removed.
     pub fn was_overlay(&self, id: NetworkId) -> bool {
         let known = self.read();
         let mut all = known.here.iter().chain(&known.gone);
@@ -120,7 +120,7 @@ impl ClusterNetworks {
     }
 
     /// Notes that the network was created.
-    pub fn made(&self, own: ClusterNetwork) {
+    pub fn record_created(&self, own: ClusterNetwork) {
         let mut known = self.write();
         known.expected.remove(&own.name);
         if !known.here.contains(&own) {
@@ -129,13 +129,13 @@ impl ClusterNetworks {
     }
 
     /// Returns the cluster's ID for the network of an event.
-    pub fn told(&self, action: &str, engine_id: &str, name: &str) -> Option<NetworkId> {
+    pub fn id_for_event(&self, action: &str, engine_id: &str, name: &str) -> Option<NetworkId> {
         let known = self.cluster_id_of(engine_id);
         if known.is_some() || action != "create" {
             return known;
         }
         let expected = self.read().expected.get(name).copied()?;
-        self.made(ClusterNetwork {
+        self.record_created(ClusterNetwork {
             id: expected,
             engine_id: engine_id.parse().ok()?,
             name: name.to_owned(),
@@ -214,17 +214,23 @@ mod tests {
     fn events_use_the_cluster_id_from_create_to_destroy() {
         let known = ClusterNetworks::default();
         let local_id = id(7).to_string();
-        assert_eq!(known.told("create", &local_id, "front"), None);
+        assert_eq!(known.id_for_event("create", &local_id, "front"), None);
         known.expect("front", id(1));
-        assert_eq!(known.told("create", &local_id, "other"), None);
-        assert_eq!(known.told("create", &local_id, "front"), Some(id(1)));
+        assert_eq!(known.id_for_event("create", &local_id, "other"), None);
+        assert_eq!(
+            known.id_for_event("create", &local_id, "front"),
+            Some(id(1))
+        );
         assert_eq!(known.of(id(1)), Some(own(1, 7, "front")));
-        known.made(own(1, 7, "front"));
+        known.record_created(own(1, 7, "front"));
         known.listed(vec![own(1, 7, "front"), own(2, 8, "back")]);
-        assert_eq!(known.here().len(), 2);
+        assert_eq!(known.on_engine().len(), 2);
         known.listed(vec![own(2, 8, "back")]);
         assert_eq!(known.of(id(1)), None);
-        assert_eq!(known.told("destroy", &local_id, "front"), Some(id(1)));
+        assert_eq!(
+            known.id_for_event("destroy", &local_id, "front"),
+            Some(id(1))
+        );
         for _ in 0..MAX_REMOVED {
             known.listed(vec![own(2, 9, "back")]);
             known.listed(vec![]);

@@ -17,7 +17,8 @@ use api_compat::protocol::version::ApiVersion;
 use jiff::Timestamp;
 
 use super::list_item::{
-    crossing, ingress, is_image, joined, label_hashes, link_names, own_names, published, volumes,
+    ingress, is_image, joined, label_hashes, link_names, overlay_memberships, own_names, published,
+    volumes,
 };
 use super::{NodeInfo, RunState, superseded};
 use crate::generic::GenericRequests;
@@ -159,7 +160,7 @@ pub struct Container {
     /// The networks of the cluster that it joins, running or not.
     pub networks: Box<[NetworkId]>,
     /// The attachments to overlay networks.
-    pub crossing: Box<[Membership]>,
+    pub overlay_memberships: Box<[Membership]>,
     /// For a switch: the overlay network that it serves.
     pub switch_of: Option<NetworkId>,
     /// The volumes that it mounts. Anonymous ones have their engine's name.
@@ -257,7 +258,7 @@ impl Container {
             ingress: ingress_label.map(|label| ingress(label, &head, host.address.as_deref())),
             published: published(&head, host.address.as_deref()),
             networks: joined(&head, host),
-            crossing: crossing(&head, host),
+            overlay_memberships: overlay_memberships(&head, host),
             switch_of: head
                 .label(labels::SWITCH)
                 .filter(|_| is_managed && is_switch_item(&head))
@@ -295,7 +296,7 @@ impl Container {
             && same_elements(&self.published, &listed.published)
             && same_elements(&self.volumes, &listed.volumes)
             && same_elements(&self.networks, &listed.networks)
-            && same_elements(&self.crossing, &listed.crossing)
+            && same_elements(&self.overlay_memberships, &listed.overlay_memberships)
     }
 
     /// Creates a container from the state's data alone. It is shown while its node is down and has not been listed since
@@ -365,7 +366,7 @@ impl Container {
         }
         // Port lookups must find the replacement.
         self.published = Box::default();
-        self.crossing = Box::default();
+        self.overlay_memberships = Box::default();
         self.ingress = None;
         self.entry = None;
         self.superseded = Some(Box::new(superseded));
@@ -382,8 +383,8 @@ impl Container {
         let others = self.networks.iter().filter(|id| **id != network);
         Ok(Self {
             networks: others.copied().collect(),
-            crossing: self
-                .crossing
+            overlay_memberships: self
+                .overlay_memberships
                 .iter()
                 .filter(|membership| membership.network != network)
                 .cloned()

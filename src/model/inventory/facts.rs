@@ -34,7 +34,7 @@ pub struct Facts {
     /// The engine's labels.
     pub labels: BTreeMap<String, String>,
     /// Additional attributes, keyed by their label names in classic Swarm.
-    pub says: BTreeMap<String, String>,
+    pub builtin_labels: BTreeMap<String, String>,
     /// True if its experimental features are on.
     pub experimental: bool,
     /// True if images are in containerd's store. There they have other IDs than in the engine's own store.
@@ -71,7 +71,7 @@ impl Facts {
                 .map(|engine| engine.generic.clone())
                 .unwrap_or_default(),
             labels: BTreeMap::new(),
-            says: BTreeMap::new(),
+            builtin_labels: BTreeMap::new(),
             experimental: false,
             images_in_containerd: false,
             system_time: now,

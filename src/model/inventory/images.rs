@@ -81,7 +81,7 @@ pub struct Images {
 #[derive(Debug, Default)]
 pub struct Found {
     /// The IDs of the images that the engine has.
-    pub there: BTreeSet<String>,
+    pub present: BTreeSet<String>,
     /// The IDs of other images that have lost their last name to these. They may be gone: a build may delete the image
     /// that it replaces, and sends no event for it.
     pub nameless: BTreeSet<String>,
@@ -89,7 +89,7 @@ pub struct Found {
 
 /// One inspect of an image.
 #[derive(Debug)]
-pub struct Look {
+pub struct ImageInspect {
     /// The name or ID that was looked up.
     pub reference: String,
     /// The engine's response. `None` if it has no such image.
@@ -209,7 +209,7 @@ impl Images {
     }
 
     /// Returns the images after some were inspected again.
-    pub fn with(&self, inspects: &[Look]) -> serde_json::Result<(Self, Found)> {
+    pub fn with(&self, inspects: &[ImageInspect]) -> serde_json::Result<(Self, Found)> {
         let malformed = serde_json::Error::custom::<api_compat::json::view::Malformed>;
         let (mut found, mut left) = (Found::default(), Vec::new());
         // The names and IDs that the inspects have shown to belong to no other image.
@@ -226,13 +226,13 @@ impl Images {
             taken.extend(tags.filter_map(|tag| Some(tag.str()?.into_owned())));
             let before = self.items().find(|image| image.id == id);
             let before = before.map(|image| image.raw.get().as_bytes());
-            if found.there.insert(id) {
+            if found.present.insert(id) {
                 let item = image_list::item(inspected, before).map_err(malformed)?;
                 left.push(RawValue::from_string(item)?);
             }
         }
         for image in self.items() {
-            if found.there.contains(&image.id) || taken.contains(&image.id) {
+            if found.present.contains(&image.id) || taken.contains(&image.id) {
                 continue;
             }
             left.push(image.without_tags(&taken, true)?);
@@ -362,11 +362,11 @@ mod tests {
             let inspects = inspects
                 .split_whitespace()
                 .map(|word| match word.strip_suffix('!') {
-                    Some(reference) => Look {
+                    Some(reference) => ImageInspect {
                         reference: reference.to_owned(),
                         inspected: None,
                     },
-                    None => Look {
+                    None => ImageInspect {
                         reference: String::new(),
                         inspected: Some(item(word).to_string().into()),
                     },
@@ -387,7 +387,7 @@ mod tests {
             // An image that lost its last name may be gone.
             let nameless = shown.iter().filter(|word| word.ends_with('='));
             let nameless = nameless.map(|word| format!("sha256:{}", word.trim_end_matches('=')));
-            let others = nameless.filter(|id| !found.there.contains(id));
+            let others = nameless.filter(|id| !found.present.contains(id));
             assert_eq!(others.collect::<BTreeSet<_>>(), found.nameless);
         };
         // A tag was moved. The image that had it is dangling.
@@ -416,7 +416,7 @@ mod tests {
         // The image that it is based on is hidden while it exists.
         let images = images.without("c:1").expect("parses");
         assert_eq!(listed(&images), "sha256:aa sha256:dd");
-        let gone = |id: &str| Look {
+        let gone = |id: &str| ImageInspect {
             reference: id.to_owned(),
             inspected: None,
         };

@@ -81,7 +81,7 @@ pub(super) fn joined(head: &ItemFields<'_>, host: &NodeInfo) -> Box<[NetworkId]>
         .collect()
 }
 
-pub(super) fn crossing(head: &ItemFields<'_>, host: &NodeInfo) -> Box<[Membership]> {
+pub(super) fn overlay_memberships(head: &ItemFields<'_>, host: &NodeInfo) -> Box<[Membership]> {
     if !host.networks.has_overlay_network() {
         return Box::default();
     }
@@ -90,7 +90,7 @@ pub(super) fn crossing(head: &ItemFields<'_>, host: &NodeInfo) -> Box<[Membershi
     let id_of = |network: &Network<'_>| host.networks.joined(&network.name, &network.id);
     let has_unmanaged_network = head.networks.iter().any(|network| id_of(network).is_none());
     let has_local_names = head.networks.iter().any(|network| {
-        network.name != "bridge" && !id_of(network).is_some_and(|id| host.networks.crosses(id))
+        network.name != "bridge" && !id_of(network).is_some_and(|id| host.networks.is_overlay(id))
     });
     let membership = |network: &Network<'_>| {
         let id = id_of(network)?;

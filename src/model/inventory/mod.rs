@@ -7,6 +7,7 @@
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
+mod classification;
 mod cluster_networks;
 mod container;
 mod evidence;
@@ -19,7 +20,6 @@ mod node;
 mod node_info;
 mod outage;
 mod run_state;
-mod standing;
 pub mod superseded;
 mod switches;
 mod totals;
@@ -31,24 +31,24 @@ use std::sync::Arc;
 
 use api_compat::extensions::labels;
 
-use crate::generic::Taken;
+use crate::generic::GenericUsage;
 use crate::{ContainerId, NetworkId, NodeId, PublishedPort};
 use container::{image_hash, label_hash};
 
 pub use crate::inventory::cluster_networks::{ClusterNetwork, ClusterNetworks};
 pub use crate::inventory::lookup::{Ambiguous, Found};
+pub use classification::Classification;
 pub use container::{
     BadItem, Container, Details, Ingress, Membership, Since, Superseded, Unlisted,
 };
 pub use evidence::{Evidence, HostStatus};
 pub use facts::Facts;
-pub use images::{Found as FoundImages, Image, Images, Look, tag_name};
+pub use images::{Found as FoundImages, Image, ImageInspect, Images, tag_name};
 pub use lists::{Networks, Volumes};
 pub use node::{Health, Liveness, Node};
 pub use node_info::NodeInfo;
 pub use outage::{Contact, Outage};
 pub use run_state::RunState;
-pub use standing::Standing;
 pub use switches::Switches;
 pub use totals::{NodeCounts, NodeTotals};
 
@@ -56,7 +56,7 @@ pub use totals::{NodeCounts, NodeTotals};
 const MAX_DESTROYED: usize = 1024;
 
 /// The order of lists: newest first, then by ID.
-pub type Order = (Reverse<i64>, ContainerId);
+pub type SortKey = (Reverse<i64>, ContainerId);
 
 /// The observed state of all engines.
 #[derive(Debug, Default)]
@@ -65,8 +65,8 @@ pub struct Inventory {
     /// See [`Inventory::image_changes`].
     image_changes: u64,
     containers: BTreeMap<ContainerId, Arc<Container>>,
-    order: BTreeSet<Order>,
-    running: BTreeSet<Order>,
+    order: BTreeSet<SortKey>,
+    running: BTreeSet<SortKey>,
     names: HashMap<Box<str>, Holders>,
     /// Names from links, each with the linked container. The name begins with the linking one's.
     links: BTreeSet<(Box<str>, ContainerId)>,
@@ -314,10 +314,10 @@ impl Inventory {
     /// Returns up to `limit` containers after `after` in the order of lists, each with its position.
     pub fn page_after(
         &self,
-        after: Option<Order>,
+        after: Option<SortKey>,
         limit: usize,
         running: bool,
-    ) -> Vec<(Order, Arc<Container>)> {
+    ) -> Vec<(SortKey, Arc<Container>)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let places = self.order(running).range((from, Bound::Unbounded));
         places
@@ -388,7 +388,7 @@ impl Inventory {
     }
 
     /// Returns the generic resources that unmanaged containers of `node` use.
-    pub fn unmanaged_generic(&self, node: &NodeId) -> Taken {
+    pub fn unmanaged_generic(&self, node: &NodeId) -> GenericUsage {
         let totals = self.totals(node);
         totals
             .map(|totals| totals.generic.clone())
@@ -449,7 +449,7 @@ impl Inventory {
         self.all_of(ids.into_iter().flatten().map(|(_, id)| id))
     }
 
-    fn order(&self, running: bool) -> &BTreeSet<Order> {
+    fn order(&self, running: bool) -> &BTreeSet<SortKey> {
         if running { &self.running } else { &self.order }
     }
 
@@ -509,7 +509,7 @@ impl Inventory {
     }
 }
 
-fn order_of(container: &Container) -> Order {
+fn order_of(container: &Container) -> SortKey {
     (Reverse(container.created_nanos), container.id)
 }
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Container;
-use crate::generic::Taken;
+use crate::generic::GenericUsage;
 use crate::{ContainerId, NetworkId, Resources};
 
 /// The containers of one node, and their totals.
@@ -16,7 +16,7 @@ pub struct NodeTotals {
     /// The ports that containers publish or may listen on.
     pub(super) ports: BTreeSet<(u16, ContainerId)>,
     /// The generic resources that running unmanaged containers use.
-    pub(super) generic: Taken,
+    pub(super) generic: GenericUsage,
     /// The counts.
     pub counts: NodeCounts,
     /// The number of containers created from each image, by the hash of its ID.

@@ -56,7 +56,7 @@ pub struct Recommendation {
     /// The reason for the desired count.
     pub why: String,
     /// How capacity limits the count, if it does.
-    pub room: Option<String>,
+    pub capacity_limit: Option<String>,
 }
 
 impl ScaledService {
@@ -125,7 +125,7 @@ impl ScaledService {
             wanted,
             granted: wanted,
             why: self.describe(why),
-            room: None,
+            capacity_limit: None,
         }
     }
 
@@ -177,7 +177,7 @@ impl ScaledService {
             ScaleReason::Burst(needed) => {
                 self.describe(ScaleReason::Recent(needed)) + "; it grows if that lasts"
             }
-            ScaleReason::Peak(0.0) => format!("no client came for {stabilisation}"),
+            ScaleReason::Peak(0.0) => format!("no clients for {stabilisation}"),
             ScaleReason::Peak(peak) => {
                 format!(
                     "the peak of the last {stabilisation} needed {peak:.1} replicas, at {each} each"
@@ -205,14 +205,14 @@ impl Recommendation {
 
     /// Returns the reason for the granted number.
     pub fn reason(&self) -> String {
-        match &self.room {
-            Some(room) => format!("{}; {room}", self.why),
+        match &self.capacity_limit {
+            Some(capacity_limit) => format!("{}; {capacity_limit}", self.why),
             None => self.why.clone(),
         }
     }
 
     fn is_short(&self) -> bool {
-        self.granted < self.wanted && self.room.is_some()
+        self.granted < self.wanted && self.capacity_limit.is_some()
     }
 }
 
@@ -240,7 +240,7 @@ pub fn explained(
         why: recommendation
             .map_or(otherwise, |recommendation| &recommendation.why)
             .to_owned(),
-        room: recommendation.and_then(|recommendation| recommendation.room.clone()),
+        room: recommendation.and_then(|recommendation| recommendation.capacity_limit.clone()),
         last_change: Some(scaling.why.clone()).filter(|why| !why.is_empty()),
     }
 }

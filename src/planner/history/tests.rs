@@ -50,7 +50,7 @@ fn a_cancelled_move_has_one_entry() {
     let world = &mut world();
     world.apply(Command::RaiseFeatureLevel { level: SAFE_MOVES });
     world.starts(reservation(1, 1, "web", &[], &[]), serde_json::json!({}));
-    let (node, reason) = (node(1), "no answer".to_owned());
+    let (node, reason) = (node(1), "no response".to_owned());
     world.apply(Command::MarkNodeDown { node, reason });
     world.apply(Command::Move {
         because: MoveReason::Lost,
@@ -78,16 +78,16 @@ fn move_entries_include_the_reason() {
         Command::Reserve(reservation(1, 1, "web", &[], &[])),
         "web was placed on host1 (it fits)",
     );
-    let (node, reason) = (node(1), "no answer".to_owned());
+    let (node, reason) = (node(1), "no response".to_owned());
     check(
         world,
         Command::MarkNodeDown { node, reason },
-        "host1 was lost (no answer)",
+        "host1 was lost (no response)",
     );
     check(
         world,
         moves(MoveReason::Lost, 1, 2),
-        "web moved from host1 to host2 (host1 was lost: no answer)",
+        "web moved from host1 to host2 (host1 was lost: no response)",
     );
     check(world, Command::MarkNodeReady { node }, "host1 is back");
     check(

@@ -81,7 +81,7 @@ fn node_problem(one: &NetworkNode) -> Option<NetworkProblem> {
             ),
         ),
         SwitchState::Silent => problem(
-            format!("the switch on {node} does not answer"),
+            format!("the switch on {node} does not respond"),
             format!("`docker rm -f {switch}` on {node}: the cluster recreates it"),
         ),
         SwitchState::NotConnected => problem(
@@ -276,7 +276,7 @@ mod tests {
             "a>b silent deaf, a>c silent deaf, a>d silent deaf, a>e silent deaf",
             &[
                 "the switch on b does not run | the cluster starts it",
-                "the switch on c does not answer | `docker rm -f flotilla-switch-1` on c",
+                "the switch on c does not respond | `docker rm -f flotilla-switch-1` on c",
                 "the switch on d is not connected: port in use",
                 "node e cannot be reached | see `flotilla node ls`",
             ],

@@ -13,7 +13,7 @@ const STATE: &[u8] = br#"{"state":"#;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConfigResponse {
     /// The configuration is active.
-    Taken,
+    Applied,
     /// The switch keeps its configuration, which has this later revision.
     Later(u64),
 }
@@ -26,7 +26,7 @@ impl ConfigResponse {
         let active = states.filter_map(|at| revision_at(&output[at..])).max()?;
         match active.cmp(&revision) {
             Ordering::Less => None,
-            Ordering::Equal => Some(Self::Taken),
+            Ordering::Equal => Some(Self::Applied),
             Ordering::Greater => Some(Self::Later(active)),
         }
     }
@@ -60,11 +60,11 @@ mod tests {
         check(&state(6), None);
         check(
             &format!("\u{1}\0\0{}\n", state(7)),
-            Some(ConfigResponse::Taken),
+            Some(ConfigResponse::Applied),
         );
         check(
             &format!("{}\n\u{1}\0{}\n", state(6), state(7)),
-            Some(ConfigResponse::Taken),
+            Some(ConfigResponse::Applied),
         );
         check(&state(7)[..20], None);
         check(&state(9), Some(ConfigResponse::Later(9)));

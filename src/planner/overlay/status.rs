@@ -1,8 +1,8 @@
 //! Parses a switch's status report, including the links to its peers.
 //!
-//! **Invariant**: the line with the active configuration ends a report. See [`Order::Report`].
+//! **Invariant**: the line with the active configuration ends a report. See [`SwitchRequest::Report`].
 //!
-//! [`Order::Report`]: flotilla_switch_protocol::Order::Report
+//! [`SwitchRequest::Report`]: flotilla_switch_protocol::SwitchRequest::Report
 
 use std::collections::BTreeMap;
 

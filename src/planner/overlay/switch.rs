@@ -141,7 +141,7 @@ mod tests {
             departed: vec![],
             members: vec![],
             own_servers: vec![],
-            with_way_out: None,
+            with_egress: None,
             service_block: None,
             virtual_addresses: vec![],
             resolution: None,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use api_compat::extensions::labels;
 use api_compat::json::view as json_view;
 use api_compat::networks::create::Create;
-use flotilla_model::inventory::{ClusterNetwork, Container, RunState, Standing};
+use flotilla_model::inventory::{Classification, ClusterNetwork, Container, RunState};
 use flotilla_model::{
     ContainerId, Network, NetworkId, NodeId, OnNodeLoss, Overlay, Owner, Placement, PortOrigin,
     Realm, RequestId, Resources,
@@ -41,10 +41,12 @@ pub(super) fn request(view: &View<'_>, progress: &Progress<'_>, request: Request
         (None, Some(tombstone)) => &tombstone.name,
         (None, None) => return Vec::new(),
     };
-    let made = view.inventory.named(name);
-    let made = made.iter().find(|made| made.request == Some(request));
-    if let Some(made) = made {
-        return seen(view, progress, made);
+    let existing = view.inventory.named(name);
+    let existing = existing
+        .iter()
+        .find(|existing| existing.request == Some(request));
+    if let Some(existing) = existing {
+        return seen(view, progress, existing);
     }
     match placement {
         Some(placement) if view.is_observable(placement.node) => {
@@ -229,12 +231,12 @@ fn idle_port_holder<'a>(
     placement: &Placement,
 ) -> Option<&'a Placement> {
     let cluster = view.cluster;
-    let asked = placement
+    let requested = placement
         .ports
         .iter()
-        .filter(|claim| claim.origin == PortOrigin::Asked);
+        .filter(|claim| claim.origin == PortOrigin::Requested);
     let port_holders =
-        asked.filter_map(|claim| cluster.ports().holder_on(placement.node, &claim.port));
+        requested.filter_map(|claim| cluster.ports().holder_on(placement.node, &claim.port));
     let mut holders = port_holders.filter_map(|hold| cluster.placement(hold.request));
     let idle = holders.find(|holder| {
         let seen = holder.container.and_then(|id| view.inventory.get(&id));
@@ -370,7 +372,7 @@ fn started(container: &Container, placement: &Placement) -> Option<Command> {
 
 fn record_of_start(container: &Container, placement: &Placement) -> Option<Command> {
     let known = placement.if_lost;
-    let may_move = known.restarts || known.asked == Some(OnNodeLoss::Move);
+    let may_move = known.restarts || known.own_policy == Some(OnNodeLoss::Move);
     let anonymous_volumes = container.volumes.iter().any(|name| is_anonymous(name));
     let is_known = known.was_started && known.has_anonymous_volumes == anonymous_volumes;
     (may_move && !is_known).then_some(Command::Started {
@@ -529,10 +531,12 @@ fn without_record(view: &View<'_>, container: &Container, request: RequestId) ->
         };
         return vec![Action::Commit(supersede), Action::Reclassify(held)];
     }
-    match view.standing(container) {
-        Standing::Superseded | Standing::Kept | Standing::Removed => vec![Action::Reclassify(id)],
+    match view.classification(container) {
+        Classification::Superseded | Classification::Kept | Classification::Removed => {
+            vec![Action::Reclassify(id)]
+        }
         // The container comes from an image that was committed from one of the cluster's containers.
-        Standing::AsLabelled => vec![Action::MarkUnmanaged(id)],
+        Classification::AsLabelled => vec![Action::MarkUnmanaged(id)],
     }
 }
 
@@ -573,13 +577,18 @@ fn volumes_to_adopt(view: &View<'_>, container: &Container) -> Vec<NewVolume> {
     };
     let is_free = |name: &str| {
         let record = view.cluster.volume(Realm::DEFAULT, name);
-        let bound = record.and_then(|record| record.residence.bound());
+        let bound = record.and_then(|record| record.location.bound());
         bound.is_none_or(|bound| bound == node.info.id)
     };
     let names = container.volumes.iter();
     let named = names.filter(|name| !is_anonymous(name) && is_free(name));
     let specs = named.filter_map(|name| node.volumes.spec(name));
-    specs.map(|spec| NewVolume { spec, made: true }).collect()
+    specs
+        .map(|spec| NewVolume {
+            spec,
+            is_created: true,
+        })
+        .collect()
 }
 
 /// Returns the overlay with the node numbers recovered from the existing bridges.

@@ -17,7 +17,7 @@ pub(super) fn orphans(view: &View<'_>, node: NodeId) -> Vec<Action> {
     let Some(seen) = view.inventory.node(node) else {
         return Vec::new();
     };
-    let here = seen.info.networks.here().into_iter();
+    let here = seen.info.networks.on_engine().into_iter();
     let orphans = here.filter(|own| is_orphaned(view, node, own, false));
     let orphans = orphans.map(|own| own.id).chain(lone_switches(view, node));
     let image = is_switch_image_unused(view, node).then_some(Job::RemoveSwitchImage);

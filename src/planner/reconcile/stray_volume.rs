@@ -78,8 +78,12 @@ pub fn replaced_stray<'a>(
 ) -> Option<&'a VolumeSpec> {
     let watch = stray_volumes::volume_watch(cluster, node, name)?;
     let volume = cluster.volume(Realm::DEFAULT, name)?;
-    let is_at_risk = volume.origin == VolumeOrigin::Asked
-        && volume.residence == VolumeLocation::On { node, made: true }
+    let is_at_risk = volume.origin == VolumeOrigin::Requested
+        && volume.location
+            == VolumeLocation::On {
+                node,
+                is_created: true,
+            }
         && volume.created >= watch.reserved;
     is_at_risk.then_some(&volume.spec)
 }

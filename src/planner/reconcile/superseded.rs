@@ -68,7 +68,7 @@ fn left_behind(view: &View<'_>, node: NodeId) -> BTreeSet<String> {
     let listed = inventory.node(node).filter(|_| is_new);
     let brought = listed.into_iter().flat_map(|node| &node.volumes.names);
     let brought = brought.filter(|name| {
-        let bound = record(name).and_then(|record| record.residence.bound());
+        let bound = record(name).and_then(|record| record.location.bound());
         bound.is_some_and(|bound| bound != node)
     });
     let mut superseded = inventory.superseded_on(&node);
@@ -76,7 +76,7 @@ fn left_behind(view: &View<'_>, node: NodeId) -> BTreeSet<String> {
     superseded.retain(|one| view.kept(one).is_none());
     let mounted = superseded.iter().flat_map(|one| one.volumes.iter());
     let mounted = mounted.filter(|name| {
-        let is_here = record(name).is_some_and(|it| it.residence.nodes().any(|at| at == node));
+        let is_here = record(name).is_some_and(|it| it.location.nodes().any(|at| at == node));
         let users = inventory.mounting(&node, name);
         !is_here && users.iter().all(|user| user.superseded.is_some())
     });

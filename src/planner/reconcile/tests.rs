@@ -57,7 +57,7 @@ impl World {
             cluster: CLUSTER,
             cluster_name: "test".to_owned(),
             prefix_names: false,
-            given_names: BTreeMap::new(),
+            configured_names: BTreeMap::new(),
             switch_images: vec![SwitchImage::header_only()],
         };
         let mut world = Self {
@@ -162,7 +162,7 @@ impl World {
         let info = &self.inventory.node(node(1)).expect("exists").info;
         let mut joined = serde_json::Map::new();
         for number in networks {
-            info.networks.made(ClusterNetwork {
+            info.networks.record_created(ClusterNetwork {
                 id: network(*number),
                 engine_id: network(number + 0x80),
                 name: format!("n{number}"),
@@ -310,7 +310,7 @@ fn missing_or_stale_create_spec_is_fetched() {
             .expect("exists")
             .create_spec_outdated,
         restarts: true,
-        asked: None,
+        own_policy: None,
         exclusive: None,
     }));
     assert_eq!(world.action_names(key), "Started");
@@ -718,7 +718,7 @@ fn a_node_that_comes_back_keeps_its_addresses() {
         }
     };
     // Node 1 created its bridge under a different node ID.
-    let made = serde_json::to_string(&overlay(&[(7, 3)])).expect("JSON");
+    let label = serde_json::to_string(&overlay(&[(7, 3)])).expect("JSON");
     let body = json!([{
         "Name": "n7",
         "Id": network(0x87),
@@ -726,7 +726,7 @@ fn a_node_that_comes_back_keeps_its_addresses() {
             "com.flotilla.cluster": CLUSTER,
             "com.flotilla.network": network(7),
             "com.flotilla.network.spec": SPEC,
-            "com.flotilla.network.overlay": made,
+            "com.flotilla.network.overlay": label,
         },
     }]);
     world.lists(1, "web", "running", &[7]);
@@ -769,7 +769,7 @@ fn missing_volumes_are_confirmed_with_the_engine() {
     world.apply(Command::AddVolume {
         spec: flotilla_model::VolumeSpec::plain("data"),
         on: Some(node(1)),
-        made: true,
+        is_created: true,
     });
     assert_eq!(world.action_names(key), "ConfirmVolumes");
     let body =

@@ -17,7 +17,13 @@ pub(super) fn confirmation(view: &View<'_>, node: NodeId) -> Option<Action> {
 pub fn missing_volumes(cluster: &Cluster, node: NodeId, has: impl Fn(&str) -> bool) -> Vec<String> {
     let is_gone = |volume: &Volume| {
         let name = &volume.spec.name;
-        let was_created = !matches!(volume.residence, VolumeLocation::On { made: false, .. });
+        let was_created = !matches!(
+            volume.location,
+            VolumeLocation::On {
+                is_created: false,
+                ..
+            }
+        );
         was_created && cluster.volume_users(volume.realm, name) == 0 && !has(name)
     };
     let gone = cluster.volumes_on(node).filter(|volume| is_gone(volume));
@@ -39,5 +45,5 @@ pub(super) fn is_obsolete(view: &View<'_>, node: NodeId, job: &DeferredJob) -> b
 /// Returns true if the record of the volume with this name includes the node.
 pub fn is_volume_recorded_on(cluster: &Cluster, node: NodeId, name: &str) -> bool {
     let record = cluster.volume(Realm::DEFAULT, name);
-    record.is_some_and(|volume| volume.residence.nodes().any(|at| at == node))
+    record.is_some_and(|volume| volume.location.nodes().any(|at| at == node))
 }

@@ -16,7 +16,7 @@ use api_compat::extensions::labels::COMPOSE_PROJECT;
 use flotilla_model::inventory::{Container, Found, Node};
 use flotilla_model::{NodeId, Placement, Realm, RequestId};
 
-use crate::scheduler::Near;
+use crate::scheduler::AffinityMatches;
 use crate::view::View;
 
 /// Containers that have a node and that the inventory does not list yet.
@@ -97,12 +97,12 @@ pub(crate) fn near(
     affinities: &[Affinity],
     pending: &PendingContainers,
     replaced: Option<&Placement>,
-) -> Vec<Near> {
+) -> Vec<AffinityMatches> {
     let read = |affinity: &Affinity| {
         let excluded = replaced.filter(|_| affinity.is_negated());
         let mut nodes = nodes_with(view, affinity, excluded);
         nodes.extend(pending.nodes(affinity));
-        Near {
+        AffinityMatches {
             text: affinity.to_string(),
             negated: affinity.is_negated(),
             soft: affinity.is_soft(),

@@ -113,7 +113,7 @@ fn is_fresh(now: Timestamp, noted: Timestamp) -> bool {
 fn node_of(view: &View<'_>, shared: &Shared) -> Option<NodeId> {
     match shared {
         Shared::Network(id) => networks::node_of_network(view, view.cluster.network(*id)?),
-        Shared::Volume(name) => match view.cluster.volume(Realm::DEFAULT, name)?.residence {
+        Shared::Volume(name) => match view.cluster.volume(Realm::DEFAULT, name)?.location {
             VolumeLocation::On { node, .. } => Some(node),
             VolumeLocation::Unbound
             | VolumeLocation::Shared { .. }

@@ -19,8 +19,8 @@ mod colocation;
 mod explain;
 mod filters;
 mod headroom;
+mod input;
 mod nodes;
-mod order;
 mod pins;
 mod placement;
 mod ports;
@@ -43,15 +43,16 @@ use strategies::node_summary::NodeSummary;
 
 pub use affinities::{PendingContainer, PendingContainers};
 pub use colocation::{ProjectHints, Shared};
-pub use explain::decision::{Decision, Standing, decide, explain};
+pub use explain::decision::{Decision, RankedNode, decide, explain};
 pub use explain::obstacle::Obstacle;
 pub use explain::recent_decisions::RecentDecisions;
 pub use explain::refusal::{Grouped, Incompatible, Reason, Refusal};
 pub use explain::refusal_kind::REFUSAL_KINDS;
 pub use filters::slots::{SLOTS_LABELS, slots};
 pub use headroom::survival::{Load, Standby, Survival, best_fit, unschedulable};
+pub use input::CreateInput;
 pub use nodes::cache::NodeCache;
-pub use nodes::candidate::{Candidate, TakenPort, Traits};
+pub use nodes::candidate::{Attributes, Candidate, TakenPort};
 pub use nodes::ledger::Ledger;
 pub use nodes::resources::Growth;
 pub use nodes::resources::check_generic;
@@ -59,7 +60,6 @@ pub use nodes::resources::generic_claim;
 pub use nodes::resources::lacking;
 pub use nodes::resources::untracked_labels;
 pub use nodes::usage::Usage;
-pub use order::CreateOrder;
 pub use pins::is_precreated;
 pub use pins::needed_on;
 pub use pins::new_volumes;
@@ -70,7 +70,7 @@ pub use pull_targets::{PullTo, Receiver, receivers};
 pub use rebalance::nodes_to_relieve;
 pub use rebalance::steps::{at_most, first_moves, rebalance_report};
 pub use rebalance::{Rebalancing, Relocation, goal};
-pub use request::{Near, Pin, Request};
+pub use request::{AffinityMatches, Pin, Request};
 pub use rescheduling::drain::next_to_leave;
 pub use rescheduling::image_copies::reschedulable_images;
 pub use rescheduling::image_copies::second_copy_target;
@@ -110,7 +110,7 @@ pub fn place(request: &Request, candidates: &[Candidate]) -> Result<Chosen, Refu
     let fits = candidates
         .iter()
         .filter(|candidate| passes(request, candidate, &sources));
-    match fits.max_by_key(|candidate| standing(request, candidate)) {
+    match fits.max_by_key(|candidate| ranking_score(request, candidate)) {
         Some(best) => Ok(Chosen::of(best)),
         None => Err(refuse(request, candidates, &sources)),
     }
@@ -120,7 +120,7 @@ pub fn place(request: &Request, candidates: &[Candidate]) -> Result<Chosen, Refu
 /// that meet more preferences. The strategy breaks ties.
 type Score = (Reverse<bool>, Reverse<usize>, strategies::Rank);
 
-fn standing(request: &Request, candidate: &Candidate) -> Score {
+fn ranking_score(request: &Request, candidate: &Candidate) -> Score {
     (
         Reverse(candidate.is_doubtful()),
         Reverse(broken(request, candidate)),

@@ -253,7 +253,7 @@ fn not_being_removed(view: &View<'_>, name: &str) -> Option<Pin> {
 fn volume_pin(view: &View<'_>, mounted: &Mounted<'_>) -> Result<Option<Pin>, Unplaceable> {
     let name = &mounted.name;
     let record = view.cluster.volume(Realm::DEFAULT, name);
-    if let Some(bound) = record.and_then(|record| record.residence.bound()) {
+    if let Some(bound) = record.and_then(|record| record.location.bound()) {
         return Ok(Some(Pin {
             nodes: BTreeSet::from([bound]),
             why: format!("volume {name}, which is on {}", view.node_name(bound)),
@@ -297,7 +297,7 @@ fn driver_pin(view: &View<'_>, spec: &VolumeSpec) -> Option<Pin> {
 pub fn new_volumes(view: &View<'_>, wanted: &Create<'_>, node: NodeId) -> Vec<NewVolume> {
     let is_new = |volume: &&Mounted<'_>| {
         let record = view.cluster.volume(Realm::DEFAULT, &volume.name);
-        record.is_none_or(|record| record.residence == VolumeLocation::Unbound)
+        record.is_none_or(|record| record.location == VolumeLocation::Unbound)
     };
     let listed = |name: &str| {
         let node = view
@@ -310,7 +310,7 @@ pub fn new_volumes(view: &View<'_>, wanted: &Create<'_>, node: NodeId) -> Vec<Ne
     let known = |volume: &Mounted<'_>| {
         let listed = listed(&volume.name);
         NewVolume {
-            made: listed.is_some(),
+            is_created: listed.is_some(),
             spec: listed.unwrap_or_else(|| spec_of(volume)),
         }
     };
@@ -329,7 +329,7 @@ fn pin_to(holders: &[&Arc<Node>], what: String) -> Pin {
 /// together with the container, as its body says.
 pub fn is_precreated(volume: &Volume) -> bool {
     use flotilla_model::VolumeOrigin;
-    volume.origin == VolumeOrigin::Asked || volume.spec.kind() != VolumeKind::OneNode
+    volume.origin == VolumeOrigin::Requested || volume.spec.kind() != VolumeKind::OneNode
 }
 
 /// Returns the pin from a volume without a record. Fails if several nodes have such a volume, since the data may

@@ -20,7 +20,7 @@ use super::explain::recent_decisions::RecentDecisions;
 use super::explain::report::to_report;
 use super::nodes::cache::NodeCache;
 use super::ports::host::{Number, Random, port_claims, waiting};
-use super::{CreateOrder, Pin, Refusal, Request, Survival, explain};
+use super::{CreateInput, Pin, Refusal, Request, Survival, explain};
 use crate::scheduler::ports::{host, ingress};
 use crate::scheduler::{self, affinities, pins};
 use crate::view::{Image, Joins, View};
@@ -60,11 +60,11 @@ impl Choice {
     pub fn reservation(
         &self,
         view: &View<'_>,
-        order: &CreateOrder<'_>,
+        input: &CreateInput<'_>,
         (request, name): (RequestId, &str),
         create_spec_id: Option<BlobId>,
     ) -> Reservation {
-        let wanted = order.wanted;
+        let wanted = input.wanted;
         let volumes = wanted.volumes.iter();
         Reservation {
             request,
@@ -77,9 +77,9 @@ impl Choice {
             networks: self.joins.ids().into_iter().collect(),
             volumes: volumes.map(|one| one.name.to_string()).collect(),
             new_volumes: scheduler::new_volumes(view, wanted, self.node),
-            replaces: view.replaced(order).map(|replaced| replaced.request),
+            replaces: view.replaced(input).map(|replaced| replaced.request),
             create_spec_id,
-            if_lost: if_lost(view, order),
+            if_lost: if_lost(view, input),
         }
     }
 
@@ -92,14 +92,14 @@ impl Choice {
 }
 
 /// Returns the order's rescheduling policy, as far as the oldest manager supports it.
-fn if_lost(view: &View<'_>, order: &CreateOrder<'_>) -> RescheduleInfo {
+fn if_lost(view: &View<'_>, input: &CreateInput<'_>) -> RescheduleInfo {
     match view.cluster.feature_level() < MOVES {
         // Exclusivity must not be ignored, so keep it and let the commit fail.
         true => RescheduleInfo {
-            exclusive: order.wanted.exclusive,
+            exclusive: input.wanted.exclusive,
             ..RescheduleInfo::default()
         },
-        false => reschedule_info_of(order.wanted, order.policies),
+        false => reschedule_info_of(input.wanted, input.policies),
     }
 }
 
@@ -111,7 +111,7 @@ pub fn reschedule_info_of(wanted: &Create<'_>, policies: &Policies) -> Reschedul
     };
     RescheduleInfo {
         restarts: !matches!(wanted.restart_policy.as_ref(), "" | "no"),
-        asked: policies.moves.map(policy),
+        own_policy: policies.moves.map(policy),
         exclusive: wanted.exclusive,
         ..RescheduleInfo::default()
     }
@@ -134,7 +134,7 @@ pub enum Unplaceable {
     NoNode(#[from] Refusal),
     /// No node fits, because the containers that the new one needs are on different nodes.
     #[error("{refusal}; {advice}")]
-    Apart {
+    SplitDependencies {
         /// The reason for each node.
         refusal: Refusal,
         /// A command that helps.
@@ -156,17 +156,17 @@ impl Scheduler {
     pub fn place(
         &mut self,
         view: &View<'_>,
-        order: &CreateOrder<'_>,
+        input: &CreateInput<'_>,
         image: Option<&Image>,
         excluded_nodes: &BTreeSet<NodeId>,
         named: Option<(RequestId, &str)>,
         random: &Random<'_>,
     ) -> Result<Choice, Unplaceable> {
-        let ports = port_claims(order.wanted);
-        let joins = view.joins(order.wanted);
-        let replaced = view.replaced(order);
-        let request = self.request(view, order, &joins, random)?;
-        let colocation = self.colocation_hint(view, order.wanted, &joins);
+        let ports = port_claims(input.wanted);
+        let joins = view.joins(input.wanted);
+        let replaced = view.replaced(input);
+        let request = self.request(view, input, &joins, random)?;
+        let colocation = self.colocation_hint(view, input.wanted, &joins);
         let nodes = self
             .nodes
             .for_request(view, &request, image, replaced.as_deref());
@@ -178,7 +178,7 @@ impl Scheduler {
             if let Some((id, name)) = named {
                 let relaxed = refusal.as_ref().filter(|_| request.ports.is_empty());
                 let decision = explain(outcome.clone(), &request, nodes.nodes());
-                let decision = to_report(order, name, &request, &decision, relaxed, view.now);
+                let decision = to_report(input, name, &request, &decision, relaxed, view.now);
                 self.recent.keep(id, decision);
             }
             match outcome {
@@ -188,10 +188,10 @@ impl Scheduler {
                         _ => ports,
                     };
                     let node = chosen.node;
-                    let replaced = view.replaced(order).map(|replaced| replaced.request);
+                    let replaced = view.replaced(input).map(|replaced| replaced.request);
                     let mut numbers = ingress::share_ports(
                         view,
-                        order.wanted,
+                        input.wanted,
                         node,
                         replaced,
                         &mut ports,
@@ -199,7 +199,7 @@ impl Scheduler {
                     );
                     numbers.extend(host::choose_numbers(
                         view,
-                        order.wanted,
+                        input.wanted,
                         node,
                         &mut ports,
                         random,
@@ -224,8 +224,8 @@ impl Scheduler {
             Some(Refusal::NoImage { image }) => Unplaceable::NoImage {
                 image: with_tag(image),
             },
-            Some(refusal) => match pins::colocation_advice(view, order.wanted) {
-                Some(advice) => Unplaceable::Apart { refusal, advice },
+            Some(refusal) => match pins::colocation_advice(view, input.wanted) {
+                Some(advice) => Unplaceable::SplitDependencies { refusal, advice },
                 None => Unplaceable::NoNode(refusal),
             },
             None => Unplaceable::Conflict("no placement was attempted".to_owned()),
@@ -236,27 +236,27 @@ impl Scheduler {
     pub(super) fn request(
         &self,
         view: &View<'_>,
-        order: &CreateOrder<'_>,
+        input: &CreateInput<'_>,
         joins: &Joins,
         random: &Random<'_>,
     ) -> Result<Request, Unplaceable> {
-        let strategy = order.strategy.unwrap_or(view.policy().strategy);
-        let replaced = view.replaced(order);
-        let affinities = &order.policies.affinities;
+        let strategy = input.strategy.unwrap_or(view.policy().strategy);
+        let replaced = view.replaced(input);
+        let affinities = &input.policies.affinities;
         Ok(Request {
-            claim: view.claim(order.wanted),
-            generic: view.cluster.tracked_resources(order.wanted.generic.clone()),
-            ports: port_claims(order.wanted)
+            claim: view.claim(input.wanted),
+            generic: view.cluster.tracked_resources(input.wanted.generic.clone()),
+            ports: port_claims(input.wanted)
                 .iter()
                 .map(|claim| claim.port)
                 .collect(),
-            image: order.wanted.image.to_string(),
+            image: input.wanted.image.to_string(),
             can_transfer_image: true,
-            platform: Platform::asked(order.query.text("platform")),
-            constraints: order.policies.constraints.clone(),
-            pins: [pins::pins(view, order.wanted, joins)?, order.pins.clone()].concat(),
+            platform: Platform::parse_requested(input.query.text("platform")),
+            constraints: input.policies.constraints.clone(),
+            pins: [pins::pins(view, input.wanted, joins)?, input.pins.clone()].concat(),
             affinities: affinities::near(view, affinities, &self.pending, replaced.as_deref()),
-            features: order.features.clone(),
+            features: input.features.clone(),
             strategy,
             seed: random.seed(strategy),
         })
@@ -313,7 +313,7 @@ mod tests {
         let check = |flags: &str, expected: &str| {
             let has = |flag| flags.contains(flag);
             let request = Request {
-                platform: has('p').then(|| Platform::asked("linux/arm64").expect("one")),
+                platform: has('p').then(|| Platform::parse_requested("linux/arm64").expect("one")),
                 ports: has('o').then_some(port).into_iter().collect(),
                 ..Request::default()
             };

@@ -27,7 +27,7 @@ pub struct Request {
     /// Node restrictions. All must hold.
     pub pins: Vec<Pin>,
     /// The user's affinities. All hard ones must hold.
-    pub affinities: Vec<Near>,
+    pub affinities: Vec<AffinityMatches>,
     /// Fields of the request that older engines do not know.
     pub features: Vec<Feature>,
     /// The strategy that chooses among the nodes that fit.
@@ -38,7 +38,7 @@ pub struct Request {
 
 /// An affinity, with the nodes that have a match.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Near {
+pub struct AffinityMatches {
     /// The affinity as the user wrote it.
     pub text: String,
     /// The affinity keeps containers apart.

@@ -13,16 +13,16 @@ use std::sync::Arc;
 use api_compat::extensions::labels;
 use flotilla_model::Placement;
 
-use crate::scheduler::CreateOrder;
+use crate::scheduler::CreateInput;
 use crate::view::View;
 
 impl View<'_> {
     /// Returns the placement that the new container replaces.
-    pub fn replaced(&self, order: &CreateOrder<'_>) -> Option<Arc<Placement>> {
+    pub fn replaced(&self, input: &CreateInput<'_>) -> Option<Arc<Placement>> {
         let is_successor = |(key, _): &(_, _)| *key == labels::COMPOSE_REPLACE;
-        let mut labels = order.wanted.labels.iter();
+        let mut labels = input.wanted.labels.iter();
         labels.find(|label| is_successor(label))?;
-        let prefix = predecessor_in(order.name.as_deref()?)?;
+        let prefix = predecessor_in(input.name.as_deref()?)?;
         let mut placements = self.cluster.placements_by_prefix(prefix);
         let replaced = placements.next().cloned();
         replaced.filter(|_| placements.next().is_none())

@@ -64,7 +64,7 @@ impl View<'_> {
         let rest = outage_remaining(self, id);
         if !rest.is_zero() && self.cluster.nodes().nth(1).is_some() {
             let wait = match self.inventory.outage.is_total() {
-                true => "until a node answers".to_owned(),
+                true => "until a node responds".to_owned(),
                 false => {
                     let seconds = Duration::from_secs(rest.as_secs().max(1));
                     format!("for {}", humantime::format_duration(seconds))

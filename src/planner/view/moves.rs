@@ -109,7 +109,12 @@ fn placement_of_needed<'a>(
 fn keeps_address(view: &View<'_>, placement: &Placement) -> bool {
     let known = placement.container.iter().chain(placement.past.last());
     let mut known = known.filter_map(|id| view.inventory.get(id));
-    known.any(|container| container.crossing.iter().any(|its| its.chosen.is_some()))
+    known.any(|container| {
+        container
+            .overlay_memberships
+            .iter()
+            .any(|its| its.chosen.is_some())
+    })
 }
 
 /// Returns the node that has not yet confirmed removing a predecessor of this exclusive container. An unreachable

@@ -85,7 +85,10 @@ fn dns_client(
         .filter_map(|&(_, network)| Some((network, attachment(network, container.host.id)?)))
         .unzip();
     let own = overlays.iter().find(|overlay| overlay.id == network)?;
-    let (defaults, membership) = (ContainerDns::default(), container.crossing.first()?);
+    let (defaults, membership) = (
+        ContainerDns::default(),
+        container.overlay_memberships.first()?,
+    );
     let dns = container.details.as_ref()?.dns.as_deref();
     let attached = Attached {
         dns: dns.unwrap_or(&defaults),

@@ -260,7 +260,7 @@ pub fn stale_network(view: &View<'_>, container: &Container) -> Option<ClusterNe
         container.networks.contains(&own.id)
             || (!container.state.is_up() && lacks_id_of(container, &own.name))
     };
-    let mut copies = container.host.networks.here().into_iter();
+    let mut copies = container.host.networks.on_engine().into_iter();
     copies.find(|own| is_stale(own) && is_joined(own))
 }
 
@@ -283,7 +283,7 @@ pub fn refers_to_missing_network(view: &View<'_>, container: &Container) -> bool
     };
     let mut item = Vec::new();
     container.render(&mut item, ApiVersion::MAX, "", "");
-    let own = node.info.networks.here();
+    let own = node.info.networks.on_engine();
     let is_listed = |name: &str| {
         is_builtin(name)
             || node.networks.has_unmanaged(name)

@@ -226,12 +226,13 @@ pub fn network_part(view: &View<'_>, network: &Network, node: NodeId) -> Option<
 
 /// Returns true if the engine's bridge allocates from the node's current block.
 pub fn has_current_block(network: &Network, own: &ClusterNetwork, node: NodeId) -> bool {
-    let made = own.overlay.as_ref().and_then(|made| {
+    let on_engine = own.overlay.as_ref().and_then(|on_engine| {
         let number = own.number()?;
-        SubnetLayout::of(made)?.node(number)
+        SubnetLayout::of(on_engine)?.node(number)
     });
     let overlay = network.overlay.as_ref();
-    made.is_some() && made == overlay.and_then(|overlay| SubnetLayout::block_of(overlay, node))
+    on_engine.is_some()
+        && on_engine == overlay.and_then(|overlay| SubnetLayout::block_of(overlay, node))
 }
 
 /// Returns the containers that run in a network, on all nodes that may serve others.
@@ -248,7 +249,10 @@ pub fn knows_members(view: &View<'_>, id: NetworkId) -> bool {
         let Some(seen) = view.inventory.get(&container) else {
             return false;
         };
-        let mut memberships = seen.crossing.iter().filter(|its| its.network == id);
+        let mut memberships = seen
+            .overlay_memberships
+            .iter()
+            .filter(|its| its.network == id);
         let is_inspected = seen.details.is_some();
         memberships.any(|its| (its.address.is_some() && is_inspected) || !seen.state.is_up())
     };
@@ -344,7 +348,7 @@ pub fn configuration_without_members(
         departed: addresses(&|one| !is_here(one) && is_in_block(one)),
         members: Vec::new(),
         own_servers: addresses(&|one| is_here(one) && one.has_custom_dns),
-        with_way_out: is_internal(network)
+        with_egress: is_internal(network)
             .then(|| addresses(&|one| is_here(one) && has_egress(view, one))),
         service_block: Some(division.services()),
         virtual_addresses: Vec::new(),
@@ -385,7 +389,7 @@ pub fn address_conflict(
 ) -> Option<String> {
     let is_in_use = || {
         let has_it = |one: &Arc<Container>| {
-            let mut memberships = one.crossing.iter();
+            let mut memberships = one.overlay_memberships.iter();
             memberships.any(|its| its.network == network.id && its.address == Some(address))
         };
         let mut others = running_in(view, network.id);
@@ -402,7 +406,7 @@ pub fn address_conflict(
 
 /// Returns why a container cannot start with the addresses and ports that its client chose.
 pub fn why_not_started(view: &View<'_>, container: &Container) -> Option<String> {
-    let mut memberships = container.crossing.iter();
+    let mut memberships = container.overlay_memberships.iter();
     let taken = memberships.find_map(|its| {
         let network = view.cluster.network(its.network)?;
         address_conflict(view, network, its.chosen?, container)
@@ -419,7 +423,7 @@ pub fn why_not_started(view: &View<'_>, container: &Container) -> Option<String>
 }
 
 fn located_one(view: &View<'_>, container: &Container, network: NetworkId) -> Option<Located> {
-    let mut memberships = container.crossing.iter();
+    let mut memberships = container.overlay_memberships.iter();
     let membership = memberships.find(|membership| membership.network == network)?;
     // Engines also resolve a container's short ID.
     let short_id = container.id.to_string()[..12].to_owned();
@@ -599,18 +603,18 @@ mod tests {
 
     #[test]
     fn internal_network_forwards_dns_only_for_members_with_egress() {
-        let with_way_out = |world: &World| {
-            let found = configuration(world, 1).expect("a part").with_way_out;
+        let with_egress = |world: &World| {
+            let found = configuration(world, 1).expect("a part").with_egress;
             found.map(|all| format!("{all:?}"))
         };
-        assert_eq!(with_way_out(&world()), None);
+        assert_eq!(with_egress(&world()), None);
         let mut world = world_of(r#"{"Internal":true}"#);
-        assert_eq!(with_way_out(&world).as_deref(), Some("[]"));
+        assert_eq!(with_egress(&world).as_deref(), Some("[]"));
         world.adds_network(2, "front", "{}", None);
         let mut seen = Container::clone(&world.inventory.named("c1")[0]);
         seen.networks = Box::new([network(1), network(2)]);
         world.inventory.put(Arc::new(seen));
-        assert_eq!(with_way_out(&world).as_deref(), Some("[10.128.0.2]"));
+        assert_eq!(with_egress(&world).as_deref(), Some("[10.128.0.2]"));
     }
 
     #[test]

@@ -19,7 +19,7 @@ impl View<'_> {
         }
         let mut same_slot = self.cluster.tasks_in(task.service, task.slot);
         let stopping =
-            same_slot.find(|other| !other.is_live() && services::sight(self, other).may_run());
+            same_slot.find(|other| !other.is_live() && services::observe(self, other).may_run());
         if let Some((other, node)) = stopping.and_then(|other| Some((other.id, other.node?))) {
             let node = self.node_name(node);
             return Some(format!("waiting for task {other} to stop on node {node}"));

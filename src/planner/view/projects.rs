@@ -130,7 +130,7 @@ fn footprint(view: &View<'_>, project: &str) -> Footprint {
         {
             let record = view.cluster.volume(Realm::DEFAULT, volume);
             let is_recorded =
-                record.is_some_and(|record| record.residence.nodes().any(|at| at == id));
+                record.is_some_and(|record| record.location.nodes().any(|at| at == id));
             let nodes = match is_recorded {
                 true => &mut footprint.cluster,
                 false => &mut footprint.remains,

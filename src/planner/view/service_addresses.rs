@@ -93,7 +93,7 @@ fn is_stopping(view: &View<'_>, placement: &Placement) -> bool {
 
 /// Returns the container's address in a network.
 pub fn address_in(network: NetworkId, container: &Container) -> Option<Ipv4Addr> {
-    let mut memberships = container.crossing.iter();
+    let mut memberships = container.overlay_memberships.iter();
     memberships.find(|its| its.network == network)?.address
 }
 
@@ -148,10 +148,10 @@ mod tests {
 
     impl World {
         fn steps(&mut self, steps: Vec<TaskStep>) {
-            let made = self.cluster.service(web()).expect("exists").tasks_created;
+            let tasks_created = self.cluster.service(web()).expect("exists").tasks_created;
             self.apply(Command::StepTasks {
                 service: web(),
-                made,
+                tasks_created,
                 steps,
             });
         }

@@ -43,9 +43,9 @@ fn missing_of(view: &View<'_>, dependency: &Dependency) -> Option<&'static str> 
     };
     let mut tasks = view.cluster.tasks_of(service.id);
     let has_started =
-        |task: &Task| task.state == TaskState::Complete || services::sight(view, task).is_up();
+        |task: &Task| task.state == TaskState::Complete || services::observe(view, task).is_up();
     let is_healthy =
-        |task: &Task| task.is_live() && services::sight(view, task) == TaskObservation::Running;
+        |task: &Task| task.is_live() && services::observe(view, task) == TaskObservation::Running;
     let (is_met, missing) = match dependency.condition {
         Condition::Started => (tasks.any(|task| has_started(task)), "start"),
         Condition::Healthy => (tasks.any(|task| is_healthy(task)), "be healthy"),
@@ -62,7 +62,9 @@ fn has_completed(view: &View<'_>, service: &Service) -> bool {
     }
     let mut last: BTreeMap<Slot, (u64, TaskState)> = BTreeMap::new();
     let tasks = view.cluster.tasks_of(service.id);
-    for task in tasks.filter(|task| service.is_current(task) && !services::is_spared(view, task)) {
+    for task in tasks
+        .filter(|task| service.is_current(task) && !services::is_global_on_down_node(view, task))
+    {
         let this = (task.number, task.state);
         let known = last.entry(task.slot).or_insert(this);
         *known = this.max(*known);

@@ -24,7 +24,7 @@ pub enum TaskObservation {
     /// Its node has been chosen, and has no container yet.
     NotCreated,
     /// The container was never started.
-    Made,
+    Created,
     /// It runs, and its health check has not passed yet.
     Starting,
     /// It runs.
@@ -36,7 +36,7 @@ pub enum TaskObservation {
     /// The container was removed, or its node has left the cluster.
     Gone,
     /// The node is unreachable. The container may be running.
-    Unseen,
+    Unreachable,
     /// The node is lost, and the task can run elsewhere.
     Lost,
 }
@@ -49,7 +49,7 @@ impl TaskObservation {
 
     /// Returns true if the container may run.
     pub const fn may_run(self) -> bool {
-        self.is_up() || matches!(self, Self::Unseen)
+        self.is_up() || matches!(self, Self::Unreachable)
     }
 }
 
@@ -109,7 +109,7 @@ pub fn image_of_tasks(view: &View<'_>, reference: &str) -> Option<Image> {
 }
 
 /// Returns the observed state of a task's container.
-pub fn sight(view: &View<'_>, task: &Task) -> TaskObservation {
+pub fn observe(view: &View<'_>, task: &Task) -> TaskObservation {
     if task.request.is_none() {
         return TaskObservation::Unplaced;
     }
@@ -125,7 +125,7 @@ pub fn sight(view: &View<'_>, task: &Task) -> TaskObservation {
     }
     let node = view.inventory.node(placement.node);
     if !node.is_some_and(|node| node.is_up() && node.is_listed) {
-        return TaskObservation::Unseen;
+        return TaskObservation::Unreachable;
     }
     let Some(id) = placement.container else {
         return TaskObservation::NotCreated;
@@ -133,7 +133,7 @@ pub fn sight(view: &View<'_>, task: &Task) -> TaskObservation {
     match view.inventory.get(&id) {
         Some(container) => seen(container),
         // The engine has yet to confirm that it is gone.
-        None => TaskObservation::Unseen,
+        None => TaskObservation::Unreachable,
     }
 }
 
@@ -141,7 +141,7 @@ pub fn sight(view: &View<'_>, task: &Task) -> TaskObservation {
 pub fn is_pinned_to_node(view: &View<'_>, placement: &Placement) -> bool {
     let is_there = |name: &String| {
         let volume = view.cluster.volume(placement.realm, name);
-        volume.is_some_and(|volume| volume.residence.bound().is_some())
+        volume.is_some_and(|volume| volume.location.bound().is_some())
     };
     placement.is_of_global_service() || placement.volumes.iter().any(is_there)
 }
@@ -215,16 +215,16 @@ fn shown_state(view: &View<'_>, task: &Task) -> TaskState {
     if task.has_ended() {
         return task.state;
     }
-    match sight(view, task) {
+    match observe(view, task) {
         TaskObservation::Unplaced => TaskState::Pending,
         TaskObservation::NotCreated => TaskState::Preparing,
-        TaskObservation::Made if task.desired < TaskState::Running => TaskState::Ready,
-        TaskObservation::Made | TaskObservation::Starting => TaskState::Starting.max(task.state),
+        TaskObservation::Created if task.desired < TaskState::Running => TaskState::Ready,
+        TaskObservation::Created | TaskObservation::Starting => TaskState::Starting.max(task.state),
         TaskObservation::Running => TaskState::Running,
         TaskObservation::Unhealthy
         | TaskObservation::Ended(_)
         | TaskObservation::Gone
-        | TaskObservation::Unseen
+        | TaskObservation::Unreachable
         | TaskObservation::Lost => task.state,
     }
 }
@@ -232,14 +232,14 @@ fn shown_state(view: &View<'_>, task: &Task) -> TaskState {
 /// Returns the desired state that clients see. Ended tasks, and global tasks on down nodes, are shown as shut down.
 pub fn displayed_desired_state(view: &View<'_>, task: &Task) -> TaskState {
     let has_completed = task.desired == TaskState::Complete && task.state == TaskState::Complete;
-    match (task.has_ended() && !has_completed) || is_spared(view, task) {
+    match (task.has_ended() && !has_completed) || is_global_on_down_node(view, task) {
         true => TaskState::Shutdown.max(task.desired),
         false => task.desired,
     }
 }
 
 /// Returns true for a global task on a down node. Nothing waits for such a task.
-pub fn is_spared(view: &View<'_>, task: &Task) -> bool {
+pub fn is_global_on_down_node(view: &View<'_>, task: &Task) -> bool {
     matches!(task.slot, Slot::OnNode(_)) && is_on_down_node(view, task)
 }
 
@@ -299,14 +299,16 @@ pub fn service_status(view: &View<'_>, service: &Service, desired: Option<u64>) 
     let is_of_this_run = |task: &Task| task.job_iteration == service.job_iteration;
     ServiceStatus {
         running: count(&|task| task.state == TaskState::Running && !is_on_down_node(view, task)),
-        desired: desired.unwrap_or_else(|| count(&|task| task.is_live() && !is_spared(view, task))),
+        desired: desired.unwrap_or_else(|| {
+            count(&|task| task.is_live() && !is_global_on_down_node(view, task))
+        }),
         completed: count(&|task| is_of_this_run(task) && task.state == TaskState::Complete),
     }
 }
 
 fn seen(container: &Container) -> TaskObservation {
     match container.state {
-        RunState::Created => TaskObservation::Made,
+        RunState::Created => TaskObservation::Created,
         RunState::Exited | RunState::Dead | RunState::Removing => {
             TaskObservation::Ended(container.exit_code())
         }

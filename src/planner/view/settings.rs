@@ -16,7 +16,7 @@ pub struct Settings {
     /// Container names are shown as `/node/name`.
     pub prefix_names: bool,
     /// Node names that the configuration gives to engines, joined or not.
-    pub given_names: BTreeMap<Endpoint, NodeName>,
+    pub configured_names: BTreeMap<Endpoint, NodeName>,
     /// Switch images in order of preference. The last is the built-in one, for the manager's own architecture.
     pub switch_images: Vec<SwitchImage>,
 }

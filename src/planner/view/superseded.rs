@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use flotilla_model::inventory::{Container, Standing, superseded};
+use flotilla_model::inventory::{Classification, Container, superseded};
 use flotilla_model::{ContainerId, NodeId, Placement, Realm};
 use flotilla_state::{Cause, Cluster, cancelled_moves};
 
@@ -17,12 +17,16 @@ type CreatedAt<'a> = dyn Fn(ContainerId) -> Option<i64> + 'a;
 
 impl View<'_> {
     /// Classifies a container with labels of the cluster.
-    pub fn standing(&self, container: &Container) -> Standing {
-        let standing = standing(container, self.cluster, &|id| created_at(self, id));
+    pub fn classification(&self, container: &Container) -> Classification {
+        let classification = classification(container, self.cluster, &|id| created_at(self, id));
         let record = |request| self.cluster.replaced(container.host.id, request);
-        let is_kept =
-            standing == Standing::Superseded && container.request.and_then(record).is_some();
-        if is_kept { Standing::Kept } else { standing }
+        let is_kept = classification == Classification::Superseded
+            && container.request.and_then(record).is_some();
+        if is_kept {
+            Classification::Kept
+        } else {
+            classification
+        }
     }
 
     /// Returns true if the inventory classified the container on an earlier state, and the result would differ now.
@@ -78,25 +82,29 @@ fn volumes_elsewhere<'a>(
 ) -> impl Iterator<Item = (&'a str, NodeId)> {
     let bound = |name: &'a str| {
         let record = cluster.volume(Realm::DEFAULT, name)?;
-        Some((name, record.residence.bound()?))
+        Some((name, record.location.bound()?))
     };
     let names = container.volumes.iter().map(AsRef::as_ref);
     let all = names.filter_map(bound);
     all.filter(|(_, node)| *node != container.host.id)
 }
 
-fn is_misclassified(container: &Container, cluster: &Cluster, made: &CreatedAt<'_>) -> bool {
+fn is_misclassified(container: &Container, cluster: &Cluster, created_at: &CreatedAt<'_>) -> bool {
     let Some(shown) = &container.superseded else {
-        return standing(container, cluster, made) == Standing::Superseded;
+        return classification(container, cluster, created_at) == Classification::Superseded;
     };
     let is_kept = cluster.replaced(container.host.id, shown.request).is_some();
     shown.has_alias != is_kept || cluster.placement(shown.request).is_some()
 }
 
-/// Classifies a container. `made` looks up the creation times of other containers.
-fn standing(container: &Container, cluster: &Cluster, made: &CreatedAt<'_>) -> Standing {
+/// Classifies a container. `created_at` looks up the creation times of other containers.
+fn classification(
+    container: &Container,
+    cluster: &Cluster,
+    created_at: &CreatedAt<'_>,
+) -> Classification {
     let Some(request) = container.request else {
-        return Standing::AsLabelled;
+        return Classification::AsLabelled;
     };
     let node = container.host.id;
     let tombstone = cluster.tombstone(request);
@@ -111,14 +119,14 @@ fn standing(container: &Container, cluster: &Cluster, made: &CreatedAt<'_>) -> S
         Some((Cause::RemovalDeferred, _))
             if is_renamed && cluster.replaced(node, request).is_some() =>
         {
-            return Standing::Superseded;
+            return Classification::Superseded;
         }
         // Its move may yet be cancelled.
         Some((Cause::RemovalDeferred, on))
             if on == node
                 && cancelled_moves::unconfirmed_replacement(cluster, request).is_some() =>
         {
-            return Standing::AsLabelled;
+            return Classification::AsLabelled;
         }
         // On a ready node the container is being moved, and runs until it is stopped.
         Some((Cause::RemovalDeferred, on))
@@ -126,27 +134,27 @@ fn standing(container: &Container, cluster: &Cluster, made: &CreatedAt<'_>) -> S
                 && cluster.replacement_of(container.id).is_some()
                 && cluster.is_ready(node) =>
         {
-            return Standing::AsLabelled;
+            return Classification::AsLabelled;
         }
-        Some((Cause::RemovalDeferred, on)) if on == node => return Standing::Removed,
-        Some((Cause::Superseded, _)) => return Standing::Superseded,
+        Some((Cause::RemovalDeferred, on)) if on == node => return Classification::Removed,
+        Some((Cause::Superseded, _)) => return Classification::Superseded,
         _ => {}
     }
     if cluster.placement(request).is_some() {
-        return Standing::AsLabelled;
+        return Classification::AsLabelled;
     }
     // Only a new node can bring containers along. A container that appears later may be an unmanaged one with copies
     // of the cluster's labels.
     let is_new_node = cluster.node(node).is_some_and(|node| !node.was_ready);
-    if has_suffix() || (is_new_node && is_replaced(container, cluster, made)) {
-        return Standing::Superseded;
+    if has_suffix() || (is_new_node && is_replaced(container, cluster, created_at)) {
+        return Classification::Superseded;
     }
-    Standing::AsLabelled
+    Classification::AsLabelled
 }
 
 /// Returns true if another container now has this one's name or a volume that it mounts. If both are older than the
 /// log, the newer one is right, because the name was free when it was created.
-fn is_replaced(container: &Container, cluster: &Cluster, made: &CreatedAt<'_>) -> bool {
+fn is_replaced(container: &Container, cluster: &Cluster, created_at: &CreatedAt<'_>) -> bool {
     let node = container.host.id;
     let names = container.names.iter();
     let named = names.filter_map(|name| cluster.placement_named(Realm::DEFAULT, name));
@@ -165,8 +173,8 @@ fn is_replaced(container: &Container, cluster: &Cluster, made: &CreatedAt<'_>) -
     }
     let began = i64::try_from(cluster.log_started_at().as_nanosecond()).unwrap_or(i64::MAX);
     let is_older = |other: &&Arc<Placement>| {
-        let made = other.container.and_then(made);
-        made.is_some_and(|made| made < container.created_nanos)
+        let created_at = other.container.and_then(created_at);
+        created_at.is_some_and(|created_at| created_at < container.created_nanos)
     };
     container.created_nanos >= began || !others.iter().all(is_older)
 }
@@ -241,7 +249,10 @@ mod tests {
                     ports: Vec::new(),
                     networks: Vec::new(),
                     volumes: vec![volume.to_owned()],
-                    new_volumes: vec![NewVolume { spec, made: true }],
+                    new_volumes: vec![NewVolume {
+                        spec,
+                        is_created: true,
+                    }],
                     replaces: None,
                     create_spec_id: None,
                     if_lost: Default::default(),
@@ -254,10 +265,10 @@ mod tests {
 
         /// Classifies container 1 of node 1, created at `second`. The other containers were created at the second of
         /// their number.
-        fn check(&self, name: &str, volume: &str, second: i64, expected: Standing) {
+        fn check(&self, name: &str, volume: &str, second: i64, expected: Classification) {
             let container = listed(name, volume, second);
-            let made = |id: ContainerId| Some(i64::from(id.as_bytes()[0]) * 1_000_000_000);
-            let found = standing(&container, &self.0, &made);
+            let created_at = |id: ContainerId| Some(i64::from(id.as_bytes()[0]) * 1_000_000_000);
+            let found = classification(&container, &self.0, &created_at);
             assert_eq!(found, expected, "{name} with {volume}");
         }
     }
@@ -297,7 +308,7 @@ mod tests {
 
     #[test]
     fn recreated_container_supersedes_one_on_a_joining_node() {
-        use Standing::{AsLabelled, Superseded};
+        use Classification::{AsLabelled, Superseded};
         let world = World::new();
         world.check("db", "data", 200, AsLabelled);
         world.check("db.superseded", "data", 200, Superseded);
@@ -320,10 +331,10 @@ mod tests {
     #[test]
     fn newer_container_wins_without_the_log() {
         let world = World::new().has(50, "db", "data");
-        world.check("db", "data", 40, Standing::Superseded);
-        world.check("db", "data", 60, Standing::AsLabelled);
+        world.check("db", "data", 40, Classification::Superseded);
+        world.check("db", "data", 60, Classification::AsLabelled);
         // The other container was created after the log was lost.
         let world = World::new().has(150, "db", "data");
-        world.check("db", "data", 60, Standing::Superseded);
+        world.check("db", "data", 60, Classification::Superseded);
     }
 }

@@ -56,7 +56,10 @@ pub fn reservation(
     volumes: &[&str],
 ) -> Reservation {
     let volumes = volumes.iter().map(|volume| VolumeSpec::plain(volume));
-    let new_volumes = volumes.map(|spec| NewVolume { spec, made: false });
+    let new_volumes = volumes.map(|spec| NewVolume {
+        spec,
+        is_created: false,
+    });
     let new_volumes: Vec<_> = new_volumes.collect();
     Reservation {
         request: RequestId::from_bytes([request; 16]),
@@ -95,7 +98,7 @@ fn engine(number: u8, capacity: Resources) -> EngineFacts {
         capacity,
         allocatable: None,
         generic: Default::default(),
-        platform: Platform::asked("linux/amd64").expect("a platform"),
+        platform: Platform::parse_requested("linux/amd64").expect("a platform"),
         engine_version: "28".to_owned(),
         api: ApiRange {
             min: ApiVersion::MIN,
@@ -121,7 +124,7 @@ impl World {
             cluster: CLUSTER,
             cluster_name: "test".to_owned(),
             prefix_names: false,
-            given_names: BTreeMap::new(),
+            configured_names: BTreeMap::new(),
             switch_images: vec![SwitchImage::header_only()],
         };
         let mut world = Self {

@@ -132,7 +132,7 @@ pub fn pinned_by(view: &View<'_>, placement: &Placement) -> Option<String> {
     let mut all = named.chain(besides.map(AsRef::as_ref));
     all.find_map(|name| {
         if let Some(record) = view.cluster.volume(placement.realm, name) {
-            return record.residence.bound().map(|_| format!("volume {name}"));
+            return record.location.bound().map(|_| format!("volume {name}"));
         }
         if is_anonymous(name) {
             return Some("an anonymous volume".to_owned());

@@ -58,7 +58,7 @@ fn member_error(error: MemberError) -> ApiError {
     match error {
         MemberError::Unknown(_) => ApiError::not_found(text),
         MemberError::Ambiguous(_) => ApiError::bad_parameter(text),
-        MemberError::Leads(_) | MemberError::Answers(_) | MemberError::NoSuccessor => {
+        MemberError::IsLeader(_) | MemberError::StillReachable(_) | MemberError::NoSuccessor => {
             ApiError::conflict(text)
         }
         // This status makes the forwarding manager retry on the new leader.

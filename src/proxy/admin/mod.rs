@@ -32,7 +32,7 @@ use flotilla_model::inventory::Container;
 use flotilla_model::policy_settings::format_policy;
 use flotilla_model::{Caller, Endpoint, NodeId, RequestId};
 use flotilla_planner::requests::containers::create::parse_body;
-use flotilla_planner::scheduler::{CreateOrder, WithVolumes};
+use flotilla_planner::scheduler::{CreateInput, WithVolumes};
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::run_to_completion;
@@ -280,11 +280,11 @@ async fn plan(proxy: &Proxy, query: &Query, body: &Bytes) -> Outcome {
     let create = read_create(proxy, &mut body, ApiVersion::MAX).await?;
     let core = &proxy.manager.core;
     let id = RequestId::from_bytes(clock::random_bytes());
-    let order = CreateOrder {
+    let input = CreateInput {
         query: query.clone(),
-        ..create.order(core.as_caller(), id)
+        ..create.input(core.as_caller(), id)
     };
-    let plan = core.plan(Some((&order, count)), losing.as_ref());
+    let plan = core.plan(Some((&input, count)), losing.as_ref());
     reply::ok_json(&plan.map_err(from_manager)?)
 }
 
@@ -339,7 +339,7 @@ fn find(proxy: &Proxy, reference: &str) -> Result<NodeId, ApiError> {
 /// Finds a pending engine by endpoint or configured name, with the reason why it has not joined.
 fn joining(proxy: &Proxy, reference: &str) -> Option<(Endpoint, String)> {
     let is_match = |endpoint: &Endpoint| {
-        let name = proxy.manager.nodes.given_name(endpoint);
+        let name = proxy.manager.nodes.configured_name(endpoint);
         endpoint.shown() == reference || name.is_some_and(|name| name.as_str() == reference)
     };
     let mut joining = proxy.fleet.joining().into_iter();

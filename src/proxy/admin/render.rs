@@ -112,15 +112,15 @@ fn superseded(view: &View<'_>, node: &flotilla_model::Node) -> Vec<Superseded> {
             name: format!("{}/{was}", node.name),
             was: was.to_owned(),
             paused: false,
-            now_on: now.and_then(|now| name_of(now.residence.bound()?)),
+            now_on: now.and_then(|now| name_of(now.location.bound()?)),
         }
     }));
     all
 }
 
 fn generic(view: &View<'_>, node: NodeId) -> BTreeMap<String, admin_api::Generic> {
-    let stock = view.stock(node);
-    let all = stock.all_left().map(|(name, left)| {
+    let generic_capacity = view.generic_capacity(node);
+    let all = generic_capacity.all_left().map(|(name, left)| {
         let generic = admin_api::Generic {
             reserved: left.of.saturating_sub(left.free),
             total: left.of,

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use api_compat::protocol::error::ApiError;
-use flotilla_control::VolumeMoveOrder;
+use flotilla_control::VolumeMoveInput;
 use flotilla_model::admin_api::{VolumeMove, VolumeMoveRequest, VolumeMoveState};
 use flotilla_model::{Caller, Realm, VolumeMove as Known};
 use flotilla_state::volume_moves;
@@ -35,10 +35,10 @@ pub(super) async fn begin(
         let why = format!("volume {volume} is on node {} already", request.node);
         return Err(ApiError::conflict(why));
     }
-    let order = VolumeMoveOrder { volume, from, to };
+    let input = VolumeMoveInput { volume, from, to };
     let rescheduler = &proxy.manager.rescheduler;
     if request.dry_run {
-        let departure = rescheduler.plan_volume_move(&order).await;
+        let departure = rescheduler.plan_volume_move(&input).await;
         let departure = departure.map_err(from_manager)?;
         let name = |node| proxy.manager.view(|view| view.node_name(node));
         return reply::ok_json(&VolumeMove {
@@ -56,9 +56,9 @@ pub(super) async fn begin(
             since: None,
         });
     }
-    let begun = rescheduler.begin_volume_move(&order, false, &caller);
+    let begun = rescheduler.begin_volume_move(&input, false, &caller);
     begun.await.map_err(from_manager)?;
-    show(proxy, &order.volume)
+    show(proxy, &input.volume)
 }
 
 /// Renders the latest move of a volume.

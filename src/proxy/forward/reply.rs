@@ -143,9 +143,9 @@ fn from_scheduler(why: Unplaceable) -> ApiError {
     match why {
         Unplaceable::NoImage { image } => no_such_image(&image),
         Unplaceable::Ambiguous(_) => ApiError::bad_parameter(why.to_string()),
-        Unplaceable::NoNode(_) | Unplaceable::Apart { .. } | Unplaceable::Conflict(_) => {
-            ApiError::conflict(why.to_string())
-        }
+        Unplaceable::NoNode(_)
+        | Unplaceable::SplitDependencies { .. }
+        | Unplaceable::Conflict(_) => ApiError::conflict(why.to_string()),
     }
 }
 

@@ -126,7 +126,7 @@ pub(crate) async fn handshake(stream: TcpStream, proxy: &Proxy) -> io::Result<Tl
         if let Some(purpose) = Purpose::of(&start.client_hello())
             && let Some(managers) = &proxy.settings.managers
         {
-            let visit = managers.meet(start, purpose).await?;
+            let visit = managers.accept_handshake(start, purpose).await?;
             return Ok(TlsPeer::Manager(Arc::clone(managers), visit));
         }
         let serial = Serial::from_random(clock::random_bytes());

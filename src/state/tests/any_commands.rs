@@ -58,7 +58,11 @@ fn any_reservation() -> impl Strategy<Value = Reservation> {
     );
     (0u8..12, 0u8..6, 0u8..4, 0u64..5, lists).prop_map(|(id, name, on, gib, lists)| {
         let ((ports, gpus), networks, volumes) = lists;
-        let origins = [PortOrigin::Asked, PortOrigin::Chosen, PortOrigin::Exposed];
+        let origins = [
+            PortOrigin::Requested,
+            PortOrigin::Chosen,
+            PortOrigin::Exposed,
+        ];
         Reservation {
             claim: Resources::new(gib * 500_000_000, gib * GIB),
             ports: ports
@@ -164,10 +168,10 @@ fn any_command() -> impl Strategy<Value = Command> {
         1 => (0u8..4, 1u64..9).prop_map(|(number, gib)| {
             report(number, Resources::new(4_000_000_000, gib * GIB))
         }),
-        3 => (0u8..3, prop::option::of(on()), any::<bool>(), 0u8..3).prop_map(|(name, on, made, kind)| {
+        3 => (0u8..3, prop::option::of(on()), any::<bool>(), 0u8..3).prop_map(|(name, on, is_created, kind)| {
             let kind = ["", "shared", "per-node"][usize::from(kind)];
             let spec = volume_spec(&format!("v{name}"), &[("com.flotilla.volume", kind)]);
-            Command::AddVolume { spec, on, made }
+            Command::AddVolume { spec, on, is_created }
         }),
         3 => (0u8..3, prop::option::of(0u8..4), prop::option::of(0u8..4)).prop_map(|(name, on, due)| {
             remove_volume(&format!("v{name}"), on, due.as_slice())

@@ -129,7 +129,7 @@ fn report(number: u8, capacity: Resources) -> Command {
 fn down(number: u8) -> Command {
     Command::MarkNodeDown {
         node: node(number),
-        reason: "no answer for 3s".to_owned(),
+        reason: "no response for 3s".to_owned(),
     }
 }
 
@@ -306,7 +306,7 @@ fn only_a_ready_and_active_node_takes_new_work() {
     world.ok(down(1));
     assert_eq!(
         world.refused(reserve.clone()),
-        "node host1 is down: no answer for 3s"
+        "node host1 is down: no response for 3s"
     );
     world.ok(Command::MarkNodeReady { node: node(1) });
     world.ok(reserve);
@@ -377,7 +377,7 @@ fn restart_reserves_resources_again() {
     let big = |number, name| Reservation {
         claim: Resources::new(0, 6 * GIB),
         ports: vec![
-            port(80, PortOrigin::Asked),
+            port(80, PortOrigin::Requested),
             port(10_000, PortOrigin::Chosen),
         ],
         ..reservation(number, name, 1)
@@ -389,7 +389,7 @@ fn restart_reserves_resources_again() {
         chosen,
         "port 10000/tcp on node host1 is held by container one"
     );
-    let ports = vec![port(80, PortOrigin::Asked)];
+    let ports = vec![port(80, PortOrigin::Requested)];
     world.ok(Command::Reserve(Reservation {
         ports,
         ..big(2, "two")
@@ -423,7 +423,7 @@ fn generic_resources_are_not_overcommitted() {
         request: request(2),
     });
     world.ok(acquire_resources(1));
-    let left = world.cluster.stock(node(1)).left("gpu");
+    let left = world.cluster.generic_capacity(node(1)).left("gpu");
     assert_eq!(left.map(|left| (left.free, left.of)), Some((1, 4)));
     // The operator's label wins over the engine's report.
     let label = |count: &str| Command::UpdateNode {
@@ -480,7 +480,7 @@ fn exposed_ports_are_tracked_but_never_conflict() {
     };
     world.ok(Command::Reserve(exposing(1, PortOrigin::Exposed)));
     world.ok(Command::Reserve(exposing(2, PortOrigin::Exposed)));
-    world.ok(Command::Reserve(exposing(3, PortOrigin::Asked)));
+    world.ok(Command::Reserve(exposing(3, PortOrigin::Requested)));
     assert_eq!(exposer(&world), Some(request(1)));
     world.ok(exited(1, 1));
     assert_eq!(exposer(&world), Some(request(2)));
@@ -604,14 +604,14 @@ fn requested_ports_are_unique_per_node_and_assigned_ones_per_cluster() {
             ..reservation(number, &format!("c{number}"), on)
         })
     };
-    world.ok(with(1, 1, port(80, PortOrigin::Asked)));
-    world.ok(with(2, 2, port(80, PortOrigin::Asked)));
+    world.ok(with(1, 1, port(80, PortOrigin::Requested)));
+    world.ok(with(2, 2, port(80, PortOrigin::Requested)));
     let taken = "port 80/tcp on node host1 is held by container c1";
     assert_eq!(
-        world.refused(with(3, 1, port(80, PortOrigin::Asked))),
+        world.refused(with(3, 1, port(80, PortOrigin::Requested))),
         taken
     );
-    let mut local = port(80, PortOrigin::Asked);
+    let mut local = port(80, PortOrigin::Requested);
     local.port.address = Some([127, 0, 0, 1].into());
     let taken = "port 127.0.0.1:80/tcp on node host1 is held by container c1";
     assert_eq!(world.refused(with(3, 1, local)), taken);
@@ -621,9 +621,9 @@ fn requested_ports_are_unique_per_node_and_assigned_ones_per_cluster() {
         world.refused(with(5, 2, port(12_000, PortOrigin::Chosen))),
         taken
     );
-    world.ok(with(6, 2, port(12_000, PortOrigin::Asked)));
+    world.ok(with(6, 2, port(12_000, PortOrigin::Requested)));
     // A container that exited, or waits for a port, still publishes it: no other may listen there.
-    world.ok(with(7, 1, port(13_000, PortOrigin::Asked)));
+    world.ok(with(7, 1, port(13_000, PortOrigin::Requested)));
     world.ok(with(8, 1, port(13_000, PortOrigin::Waiting)));
     let published = |world: &World, number| {
         let ports = world.cluster.ports();
@@ -757,7 +757,7 @@ fn adoption_succeeds_without_conflicts() {
     };
     let huge = Reservation {
         claim: Resources::new(0, 100 * GIB),
-        ports: vec![port(80, PortOrigin::Asked)],
+        ports: vec![port(80, PortOrigin::Requested)],
         ..reservation(1, "web", 1)
     };
     world.ok(adopt(huge.clone(), 1, true));

@@ -38,7 +38,7 @@ fn create_spec_is_stale_until_it_covers_the_latest_change() {
             create_spec_id: blob(number),
             outdated,
             restarts: true,
-            asked: None,
+            own_policy: None,
             exclusive: None,
         })
     };

@@ -65,18 +65,18 @@ fn first_container_binds_the_network() {
     world.ok(Command::Remove {
         request: request(1),
     });
-    let realised = |world: &World| {
+    let binding = |world: &World| {
         let front = world.cluster.network(network(1)).expect("exists");
-        front.realised.clone()
+        front.binding.clone()
     };
-    assert_eq!(realised(&world), NetworkBinding::Unbound);
+    assert_eq!(binding(&world), NetworkBinding::Unbound);
     assert_eq!(
         world.refused(realise(1)),
         "network front is not bound to node host1"
     );
     world.ok(with(2, 2));
     assert_eq!(
-        realised(&world),
+        binding(&world),
         NetworkBinding::On {
             node: node(2),
             engine_id: None

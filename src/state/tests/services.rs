@@ -56,10 +56,10 @@ impl World {
 
     pub(super) fn steps(&mut self, steps: Vec<TaskStep>) {
         let known = self.cluster.service(service(1));
-        let made = known.map_or(0, |service| service.tasks_created);
+        let tasks_created = known.map_or(0, |service| service.tasks_created);
         let step = Command::StepTasks {
             service: service(1),
-            made,
+            tasks_created,
             steps,
         };
         self.apply(step).expect("accepted");

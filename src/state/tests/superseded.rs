@@ -16,7 +16,7 @@ fn supersede(number: u8, on: u8) -> Command {
 fn adopt(number: u8, on: u8, volumes: &[&str]) -> Command {
     let new = |name: &&str| NewVolume {
         spec: VolumeSpec::plain(name),
-        made: true,
+        is_created: true,
     };
     Command::Adopt {
         reservation: Reservation {
@@ -81,7 +81,7 @@ fn superseded_volume_can_be_adopted_or_removed() {
     let take_back = |spec| Command::AddVolume {
         spec,
         on: Some(node(1)),
-        made: true,
+        is_created: true,
     };
     world.ok(take_back(volume_spec("a", &[])));
     assert_eq!(superseded(&world, 1), ["b", "c"]);

@@ -51,7 +51,7 @@ fn switch(moves: Vec<Move>) -> Command {
 
 fn place(world: &World) -> Option<NodeId> {
     let record = world.cluster.volume(Realm::DEFAULT, "data");
-    record.and_then(|record| record.residence.bound())
+    record.and_then(|record| record.location.bound())
 }
 
 #[test]

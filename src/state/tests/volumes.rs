@@ -34,10 +34,16 @@ fn volumes_of(world: &World) -> Vec<String> {
         let list = |nodes: &std::collections::BTreeSet<NodeId>| {
             nodes.iter().map(label).collect::<Vec<_>>().join("+")
         };
-        let place = match &volume.residence {
+        let place = match &volume.location {
             VolumeLocation::Unbound => "unbound".to_owned(),
-            VolumeLocation::On { node, made: true } => format!("on {}", label(node)),
-            VolumeLocation::On { node, made: false } => format!("reserved on {}", label(node)),
+            VolumeLocation::On {
+                node,
+                is_created: true,
+            } => format!("on {}", label(node)),
+            VolumeLocation::On {
+                node,
+                is_created: false,
+            } => format!("reserved on {}", label(node)),
             VolumeLocation::Shared { nodes } => format!("shared by [{}]", list(nodes)),
             VolumeLocation::PerNode { nodes } => format!("one on each of [{}]", list(nodes)),
         };
@@ -60,7 +66,7 @@ fn add_volume(spec: VolumeSpec) -> Command {
     Command::AddVolume {
         spec,
         on: None,
-        made: false,
+        is_created: false,
     }
 }
 
@@ -281,12 +287,15 @@ fn a_kept_stray_is_recorded_if_its_name_is_free() {
             spec,
         });
         let record = world.cluster.volume(Realm::DEFAULT, "data");
-        record.map(|record| record.residence.clone())
+        record.map(|record| record.location.clone())
     };
-    let made = VolumeLocation::On {
+    let expected = VolumeLocation::On {
         node: node(1),
-        made: true,
+        is_created: true,
     };
-    assert_eq!(location_after(Some(VolumeSpec::plain("data"))), Some(made));
+    assert_eq!(
+        location_after(Some(VolumeSpec::plain("data"))),
+        Some(expected)
+    );
     assert_eq!(location_after(None), None);
 }

@@ -57,7 +57,8 @@ pub struct Configuration {
     /// For an internal network, the addresses of containers with external access through another network. Only they
     /// resolve external names. Used like [`Self::own_servers`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub with_way_out: Option<Vec<Ipv4Addr>>,
+    #[serde(rename = "with_way_out")]
+    pub with_egress: Option<Vec<Ipv4Addr>>,
     /// The block from which virtual IPs are allocated. Every switch serves them for its own node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_block: Option<Subnet>,
@@ -158,7 +159,7 @@ const fn is_true(value: &bool) -> bool {
 /// A request from a manager to a switch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Order {
+pub enum SwitchRequest {
     /// Applies a configuration.
     Configure(Box<Configuration>),
     /// Requests the status: one [`Report::Path`] per peer, then any [`Report::Trouble`], and finally [`Report::State`].
@@ -260,8 +261,8 @@ mod tests {
 
     fn minimal() -> Configuration {
         match serde_json::from_str(MINIMAL).expect("an order") {
-            Order::Configure(configuration) => *configuration,
-            Order::Report => panic!("unexpected request"),
+            SwitchRequest::Configure(configuration) => *configuration,
+            SwitchRequest::Report => panic!("unexpected request"),
         }
     }
 
@@ -310,7 +311,7 @@ mod tests {
             }),
             r#"{"path":{"peer":"beta","condition":"small_only","loss_percent":50,"round_trip_micros":210,"hears":true}}"#,
         );
-        let order = serde_json::to_string(&Order::Report).expect("JSON");
-        assert_eq!(order, r#""report""#);
+        let request = serde_json::to_string(&SwitchRequest::Report).expect("JSON");
+        assert_eq!(request, r#""report""#);
     }
 }

@@ -21,7 +21,7 @@ use tokio::process::{ChildStdin, ChildStdout};
 use crate::ssh::host_check::SshHost;
 use crate::ssh::master::{CONNECTIONS, CONNECTIONS_WITH_PROBE, Master};
 use crate::ssh::process::{Ended, Process, Purpose};
-use crate::{Connection, Dial, Dialling, HostProbeFuture};
+use crate::{Connection, Dial, DialFuture, HostProbeFuture};
 
 /// How long to wait for a process to exit after EOF.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -61,7 +61,7 @@ impl Dial for SshDial {
         }))
     }
 
-    fn dial(&self) -> Dialling {
+    fn dial(&self) -> DialFuture {
         // Start the login eagerly. It continues even if the future is dropped.
         let master = Master::to(&self.target, self.connections_per_login);
         let engine = self.engine.clone();

@@ -19,7 +19,7 @@ use fake_engine::checker::restarts::Cause;
 use fake_engine::{Engine, EngineRequest, Identity, ResponseBody, unversioned};
 use flotilla_model::Endpoint;
 use flotilla_runtime::spawn::Process;
-use flotilla_transport::{Connection, Dial, Dialling, HostProbe, HostProbeFuture};
+use flotilla_transport::{Connection, Dial, DialFuture, HostProbe, HostProbeFuture};
 use http::header::{CONNECTION, UPGRADE};
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
@@ -803,7 +803,7 @@ pub(super) struct DialHost {
 }
 
 impl Dial for DialHost {
-    fn dial(&self) -> Dialling {
+    fn dial(&self) -> DialFuture {
         let (host, incarnation) = (self.host.clone(), Arc::clone(&self.incarnation));
         let (manager, is_first) = (self.manager, self.is_first);
         Box::pin(async move {

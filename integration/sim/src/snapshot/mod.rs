@@ -285,7 +285,7 @@ fn known_networks(seen: &Cluster) -> Vec<networks::NetworkRecord> {
 fn known_volumes(world: &World, seen: &Cluster) -> Vec<volumes::VolumeRecord> {
     let all = seen.volumes().map(Arc::as_ref);
     let known = all.map(|volume| {
-        let node = volume.residence.bound();
+        let node = volume.location.bound();
         volumes::VolumeRecord {
             name: volume.spec.name.clone(),
             node: node.map(|node| state_diff::node_name(seen, node)),

@@ -413,7 +413,7 @@ impl World {
             cluster: self.cluster,
             cluster_name: "simulated".to_owned(),
             prefix_names: false,
-            given_names: Default::default(),
+            configured_names: Default::default(),
             switch_images: vec![SwitchImage::header_only()],
         };
         let log = flotilla_control::Log {
@@ -435,7 +435,7 @@ impl World {
             true => members.collect(),
             false => Vec::new(),
         };
-        manager.pool(members).await;
+        manager.connect_nodes(members).await;
         let settings = flotilla_proxy::Settings {
             tls: None,
             team: None,

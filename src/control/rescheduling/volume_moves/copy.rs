@@ -47,12 +47,12 @@ pub(super) async fn copy(
     progress: &Arc<Progress>,
 ) -> Result<(), String> {
     let sent = abort_if_stalled(&progress.copied, send(from, to, number, progress)).await?;
-    let arrived = abort_if_stalled(&progress.checked, read_again(to, number, progress)).await?;
+    let arrived = abort_if_stalled(&progress.checked, target_digest(to, number, progress)).await?;
     if sent == arrived {
         return Ok(());
     }
     Err(format!(
-        "what arrived is not what was sent: {} files, folders and links of {}",
+        "the copy differs from its source: {} files, directories and links of {}",
         arrived.entries, sent.entries
     ))
 }
@@ -66,7 +66,7 @@ async fn send(
     let sent = open(from, number).await?;
     let broken = Arc::new(OnceLock::new());
     let body = archive(sent.into_body(), Arc::clone(from.host), Arc::clone(&broken));
-    let (body, tally) = tallied(body, Arc::clone(progress), |progress| &progress.copied);
+    let (body, tally) = with_digest(body, Arc::clone(progress), |progress| &progress.copied);
     let mut request = Request::new(body);
     *request.method_mut() = Method::PUT;
     let tar = HeaderValue::from_static("application/x-tar");
@@ -83,7 +83,7 @@ async fn send(
 }
 
 /// Returns the digest of the target volume.
-async fn read_again(
+async fn target_digest(
     to: &Place<'_>,
     number: usize,
     progress: &Arc<Progress>,
@@ -91,7 +91,7 @@ async fn read_again(
     let body = open(to, number).await?.into_body();
     let broken = Arc::new(OnceLock::new());
     let body = archive(body, Arc::clone(to.host), Arc::clone(&broken));
-    let (mut body, tally) = tallied(body, Arc::clone(progress), |progress| &progress.checked);
+    let (mut body, tally) = with_digest(body, Arc::clone(progress), |progress| &progress.checked);
     while let Some(frame) = body.frame().await {
         frame.map_err(|error| format!("{}: {error}", to.host.info.name))?;
     }
@@ -115,15 +115,15 @@ async fn succeeded(host: &Host, reply: Response<Incoming>) -> Result<Response<In
 }
 
 /// The digest state of a stream, or its parse error.
-type Tally = Arc<Mutex<Result<Reader, BadArchive>>>;
+type DigestState = Arc<Mutex<Result<Reader, BadArchive>>>;
 
 /// Wraps a body so that its digest is computed while it streams.
-fn tallied(
+fn with_digest(
     body: Body,
     progress: Arc<Progress>,
     count: fn(&Progress) -> &AtomicU64,
-) -> (Body, Tally) {
-    let tally: Tally = Arc::new(Mutex::new(Ok(Reader::new())));
+) -> (Body, DigestState) {
+    let tally: DigestState = Arc::new(Mutex::new(Ok(Reader::new())));
     let reader = Arc::clone(&tally);
     let body = body.map_frame(move |frame| {
         if let Some(data) = frame.data_ref() {
@@ -139,7 +139,7 @@ fn tallied(
     (body.boxed_unsync(), tally)
 }
 
-fn finish(tally: &Tally, host: &Host) -> Result<Digest, String> {
+fn finish(tally: &DigestState, host: &Host) -> Result<Digest, String> {
     let read = std::mem::replace(&mut *tally.lock(), Err(BadArchive::Truncated));
     let digest = read.and_then(Reader::finish);
     digest.map_err(|bad| format!("{}: {bad}", host.info.name))

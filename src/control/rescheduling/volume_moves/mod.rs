@@ -65,7 +65,7 @@ pub struct Copied {
 
 /// A request to move a volume.
 #[derive(Debug, Clone)]
-pub struct VolumeMoveOrder {
+pub struct VolumeMoveInput {
     /// The volume's name.
     pub volume: String,
     /// The source node.
@@ -99,51 +99,51 @@ impl Rescheduler {
     /// Determines which containers and other volumes would move with a volume.
     pub fn plan_volume_move<'a>(
         &'a self,
-        order: &'a VolumeMoveOrder,
+        input: &'a VolumeMoveInput,
     ) -> BoxFuture<'a, Result<VolumeDeparture, Error>> {
         Box::pin(async move {
-            let plan = self.volume_plan(order).await;
+            let plan = self.volume_plan(input).await;
             let departure = self
                 .core
                 .schedule(|scheduler, view| scheduler.volume_departure(view, &plan));
             let departure = departure?;
-            check_no_service(&self.core.cluster(), order.from, &departure.volumes)?;
+            check_no_service(&self.core.cluster(), input.from, &departure.volumes)?;
             Ok(departure)
         })
     }
 
-    async fn volume_plan(&self, order: &VolumeMoveOrder) -> NodeLossPlan {
-        let plan = self.node_loss_plan(order.from, MoveReason::Planned).await;
-        plan.with_volumes(WithVolumes::Asked {
-            volume: order.volume.clone(),
-            to: order.to,
+    async fn volume_plan(&self, input: &VolumeMoveInput) -> NodeLossPlan {
+        let plan = self.node_loss_plan(input.from, MoveReason::Planned).await;
+        plan.with_volumes(WithVolumes::Requested {
+            volume: input.volume.clone(),
+            to: input.to,
         })
     }
 
     /// Starts a volume move in the background, and returns its ID.
     pub fn begin_volume_move<'a>(
         &'a self,
-        order: &'a VolumeMoveOrder,
+        input: &'a VolumeMoveInput,
         is_drain: bool,
         caller: &'a Caller,
     ) -> BoxFuture<'a, Result<RequestId, Error>> {
         Box::pin(async move {
-            let departure = self.plan_volume_move(order).await?;
-            self.prepare_volume_move(order, &departure, caller).await?;
-            let plan = self.volume_plan(order).await;
+            let departure = self.plan_volume_move(input).await?;
+            self.prepare_volume_move(input, &departure, caller).await?;
+            let plan = self.volume_plan(input).await;
             let id = RequestId::from_bytes(clock::random_bytes());
             let term = self.core.term();
             let begun = term.log.decide(|cluster| {
                 let departure = self.core.schedule_on(&term, cluster, |scheduler, view| {
                     scheduler.volume_departure(view, &plan)
                 })?;
-                check_no_service(cluster, order.from, &departure.volumes)?;
+                check_no_service(cluster, input.from, &departure.volumes)?;
                 let begin = VolumeMove {
                     id,
                     realm: Realm::DEFAULT,
                     volumes: departure.volumes,
-                    from: order.from,
-                    to: order.to,
+                    from: input.from,
+                    to: input.to,
                     running: departure.running,
                     by: caller.to_string(),
                     is_drain,
@@ -174,12 +174,12 @@ impl Rescheduler {
         let Some((next, volume)) = next.and_then(|next| Some((next, next.volumes.first()?))) else {
             return Ok(());
         };
-        let order = VolumeMoveOrder {
+        let input = VolumeMoveInput {
             volume: volume.clone(),
             from: node,
             to: next.to,
         };
-        self.begin_volume_move(&order, true, &self.core.as_caller())
+        self.begin_volume_move(&input, true, &self.core.as_caller())
             .await?;
         Ok(())
     }
@@ -187,16 +187,16 @@ impl Rescheduler {
     /// Gives each volume a record, and ensures that the new node has no other one of its name.
     async fn prepare_volume_move(
         &self,
-        order: &VolumeMoveOrder,
+        input: &VolumeMoveInput,
         departure: &VolumeDeparture,
         caller: &Caller,
     ) -> Result<(), Error> {
-        let (from, to) = (self.host_of(order.from)?, self.host_of(order.to)?);
+        let (from, to) = (self.host_of(input.from)?, self.host_of(input.to)?);
         for volume in &departure.volumes {
             let lacks = self.core.cluster().volume(Realm::DEFAULT, volume).is_none();
             if let Some(spec) = from.volumes().spec(volume).filter(|_| lacks) {
                 self.volumes
-                    .add_volume(spec, Some(order.from), caller)
+                    .add_volume(spec, Some(input.from), caller)
                     .await?;
             }
             let response = in_time(&to, to.inspect_volume(volume));
@@ -435,7 +435,7 @@ impl Rescheduler {
         let bodies = bodies.map(|(request, spec)| (*request, spec.body.clone()));
         let first = moving.volumes.first().cloned().unwrap_or_default();
         let plan = NodeLossPlan::new(moving.from, MoveReason::Planned, bodies);
-        let plan = plan.with_volumes(WithVolumes::Asked {
+        let plan = plan.with_volumes(WithVolumes::Requested {
             volume: first,
             to: moving.to,
         });

@@ -36,11 +36,13 @@ pub struct Header {
     /// The cluster's ID.
     pub cluster: ClusterId,
     /// The time of the backup.
-    pub made: Timestamp,
+    #[serde(rename = "made")]
+    pub created: Timestamp,
     /// The version of the program that wrote it.
     pub by: String,
     /// A warning about the file's contents.
-    holds: String,
+    #[serde(rename = "holds")]
+    warning: String,
 }
 
 /// The part of the header that is the same in all versions.
@@ -92,14 +94,14 @@ struct Writer(Context);
 
 impl Writer {
     /// Creates a writer, and returns it with the encoded header.
-    fn new(cluster: ClusterId, made: Timestamp) -> (Self, Bytes) {
+    fn new(cluster: ClusterId, created: Timestamp) -> (Self, Bytes) {
         let head = Header {
             flotilla_backup: VERSION,
             cluster,
-            made,
+            created,
             by: env!("CARGO_PKG_VERSION").to_owned(),
-            holds:
-                "state, recipes and key of the cluster: whoever has this file is root on every node"
+            warning:
+                "state, create specs and key of the cluster: whoever has this file is root on every node"
                     .to_owned(),
         };
         let mut line = serde_json::to_vec(&head).expect("a header always serialises");

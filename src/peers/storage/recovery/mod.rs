@@ -119,7 +119,7 @@ fn read_state(mut backup: Reader<impl io::Read>) -> Result<Backup, backup::Error
 
 /// A surviving manager, and the peers that recovery would remove.
 #[derive(Debug)]
-pub struct Left {
+pub struct RecoveryPlan {
     directory: DataDir,
     /// Its ID.
     pub manager: ManagerId,
@@ -132,7 +132,7 @@ pub struct Left {
 }
 
 /// Inspects the data directory of a surviving manager without changing it.
-pub fn look(data: &Path) -> Result<Left, Error> {
+pub fn inspect(data: &Path) -> Result<RecoveryPlan, Error> {
     if !DurableDisk::exists(data) {
         return Err(Error::NoLog(data.to_owned()));
     }
@@ -146,7 +146,7 @@ pub fn look(data: &Path) -> Result<Left, Error> {
     if others.is_empty() {
         return Err(Error::Alone(data.to_owned()));
     }
-    Ok(Left {
+    Ok(RecoveryPlan {
         manager: ManagerId::from_bytes(survivor.member.0),
         others,
         last: survivor.last,
@@ -155,7 +155,7 @@ pub fn look(data: &Path) -> Result<Left, Error> {
     })
 }
 
-impl Left {
+impl RecoveryPlan {
     /// Makes this the cluster's only manager. Returns the path of a copy of the previous log.
     pub fn force_new_cluster(self) -> Result<PathBuf, Error> {
         let data = self.directory.path();
@@ -336,7 +336,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path();
         let refusal = |expected: &str| {
-            let actual = look(path).expect_err("refused").to_string();
+            let actual = inspect(path).expect_err("refused").to_string();
             assert!(actual.contains(expected), "{actual}");
         };
         refusal("there is no log");
@@ -352,7 +352,7 @@ mod tests {
         data.store.shutdown().await;
         let member = data.member;
         drop(data);
-        let left = look(path).expect("readable");
+        let left = inspect(path).expect("readable");
         let id = ManagerId::from_bytes(lost.0);
         assert_eq!(left.others, [(id, Some("m2:2376".to_owned()))]);
         assert_eq!((left.manager, left.contents.containers), (member, 1));

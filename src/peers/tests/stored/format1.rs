@@ -78,7 +78,10 @@ fn assert_placements(cluster: &Cluster) {
     assert_eq!(json!(web.generic), json!({"fpga": 1}));
     assert_eq!(web.volumes, ["uploads"]);
     let port = |origin| web.ports.iter().find(|port| port.origin == origin);
-    assert_eq!(port(PortOrigin::Asked).expect("a port").port.number, 8080);
+    assert_eq!(
+        port(PortOrigin::Requested).expect("a port").port.number,
+        8080
+    );
     assert!((20_000..21_000).contains(&port(PortOrigin::Chosen).expect("a port").port.number));
     assert!(web.holds_resources && !placement(cluster, "stopped").holds_resources);
     assert_eq!(placement(cluster, "renamed").claim.memory_bytes, 24 * MIB);
@@ -95,7 +98,7 @@ fn assert_other_objects(cluster: &Cluster) {
     let volumes = sorted(cluster.volumes().map(|it| it.spec.name.clone()));
     assert_eq!(volumes, ["unused", "uploads"]);
     let uploads = cluster.volume(Realm::DEFAULT, "uploads").expect("a volume");
-    assert_eq!(uploads.residence.bound(), Some(node(cluster, "alpha").id));
+    assert_eq!(uploads.location.bound(), Some(node(cluster, "alpha").id));
     assert_eq!(json!(uploads.spec.labels), json!({"keep": "yes"}));
     assert!(cluster.tags().any(|tag| tag.name.ends_with("app:v1")));
 
@@ -211,7 +214,7 @@ fn a_directory_that_is_refused_is_not_migrated() {
         assert!(fs::read(&log).expect("reads") == before);
     };
     let start = || Data::open(&path).expect_err("refused").to_string();
-    let recover = || recovery::look(&path).expect_err("refused").to_string();
+    let recover = || recovery::inspect(&path).expect_err("refused").to_string();
     let restore = || {
         let restored = recovery::restore(&newer.path().join("backup"), &path);
         restored.expect_err("refused").to_string()

@@ -18,7 +18,7 @@ async fn each_manager_has_everything() {
     let fixture = unpack(RELEASE);
     for number in 0..3 {
         let path = fixture.path().join(format!("manager-{number}"));
-        let survivor = recovery::look(&path).expect("opens");
+        let survivor = recovery::inspect(&path).expect("opens");
         assert_eq!(survivor.others.len(), 2);
         survivor.force_new_cluster().expect("recovers");
         assert_everything(&path, fixture.path()).await;
@@ -48,7 +48,7 @@ async fn assert_everything(path: &Path, fixture: &Path) {
     );
     assert!(cluster.tags().any(|tag| tag.name.ends_with("app:v1")));
     let uploads = cluster.volume(Realm::DEFAULT, "uploads").expect("a volume");
-    assert_eq!(uploads.residence.bound(), Some(node(&cluster, "alpha").id));
+    assert_eq!(uploads.location.bound(), Some(node(&cluster, "alpha").id));
     let spec = create_spec(&data, placement(&cluster, "plain")).await;
     assert!(spec.contains("uploads:/uploads"), "{spec}");
     assert_certificates(&data, &cluster);

@@ -82,7 +82,7 @@ fn share_capacity(
     });
     for (recommendation, share) in recommendations.into_iter().zip(shares) {
         recommendation.granted = share.granted;
-        recommendation.room = describe_limit(share, has_headroom);
+        recommendation.capacity_limit = describe_limit(share, has_headroom);
     }
 }
 

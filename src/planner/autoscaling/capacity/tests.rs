@@ -80,7 +80,8 @@ impl Pool {
                 (recommendation.replicas..=recommendation.wanted).contains(&recommendation.granted)
             );
             assert!(
-                recommendation.granted == recommendation.wanted || recommendation.room.is_some()
+                recommendation.granted == recommendation.wanted
+                    || recommendation.capacity_limit.is_some()
             );
             self.was_refused |= recommendation.granted < recommendation.wanted;
             self.commit(recommendation);
@@ -106,7 +107,7 @@ impl Pool {
         });
         self.world.apply(Command::StepTasks {
             service,
-            made: recommendation.service.tasks_created,
+            tasks_created: recommendation.service.tasks_created,
             steps: steps.collect(),
         });
     }
@@ -168,7 +169,7 @@ fn recommendation(service: &Arc<Service>, more: u64) -> Recommendation {
         wanted: replicas + more,
         granted: replicas + more,
         why: "load".to_owned(),
-        room: None,
+        capacity_limit: None,
     }
 }
 

@@ -17,12 +17,12 @@ pub(super) fn unconfirmed<'a>(
     let unconfirmed = numbered.filter(move |(at, seen)| {
         let may_start = seen.task.exit_code.is_none() && last_run.is_none_or(|last| *at > last);
         !seen.is_live()
-            && match seen.sight {
-                TaskObservation::Made
+            && match seen.observation {
+                TaskObservation::Created
                 | TaskObservation::Starting
                 | TaskObservation::Running
                 | TaskObservation::Unhealthy => true,
-                TaskObservation::Unseen => seen.holds_resources || may_start,
+                TaskObservation::Unreachable => seen.holds_resources || may_start,
                 TaskObservation::Gone => {
                     last_run.is_none_or(|last| *at >= last)
                         && services::node_with_leftover(view, seen.task).is_some()

@@ -33,7 +33,7 @@ pub(super) fn keeps(context: &ServiceContext<'_>, task: &Task) -> bool {
 pub(super) fn is_pending(tasks: &[ObservedTask<'_>]) -> bool {
     let mut live = tasks.iter().filter(|seen| seen.is_live());
     live.any(|seen| {
-        seen.sight == TaskObservation::Lost || standbys(tasks, seen.task).any(Task::is_live)
+        seen.observation == TaskObservation::Lost || standbys(tasks, seen.task).any(Task::is_live)
     })
 }
 
@@ -52,7 +52,7 @@ pub(super) fn advance(context: &ServiceContext<'_>, next: &mut Plan) {
 }
 
 fn is_lost(seen: &ObservedTask<'_>) -> bool {
-    seen.is_live() && seen.sight == TaskObservation::Lost
+    seen.is_live() && seen.observation == TaskObservation::Lost
 }
 
 /// Returns the tasks that were added because the node of `original` was lost, and that were never allowed to start.
@@ -88,8 +88,8 @@ fn replace(
         next.step(TaskStep::Cancel { task: task.id });
     } else if is_outdated && task.is_waiting() {
         next.want(task.id, TaskState::Shutdown);
-    } else if successor.sight.is_up()
-        || (successor.sight == TaskObservation::Made
+    } else if successor.observation.is_up()
+        || (successor.observation == TaskObservation::Created
             && task
                 .not_before
                 .is_none_or(|at| next.is_due(context.view, at)))
@@ -118,7 +118,7 @@ fn cancel_if_back(context: &ServiceContext<'_>, tasks: &[ObservedTask<'_>], next
     let is_back = |seen: &&ObservedTask<'_>| {
         let is_ready = |node| context.view.cluster.is_ready(node);
         seen.is_live()
-            && (seen.sight.is_up() || seen.sight == TaskObservation::Made)
+            && (seen.observation.is_up() || seen.observation == TaskObservation::Created)
             && seen.task.node.is_some_and(is_ready)
     };
     for original in tasks.iter().filter(is_back) {

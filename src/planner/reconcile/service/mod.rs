@@ -52,7 +52,7 @@ const MAX_STEPS: usize = 5000;
 #[derive(Debug, Clone, Copy)]
 struct ObservedTask<'a> {
     task: &'a Task,
-    sight: TaskObservation,
+    observation: TaskObservation,
     /// The last attempt to place it found no capacity.
     lacks_capacity: bool,
     /// Its container has a reservation: it has not been seen to end.
@@ -68,7 +68,10 @@ impl ObservedTask<'_> {
     /// Returns true if the task has ended, but its container is unreachable and was not observed to stop. An unhealthy
     /// task ends before it is stopped.
     fn may_linger(&self) -> bool {
-        let is_unreachable = matches!(self.sight, TaskObservation::Unseen | TaskObservation::Lost);
+        let is_unreachable = matches!(
+            self.observation,
+            TaskObservation::Unreachable | TaskObservation::Lost
+        );
         self.task.has_ended() && self.holds_resources && is_unreachable
     }
 }
@@ -130,7 +133,7 @@ pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -
     let tasks: Vec<_> = view.cluster.tasks_of(id).collect();
     let seen = tasks.iter().map(|task| ObservedTask {
         task,
-        sight: services::sight(view, task),
+        observation: services::observe(view, task),
         lacks_capacity: (progress.lacks_capacity)(id, task.id),
         holds_resources: view
             .placement_of_task(task)
@@ -173,11 +176,11 @@ pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -
         removals.extend(termination::abandoned(view, &seen, &mut next));
     }
     if !next.steps.is_empty() {
-        let made = service.map_or(0, |service| service.tasks_created);
+        let tasks_created = service.map_or(0, |service| service.tasks_created);
         let steps = next.steps.into_iter().take(MAX_STEPS).collect();
         return vec![Action::Commit(Command::StepTasks {
             service: id,
-            made,
+            tasks_created,
             steps,
         })];
     }
@@ -201,7 +204,7 @@ pub fn failed_task(view: &View<'_>, task: &Task, state: TaskState, why: String) 
     let fails_update = context.is_some_and(|context| update::is_failed_by(&context, task));
     Command::StepTasks {
         service: task.service,
-        made: 0,
+        tasks_created: 0,
         steps: vec![TaskStep::Ended {
             task: task.id,
             state,
@@ -221,10 +224,10 @@ fn jobs(view: &View<'_>, seen: &[ObservedTask<'_>], unconfirmed: &BTreeSet<TaskI
         let must_go = seen.task.desired == TaskState::Remove || unconfirmed.contains(&seen.task.id);
         let is_over = seen.task.has_ended() && must_go;
         let has_stopped = matches!(
-            seen.sight,
-            TaskObservation::Made | TaskObservation::Ended(_)
+            seen.observation,
+            TaskObservation::Created | TaskObservation::Ended(_)
         );
-        let job = if seen.sight.is_up() && !seen.is_live() {
+        let job = if seen.observation.is_up() && !seen.is_live() {
             Job::StopTask
         } else if has_stopped && is_over {
             Job::RemoveTask

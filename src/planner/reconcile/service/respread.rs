@@ -36,8 +36,8 @@ pub(super) fn cancel_failed(context: &ServiceContext<'_>, next: &mut Plan) {
             continue;
         };
         let displaced = former.iter().rfind(|seen| seen.is_live());
-        let is_needed_elsewhere =
-            task.is_waiting() && displaced.is_none_or(|seen| seen.sight == TaskObservation::Lost);
+        let is_needed_elsewhere = task.is_waiting()
+            && displaced.is_none_or(|seen| seen.observation == TaskObservation::Lost);
         let deadline = after(task.created_at, PLACEMENT_TIMEOUT);
         if is_needed_elsewhere || (displaced.is_some() && !accepts_tasks(context, target)) {
             next.step(TaskStep::Cancel { task: task.id });
@@ -143,8 +143,9 @@ fn is_stable(context: &ServiceContext<'_>, id: NodeId, next: &mut Plan) -> bool 
 fn is_steady(tasks: &[ObservedTask<'_>]) -> bool {
     let mut active = tasks
         .iter()
-        .filter(|seen| !seen.task.has_ended() || seen.sight.is_up());
-    let runs = |seen: &ObservedTask<'_>| seen.is_live() && seen.sight == TaskObservation::Running;
+        .filter(|seen| !seen.task.has_ended() || seen.observation.is_up());
+    let runs =
+        |seen: &ObservedTask<'_>| seen.is_live() && seen.observation == TaskObservation::Running;
     active.next().is_some_and(runs) && active.next().is_none()
 }
 
@@ -172,7 +173,7 @@ fn can_move(context: &ServiceContext<'_>, task: &Task) -> bool {
     let has_no_local_data = view.placement_of_task(task).is_some_and(|placement| {
         placement.volumes.iter().all(|name| {
             let volume = view.cluster.volume(placement.realm, name);
-            volume.is_some_and(|volume| matches!(volume.residence, VolumeLocation::Shared { .. }))
+            volume.is_some_and(|volume| matches!(volume.location, VolumeLocation::Shared { .. }))
         })
     });
     is_last && has_no_local_data

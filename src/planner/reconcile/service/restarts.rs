@@ -38,7 +38,7 @@ pub(super) fn next_in(
         Some(last) => after_end(context, last, tasks)?,
         None => (None, Attempts::default()),
     };
-    let must_wait = not_before.is_some() || tasks.iter().any(|seen| seen.sight.may_run());
+    let must_wait = not_before.is_some() || tasks.iter().any(|seen| seen.observation.may_run());
     Some(TaskStep::Add {
         slot,
         desired: match must_wait {

@@ -60,7 +60,7 @@ fn begin_or_skip(
     // A task that a new leader has not seen yet may have ended long ago.
     if live
         .iter()
-        .any(|seen| seen.sight != TaskObservation::Unseen)
+        .any(|seen| seen.observation != TaskObservation::Unreachable)
     {
         next.step(TaskStep::SkipRun { planned });
     } else if live.is_empty() {

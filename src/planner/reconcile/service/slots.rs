@@ -53,7 +53,7 @@ fn scale_down_order(kept: &BTreeMap<Slot, &[ObservedTask<'_>]>) -> Vec<Slot> {
     let ranked = kept.iter().map(|(slot, tasks)| {
         let runs = tasks
             .iter()
-            .find(|seen| seen.is_live() && seen.sight.is_up());
+            .find(|seen| seen.is_live() && seen.observation.is_up());
         let count = on_node
             .entry(runs.and_then(|seen| seen.task.node))
             .or_default();

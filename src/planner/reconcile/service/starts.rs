@@ -26,7 +26,7 @@ pub(super) fn start_due(context: &ServiceContext<'_>, next: &mut Plan) {
             let task = seen.task;
             // Until its container exists, a move that spreads the service can be cancelled.
             let is_tentative =
-                task.respread_target().is_some() && seen.sight != TaskObservation::Made;
+                task.respread_target().is_some() && seen.observation != TaskObservation::Created;
             if task.desired < context.goal()
                 && !is_tentative
                 && task
@@ -46,7 +46,8 @@ fn has_to_wait(context: &ServiceContext<'_>, former: &[ObservedTask<'_>]) -> boo
     let mut live = former.iter().filter(|seen| seen.is_live());
     // A new leader may have missed the event of a start that the state has recorded.
     let may_run = |seen: &ObservedTask<'_>| {
-        seen.sight.may_run() || (seen.sight == TaskObservation::Made && seen.task.ran_at.is_some())
+        seen.observation.may_run()
+            || (seen.observation == TaskObservation::Created && seen.task.ran_at.is_some())
     };
     live.any(may_run) && update::stops_first(context, former)
 }
@@ -91,9 +92,12 @@ fn is_clear(context: &ServiceContext<'_>, tasks: &[ObservedTask<'_>], next: &mut
     let grace = context.spec.task.container.stop_grace.unwrap_or_default() + context.spec.drain();
     let leaving = tasks.iter().filter(|seen| {
         // A container that is shown as created may have a start in progress, or one whose event was missed.
-        let is_unknown = matches!(seen.sight, TaskObservation::Unseen | TaskObservation::Made);
+        let is_unknown = matches!(
+            seen.observation,
+            TaskObservation::Unreachable | TaskObservation::Created
+        );
         let is_unsettled = !seen.task.has_ended() || seen.holds_resources;
-        let may_run = seen.sight.is_up() || (is_unknown && is_unsettled);
+        let may_run = seen.observation.is_up() || (is_unknown && is_unsettled);
         !seen.is_live() && (may_run || seen.may_linger())
     });
     let mut is_clear = true;

@@ -28,13 +28,13 @@ pub(super) fn detect(
         let is_busy = task
             .request
             .is_some_and(|request| (progress.is_busy)(request));
-        if seen.sight == TaskObservation::Running
+        if seen.observation == TaskObservation::Running
             && task.state < TaskState::Running
             && task.is_wanted()
         {
             next.step(TaskStep::Runs { task: task.id });
         }
-        let is_kept = seen.sight == TaskObservation::Lost
+        let is_kept = seen.observation == TaskObservation::Lost
             && task.is_wanted()
             && context.is_some_and(|context| failover::keeps(context, task));
         let end = end(view, seen).filter(|_| !is_busy && !is_kept);
@@ -47,7 +47,7 @@ pub(super) fn detect(
                 state,
                 error,
                 exit_code,
-                still_runs: seen.sight.is_up(),
+                still_runs: seen.observation.is_up(),
                 is_observed: is_observed(view, seen),
                 fails_update: state != TaskState::Shutdown
                     && context.is_some_and(|context| update::is_failed_by(context, task)),
@@ -65,7 +65,7 @@ pub(super) fn detect(
 
 /// Returns true if the task's engine shows that its container has run. A node that returns is marked ready only later.
 fn is_observed(view: &View<'_>, seen: &ObservedTask<'_>) -> bool {
-    let has_run = seen.sight.is_up() || matches!(seen.sight, TaskObservation::Ended(_));
+    let has_run = seen.observation.is_up() || matches!(seen.observation, TaskObservation::Ended(_));
     has_run && view.cluster.feature_level() >= SAFE_MOVES
 }
 
@@ -80,7 +80,7 @@ pub(super) fn abandoned(
     let mut abandoned = Vec::new();
     for seen in seen.iter().filter(is_kept).filter(|seen| seen.may_linger()) {
         let remaining = seen.task.node.and_then(|node| view.lost_in(node));
-        if seen.sight == TaskObservation::Lost {
+        if seen.observation == TaskObservation::Lost {
             abandoned.extend(seen.task.request);
         } else if let Some(remaining) = remaining.filter(|remaining| !remaining.is_zero()) {
             next.requeue_in(remaining);
@@ -113,18 +113,18 @@ fn end(view: &View<'_>, seen: &ObservedTask<'_>) -> Option<Outcome> {
     };
     let stopped = |code| Some((TaskState::Shutdown, None, code));
     let failed = |why: String, code| Some((TaskState::Failed, Some(why), code));
-    match (seen.sight, task.is_wanted()) {
+    match (seen.observation, task.is_wanted()) {
         (
             TaskObservation::Unplaced
             | TaskObservation::NotCreated
-            | TaskObservation::Made
+            | TaskObservation::Created
             | TaskObservation::Gone
             | TaskObservation::Lost,
             false,
         ) => stopped(None),
         (TaskObservation::Ended(code), false) => stopped(code),
         // Its container is removed once the node is back.
-        (TaskObservation::Unseen, false) if is_abandoned() => stopped(None),
+        (TaskObservation::Unreachable, false) if is_abandoned() => stopped(None),
         (TaskObservation::Ended(Some(code)), true) => {
             match view.exit_cause(view.container_of_task(task)?) {
                 ExitCause::Own if code == 0 => Some((TaskState::Complete, None, Some(0))),
@@ -149,8 +149,14 @@ fn end(view: &View<'_>, seen: &ObservedTask<'_>) -> Option<Outcome> {
             let why = format!("node {} is lost", node());
             Some((TaskState::Orphaned, Some(why), None))
         }
-        (TaskObservation::Unplaced | TaskObservation::NotCreated | TaskObservation::Made, true)
-        | (TaskObservation::Starting | TaskObservation::Running | TaskObservation::Unseen, _)
+        (
+            TaskObservation::Unplaced | TaskObservation::NotCreated | TaskObservation::Created,
+            true,
+        )
+        | (
+            TaskObservation::Starting | TaskObservation::Running | TaskObservation::Unreachable,
+            _,
+        )
         | (TaskObservation::Unhealthy, false) => None,
     }
 }

@@ -74,7 +74,7 @@ pub(super) fn verdict(context: &ServiceContext<'_>) -> Option<Command> {
     };
     Some(Command::StepTasks {
         service: service.id,
-        made: service.tasks_created,
+        tasks_created: service.tasks_created,
         steps: vec![change],
     })
 }
@@ -147,7 +147,8 @@ pub(super) fn advance(context: &ServiceContext<'_>, next: &mut Plan) {
         return complete(context, next);
     }
     // Replace tasks that are not running first, because that causes no downtime.
-    outdated.sort_by_key(|(slot, tasks)| (tasks.iter().any(|seen| seen.sight.is_up()), *slot));
+    outdated
+        .sort_by_key(|(slot, tasks)| (tasks.iter().any(|seen| seen.observation.is_up()), *slot));
     let some = outdated.into_iter().take(at_once.saturating_sub(waiting));
     some.for_each(|(slot, tasks)| replace(context, slot, tasks, next));
 }
@@ -167,8 +168,8 @@ impl ServingSlots {
             seen.is_live()
                 && is_first
                 && matches!(
-                    seen.sight,
-                    TaskObservation::Made | TaskObservation::Starting
+                    seen.observation,
+                    TaskObservation::Created | TaskObservation::Starting
                 )
         };
         let slots = || context.slots.values();
@@ -192,7 +193,7 @@ impl ServingSlots {
 }
 
 fn serves(seen: &ObservedTask<'_>) -> bool {
-    seen.is_live() && seen.sight == TaskObservation::Running
+    seen.is_live() && seen.observation == TaskObservation::Running
 }
 
 /// Stops the tasks whose successor is running, or is waiting only for them to stop.
@@ -205,7 +206,7 @@ fn retire_former(
     let newest = (0..tasks.len()).rev().find(|at| {
         let seen = &tasks[*at];
         seen.is_live()
-            && (seen.sight == TaskObservation::Running
+            && (seen.observation == TaskObservation::Running
                 || is_next(context, seen, &tasks[..*at], next))
     });
     let (former, successors) = tasks.split_at(newest.unwrap_or_default());
@@ -229,7 +230,7 @@ fn is_next(
         return false;
     }
     let task = seen.task;
-    let due = match seen.sight == TaskObservation::Made {
+    let due = match seen.observation == TaskObservation::Created {
         true => task.not_before,
         false if seen.lacks_capacity && !is_moved(context, former) => task
             .not_before
@@ -268,13 +269,15 @@ fn slot_action(
     }
     // The service was rolled back before this task ran.
     let keeps_running = |seen: &ObservedTask<'_>| {
-        seen.is_live() && seen.sight == TaskObservation::Running && context.is_current(seen.task)
+        seen.is_live()
+            && seen.observation == TaskObservation::Running
+            && context.is_current(seen.task)
     };
     if !context.is_current(newest.task) && tasks.iter().any(keeps_running) {
         next.want(newest.task.id, TaskState::Shutdown);
         return SlotAction::Nothing;
     }
-    let is_silent = newest.sight == TaskObservation::Unseen;
+    let is_silent = newest.observation == TaskObservation::Unreachable;
     if !context.is_current(newest.task) {
         let has_chance = restarts::next_in(context, newest.task.slot, tasks).is_some();
         return match has_chance && !is_silent {
@@ -332,8 +335,9 @@ fn replace(context: &ServiceContext<'_>, slot: Slot, tasks: &[ObservedTask<'_>],
     let live: Vec<_> = tasks.iter().filter(|seen| seen.is_live()).collect();
     // Only a running task is worth keeping in the meantime.
     let kept = live.iter().rfind(|seen| {
-        seen.sight == TaskObservation::Running
-            || (seen.sight == TaskObservation::Unseen && seen.task.state == TaskState::Running)
+        seen.observation == TaskObservation::Running
+            || (seen.observation == TaskObservation::Unreachable
+                && seen.task.state == TaskState::Running)
     });
     let kept = kept.map(|seen| seen.task.id);
     if let TaskStep::Add {
@@ -366,9 +370,9 @@ fn complete(context: &ServiceContext<'_>, next: &mut Plan) {
         .values()
         .flatten()
         .filter(|seen| seen.is_live());
-    let made = tasks
+    let current = tasks
         .filter(|seen| is_created_by(context, update, seen.task) && seen.task.attempts.all == 0);
-    let last = made.filter_map(|seen| seen.task.ran_at).max();
+    let last = current.filter_map(|seen| seen.task.ran_at).max();
     if last.is_none_or(|last| next.is_due(context.view, after(last, monitor))) {
         let (state, message) = match update.state.is_rollback() {
             true => (UpdateState::RollbackCompleted, "rollback completed"),

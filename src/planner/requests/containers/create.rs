@@ -12,7 +12,7 @@ use api_compat::protocol::error::ApiError;
 use api_compat::volumes::labels::normalise_mounts;
 use flotilla_model::{Caller, InvalidStrategy, MissingBind, RequestId, Strategy};
 
-use crate::scheduler::CreateOrder;
+use crate::scheduler::CreateInput;
 use crate::view::{View, moves};
 
 /// A client's create request, completed from the cluster's state and the image.
@@ -60,13 +60,13 @@ impl<'a> CreateRequest<'a> {
     }
 
     /// Returns the order, still without a name, a query or a body for the engine.
-    pub fn order(&self, caller: Caller, request: RequestId) -> CreateOrder<'_> {
-        CreateOrder {
+    pub fn input(&self, caller: Caller, request: RequestId) -> CreateInput<'_> {
+        CreateInput {
             strategy: self.strategy,
             features: self.features.clone(),
             paths_must_exist: self.paths_must_exist,
             version: self.version,
-            ..CreateOrder::new(&self.wanted, &self.policies, caller, request)
+            ..CreateInput::new(&self.wanted, &self.policies, caller, request)
         }
     }
 }
@@ -136,9 +136,9 @@ mod tests {
                 )
             });
             let request = request.expect("a request");
-            let order = request.order(Caller::local(), RequestId::from_bytes([2; 16]));
-            let exposed: String = order.wanted.exposed.iter().map(|port| &**port).collect();
-            let actual = (&*exposed, order.wanted.exclusive, order.paths_must_exist);
+            let input = request.input(Caller::local(), RequestId::from_bytes([2; 16]));
+            let exposed: String = input.wanted.exposed.iter().map(|port| &**port).collect();
+            let actual = (&*exposed, input.wanted.exclusive, input.paths_must_exist);
             assert_eq!(actual, expected, "{text}");
         }
     }

@@ -66,7 +66,7 @@ pub fn is_in(container: &Container, network: &ResolvedNetwork) -> bool {
 }
 
 /// The location of a network that may have a stale endpoint.
-pub struct LastPlace {
+pub struct LastLocation {
     /// The node.
     pub node: Arc<NodeInfo>,
     /// The engine's ID for the network.
@@ -76,14 +76,16 @@ pub struct LastPlace {
 }
 
 /// Finds the engine that may have a removed container's endpoint. Returns `None` if the network is not on any node.
-pub fn last_place(view: &View<'_>, network: ResolvedNetwork) -> Option<LastPlace> {
+pub fn last_place(view: &View<'_>, network: ResolvedNetwork) -> Option<LastLocation> {
     match network {
-        ResolvedNetwork::Cluster(network) => locate(view, &network).map(|(node, id)| LastPlace {
-            node,
-            id: id.to_string(),
-            managed: Some(network),
-        }),
-        ResolvedNetwork::Engines(places) => places.into_iter().next().map(|place| LastPlace {
+        ResolvedNetwork::Cluster(network) => {
+            locate(view, &network).map(|(node, id)| LastLocation {
+                node,
+                id: id.to_string(),
+                managed: Some(network),
+            })
+        }
+        ResolvedNetwork::Engines(places) => places.into_iter().next().map(|place| LastLocation {
             node: place.node,
             id: place.id,
             managed: None,

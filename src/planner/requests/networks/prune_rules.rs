@@ -56,7 +56,7 @@ pub fn for_engines(wanted: &Filters) -> Filters {
 /// Returns true if the node can prune with [`for_engines`]. An engine keeps networks that have all labels of `label!`,
 /// not any of them, so with another such label it would prune cluster networks.
 pub fn may_prune(node: &NodeInfo, wanted: &Filters) -> bool {
-    !wanted.contains("label!") || node.networks.here().is_empty()
+    !wanted.contains("label!") || node.networks.on_engine().is_empty()
 }
 
 #[cfg(test)]

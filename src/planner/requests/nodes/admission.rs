@@ -60,7 +60,7 @@ pub fn rejection_reason(
 /// Returns the name of a new node: the given one, or its host's with a number if that is taken.
 pub fn name(member: &Member, facts: &Facts, settings: &Settings, joined: &[Arc<Node>]) -> NodeName {
     // A name that the configuration gives to one engine is not available to others, even if they join first.
-    let given = &settings.given_names;
+    let given = &settings.configured_names;
     let joined = joined.iter().map(|node| &node.info.name);
     let taken: BTreeSet<NodeName> = joined.chain(given.values()).cloned().collect();
     match member.name.as_ref().or(given.get(&member.endpoint)) {

@@ -24,7 +24,7 @@ const PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
 
 /// A requested service update.
 #[derive(Debug, Clone)]
-pub enum ServiceOrder {
+pub enum ServiceUpdate {
     /// Applies a new spec.
     Spec {
         /// The spec as the client sent it.
@@ -38,7 +38,7 @@ pub enum ServiceOrder {
     Rollback,
 }
 
-impl ServiceOrder {
+impl ServiceUpdate {
     /// Returns the credentials that came with it.
     pub fn registry_auth(&self) -> Option<&str> {
         match self {
@@ -96,16 +96,16 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
     pub fn change(
         &self,
         id: ServiceId,
-        order: &ServiceOrder,
+        update: &ServiceUpdate,
         given: Option<Sealed>,
     ) -> Result<ServiceChange, Error> {
         let service = self.cluster.service(id);
         let service = service.ok_or(Error::Refused(Refusal::NoSuchService { service: id }))?;
-        let ServiceOrder::Spec {
+        let ServiceUpdate::Spec {
             text,
             auth_from_previous,
             ..
-        } = order
+        } = update
         else {
             let previous = service.previous.as_ref();
             if let Some(other) = previous.filter(|spec| spec.version != service.spec.version) {
@@ -358,12 +358,12 @@ mod tests {
             wanted,
         });
         let check = |text, expected: &str| {
-            let order = ServiceOrder::Spec {
+            let update = ServiceUpdate::Spec {
                 text,
                 registry_auth: None,
                 auth_from_previous: false,
             };
-            let (kind, wanted) = match specs(&world).change(service, &order, None) {
+            let (kind, wanted) = match specs(&world).change(service, &update, None) {
                 Ok(ServiceChange::Settings(wanted)) => ("settings", wanted),
                 Ok(ServiceChange::Tasks(wanted)) => ("tasks", wanted),
                 other => panic!("{other:?}"),

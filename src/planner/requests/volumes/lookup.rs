@@ -19,7 +19,7 @@ pub struct Found {
     /// The volume's name there.
     pub name: String,
     /// True if the reference names one node's part, and other nodes have more of the volume.
-    pub in_part: bool,
+    pub is_partial: bool,
 }
 
 /// The error for a name that matches different volumes on several nodes.
@@ -40,7 +40,7 @@ impl Found {
     /// Returns true if all its nodes have the same volume, not different ones of one name.
     pub fn is_one_volume(&self) -> bool {
         let is_recorded =
-            |record: &Arc<Volume>| !matches!(record.residence, VolumeLocation::Unbound);
+            |record: &Arc<Volume>| !matches!(record.location, VolumeLocation::Unbound);
         self.nodes.len() < 2 || self.record.as_ref().is_some_and(is_recorded)
     }
 
@@ -52,9 +52,9 @@ impl Found {
     /// Returns the node to query, or `None` if only a record exists. Fails if several nodes have different volumes of
     /// this name, unless their project is on one of them.
     pub fn one(&self, view: &View<'_>, reference: &str) -> Result<Option<NodeId>, Ambiguous> {
-        let residence = self.record.as_ref().map(|record| &record.residence);
-        let one = match (residence, self.nodes.as_slice()) {
-            (Some(VolumeLocation::PerNode { .. }), _) if !self.in_part => None,
+        let location = self.record.as_ref().map(|record| &record.location);
+        let one = match (location, self.nodes.as_slice()) {
+            (Some(VolumeLocation::PerNode { .. }), _) if !self.is_partial => None,
             (Some(VolumeLocation::Shared { .. }), nodes) => nodes.iter().find(|node| node.is_up()),
             (_, [one]) => Some(one),
             (_, []) => None,
@@ -103,7 +103,7 @@ fn with_name(view: &View<'_>, name: &str) -> Found {
     };
     let nodes = match &record {
         None => holders(),
-        Some(record) => match record.residence.bound() {
+        Some(record) => match record.location.bound() {
             Some(node) => view.inventory.node(node).cloned().into_iter().collect(),
             None => {
                 let mut holders = holders();
@@ -116,14 +116,14 @@ fn with_name(view: &View<'_>, name: &str) -> Found {
         record,
         nodes,
         name: name.to_owned(),
-        in_part: false,
+        is_partial: false,
     }
 }
 
 /// Returns true if the node's volume of the record's name is part of that volume. An unmanaged volume of another kind
 /// may happen to have the same name.
 fn belongs_to(record: &Volume, node: &Node) -> bool {
-    let is_recorded = record.residence.nodes().any(|at| at == node.info.id);
+    let is_recorded = record.location.nodes().any(|at| at == node.info.id);
     let kind = record.spec.kind();
     let has_kind = || {
         let listed = node.volumes.spec(&record.spec.name);
@@ -138,7 +138,7 @@ fn with_down_nodes(
     record: &Volume,
     mut holders: Vec<Arc<Node>>,
 ) -> Vec<Arc<Node>> {
-    let recorded = record.residence.nodes();
+    let recorded = record.location.nodes();
     for node in recorded.filter_map(|node| view.inventory.node(node)) {
         let is_listed = holders.iter().any(|holder| holder.info.id == node.info.id);
         if !is_listed && !node.is_up() {
@@ -154,26 +154,26 @@ fn on_node(view: &View<'_>, node: &str, name: &str) -> Found {
     let is_there = |node: &&Arc<Node>| {
         let id = node.info.id;
         let by_record = record.as_ref().is_some_and(|record| {
-            record.residence.bound() == Some(id)
-                || (!node.is_up() && record.residence.nodes().any(|at| at == id))
+            record.location.bound() == Some(id)
+                || (!node.is_up() && record.location.nodes().any(|at| at == id))
         });
         by_record || volumes::has_volume(view, id, name)
     };
     let node = view.inventory.node_by_reference(node).filter(is_there);
     let record = record.filter(|record| {
         node.is_some_and(|node| {
-            let (id, bound) = (node.info.id, record.residence.bound());
+            let (id, bound) = (node.info.id, record.location.bound());
             bound.is_none_or(|bound| bound == id)
                 && !superseded::is_superseded_volume(view.cluster, id, name)
         })
     });
-    let residence = record.as_ref().map(|record| &record.residence);
-    let in_part = !matches!(residence, Some(VolumeLocation::On { .. }));
+    let location = record.as_ref().map(|record| &record.location);
+    let is_partial = !matches!(location, Some(VolumeLocation::On { .. }));
     Found {
         record,
         nodes: node.cloned().into_iter().collect(),
         name: name.to_owned(),
-        in_part,
+        is_partial,
     }
 }
 
@@ -190,7 +190,7 @@ pub fn ambiguous(name: &str, nodes: &[Arc<Node>]) -> ApiError {
 
 /// Returns true if no node has the volume yet.
 pub fn is_unbound(volume: &Volume) -> bool {
-    volume.residence.nodes().next().is_none()
+    volume.location.nodes().next().is_none()
 }
 
 #[cfg(test)]
@@ -217,7 +217,7 @@ mod tests {
                 ..VolumeSpec::plain(name)
             },
             on: on.map(node),
-            made: true,
+            is_created: true,
         };
         world.apply(record("data", Some(2), None));
         world.apply(record("late", None, None));
@@ -239,7 +239,7 @@ mod tests {
             } else {
                 "-"
             };
-            let part = if found.in_part { " in part" } else { "" };
+            let part = if found.is_partial { " in part" } else { "" };
             let actual = format!("{} {record} [{nodes}]{part}", found.name);
             assert_eq!(actual, expected, "{reference}");
         };

@@ -59,7 +59,7 @@ mod tests {
                     ..VolumeSpec::plain(name)
                 },
                 on,
-                made: true,
+                is_created: true,
             };
         world.apply(record("anonymous", &anonymous, "local", None));
         world.apply(record("named", &[], "local", None));

@@ -2,13 +2,13 @@
 //!
 //! **Invariant**: the explanation agrees with [`place`]. A test compares the two.
 
-use flotilla_model::generic::Left;
+use flotilla_model::generic::FreeAmount;
 use flotilla_model::{NodeName, Resources, Strategy};
 
 use crate::scheduler::strategies::{self, spread};
 use crate::scheduler::{
     Candidate, Chosen, Grouped, Incompatible, NodeSummary, Refusal, Request, Sources, broken,
-    incompatible, passes, place, standing,
+    incompatible, passes, place, ranking_score,
 };
 
 /// Maximum number of fitting nodes that are shown.
@@ -24,20 +24,20 @@ pub struct Decision {
     /// The number of nodes that fit.
     pub fit: usize,
     /// The best fitting nodes, best first.
-    pub best: Vec<Standing>,
+    pub best: Vec<RankedNode>,
     /// The nodes that do not fit.
     pub unfit: Vec<Incompatible>,
 }
 
 /// The facts about a fitting node at the time of the decision.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Standing {
+pub struct RankedNode {
     /// The node.
     pub node: NodeName,
     /// The node's last probe failed.
     pub suspect: bool,
     /// The node was lost more than once recently.
-    pub unsteady: bool,
+    pub is_flapping: bool,
     /// The number of preferences that the node does not meet.
     pub broken: usize,
     /// The share of the node that would be left after placement, in thousandths: of CPU or memory, whichever is
@@ -46,7 +46,7 @@ pub struct Standing {
     /// The CPU and memory that were free before.
     pub free: Resources,
     /// The free amounts of the generic resources that the container needs.
-    pub stock: Vec<(String, Left)>,
+    pub generic_capacity: Vec<(String, FreeAmount)>,
     /// The number of containers on the node.
     pub containers: u32,
     /// The node had the image.
@@ -68,10 +68,10 @@ pub fn explain(
     let mut fits: Vec<_> = candidates
         .iter()
         .filter(|candidate| passes(request, candidate, &sources))
-        .map(|candidate| (standing(request, candidate), candidate))
+        .map(|candidate| (ranking_score(request, candidate), candidate))
         .collect();
     let fit = fits.len();
-    let best_first = |(standing, _): &(_, _)| std::cmp::Reverse(*standing);
+    let best_first = |(ranking_score, _): &(_, _)| std::cmp::Reverse(*ranking_score);
     if fit > MAX_SHOWN {
         // The other nodes are not shown, so they need no order.
         fits.select_nth_unstable_by_key(MAX_SHOWN, best_first);
@@ -97,11 +97,11 @@ impl Decision {
     }
 }
 
-fn shown(request: &Request, candidate: &Candidate) -> Standing {
-    Standing {
+fn shown(request: &Request, candidate: &Candidate) -> RankedNode {
+    RankedNode {
         node: candidate.name.clone(),
         suspect: candidate.suspect,
-        unsteady: candidate.unsteady,
+        is_flapping: candidate.is_flapping,
         broken: broken(request, candidate),
         left_per_mille: {
             let summary = NodeSummary::of(candidate);
@@ -112,10 +112,10 @@ fn shown(request: &Request, candidate: &Candidate) -> Standing {
             strategies::share(left, candidate.capacity) / (strategies::FULL_SHARE / 1000)
         },
         free: candidate.free(),
-        stock: {
+        generic_capacity: {
             let names = request.generic.iter().map(|(name, _)| name);
-            let left =
-                names.filter_map(|name| Some((name.to_owned(), candidate.stock.left(name)?)));
+            let left = names
+                .filter_map(|name| Some((name.to_owned(), candidate.generic_capacity.left(name)?)));
             left.collect()
         },
         containers: candidate.containers,

@@ -16,7 +16,7 @@ use crate::scheduler::headroom::{HeadroomDryRun, MAX_ATTEMPTS};
 use crate::scheduler::placement::relax;
 use crate::scheduler::rescheduling::{NodeLossPlan, Workload, single_host_networks};
 use crate::scheduler::{
-    self, Candidate, Chosen, CreateOrder, Decision, Ledger, Pin, Random, Refusal, Request,
+    self, Candidate, Chosen, CreateInput, Decision, Ledger, Pin, Random, Refusal, Request,
     Scheduler, TakenPort, Unplaceable, explain, pins,
 };
 use crate::view::{Image, Joins, View};
@@ -38,7 +38,7 @@ impl Scheduler {
     pub fn plan(
         &mut self,
         view: &View<'_>,
-        order: Option<(&CreateOrder<'_>, u32)>,
+        input: Option<(&CreateInput<'_>, u32)>,
         image: Option<&Image>,
         lose: Option<&NodeLossPlan>,
         random: &Random<'_>,
@@ -46,16 +46,16 @@ impl Scheduler {
         let mut added = AddedByNode::new();
         let mut plan = Plan::default();
         let mut planned = Vec::new();
-        if let Some((order, count)) = order {
+        if let Some((input, count)) = input {
             let creates = PlannedCreates {
-                order,
+                input,
                 count,
                 image,
             };
             let request = self.plan_creates(view, &creates, random, &mut added, &mut plan)?;
             let on_node = lose.and_then(|lose| Some((lose.node, added.remove(&lose.node)?)));
             if let Some((node, on_node)) = on_node {
-                let one = || planned_workload(view, order, node, request.clone());
+                let one = || planned_workload(view, input, node, request.clone());
                 planned.extend((0..on_node.containers).map(|_| one()));
             }
         }
@@ -75,10 +75,10 @@ impl Scheduler {
         added: &mut AddedByNode,
         plan: &mut Plan,
     ) -> Result<Request, Unplaceable> {
-        let order = creates.order;
-        let joins = view.joins(order.wanted);
-        let mut request = self.request(view, order, &joins, random)?;
-        let mut colocation = self.colocation_hint(view, order.wanted, &joins);
+        let input = creates.input;
+        let joins = view.joins(input.wanted);
+        let mut request = self.request(view, input, &joins, random)?;
+        let mut colocation = self.colocation_hint(view, input.wanted, &joins);
         let mut network_pins = pins::network_pins(view, &joins);
         let mut ledger = self
             .nodes
@@ -88,11 +88,11 @@ impl Scheduler {
             ledger.change_all(|node| node.has_image = true);
         }
         let mut headroom = self.headroom_dry_run(view);
-        let name = planned_name(order);
+        let name = planned_name(input);
         for number in 0..creates.count {
             request.seed = random.seed(request.strategy).rotate_left(number);
-            let one = Planned::with_headroom(order, &request, &colocation, &ledger, &mut headroom);
-            plan.decision = Some(one.to_report(view, order, name));
+            let one = Planned::with_headroom(input, &request, &colocation, &ledger, &mut headroom);
+            plan.decision = Some(one.to_report(view, input, name));
             let Some(chosen) = one.chosen() else {
                 break;
             };
@@ -101,8 +101,8 @@ impl Scheduler {
             ledger.hold(chosen.node, &one.request, name);
             let once = Added::one(&one.request, name);
             added.entry(chosen.node).or_default().add(once);
-            let pending = PendingContainer::new(order.wanted, name, chosen.node);
-            let affinities = order.policies.affinities.iter();
+            let pending = PendingContainer::new(input.wanted, name, chosen.node);
+            let affinities = input.policies.affinities.iter();
             for (near, affinity) in request.affinities.iter_mut().zip(affinities) {
                 if pending.matches_affinity(affinity) {
                     near.nodes.insert(chosen.node);
@@ -112,7 +112,7 @@ impl Scheduler {
                 let networks = networks_with_first(view, &joins, chosen);
                 request.pins.extend(networks.iter().cloned());
                 network_pins.extend(networks);
-                request.pins.extend(volumes_with_first(view, order, chosen));
+                request.pins.extend(volumes_with_first(view, input, chosen));
                 colocation = None;
             }
         }
@@ -123,7 +123,7 @@ impl Scheduler {
 
 /// The containers of a dry run.
 struct PlannedCreates<'a> {
-    order: &'a CreateOrder<'a>,
+    input: &'a CreateInput<'a>,
     count: u32,
     image: Option<&'a Image>,
 }
@@ -131,13 +131,13 @@ struct PlannedCreates<'a> {
 /// Returns a planned container, as a workload that would have to leave its node again.
 fn planned_workload(
     view: &View<'_>,
-    order: &CreateOrder<'_>,
+    input: &CreateInput<'_>,
     node: NodeId,
     mut request: Request,
 ) -> Workload {
-    let name = planned_name(order);
+    let name = planned_name(input);
     let ports = std::mem::take(&mut request.ports);
-    let (ports, hints) = match order.wanted.network_mode.is_the_hosts() {
+    let (ports, hints) = match input.wanted.network_mode.is_the_hosts() {
         true => (Vec::new(), ports),
         false => (ports, Vec::new()),
     };
@@ -145,15 +145,15 @@ fn planned_workload(
         name: name.to_owned(),
         request: Request { ports, ..request },
         hints,
-        affinities: order.policies.affinities.clone(),
-        known_as: PendingContainer::new(order.wanted, name, node),
+        affinities: input.policies.affinities.clone(),
+        known_as: PendingContainer::new(input.wanted, name, node),
         id: None,
         placement: None,
         is_running: true,
         is_job: false,
         follows: None,
         is_removed_at_exit: false,
-        networks: single_host_networks(view, view.joins(order.wanted).ids()),
+        networks: single_host_networks(view, view.joins(input.wanted).ids()),
         volumes: BTreeSet::new(),
         needs: Vec::new(),
         stays: None,
@@ -162,8 +162,8 @@ fn planned_workload(
 }
 
 /// Returns the volumes that no node has yet. They pin all further containers to the node of the first one.
-fn volumes_with_first(view: &View<'_>, order: &CreateOrder<'_>, first: &Chosen) -> Vec<Pin> {
-    let volumes = scheduler::new_volumes(view, order.wanted, first.node).into_iter();
+fn volumes_with_first(view: &View<'_>, input: &CreateInput<'_>, first: &Chosen) -> Vec<Pin> {
+    let volumes = scheduler::new_volumes(view, input.wanted, first.node).into_iter();
     let bound = volumes.filter(|new| new.spec.kind() == VolumeKind::OneNode);
     let pins = bound.map(|new| pin_with_first(&format!("volume {}", new.spec.name), first));
     pins.collect()
@@ -200,7 +200,7 @@ struct Planned {
 impl Planned {
     /// Chooses a node as a create does, including the N+1 check if it is enabled.
     fn with_headroom(
-        order: &CreateOrder<'_>,
+        input: &CreateInput<'_>,
         request: &Request,
         colocation: &Option<Pin>,
         nodes: &Ledger,
@@ -214,7 +214,7 @@ impl Planned {
                 break;
             };
             let node = chosen.node;
-            let judged = headroom.as_mut().map(|it| it.claim(order, node));
+            let judged = headroom.as_mut().map(|it| it.claim(input, node));
             match judged.transpose() {
                 Ok(warning) => {
                     one.warning = warning.flatten();
@@ -259,12 +259,12 @@ impl Planned {
     fn to_report(
         &self,
         view: &View<'_>,
-        order: &CreateOrder<'_>,
+        input: &CreateInput<'_>,
         name: &str,
     ) -> admin_api::Decision {
         let relaxed = self.relaxed.as_ref();
         let mut to_report = to_report(
-            order,
+            input,
             name,
             &self.request,
             &self.decision,
@@ -304,13 +304,13 @@ impl Added {
 
     pub(crate) fn apply(&self, candidate: &mut Candidate) {
         candidate.claimed = candidate.claimed.saturating_add(self.claim);
-        candidate.stock.take(&self.generic);
+        candidate.generic_capacity.take(&self.generic);
         candidate.containers += self.containers;
         candidate.taken.extend_from_slice(&self.ports);
     }
 }
 
 /// Returns the container's name in a plan.
-fn planned_name<'a>(order: &'a CreateOrder<'_>) -> &'a str {
-    order.name.as_deref().unwrap_or("(planned)")
+fn planned_name<'a>(input: &'a CreateInput<'_>) -> &'a str {
+    input.name.as_deref().unwrap_or("(planned)")
 }

@@ -94,7 +94,7 @@ pub enum Reason {
     /// The node has another platform.
     Platform {
         /// The requested platform.
-        asked: Platform,
+        requested: Platform,
         /// The node's platform.
         has: Platform,
     },
@@ -244,7 +244,7 @@ fn write_group(f: &mut fmt::Formatter<'_>, group: &[&Incompatible]) -> fmt::Resu
         Reason::Paused => write!(f, " {are} paused"),
         Reason::Drained => write!(f, " {are} drained"),
         Reason::Unsynced => write!(f, " {are} still syncing"),
-        Reason::Platform { asked, has } => write!(f, " {are} {has}, not {asked}"),
+        Reason::Platform { requested, has } => write!(f, " {are} {has}, not {requested}"),
         Reason::Constraint {
             constraint, key, ..
         } => {

@@ -28,7 +28,7 @@ impl Unplaceable {
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Ambiguous(_) | Self::Conflict(_) => "conflict",
-            Self::Apart { .. } => "dependency",
+            Self::SplitDependencies { .. } => "dependency",
             Self::NoImage { .. } | Self::NoNode(Refusal::NoImage { .. }) => "image",
             Self::NoNode(Refusal::NoNodeFits(nodes)) => {
                 let is_met = |word: &&str| nodes.iter().any(|node| kind(&node.reason) == *word);

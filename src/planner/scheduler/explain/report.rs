@@ -3,11 +3,11 @@
 use flotilla_model::admin_api;
 use jiff::Timestamp;
 
-use crate::scheduler::{CreateOrder, Decision, Refusal, Request, Standing};
+use crate::scheduler::{CreateInput, Decision, RankedNode, Refusal, Request};
 
 /// Translates a decision. `relaxed` is the refusal that the request got with its host ports.
 pub(crate) fn to_report(
-    order: &CreateOrder<'_>,
+    input: &CreateInput<'_>,
     name: &str,
     request: &Request,
     decision: &Decision,
@@ -19,12 +19,12 @@ pub(crate) fn to_report(
         Err(refusal) => (None, Some(refusal.to_string())),
     };
     let taken = relaxed.and_then(Refusal::ports_taken);
-    let (exposed_taken, ports_taken) = match order.wanted.network_mode.is_the_hosts() {
+    let (exposed_taken, ports_taken) = match input.wanted.network_mode.is_the_hosts() {
         true => (taken, None),
         false => (None, taken),
     };
-    let constraints = order.policies.constraints.iter().map(ToString::to_string);
-    let affinities = order.policies.affinities.iter().map(ToString::to_string);
+    let constraints = input.policies.constraints.iter().map(ToString::to_string);
+    let affinities = input.policies.affinities.iter().map(ToString::to_string);
     admin_api::Decision {
         since: None,
         container: name.to_owned(),
@@ -38,7 +38,7 @@ pub(crate) fn to_report(
             cpu_nanos: request.claim.cpu_nanos,
             memory_bytes: request.claim.memory_bytes,
         },
-        generic: order
+        generic: input
             .wanted
             .generic
             .iter()
@@ -48,31 +48,31 @@ pub(crate) fn to_report(
         affinities: affinities.collect(),
         nodes: decision.candidates,
         fit: decision.fit,
-        best: decision.best.iter().map(standing).collect(),
+        best: decision.best.iter().map(ranked).collect(),
         unfit: decision.why_not(),
     }
 }
 
-fn standing(standing: &Standing) -> admin_api::Standing {
-    let Standing {
+fn ranked(ranked: &RankedNode) -> admin_api::Standing {
+    let RankedNode {
         free, containers, ..
-    } = *standing;
+    } = *ranked;
     admin_api::Standing {
-        node: standing.node.to_string(),
-        suspect: standing.suspect,
-        unsteady: standing.unsteady,
-        soft_unmet: standing.broken,
-        left_per_mille: standing.left_per_mille,
+        node: ranked.node.to_string(),
+        suspect: ranked.suspect,
+        unsteady: ranked.is_flapping,
+        soft_unmet: ranked.broken,
+        left_per_mille: ranked.left_per_mille,
         free: admin_api::Resources {
             cpu_nanos: free.cpu_nanos,
             memory_bytes: free.memory_bytes,
         },
-        generic: standing
-            .stock
+        generic: ranked
+            .generic_capacity
             .iter()
             .map(|(name, left)| (name.clone(), left.free))
             .collect(),
         containers,
-        has_image: standing.has_image,
+        has_image: ranked.has_image,
     }
 }

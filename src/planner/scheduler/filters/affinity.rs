@@ -4,7 +4,7 @@
 //! The caller has already found the nodes of those containers and images, so the cost does not depend on their
 //! number.
 
-use crate::scheduler::{Candidate, Near, Reason, Request};
+use crate::scheduler::{AffinityMatches, Candidate, Reason, Request};
 
 pub(crate) fn passes(request: &Request, candidate: &Candidate) -> bool {
     unmet(request, candidate).is_none()
@@ -24,11 +24,11 @@ pub(crate) fn broken(request: &Request, candidate: &Candidate) -> usize {
     soft.filter(|near| !is_met(near, candidate)).count()
 }
 
-fn unmet<'a>(request: &'a Request, candidate: &Candidate) -> Option<&'a Near> {
+fn unmet<'a>(request: &'a Request, candidate: &Candidate) -> Option<&'a AffinityMatches> {
     let mut hard = request.affinities.iter().filter(|near| !near.soft);
     hard.find(|near| !is_met(near, candidate))
 }
 
-fn is_met(near: &Near, candidate: &Candidate) -> bool {
+fn is_met(near: &AffinityMatches, candidate: &Candidate) -> bool {
     near.nodes.contains(&candidate.node) != near.negated
 }

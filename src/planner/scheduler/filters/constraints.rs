@@ -44,10 +44,10 @@ fn is_satisfied(constraint: &Constraint, candidate: &Candidate) -> bool {
 
 /// Returns the node's label that the key names, or `None` if it names something else, or the node has no such label.
 pub(crate) fn label<'a>(key: &Key, candidate: &'a Candidate) -> Option<&'a String> {
-    let traits = &candidate.traits;
+    let attributes = &candidate.attributes;
     match key {
-        Key::NodeLabel(name) => traits.node_labels.get(name),
-        Key::EngineLabel(name) => traits.engine_labels.get(name),
+        Key::NodeLabel(name) => attributes.node_labels.get(name),
+        Key::EngineLabel(name) => attributes.engine_labels.get(name),
         Key::Bare(name) => labelled(name, candidate),
         Key::Node
         | Key::NodeId
@@ -61,14 +61,18 @@ pub(crate) fn label<'a>(key: &Key, candidate: &'a Candidate) -> Option<&'a Strin
 
 /// Returns the value under this name: from the node's labels, else the engine's labels, else the engine's own report.
 fn labelled<'a>(name: &str, candidate: &'a Candidate) -> Option<&'a String> {
-    let traits = &candidate.traits;
-    let labels = [&traits.node_labels, &traits.engine_labels, &traits.says];
+    let attributes = &candidate.attributes;
+    let labels = [
+        &attributes.node_labels,
+        &attributes.engine_labels,
+        &attributes.builtin_labels,
+    ];
     labels.into_iter().find_map(|labels| labels.get(name))
 }
 
 /// Returns the node's values for a key. Empty if the node has none.
 fn values<'a>(key: &Key, candidate: &'a Candidate) -> Vec<Cow<'a, str>> {
-    let traits = &candidate.traits;
+    let attributes = &candidate.attributes;
     let one = |value: Option<&'a String>| {
         value
             .map(|value| value.as_str().into())
@@ -80,18 +84,18 @@ fn values<'a>(key: &Key, candidate: &'a Candidate) -> Vec<Cow<'a, str>> {
         Key::Node => vec![candidate.name.as_str().into(), id()],
         Key::NodeId => vec![id()],
         Key::Hostname => vec![
-            traits.hostname.as_str().into(),
+            attributes.hostname.as_str().into(),
             candidate.name.as_str().into(),
         ],
-        Key::Address => one(traits.address.as_ref()),
-        Key::Role => match traits.is_manager {
+        Key::Address => one(attributes.address.as_ref()),
+        Key::Role => match attributes.is_manager {
             true => vec!["manager".into()],
             false => vec!["worker".into()],
         },
         Key::Os => one(candidate.platform.as_ref().map(|platform| &platform.os)),
         Key::Arch => arch(candidate),
-        Key::NodeLabel(name) => one(traits.node_labels.get(name)),
-        Key::EngineLabel(name) => one(traits.engine_labels.get(name)),
+        Key::NodeLabel(name) => one(attributes.node_labels.get(name)),
+        Key::EngineLabel(name) => one(attributes.engine_labels.get(name)),
         Key::Bare(name) => bare(name, candidate),
     }
 }

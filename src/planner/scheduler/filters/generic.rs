@@ -7,10 +7,14 @@
 use crate::scheduler::{Candidate, Reason, Request};
 
 pub(crate) fn passes(request: &Request, candidate: &Candidate) -> bool {
-    request.generic.is_empty() || candidate.stock.shortfall(&request.generic).is_none()
+    request.generic.is_empty()
+        || candidate
+            .generic_capacity
+            .shortfall(&request.generic)
+            .is_none()
 }
 
 pub(crate) fn reason(request: &Request, candidate: &Candidate) -> Option<Reason> {
-    let shortfall = candidate.stock.shortfall(&request.generic)?;
+    let shortfall = candidate.generic_capacity.shortfall(&request.generic)?;
     Some(Reason::LacksGeneric(shortfall))
 }

@@ -4,7 +4,7 @@ use crate::scheduler::{Candidate, Reason, Request};
 
 pub(crate) fn passes(request: &Request, candidate: &Candidate) -> bool {
     match (&request.platform, &candidate.platform) {
-        (Some(asked), Some(has)) => has.runs(asked),
+        (Some(requested), Some(has)) => has.runs(requested),
         (Some(_), None) => false,
         (None, _) => true,
     }
@@ -12,8 +12,8 @@ pub(crate) fn passes(request: &Request, candidate: &Candidate) -> bool {
 
 pub(crate) fn reason(request: &Request, candidate: &Candidate) -> Option<Reason> {
     match (&request.platform, &candidate.platform) {
-        (Some(asked), Some(has)) if !has.runs(asked) => Some(Reason::Platform {
-            asked: asked.clone(),
+        (Some(requested), Some(has)) if !has.runs(requested) => Some(Reason::Platform {
+            requested: requested.clone(),
             has: has.clone(),
         }),
         // A ready node has been reached, so its platform is known.

@@ -16,7 +16,7 @@ use flotilla_model::{
 };
 
 use super::{
-    Choice, CreateOrder, Load, Random, Scheduler, Standby, Survival, Unplaceable, unschedulable,
+    Choice, CreateInput, Load, Random, Scheduler, Standby, Survival, Unplaceable, unschedulable,
 };
 use crate::scheduler;
 use crate::view::{Image, View, volumes};
@@ -46,14 +46,14 @@ impl Scheduler {
     pub fn place_with_headroom(
         &mut self,
         view: &View<'_>,
-        order: &CreateOrder<'_>,
+        input: &CreateInput<'_>,
         image: Option<&Image>,
         excluded_nodes: &BTreeSet<NodeId>,
         named: (RequestId, &str),
         random: &Random<'_>,
     ) -> Result<(Choice, Option<String>), Unplaceable> {
-        let choice = self.place(view, order, image, excluded_nodes, Some(named), random)?;
-        let why = match self.survives_create(view, order, choice.node) {
+        let choice = self.place(view, input, image, excluded_nodes, Some(named), random)?;
+        let why = match self.survives_create(view, input, choice.node) {
             Ok(warning) => return Ok((choice, warning)),
             Err(why) => why,
         };
@@ -61,16 +61,16 @@ impl Scheduler {
         let mut tried = choice.node;
         for _ in 1..MAX_ATTEMPTS {
             excluded.insert(tried);
-            let Ok(next) = self.place(view, order, image, &excluded, Some(named), random) else {
+            let Ok(next) = self.place(view, input, image, &excluded, Some(named), random) else {
                 break;
             };
-            if let Ok(warning) = self.survives_create(view, order, next.node) {
+            if let Ok(warning) = self.survives_create(view, input, next.node) {
                 return Ok((next, warning));
             }
             tried = next.node;
         }
         // The remembered decision shows all nodes, including those that were tried.
-        drop(self.place(view, order, image, excluded_nodes, Some(named), random));
+        drop(self.place(view, input, image, excluded_nodes, Some(named), random));
         self.recent.refuse(named.0, why.to_string());
         Err(why)
     }
@@ -80,7 +80,7 @@ impl Scheduler {
     pub(super) fn place_safely(
         &mut self,
         view: &View<'_>,
-        order: &CreateOrder<'_>,
+        input: &CreateInput<'_>,
         image: Option<&Image>,
         attempts: &[BTreeSet<NodeId>],
         named: (RequestId, &str),
@@ -91,7 +91,7 @@ impl Scheduler {
             while tried.len() < MAX_ATTEMPTS
                 && let Ok(choice) = self.place(
                     view,
-                    order,
+                    input,
                     image,
                     &(excluded_nodes | &tried),
                     Some(named),
@@ -99,7 +99,7 @@ impl Scheduler {
                 )
             {
                 let mut headroom = FailoverHeadroom::new(view);
-                headroom.add(load_added_by(view, order, choice.node));
+                headroom.add(load_added_by(view, input, choice.node));
                 if headroom.at_risk(&mut self.survival).is_empty() {
                     return Some(choice);
                 }
@@ -117,7 +117,10 @@ impl Scheduler {
     /// Returns true if the cluster could lose any one node. It cannot lose its only one, even if that is empty.
     pub(super) fn can_lose_any(&mut self, view: &View<'_>) -> bool {
         let headroom = FailoverHeadroom::new(view);
-        let usable = headroom.standbys.iter().filter(|one| one.takes_work);
+        let usable = headroom
+            .standbys
+            .iter()
+            .filter(|one| one.accepts_containers);
         usable.count() > 1 && headroom.at_risk(&mut self.survival).is_empty()
     }
 
@@ -125,13 +128,13 @@ impl Scheduler {
     fn survives_create(
         &mut self,
         view: &View<'_>,
-        order: &CreateOrder<'_>,
+        input: &CreateInput<'_>,
         node: NodeId,
     ) -> Result<Option<String>, Unplaceable> {
         if view.policy().survive_node_loss == SurviveNodeLoss::Off {
             return Ok(None);
         }
-        self.check_load(view, load_added_by(view, order, node))
+        self.check_load(view, load_added_by(view, input, node))
     }
 
     /// Checks an update or a new start of a container with these resources. Returns a warning if there is one.
@@ -206,24 +209,24 @@ fn enforce_policy(view: &View<'_>, warning: Option<String>) -> Result<Option<Str
 }
 
 /// Returns the resources that a create would newly hold on a node.
-fn load_added_by(view: &View<'_>, order: &CreateOrder<'_>, node: NodeId) -> AddedLoad {
-    let generic = scheduler::generic_claim(view, &order.wanted.generic, node);
+fn load_added_by(view: &View<'_>, input: &CreateInput<'_>, node: NodeId) -> AddedLoad {
+    let generic = scheduler::generic_claim(view, &input.wanted.generic, node);
     let load = Load {
-        amount: view.claim(order.wanted),
+        amount: view.claim(input.wanted),
         generic: view.cluster.tracked_resources((&generic).into()),
     };
-    let mut volumes = order.wanted.volumes.iter();
-    let is_movable = !order.wanted.anonymous_volumes
+    let mut volumes = input.wanted.volumes.iter();
+    let is_movable = !input.wanted.anonymous_volumes
         && volumes.all(|volume| {
             let record = view.cluster.volume(Realm::DEFAULT, &volume.name);
             record.is_some_and(|record| {
                 matches!(
-                    record.residence,
+                    record.location,
                     VolumeLocation::Shared { .. } | VolumeLocation::PerNode { .. }
                 )
             })
         });
-    let replaced = view.replaced(order);
+    let replaced = view.replaced(input);
     let here = replaced
         .as_ref()
         .filter(|one| one.node == node && one.holds_resources);
@@ -256,9 +259,9 @@ impl<'a> FailoverHeadroom<'a> {
             let seen = view.inventory.node(node.id)?;
             Some(Standby {
                 node: node.id,
-                takes_work: seen.usage_known && seen.is_up() && node.is_schedulable(),
+                accepts_containers: seen.usage_known && seen.is_up() && node.is_schedulable(),
                 free: view.free(node.id),
-                stock: view.stock(node.id),
+                generic_capacity: view.generic_capacity(node.id),
                 digest: Some(view.cluster.totals(node.id).digest),
             })
         });
@@ -273,7 +276,7 @@ impl<'a> FailoverHeadroom<'a> {
     fn add(&mut self, added: AddedLoad) {
         if let Some(standby) = self.standby(added.node) {
             standby.free = standby.free.saturating_sub(added.more.amount);
-            standby.stock.take(&added.more.generic);
+            standby.generic_capacity.take(&added.more.generic);
             standby.digest = None;
         }
         self.added.entry(added.node).or_default().push(added);
@@ -387,11 +390,11 @@ impl HeadroomDryRun<'_> {
     /// container counts from now on, unless it is refused.
     pub(super) fn claim(
         &mut self,
-        order: &CreateOrder<'_>,
+        input: &CreateInput<'_>,
         node: NodeId,
     ) -> Result<Option<String>, Unplaceable> {
         let view = self.headroom.view;
-        let added = load_added_by(view, order, node);
+        let added = load_added_by(view, input, node);
         if added.more.is_empty() {
             return Ok(None);
         }
@@ -423,7 +426,7 @@ impl HeadroomDryRun<'_> {
             };
             if let Some(standby) = after.standby(from) {
                 standby.free = standby.free.saturating_add(load.amount);
-                standby.stock.give_back(&load.generic);
+                standby.generic_capacity.release(&load.generic);
             }
             after.add(AddedLoad {
                 node: from,

@@ -56,25 +56,25 @@ pub struct Standby {
     /// The node.
     pub node: NodeId,
     /// The node can take new containers.
-    pub takes_work: bool,
+    pub accepts_containers: bool,
     /// The free CPU and memory.
     pub free: Resources,
     /// The generic resources, and how much of them is in use.
-    pub stock: GenericCapacity,
+    pub generic_capacity: GenericCapacity,
     /// A digest that changes with the resources held on the node. `None` during a trial, so that no plan is kept.
     pub digest: Option<u64>,
 }
 
 impl Standby {
     fn has_capacity(&self, load: &Load) -> bool {
-        self.takes_work
+        self.accepts_containers
             && load.amount.fits_in(self.free)
-            && self.stock.shortfall(&load.generic).is_none()
+            && self.generic_capacity.shortfall(&load.generic).is_none()
     }
 
     fn take(&mut self, load: &Load) {
         self.free = self.free.saturating_sub(load.amount);
-        self.stock.take(&load.generic);
+        self.generic_capacity.take(&load.generic);
     }
 }
 
@@ -172,7 +172,9 @@ pub fn best_fit<'a>(
 
 /// Returns the generic resources that any node reports.
 fn tracked(nodes: &[Standby]) -> BTreeSet<String> {
-    let names = nodes.iter().flat_map(|node| node.stock.all_left());
+    let names = nodes
+        .iter()
+        .flat_map(|node| node.generic_capacity.all_left());
     names.map(|(name, _)| name.to_owned()).collect()
 }
 
@@ -198,7 +200,7 @@ fn pack(claims: &[Load], lost: NodeId, nodes: &[Standby], tracked: &BTreeSet<Str
     }
     let others = nodes
         .iter()
-        .filter(|node| node.node != lost && node.takes_work);
+        .filter(|node| node.node != lost && node.accepts_containers);
     let mut targets: Vec<Standby> = others.cloned().collect();
     for (at, claim) in claims {
         let fits = targets.iter_mut().filter(|node| node.has_capacity(&claim));
@@ -227,7 +229,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use flotilla_model::generic::{Amount, Taken};
+    use flotilla_model::generic::{Amount, GenericUsage};
 
     fn id(number: u8) -> NodeId {
         NodeId::from_bytes([number; 16])
@@ -270,9 +272,12 @@ mod tests {
                 let has = gpus.map(|gpus| ("gpu", u64::from(gpus)));
                 let standby = Standby {
                     node: id(number),
-                    takes_work: true,
+                    accepts_containers: true,
                     free: gib(free),
-                    stock: GenericCapacity::new(has.into_iter().collect(), Taken::default()),
+                    generic_capacity: GenericCapacity::new(
+                        has.into_iter().collect(),
+                        GenericUsage::default(),
+                    ),
                     digest: Some(digest(&claims)),
                 };
                 (standby, claims)
@@ -422,7 +427,7 @@ mod tests {
                 if gives_back {
                     let freed = claims.pop().unwrap_or_default();
                     node.free = node.free.saturating_add(freed.amount);
-                    node.stock.give_back(&freed.generic);
+                    node.generic_capacity.release(&freed.generic);
                 } else {
                     let more = load((claim, Some(gpus)));
                     if node.has_capacity(&more) {
@@ -458,8 +463,8 @@ mod tests {
                 format!("{free}{gpus}/{}", claims.join("+"))
             });
             let mut pool = Pool::read(&words.collect::<Vec<_>>().join(" "));
-            for ((node, _), (.., takes_work)) in pool.0.iter_mut().zip(&nodes) {
-                node.takes_work = *takes_work;
+            for ((node, _), (.., accepts_containers)) in pool.0.iter_mut().zip(&nodes) {
+                node.accepts_containers = *accepts_containers;
             }
             let at_risk = pool.at_risk(&mut Survival::default());
             let tracked: BTreeSet<String> = nodes.iter().filter_map(|(_, gpus, ..)| gpus.map(|_| "gpu".to_owned())).collect();

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use flotilla_model::{NodeId, Placement, Resources, inventory};
 use flotilla_state::{Cluster, changes};
 
-use crate::scheduler::{Candidate, Ledger, Request, SLOTS_LABELS, TakenPort, Traits};
+use crate::scheduler::{Attributes, Candidate, Ledger, Request, SLOTS_LABELS, TakenPort};
 use crate::view::{Image, View};
 
 /// The nodes as of the last decision.
@@ -70,7 +70,7 @@ impl NodeCache {
                 held.claim = replaced.claim;
                 held.generic = view.cluster.tracked_resources((&replaced.generic).into());
             }
-            self.nodes.give_back(replaced.node, &held);
+            self.nodes.release(replaced.node, &held);
             self.without_one = Some(replaced.node);
         }
         if !request.ports.is_empty() {
@@ -131,7 +131,7 @@ pub(crate) fn candidate(view: &View<'_>, id: NodeId) -> Option<Candidate> {
             inventory::Liveness::Ready | inventory::Liveness::Suspect => node.status.clone(),
         },
         suspect: liveness == inventory::Liveness::Suspect,
-        unsteady: node.is_flapping(),
+        is_flapping: node.is_flapping(),
         availability: node.availability,
         usage_known: seen.usage_known && !came_back,
         platform: engine.map(|engine| engine.platform.clone()),
@@ -139,7 +139,7 @@ pub(crate) fn candidate(view: &View<'_>, id: NodeId) -> Option<Candidate> {
         capacity: node.capacity(),
         claimed: committed.claimed,
         unmanaged: counts.unmanaged_claims,
-        stock: view.stock(id),
+        generic_capacity: view.generic_capacity(id),
         containers: committed
             .placements
             .saturating_add(u32::try_from(counts.unmanaged).unwrap_or(u32::MAX)),
@@ -147,7 +147,7 @@ pub(crate) fn candidate(view: &View<'_>, id: NodeId) -> Option<Candidate> {
         newest_api: engine.map(|engine| engine.api.max),
         has_image: false,
         taken: Vec::new(),
-        traits: Arc::new(traits(node, seen)),
+        attributes: Arc::new(attributes(node, seen)),
     })
 }
 
@@ -191,13 +191,13 @@ fn taken(view: &View<'_>, request: &Request, node: NodeId) -> Vec<TakenPort> {
 }
 
 /// Returns the facts about a node that constraints can match.
-fn traits(node: &flotilla_model::Node, seen: &inventory::Node) -> Traits {
-    Traits {
+fn attributes(node: &flotilla_model::Node, seen: &inventory::Node) -> Attributes {
+    Attributes {
         hostname: seen.facts.hostname.clone(),
         is_manager: node.is_manager(),
         address: seen.info.address.clone().or_else(|| node.address.clone()),
         node_labels: node.labels.clone(),
         engine_labels: seen.facts.labels.clone(),
-        says: seen.facts.says.clone(),
+        builtin_labels: seen.facts.builtin_labels.clone(),
     }
 }

@@ -21,7 +21,7 @@ pub struct Candidate {
     /// The last probe failed.
     pub suspect: bool,
     /// The node was lost more than once recently.
-    pub unsteady: bool,
+    pub is_flapping: bool,
     /// The availability that an operator has set.
     pub availability: Availability,
     /// The resource usage of the node's containers is known.
@@ -37,7 +37,7 @@ pub struct Candidate {
     /// The CPU and memory that unmanaged containers use.
     pub unmanaged: Resources,
     /// The node's generic resources, and how much of them all its containers hold.
-    pub stock: GenericCapacity,
+    pub generic_capacity: GenericCapacity,
     /// The number of containers on the node.
     pub containers: u32,
     /// The largest number of containers that the node takes, if it has a limit.
@@ -49,12 +49,12 @@ pub struct Candidate {
     /// Host ports that are taken on the node. Ports that the request does not request may be missing.
     pub taken: Vec<TakenPort>,
     /// The facts that constraints can match. May be empty if the request has no constraints.
-    pub traits: Arc<Traits>,
+    pub attributes: Arc<Attributes>,
 }
 
 /// The facts about a node that constraints can match, besides its name, ID and platform.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Traits {
+pub struct Attributes {
     /// The machine's host name.
     pub hostname: String,
     /// A manager is on the machine.
@@ -66,13 +66,13 @@ pub struct Traits {
     /// The labels that its engine was started with.
     pub engine_labels: BTreeMap<String, String>,
     /// Facts that the engine reports, under the names of classic Swarm, such as `storagedriver` and `kernelversion`.
-    pub says: BTreeMap<String, String>,
+    pub builtin_labels: BTreeMap<String, String>,
 }
 
 impl Candidate {
     /// Returns true if the node gets new work only if no other node can take it.
     pub fn is_doubtful(&self) -> bool {
-        self.suspect || self.unsteady
+        self.suspect || self.is_flapping
     }
 
     /// Returns the CPU and memory that are free on the node.

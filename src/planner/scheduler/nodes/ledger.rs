@@ -122,21 +122,22 @@ impl Ledger {
             if !summary.has_capacity(request.claim) {
                 continue;
             }
-            let standing = |broken| {
+            let ranking_score = |broken| {
                 (
                     Reverse(summary.is_doubtful),
                     Reverse(broken),
                     strategies::rank(request, summary),
                 )
             };
-            let is_better =
-                |standing: &Score| best.as_ref().is_none_or(|(found, _)| standing > found);
-            if !is_better(&standing(0)) || !passes(request, node, &sources) {
+            let is_better = |ranking_score: &Score| {
+                best.as_ref().is_none_or(|(found, _)| ranking_score > found)
+            };
+            if !is_better(&ranking_score(0)) || !passes(request, node, &sources) {
                 continue;
             }
-            let standing = standing(broken(request, node));
-            if is_better(&standing) {
-                best = Some((standing, node));
+            let ranking_score = ranking_score(broken(request, node));
+            if is_better(&ranking_score) {
+                best = Some((ranking_score, node));
             }
         }
         best.map(|(_, node)| node)
@@ -148,7 +149,7 @@ impl Ledger {
             return;
         };
         node.claimed = node.claimed.saturating_add(request.claim);
-        node.stock.take(&request.generic);
+        node.generic_capacity.take(&request.generic);
         node.containers = node.containers.saturating_add(1);
         let ports = request.ports.iter().map(|port| TakenPort {
             port: *port,
@@ -159,10 +160,10 @@ impl Ledger {
     }
 
     /// Frees the resources of one container, except its ports.
-    pub fn give_back(&mut self, id: NodeId, request: &Request) {
+    pub fn release(&mut self, id: NodeId, request: &Request) {
         if let Some(node) = self.node_mut(id) {
             node.claimed = node.claimed.saturating_sub(request.claim);
-            node.stock.give_back(&request.generic);
+            node.generic_capacity.release(&request.generic);
             node.containers = node.containers.saturating_sub(1);
         }
         self.update_summary(id);

@@ -47,8 +47,8 @@ impl View<'_> {
     }
 
     /// Returns the node's generic resources, and how much of them is in use.
-    pub fn stock(&self, node: NodeId) -> GenericCapacity {
-        let committed = self.cluster.stock(node);
+    pub fn generic_capacity(&self, node: NodeId) -> GenericCapacity {
+        let committed = self.cluster.generic_capacity(node);
         if committed.is_empty() {
             return committed;
         }
@@ -87,7 +87,7 @@ pub fn check_generic(view: &View<'_>, placement: &Placement) -> Result<(), Refus
     let Some(node) = node.filter(|_| !requested.is_empty()) else {
         return Ok(());
     };
-    match view.stock(placement.node).shortfall(&requested) {
+    match view.generic_capacity(placement.node).shortfall(&requested) {
         Some(shortfall) => Err(Refusal::LacksGeneric {
             node: node.name.clone(),
             shortfall,

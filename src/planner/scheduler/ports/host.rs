@@ -177,7 +177,7 @@ pub(crate) fn port_claims(wanted: &Create<'_>) -> Vec<PortClaim> {
                     number,
                 },
                 container_port: binding.private,
-                origin: PortOrigin::Asked,
+                origin: PortOrigin::Requested,
                 group: group(wanted),
             })
         })
@@ -270,7 +270,7 @@ fn group(wanted: &Create<'_>) -> Option<String> {
 /// Marks the ports that the user chose as waiting, because other containers hold them on the node.
 pub(crate) fn waiting(mut ports: Vec<PortClaim>) -> Vec<PortClaim> {
     let requested = ports.iter_mut();
-    for claim in requested.filter(|claim| claim.origin == PortOrigin::Asked) {
+    for claim in requested.filter(|claim| claim.origin == PortOrigin::Requested) {
         claim.origin = PortOrigin::Waiting;
     }
     ports
@@ -305,7 +305,7 @@ mod tests {
             assert_eq!(held(&config, waiting), waits, "{mode}");
         };
         for bridged in ["", "bridge", "front"] {
-            check(bridged, "8080/tcp Asked", "8080/tcp Waiting");
+            check(bridged, "8080/tcp Requested", "8080/tcp Waiting");
         }
         // An engine publishes nothing here, and an exposed port does not wait for another.
         let exposed = "53/udp Exposed, 80/tcp Exposed";

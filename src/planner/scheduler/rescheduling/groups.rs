@@ -218,7 +218,7 @@ fn root_of(joined: &[usize], mut at: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scheduler::Near;
+    use crate::scheduler::AffinityMatches;
     use crate::scheduler::affinities::PendingContainer;
     use flotilla_model::{ContainerId, NetworkId};
 
@@ -276,7 +276,7 @@ mod tests {
                 workload.stays = Some("data is there".to_owned());
             } else {
                 let affinity = Affinity::parse(&format!("container{word}")).expect(word);
-                workload.request.affinities.push(Near {
+                workload.request.affinities.push(AffinityMatches {
                     text: affinity.to_string(),
                     negated: affinity.is_negated(),
                     soft: affinity.is_soft(),

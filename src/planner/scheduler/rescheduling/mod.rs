@@ -125,7 +125,7 @@ impl NodeLossPlan {
     }
 
     /// Returns why an exclusive container is held: only an operator can confirm that its machine is off.
-    fn why_it_waits(&self, view: &View<'_>, placement: &Placement) -> Option<String> {
+    fn wait_reason(&self, view: &View<'_>, placement: &Placement) -> Option<String> {
         let node = view.cluster.node(self.node)?;
         let can_be_stopped = self.because == MoveReason::Planned && view.is_up(self.node);
         let is_known = can_be_stopped || node.confirmed_lost;

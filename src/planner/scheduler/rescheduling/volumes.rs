@@ -20,7 +20,7 @@ pub enum WithVolumes {
     /// Volumes move with their containers.
     Leave,
     /// A user requested moving this volume, regardless of its containers' rescheduling policies.
-    Asked {
+    Requested {
         /// The volume.
         volume: String,
         /// The destination node.
@@ -52,7 +52,7 @@ impl NodeLossPlan {
 
     /// Returns true for a user-requested volume move, which overrides the containers' policies.
     pub(super) fn is_requested(&self) -> bool {
-        matches!(self.volumes, WithVolumes::Asked { .. })
+        matches!(self.volumes, WithVolumes::Requested { .. })
     }
 
     /// Returns the volumes that a container takes along, or the reason why it cannot leave with its data.
@@ -65,7 +65,7 @@ impl NodeLossPlan {
             WithVolumes::Stay => {
                 volumes::pinned_by(view, placement).map_or(Ok(BTreeSet::new()), Err)
             }
-            WithVolumes::Leave | WithVolumes::Asked { .. } => {
+            WithVolumes::Leave | WithVolumes::Requested { .. } => {
                 volumes::volumes_to_take(view, placement)
             }
         }
@@ -137,7 +137,7 @@ impl Scheduler {
         view: &View<'_>,
         plan: &NodeLossPlan,
     ) -> Result<VolumeDeparture, Unplaceable> {
-        let WithVolumes::Asked { volume, to } = &plan.volumes else {
+        let WithVolumes::Requested { volume, to } = &plan.volumes else {
             return Err(Unplaceable::Conflict("no volume was named".to_owned()));
         };
         let target = view.node_name(*to);
@@ -197,7 +197,7 @@ impl Scheduler {
 /// Returns the nodes that have no volume of this name, if some have one.
 fn volume_conflict_pin(view: &View<'_>, name: &str) -> Option<Pin> {
     let here = view.cluster.volume(Realm::DEFAULT, name);
-    let here = here.and_then(|record| record.residence.bound());
+    let here = here.and_then(|record| record.location.bound());
     let nodes = view.inventory.nodes_by_name().into_iter();
     let (having, others): (Vec<_>, Vec<_>) = nodes.partition(|node| {
         let id = node.info.id;

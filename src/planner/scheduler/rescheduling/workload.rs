@@ -107,7 +107,10 @@ impl Scheduler {
             let tied = volumes.as_ref().err().cloned();
             tied.or_else(unseen).or_else(path)
         };
-        let requested = placement.if_lost.asked.filter(|_| !plan.is_requested());
+        let requested = placement
+            .if_lost
+            .own_policy
+            .filter(|_| !plan.is_requested());
         let has_label = |name: &str| spec.labels.iter().any(|(key, _)| key == name);
         let tie = match requested {
             // A hook's data is its service's, so the service's container decides for both.
@@ -156,7 +159,7 @@ impl Scheduler {
                     false => GenericRequests::default(),
                 },
                 ports: match is_running {
-                    true => [PortOrigin::Asked, PortOrigin::Waiting]
+                    true => [PortOrigin::Requested, PortOrigin::Waiting]
                         .map(of_origin)
                         .concat(),
                     false => Vec::new(),
@@ -212,7 +215,7 @@ impl Scheduler {
                         "it was started with --rm, so it is removed when it stops".to_owned()
                     })
                 })
-                .or_else(|| plan.why_it_waits(view, placement)),
+                .or_else(|| plan.wait_reason(view, placement)),
             lacks: match plan.because {
                 MoveReason::Lost if view.still_serves(placement) => {
                     Some("it still accepts connections on a published port".to_owned())
@@ -236,7 +239,10 @@ fn why_not_rescheduled(
     }
     let why = match placement.if_lost {
         _ if !is_running => "it does not run",
-        RescheduleInfo { asked: Some(_), .. } => "its label is hold",
+        RescheduleInfo {
+            own_policy: Some(_),
+            ..
+        } => "its label is hold",
         RescheduleInfo { restarts: true, .. } if setting == OnNodeLoss::Hold => {
             "the setting on-node-loss is hold"
         }

@@ -14,7 +14,7 @@ pub(crate) struct NodeSummary {
     pub(crate) capacity: Resources,
     pub(crate) containers: u32,
     /// The node is ready and has a free slot.
-    pub(crate) takes_work: bool,
+    pub(crate) accepts_containers: bool,
     /// The node is suspect or flapping, so others are preferred regardless of capacity.
     pub(crate) is_doubtful: bool,
     pub(crate) has_image: bool,
@@ -27,7 +27,7 @@ impl NodeSummary {
             free: node.free(),
             capacity: node.capacity,
             containers: node.containers,
-            takes_work: ready::passes(node) && slots::passes(node),
+            accepts_containers: ready::passes(node) && slots::passes(node),
             is_doubtful: node.is_doubtful(),
             has_image: node.has_image,
         }
@@ -35,7 +35,7 @@ impl NodeSummary {
 
     /// Returns true if the node has enough CPU and memory. Other filters may still reject it.
     pub(crate) fn has_capacity(&self, claim: Resources) -> bool {
-        self.takes_work && claim.fits_in(self.free)
+        self.accepts_containers && claim.fits_in(self.free)
     }
 
     /// Returns the CPU and memory that would be left after placement.

@@ -57,7 +57,7 @@ fn has_platform(platforms: &[RequestedPlatform], node: &Candidate) -> bool {
             or(&requested.os, &has.os),
             or(&requested.architecture, &has.arch)
         );
-        Platform::asked(&requested).is_none_or(|requested| has.runs(&requested))
+        Platform::parse_requested(&requested).is_none_or(|requested| has.runs(&requested))
     };
     platforms.is_empty() || platforms.iter().any(is_it)
 }

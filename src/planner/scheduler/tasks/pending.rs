@@ -20,7 +20,7 @@ use flotilla_state::{Cluster, Reservation};
 
 use super::volumes::with_own_volumes;
 use crate::scheduler::tasks::{ports, sockets};
-use crate::scheduler::{self, CreateOrder, Pin, Random, Scheduler, Unplaceable, constraints};
+use crate::scheduler::{self, CreateInput, Pin, Random, Scheduler, Unplaceable, constraints};
 use crate::view::{Image, View, with_ingress_network};
 
 const NEEDS_RESERVE: &str = "added by autoscaling and waiting for capacity: with it, the cluster would not survive the loss of a node";
@@ -59,28 +59,28 @@ impl Scheduler {
             ..Policies::default()
         };
         let name = waiting.name();
-        let order = CreateOrder {
+        let input = CreateInput {
             name: Some(name.clone()),
             features: waiting.features(),
             pins: waiting.pins(view, &wanted),
-            ..CreateOrder::new(&wanted, &policies, caller.clone(), request)
+            ..CreateInput::new(&wanted, &policies, caller.clone(), request)
         };
         let named = (request, &*name);
         let attempts = sockets::managers_first(view, &waiting.spec, waiting.fuller_nodes(view));
         let has_headroom = waiting.service.spec.autoscaled().is_some() && self.can_lose_any(view);
         if has_headroom
-            && let Some(choice) = self.place_safely(view, &order, image, &attempts, named, random)
+            && let Some(choice) = self.place_safely(view, &input, image, &attempts, named, random)
         {
-            return waiting.on_node(view, choice.reservation(view, &order, named, None));
+            return waiting.on_node(view, choice.reservation(view, &input, named, None));
         }
         let mut refused = Unplaceable::Conflict("the cluster has no nodes".to_owned());
         for excluded_nodes in attempts {
-            match self.place_with_headroom(view, &order, image, &excluded_nodes, named, random) {
+            match self.place_with_headroom(view, &input, image, &excluded_nodes, named, random) {
                 Ok(_) if has_headroom && waiting.preserves_headroom => {
                     return Err(Unplaceable::Conflict(NEEDS_RESERVE.to_owned()));
                 }
                 Ok((choice, _)) => {
-                    return waiting.on_node(view, choice.reservation(view, &order, named, None));
+                    return waiting.on_node(view, choice.reservation(view, &input, named, None));
                 }
                 Err(why) => refused = why,
             }

@@ -21,7 +21,7 @@ const MAX_NAMES: usize = 3;
 pub(crate) fn host_port_pins(view: &View<'_>, task: &Task, wanted: &Create<'_>) -> Vec<Pin> {
     port_claims(wanted)
         .iter()
-        .filter(|claim| claim.origin == PortOrigin::Asked && !can_be_shared(claim))
+        .filter(|claim| claim.origin == PortOrigin::Requested && !can_be_shared(claim))
         .filter_map(|claim| host_port_pin(view, task, &claim.port))
         .collect()
 }

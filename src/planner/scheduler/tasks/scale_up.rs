@@ -108,7 +108,7 @@ impl ScaleUpSimulation {
 
     fn with_task(&mut self, service: ServiceId) -> Option<(Arc<Cluster>, Waiting)> {
         self.tried += 1;
-        let (made, placed) = (
+        let (tasks_created, placed) = (
             self.cluster.service(service)?.tasks_created,
             self.placed(service),
         );
@@ -126,12 +126,12 @@ impl ScaleUpSimulation {
                 &self.cluster,
                 Command::StepTasks {
                     service,
-                    made,
+                    tasks_created,
                     steps,
                 },
             )
             .ok()?;
-        let waiting = Waiting::find(&cluster, service, TaskId::nth(service, made + 1))?;
+        let waiting = Waiting::find(&cluster, service, TaskId::nth(service, tasks_created + 1))?;
         Some((cluster, waiting))
     }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use api_compat::ApiVersion;
 use api_compat::containers::features::Feature;
 use api_compat::extensions::constraint::Constraint;
-use flotilla_model::generic::{Amount, GenericCapacity, GenericRequests, Taken};
+use flotilla_model::generic::{Amount, GenericCapacity, GenericRequests, GenericUsage};
 use flotilla_model::{
     Availability, NO_NODES, NodeStatus, Platform, Protocol, PublishedPort, Resources, Strategy,
 };
@@ -50,7 +50,7 @@ fn host(number: u8) -> Candidate {
         name: format!("host{number}").parse().expect("valid"),
         status: NodeStatus::Ready,
         suspect: false,
-        unsteady: false,
+        is_flapping: false,
         availability: Availability::Active,
         usage_known: true,
         platform: Some(linux("amd64")),
@@ -58,13 +58,13 @@ fn host(number: u8) -> Candidate {
         capacity: Resources::new(4_000_000_000, 8 * GIB),
         claimed: Resources::ZERO,
         unmanaged: Resources::ZERO,
-        stock: GenericCapacity::default(),
+        generic_capacity: GenericCapacity::default(),
         containers: 0,
         slots: None,
         newest_api: Some(ApiVersion::MAX),
         has_image: true,
         taken: Vec::new(),
-        traits: Arc::default(),
+        attributes: Arc::default(),
     }
 }
 
@@ -82,12 +82,12 @@ fn constrained(constraints: &[&str]) -> Request {
 fn in_zone(number: u8, zone: &str) -> Candidate {
     let labels = [("zone".to_owned(), zone.to_owned())];
     Candidate {
-        traits: Arc::new(Traits {
+        attributes: Arc::new(Attributes {
             node_labels: labels
                 .into_iter()
                 .filter(|(_, zone)| !zone.is_empty())
                 .collect(),
-            ..Traits::default()
+            ..Attributes::default()
         }),
         ..host(number)
     }
@@ -170,7 +170,7 @@ fn each_filter_has_a_message() {
     };
     let ask = request();
     let down = NodeStatus::Down {
-        reason: "no answer for 3s".to_owned(),
+        reason: "no response for 3s".to_owned(),
     };
     check(
         &ask,
@@ -178,7 +178,7 @@ fn each_filter_has_a_message() {
             status: down,
             ..host(1)
         },
-        "host1 is down (no answer for 3s) | host1, host2 are down (no answer for 3s)",
+        "host1 is down (no response for 3s) | host1, host2 are down (no response for 3s)",
     );
     check(
         &ask,
@@ -244,10 +244,13 @@ fn each_filter_has_a_message() {
 }
 
 fn with_gpus(number: u8, has: u64, taken: &GenericRequests) -> Candidate {
-    let mut stock = GenericCapacity::new([("gpu", has)].into_iter().collect(), Taken::default());
-    stock.take(taken);
+    let mut generic_capacity = GenericCapacity::new(
+        [("gpu", has)].into_iter().collect(),
+        GenericUsage::default(),
+    );
+    generic_capacity.take(taken);
     Candidate {
-        stock,
+        generic_capacity,
         ..host(number)
     }
 }
@@ -289,7 +292,7 @@ fn gpus_are_counted_and_refusals_have_the_numbers() {
     let mut ledger = Ledger::new(nodes.to_vec());
     let first = ledger.place(&all, "a").expect("fits");
     assert!(ledger.place(&two, "b").is_err());
-    ledger.give_back(first.node, &all);
+    ledger.release(first.node, &all);
     assert_eq!(ledger.place(&two, "b"), Ok(first));
 }
 
@@ -371,13 +374,13 @@ fn each_key_has_its_value() {
             .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
             .collect()
     };
-    known.traits = Arc::new(Traits {
+    known.attributes = Arc::new(Attributes {
         hostname: "iron".to_owned(),
         is_manager: false,
         address: Some("10.0.0.7".to_owned()),
         node_labels: pairs(&[("zone", "a"), ("both", "node")]),
         engine_labels: pairs(&[("disk", "ssd"), ("both", "engine"), ("os", "alpine")]),
-        says: pairs(&[("storagedriver", "overlay2"), ("kernelversion", "6.1.0")]),
+        builtin_labels: pairs(&[("storagedriver", "overlay2"), ("kernelversion", "6.1.0")]),
     });
     let id = known.node.to_string();
     for met in [
@@ -412,9 +415,9 @@ fn each_key_has_its_value() {
         );
     }
     let manager = Candidate {
-        traits: Arc::new(Traits {
+        attributes: Arc::new(Attributes {
             is_manager: true,
-            ..Traits::clone(&known.traits)
+            ..Attributes::clone(&known.attributes)
         }),
         ..host(2)
     };
@@ -572,9 +575,9 @@ fn container_without_requests_fits_on_a_full_node() {
 }
 
 /// Reads `container==web ON 1 2`, with `!` and `~` as in affinities.
-fn near(text: &str) -> Near {
+fn near(text: &str) -> AffinityMatches {
     let (text, on) = text.split_once(" ON").expect("nodes");
-    Near {
+    AffinityMatches {
         text: text.to_owned(),
         negated: text.contains("!="),
         soft: text.contains("=~"),
@@ -679,10 +682,10 @@ fn decision_reports_the_score_of_each_node() {
     let best: Vec<_> = decision
         .best
         .iter()
-        .map(|standing| {
+        .map(|ranking_score| {
             format!(
                 "{} {} {}",
-                standing.node, standing.broken, standing.left_per_mille
+                ranking_score.node, ranking_score.broken, ranking_score.left_per_mille
             )
         })
         .collect();
@@ -730,6 +733,6 @@ fn ledger_releases_reservations() {
     let first = ledger.place(&requested, "a").expect("fits");
     ledger.place(&requested, "b").expect("fits");
     assert!(ledger.place(&requested, "c").is_err());
-    ledger.give_back(first.node, &requested);
+    ledger.release(first.node, &requested);
     assert_eq!(ledger.place(&requested, "c"), Ok(first));
 }

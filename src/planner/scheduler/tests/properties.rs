@@ -61,10 +61,10 @@ fn any_candidate() -> impl Generates<Value = Candidate> {
             let ((gpus, used), (slots, newest_api)) = (gpus, of_engine);
             let both = |amount| Resources::new(amount * 1_000_000_000, amount * GIB);
             let stated = gpus.map(|gpus| ("gpu", gpus)).into_iter().collect();
-            let mut stock = GenericCapacity::new(stated, Taken::default());
-            stock.take(&self::gpus(Amount::Count(used)));
+            let mut generic_capacity = GenericCapacity::new(stated, GenericUsage::default());
+            generic_capacity.take(&self::gpus(Amount::Count(used)));
             Candidate {
-                stock,
+                generic_capacity,
                 status,
                 suspect,
                 availability,
@@ -185,7 +185,7 @@ fn may_run(request: &Request, on: &Candidate, all: &[Candidate]) -> bool {
                     && other.platform == on.platform
             });
     let gpus = on
-        .stock
+        .generic_capacity
         .left("gpu")
         .map_or((0, 0), |left| (left.free, left.of));
     let gpus = request.generic.iter().all(|(_, amount)| match amount {
@@ -241,7 +241,7 @@ fn collide(one: &PublishedPort, other: &PublishedPort) -> bool {
 
 /// An independent implementation of the test constraints. Soft ones always pass.
 fn meets(constraint: &str, on: &Candidate) -> bool {
-    let zone = on.traits.node_labels.get("zone").map(String::as_str);
+    let zone = on.attributes.node_labels.get("zone").map(String::as_str);
     match constraint {
         "zone==a" => zone == Some("a"),
         "zone!=a" => zone != Some("a"),
@@ -252,13 +252,14 @@ fn meets(constraint: &str, on: &Candidate) -> bool {
 
 /// Returns the number of soft constraints that a node does not meet.
 fn unmet_preferences(request: &Request, on: &Candidate) -> usize {
-    let zone = on.traits.node_labels.get("zone").map(String::as_str);
+    let zone = on.attributes.node_labels.get("zone").map(String::as_str);
     let broken = |constraint: &&Constraint| match constraint.to_string().as_str() {
         "zone==~b" => zone != Some("b"),
         "zone!=~b" => zone == Some("b"),
         _ => false,
     };
-    let unmet = |near: &&Near| near.soft && near.negated == near.nodes.contains(&on.node);
+    let unmet =
+        |near: &&AffinityMatches| near.soft && near.negated == near.nodes.contains(&on.node);
     let affinities = request.affinities.iter().filter(unmet).count();
     request.constraints.iter().filter(broken).count() + affinities
 }

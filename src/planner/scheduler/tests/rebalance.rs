@@ -125,7 +125,10 @@ impl Fleet {
             volumes: volumes.iter().map(|one| one.name.clone()).collect(),
             new_volumes: volumes
                 .into_iter()
-                .map(|spec| NewVolume { spec, made: true })
+                .map(|spec| NewVolume {
+                    spec,
+                    is_created: true,
+                })
                 .collect(),
             replaces: None,
             create_spec_id: None,

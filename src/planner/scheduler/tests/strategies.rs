@@ -73,11 +73,11 @@ fn ties_go_to_fewer_containers_then_the_image_then_the_id() {
     };
     assert_eq!(chosen(&bring, &[suspect.clone(), busy.clone()]), "host1");
     // So does a flapping node.
-    let unsteady = Candidate {
-        unsteady: true,
+    let is_flapping = Candidate {
+        is_flapping: true,
         ..host(2)
     };
-    assert_eq!(chosen(&bring, &[unsteady, busy]), "host1");
+    assert_eq!(chosen(&bring, &[is_flapping, busy]), "host1");
     assert_eq!(chosen(&bring, &[suspect]), "host2");
 }
 

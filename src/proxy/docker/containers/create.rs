@@ -10,7 +10,7 @@ use api_compat::protocol::error::ApiError;
 use flotilla_planner::requests::containers::create::{
     CreateRequest, parse_body, uses_exposed_ports,
 };
-use flotilla_planner::scheduler::{self, CreateOrder};
+use flotilla_planner::scheduler::{self, CreateInput};
 use flotilla_transport::full;
 use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, StatusCode};
@@ -46,15 +46,15 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     query.remove("name");
     let sees_one_node = wanted.mounts_engine_socket() && proxy.fleet.hosts().len() > 1;
     let body = Requested::record_first(&bytes, body.finish());
-    let order = CreateOrder {
+    let input = CreateInput {
         name: (!name.is_empty()).then_some(name),
         body: &body,
         query,
         is_repeated: exchange.attempt.is_repeated,
-        ..request.order(exchange.peer.caller.clone(), exchange.attempt.request)
+        ..request.input(exchange.peer.caller.clone(), exchange.attempt.request)
     };
     let containers = &proxy.manager.containers;
-    let created = containers.create(order).await.map_err(from_manager)?;
+    let created = containers.create(input).await.map_err(from_manager)?;
     let mut reply = reply::pass_through(created.reply.clone());
     let mut warnings: Vec<String> = created.warning.iter().cloned().collect();
     let ineffective = proxy

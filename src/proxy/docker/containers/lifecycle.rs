@@ -257,7 +257,7 @@ fn explain_volume_error(
         .flat_map(|placement| &placement.volumes);
     let bound = volumes.find(|name| {
         let volume = cluster.volume(Realm::DEFAULT, name);
-        volume.is_some_and(|volume| volume.residence.bound() == Some(host.info.id))
+        volume.is_some_and(|volume| volume.location.bound() == Some(host.info.id))
     });
     match bound {
         Some(volume) => on_lost_node(error, host, volume),
@@ -555,7 +555,7 @@ async fn resources_after_update(
     container.request?;
     let update = Json::parse(update).ok()?;
     let inspect = EngineCall::get(format!("/containers/{}/json", container.id));
-    let known = host.ask(inspect).await.ok()?.body;
+    let known = host.call_checked(inspect).await.ok()?.body;
     let config = Json::parse(&known).ok()?.get("HostConfig")?;
     let claim = ResourceRequest::of_update(update, config);
     Some(Resources::new(claim.cpu_nanos, claim.memory_bytes))

@@ -140,7 +140,7 @@ async fn remove_stopped(
     wanted: &Filters,
     until: Option<Timestamp>,
 ) -> Result<Pruned, Error> {
-    let listed = host.ask(EngineCall::get(list_stopped())).await?;
+    let listed = host.call_checked(EngineCall::get(list_stopped())).await?;
     let listed: Vec<Stopped> = serde_json::from_slice(&listed.body)
         .map_err(|error| host.client.invalid_response(error))?;
     let mut pruned = Pruned::default();

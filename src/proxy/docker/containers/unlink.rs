@@ -39,7 +39,7 @@ pub(super) async fn unlink(proxy: &Proxy, exchange: Exchange) -> Outcome {
 /// Returns the container that the link points to.
 async fn linked(host: &Arc<Host>, link: &str) -> Result<ContainerId, ApiError> {
     let inspect = EngineCall::get(Operation::ContainerInspect.target(&[link]));
-    let inspected = host.ask(inspect).await.map_err(from_engine)?.body;
+    let inspected = host.call_checked(inspect).await.map_err(from_engine)?.body;
     let view = View::parse(&inspected).ok();
     let id = view.and_then(|view| view.get("Id")?.str()?.parse().ok());
     id.ok_or_else(|| {

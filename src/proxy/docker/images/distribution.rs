@@ -99,7 +99,7 @@ fn registry_digests(proxy: &Proxy, image: &Image, name: &ImageRef) -> Vec<String
 
 async fn described_on(host: &Host, id: &str) -> Option<DistributionInspect> {
     let path = Operation::ImageInspect.target(&[id]);
-    let result = host.ask(EngineCall::get(format!("{path}?manifests=1")));
+    let result = host.call_checked(EngineCall::get(format!("{path}?manifests=1")));
     let response = result.await.ok()?;
     of_image(View::parse(&response.body).ok()?)
 }

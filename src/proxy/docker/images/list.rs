@@ -122,7 +122,7 @@ async fn fetch_exact_times(hosts: &[Arc<Host>], rows: &mut [Row<'_>], resolved: 
 
 /// Returns the subsecond part of an image's build time, or 0 if the request fails.
 async fn nanos_of(host: &Host, id: &str) -> i32 {
-    let pending = host.ask(EngineCall::get(Operation::ImageInspect.target(&[id])));
+    let pending = host.call_checked(EngineCall::get(Operation::ImageInspect.target(&[id])));
     match tokio::time::timeout(TIMEOUT, pending).await {
         Ok(Ok(inspected)) => built_nanos(&inspected.body),
         Ok(Err(_)) | Err(_) => 0,

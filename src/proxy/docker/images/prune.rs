@@ -129,7 +129,7 @@ async fn prune_one_by_one(
 
 /// Fetches an image list from an engine.
 async fn images(host: &Arc<Host>, target: String) -> Result<Images, Error> {
-    let response = with_timeout(host, host.ask(EngineCall::get(target))).await?;
+    let response = with_timeout(host, host.call_checked(EngineCall::get(target))).await?;
     Images::read(&response.body).map_err(|error| invalid_response(host, &error))
 }
 

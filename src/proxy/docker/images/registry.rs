@@ -143,7 +143,7 @@ impl Follow {
         query.set("tag", &self.tag);
         let name = resolution::joined(&self.repository, &self.digest);
         let target = with_query(Operation::ImageTag.target(&[&name]), &query.encode());
-        let tagged = host.ask(EngineCall::post(target, None));
+        let tagged = host.call_checked(EngineCall::post(target, None));
         host.within(TAG_TIMEOUT, tagged)
             .await
             .map(drop)

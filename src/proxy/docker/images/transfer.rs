@@ -81,7 +81,7 @@ pub(super) async fn create(proxy: &Proxy, exchange: Exchange) -> Outcome {
         )
         .await;
     }
-    let order = NodeRequest {
+    let node_request = NodeRequest {
         target,
         version: exchange.version,
         headers: headers(exchange.headers()),
@@ -89,7 +89,7 @@ pub(super) async fn create(proxy: &Proxy, exchange: Exchange) -> Outcome {
     };
     let auth = exchange.headers().get(&registry::REGISTRY_AUTH).cloned();
     let found = registry::in_registry(proxy, &query, exchange.version, auth).await;
-    let requested = Platform::asked(query.text("platform"));
+    let requested = Platform::parse_requested(query.text("platform"));
     let platforms = match (&requested, &found) {
         (Some(requested), _) => std::slice::from_ref(requested),
         (None, Some(found)) => &found.platforms,
@@ -102,15 +102,15 @@ pub(super) async fn create(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let concurrency = concurrency(hosts.len());
     let permits = Arc::new(Semaphore::new(concurrency));
     let works = hosts.iter().enumerate().map(|(index, host)| {
-        let order = match &follow {
+        let node_request = match &follow {
             Some(follow) if index > 0 => NodeRequest {
-                target: follow.target(host, &order.target),
+                target: follow.target(host, &node_request.target),
                 follow: Some(follow.clone()),
-                ..order.clone()
+                ..node_request.clone()
             },
-            _ => order.clone(),
+            _ => node_request.clone(),
         };
-        Work::pull(order, &permits)
+        Work::pull(node_request, &permits)
     });
     let works = works.collect();
     let names = hosts.iter().map(|host| host.info.name.to_string());
@@ -155,7 +155,7 @@ pub(super) async fn load(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let name = RequestId::from_bytes(clock::random_bytes()).to_string();
     let hosts = receivers(proxy, &name, &[]);
     let merger = Merger::load(hosts.iter().map(|host| host.info.name.to_string()));
-    let order = NodeRequest {
+    let node_request = NodeRequest {
         target,
         version: exchange.version,
         headers: headers(exchange.headers()),
@@ -173,7 +173,7 @@ pub(super) async fn load(proxy: &Proxy, exchange: Exchange) -> Outcome {
         let (parts, receiver) = mpsc::channel(CHUNK_QUEUE_SIZE);
         let (abort, aborted) = oneshot::channel();
         works.push(Work {
-            order: order.clone(),
+            node_request: node_request.clone(),
             body: streamed(receiver),
             abort: Some(aborted),
             permit: Permit::None,
@@ -423,7 +423,7 @@ enum Report {
 
 /// The work of one node.
 struct Work {
-    order: NodeRequest,
+    node_request: NodeRequest,
     body: Body,
     abort: Option<oneshot::Receiver<String>>,
     permit: Permit,
@@ -441,10 +441,10 @@ enum Permit {
 
 impl Work {
     /// Creates a pull. The first pulls get their permits immediately.
-    fn pull(order: NodeRequest, permits: &Arc<Semaphore>) -> Self {
+    fn pull(node_request: NodeRequest, permits: &Arc<Semaphore>) -> Self {
         let now = Arc::clone(permits).try_acquire_owned();
         Self {
-            order,
+            node_request,
             body: empty(),
             abort: None,
             permit: now.map_or_else(|_| Permit::Later(Arc::clone(permits)), Permit::Now),
@@ -579,7 +579,7 @@ impl Worker {
     /// Runs the work. A client disconnect cancels it, which also stops the engine.
     async fn run(self, work: Work) {
         let Work {
-            order,
+            node_request,
             body,
             abort,
             permit,
@@ -600,18 +600,22 @@ impl Worker {
             why = aborted => Report::Ended(self.node, Err(why)),
             report = async {
                 let _permit = permit.acquire().await;
-                self.work(order, body).await
+                self.work(node_request, body).await
             } => report,
         };
         // Fails only if the client has disconnected.
         let _ = self.reports.send(report).await;
     }
 
-    async fn work(&self, order: NodeRequest, body: Body) -> Report {
+    async fn work(&self, node_request: NodeRequest, body: Body) -> Report {
         let mut request = Request::new(body);
         *request.method_mut() = Method::POST;
-        *request.headers_mut() = order.headers.clone();
-        let response = match self.host.send(order.version, &order.target, request).await {
+        *request.headers_mut() = node_request.headers.clone();
+        let response = match self
+            .host
+            .send(node_request.version, &node_request.target, request)
+            .await
+        {
             Ok(response) => response,
             Err(error) => return Report::Refused(self.node, Err(error)),
         };
@@ -631,11 +635,11 @@ impl Worker {
         let _ = self.reports.send(Report::Began(self.node)).await;
         let mut outcome = tokio::select! {
             biased;
-            outcome = self.forward_lines(body, order.follow.is_some()) => outcome,
+            outcome = self.forward_lines(body, node_request.follow.is_some()) => outcome,
             lost = self.host.lost() => Err(lost.to_string()),
         };
-        let follow = order.follow.as_ref().filter(|_| outcome.is_ok());
-        let by_digest = follow.filter(|follow| follow.by_digest == order.target);
+        let follow = node_request.follow.as_ref().filter(|_| outcome.is_ok());
+        let by_digest = follow.filter(|follow| follow.by_digest == node_request.target);
         if let Some(follow) = by_digest {
             outcome = follow.tag_on(&self.host).await;
         }
@@ -645,11 +649,11 @@ impl Worker {
         match follow.filter(|follow| by_digest.is_none() && !follow.is_done(&self.host)) {
             // The registry's tag has moved meanwhile.
             Some(follow) => {
-                let order = NodeRequest {
+                let node_request = NodeRequest {
                     target: follow.by_digest.clone(),
-                    ..order.clone()
+                    ..node_request.clone()
                 };
-                Box::pin(self.work(order, empty())).await
+                Box::pin(self.work(node_request, empty())).await
             }
             None => Report::Ended(self.node, outcome),
         }

@@ -12,7 +12,7 @@ use flotilla_engine::{EngineCall, EngineReply, Host};
 use flotilla_model::inventory::Container;
 use flotilla_model::{Caller, Placement};
 use flotilla_planner::requests::networks::locations::ResolvedNetwork;
-use flotilla_planner::requests::networks::membership::{self, LastPlace, not_connected};
+use flotilla_planner::requests::networks::membership::{self, LastLocation, not_connected};
 use flotilla_planner::view::{networks, overlay};
 use http::StatusCode;
 
@@ -273,7 +273,7 @@ async fn disconnect_stale_endpoint(proxy: &Proxy, request: &EndpointRequest) -> 
     let place = manager.view(|view| {
         find(view, &request.network).map(|network| membership::last_place(view, network))
     })?;
-    let LastPlace { node, id, managed } = place.ok_or_else(no_endpoint)?;
+    let LastLocation { node, id, managed } = place.ok_or_else(no_endpoint)?;
     let call = request.call(&id, request.body.clone());
     let response = nodes::host(proxy, &node)?.call(call).await;
     let response = response.map_err(from_engine)?;

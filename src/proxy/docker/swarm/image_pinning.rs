@@ -16,7 +16,7 @@ use crate::Proxy;
 use crate::docker::images::in_registry;
 
 /// The first API version in which clients pin images.
-const CLIENTS_PIN: ApiVersion = ApiVersion::new(1, 30);
+const CLIENT_PINNING_SINCE: ApiVersion = ApiVersion::new(1, 30);
 
 /// Returns the spec with the image's digest, or unchanged with a warning if the lookup fails.
 pub(super) async fn pinned(
@@ -28,7 +28,7 @@ pub(super) async fn pinned(
     let image = ServiceSpec::parse(&text)?.task.container.image;
     let name = ImageRef::parse(&image).ok().map(ImageRef::or_latest);
     let name = name.filter(|name| name.digest.is_none());
-    let Some(name) = name.filter(|_| version < CLIENTS_PIN) else {
+    let Some(name) = name.filter(|_| version < CLIENT_PINNING_SINCE) else {
         return Ok((text, None));
     };
     let mut query = Query::default();

@@ -191,7 +191,7 @@ fn matching(view: &View<'_>, filters: &Filters) -> Result<Vec<Arc<Task>>, ApiErr
             desired: services::displayed_desired_state(view, task),
             // The CLI uses this filter to detect that an update is complete.
             is_up_to_date: service.is_some_and(|one| one.spec.version == task.spec_version)
-                && !services::is_spared(view, task),
+                && !services::is_global_on_down_node(view, task),
         })
     });
     Ok(tasks.cloned().collect())

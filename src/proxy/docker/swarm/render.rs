@@ -235,7 +235,9 @@ fn host_ports(spec: &str, container: &Container) -> Vec<PortConfig> {
 
 /// Returns the networks that a task has joined, each with its address there.
 fn attachments(view: &View<'_>, container: Option<&Container>) -> Vec<(String, String)> {
-    let joined = container.into_iter().flat_map(|one| &one.crossing);
+    let joined = container
+        .into_iter()
+        .flat_map(|one| &one.overlay_memberships);
     let joined = joined.filter_map(|joined| {
         let network = view.cluster.network(joined.network)?;
         let address = with_prefix(view, network.id, &joined.address?.to_string());

@@ -4,7 +4,7 @@ use api_compat::protocol::error::ApiError;
 use api_compat::swarm::service_spec::{PortConfig, PublishMode, ServiceSpec};
 use api_compat::swarm::{normalize, stored_spec};
 use flotilla_model::ServiceId;
-use flotilla_planner::requests::services::spec_change::ServiceOrder;
+use flotilla_planner::requests::services::spec_change::ServiceUpdate;
 use flotilla_planner::view::View;
 use flotilla_state::Cluster;
 use http::StatusCode;
@@ -42,32 +42,32 @@ pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let query = exchange.query()?;
     let id = id_of(proxy, &exchange)?;
     let mut of_spec = Vec::new();
-    let order = match query.text("rollback") {
+    let update = match query.text("rollback") {
         "" | "none" => {
             let (spec, repaired) = changed_spec_in(proxy, &mut exchange, id).await?;
             let given = exchange.headers().get(REGISTRY_AUTH).cloned();
             let (text, warning) = pinned(proxy, spec, exchange.version, given).await?;
             of_spec.extend(repaired.into_iter().chain(warning));
-            ServiceOrder::Spec {
+            ServiceUpdate::Spec {
                 text,
                 registry_auth: registry_auth(&exchange),
                 auth_from_previous: query.text("registryAuthFrom") == "previous-spec",
             }
         }
-        "previous" => ServiceOrder::Rollback,
+        "previous" => ServiceUpdate::Rollback,
         _ => {
             return Err(ApiError::bad_parameter(
                 "unrecognized rollback option, must be 'none' or 'previous'",
             ));
         }
     };
-    let requested = match &order {
-        ServiceOrder::Spec { text, .. } => Some(text.clone()),
-        ServiceOrder::Rollback => None,
+    let requested = match &update {
+        ServiceUpdate::Spec { text, .. } => Some(text.clone()),
+        ServiceUpdate::Rollback => None,
     };
     let (request, caller) = (exchange.attempt.request, &exchange.peer.caller);
     let services = &proxy.manager.services;
-    let updated = services.update_service(id, version, order, request, caller);
+    let updated = services.update_service(id, version, update, request, caller);
     let updated = updated.await;
     let service = proxy.manager.cluster().service(id).cloned();
     let matches_request = service

@@ -79,8 +79,8 @@ pub(super) fn add_node(
     let reserved = counts.unmanaged_claims.saturating_add(committed);
     let (containers, paused) = (counts.containers, counts.paused);
     let running = counts.running.saturating_sub(paused);
-    let stock = view.stock(id);
-    let generic = stock.all_left().map(|(name, left)| {
+    let generic_capacity = view.generic_capacity(id);
+    let generic = generic_capacity.all_left().map(|(name, left)| {
         let reserved = left.of.saturating_sub(left.free);
         (name.to_owned(), (reserved, left.of))
     });
@@ -145,10 +145,10 @@ fn status(
     health: &Health,
     now: Timestamp,
 ) -> String {
-    let takes_work = usage_known && node.is_some_and(flotilla_model::Node::is_ready);
+    let accepts_containers = usage_known && node.is_some_and(flotilla_model::Node::is_ready);
     let availability = node.map(|node| node.availability);
     let ready = match availability {
-        _ if !takes_work => "Ready (its containers are being synced)",
+        _ if !accepts_containers => "Ready (its containers are being synced)",
         Some(Availability::Pause) => "Ready (paused: it takes no new containers)",
         Some(Availability::Drain) => "Ready (drained: it takes no new containers)",
         Some(Availability::Active) | None => "Ready",

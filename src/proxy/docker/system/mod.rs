@@ -130,7 +130,7 @@ fn flotilla_component(proxy: &Proxy) -> String {
     let hosts = proxy.fleet.hosts();
     let manager = &proxy.manager;
     let is_ready = |host: &&Arc<Host>| {
-        host.health().liveness == Liveness::Ready && manager.containers.takes_work(host)
+        host.health().liveness == Liveness::Ready && manager.containers.accepts_containers(host)
     };
     let ready = hosts.values().filter(is_ready).count();
     versions::component(hosts.len(), ready, proxy.fleet.joining().len())
@@ -138,7 +138,7 @@ fn flotilla_component(proxy: &Proxy) -> String {
 
 /// Queries the only engine. Returns `None` on failure or timeout.
 async fn query_engine(host: &Arc<Host>, path: &str, client: ApiVersion) -> Option<bytes::Bytes> {
-    let pending = host.ask(EngineCall::get(path).at(client));
+    let pending = host.call_checked(EngineCall::get(path).at(client));
     tokio::time::timeout(ONE_ENGINE_TIMEOUT, pending)
         .await
         .ok()?
@@ -171,7 +171,7 @@ async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer, is_cli: boo
         .iter()
         .filter_map(|facts| Json::parse(&facts.info).ok())
         .collect();
-    let mut pool = pool(proxy, &hosts);
+    let mut pool = cluster_summary(proxy, &hosts);
     pool.swarm = swarm;
     pool.warnings.extend(tls::expiry_warning(proxy, peer));
     pool.warnings.extend(certificates);
@@ -213,7 +213,7 @@ fn by_reason(waiting: &BTreeMap<String, String>) -> String {
     groups.collect::<Vec<_>>().join("; ")
 }
 
-fn pool(proxy: &Proxy, hosts: &[Arc<Host>]) -> ClusterInfo {
+fn cluster_summary(proxy: &Proxy, hosts: &[Arc<Host>]) -> ClusterInfo {
     let joining = proxy.fleet.joining();
     let now = clock::now();
     let mut images = BTreeSet::new();

@@ -99,7 +99,7 @@ impl Listing<'_> {
 
     /// Returns true if the node's volume belongs to the project in the filters, if there is one.
     fn is_of_project(&self, node: &NodeInfo, record: Option<&Arc<Volume>>) -> bool {
-        let home = record.and_then(|record| record.residence.bound());
+        let home = record.and_then(|record| record.location.bound());
         let nodes = self.project_nodes.as_ref();
         nodes.is_none_or(|nodes| nodes.contains(&node.id))
             && (project_in(self.wanted.filters()).is_none()
@@ -111,7 +111,7 @@ impl Listing<'_> {
         let Some(record) = self.cluster.volume(Realm::DEFAULT, name) else {
             return Ok(None);
         };
-        let home = record.residence.bound();
+        let home = record.location.bound();
         let home = home.and_then(|home| self.cached.nodes.iter().find(|node| node.info.id == home));
         let is_here = match home {
             Some(node) => self.wants(&node.info),
@@ -167,7 +167,7 @@ impl Listing<'_> {
     fn places(&self) -> BTreeMap<&str, Place> {
         let index = |id| self.cached.nodes.iter().position(|node| node.info.id == id);
         let places = self.cluster.volumes().map(|volume| {
-            let place = match &volume.residence {
+            let place = match &volume.location {
                 VolumeLocation::Unbound => Place::Unbound,
                 VolumeLocation::On { node, .. } => Place::On(index(*node)),
                 VolumeLocation::Shared { .. } => Place::Shared,
@@ -255,7 +255,7 @@ mod tests {
             world.apply(Command::AddVolume {
                 spec,
                 on,
-                made: true,
+                is_created: true,
             });
         }
         let project = json!({"com.docker.compose.project": "app"});

@@ -47,7 +47,7 @@ fn rendered_with(volume: &Volume, usage: Option<Usage>) -> Result<Vec<u8>, ApiEr
         #[serde(skip_serializing_if = "Option::is_none")]
         usage_data: Option<Usage>,
     }
-    let scope = match volume.residence {
+    let scope = match volume.location {
         VolumeLocation::On { .. } => "local",
         VolumeLocation::Unbound
         | VolumeLocation::Shared { .. }
@@ -81,7 +81,7 @@ mod tests {
             world.apply(Command::AddVolume {
                 spec,
                 on,
-                made: false,
+                is_created: false,
             });
         }
         let volumes = world.cluster.volumes();

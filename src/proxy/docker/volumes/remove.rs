@@ -40,15 +40,15 @@ pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let path = Operation::VolumeRemove.target(&[&found.name]);
     let target = with_query(path, exchange.raw_query());
     let is_gone_if_missing = found.record.is_some() || forced;
-    let order = VolumeRemovalRequest {
+    let removal = VolumeRemovalRequest {
         name: &found.name,
         hosts,
-        in_part: found.in_part,
+        is_partial: found.is_partial,
         call: EngineCall::delete(target).at(exchange.version),
         force: forced,
     };
     let caller = &exchange.peer.caller;
-    let removed = proxy.manager.volumes.remove_volume(order, caller).await;
+    let removed = proxy.manager.volumes.remove_volume(removal, caller).await;
     match removed.map_err(from_manager)? {
         VolumeRemoval::Done => Ok(reply::status(StatusCode::NO_CONTENT)),
         VolumeRemoval::Missing if is_gone_if_missing => Ok(reply::status(StatusCode::NO_CONTENT)),

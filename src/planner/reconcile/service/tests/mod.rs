@@ -37,7 +37,7 @@ struct World {
     inventory: Inventory,
     settings: view::Settings,
     now: Timestamp,
-    made: u64,
+    tasks_created: u64,
     /// The capacity of each node, in tasks.
     capacity: usize,
     /// The tasks that found no capacity.
@@ -55,11 +55,11 @@ impl World {
                 cluster: CLUSTER,
                 cluster_name: "test".to_owned(),
                 prefix_names: false,
-                given_names: BTreeMap::new(),
+                configured_names: BTreeMap::new(),
                 switch_images: vec![SwitchImage::header_only()],
             },
             now: Timestamp::from_second(1_000).expect("a time"),
-            made: 0,
+            tasks_created: 0,
             capacity: 99,
             unschedulable: BTreeSet::new(),
             most_at_once: 0,
@@ -291,9 +291,9 @@ impl World {
         let Some(chosen) = fit.first().copied() else {
             return false;
         };
-        self.made += 1;
+        self.tasks_created += 1;
         let mut request = [0; 16];
-        request[..8].copy_from_slice(&self.made.to_be_bytes());
+        request[..8].copy_from_slice(&self.tasks_created.to_be_bytes());
         self.apply(Command::Reserve(Reservation {
             request: RequestId::from_bytes(request),
             name: format!("web.{}", task.id),
@@ -317,7 +317,7 @@ impl World {
         let mut counts: BTreeMap<Slot, usize> = BTreeMap::new();
         self.view(|view| {
             for task in view.cluster.tasks_of(web()) {
-                if services::sight(view, task).is_up() {
+                if services::observe(view, task).is_up() {
                     *counts.entry(task.slot).or_default() += 1;
                 }
             }
@@ -460,7 +460,9 @@ fn task_steps_are_batched_to_fit_a_log_entry() {
         let Some(Action::Commit(command)) = world.actions().pop() else {
             panic!("no command");
         };
-        assert!(matches!(command, Command::StepTasks { made, .. } if made == made_so_far));
+        assert!(
+            matches!(command, Command::StepTasks { tasks_created, .. } if tasks_created == made_so_far)
+        );
         assert!(json!(command).to_string().len() < 1 << 20);
         world.apply(command);
     }
@@ -559,8 +561,8 @@ fn tasks_restart_according_to_their_policy() {
         let more = format!(r#"{{"TaskTemplate":{{"RestartPolicy":{policy}}}}}"#);
         world.create(&format!("1 {image} + {more}"));
         world.pass(seconds);
-        let made = world.cluster.service(web()).expect("exists").tasks_created;
-        assert_eq!(made, expected as u64, "{policy} {image}");
+        let tasks_created = world.cluster.service(web()).expect("exists").tasks_created;
+        assert_eq!(tasks_created, expected as u64, "{policy} {image}");
         let kept = world.cluster.tasks_of(web()).count();
         assert!(kept <= 6, "{kept} tasks are kept");
     };
@@ -609,8 +611,8 @@ fn crash_loop_backs_off() {
     let mut world = World::new(1);
     world.create(r#"1 crashes + {"TaskTemplate":{"RestartPolicy":{"Delay":1000000000}}}"#);
     world.pass(600);
-    let made = world.cluster.service(web()).expect("exists").tasks_created;
-    assert!((15..=25).contains(&made), "{made}");
+    let tasks_created = world.cluster.service(web()).expect("exists").tasks_created;
+    assert!((15..=25).contains(&tasks_created), "{tasks_created}");
 }
 
 #[test]
@@ -684,11 +686,11 @@ fn task_stops_once_its_successor_exists_or_needs_its_capacity() {
         let mut tasks = world.cluster.tasks_of(web()).cloned();
         tasks.find(|task| task.number == 1).expect("kept")
     };
-    let made = world
+    let tasks_created = world
         .cluster
         .tasks_of(web())
         .find_map(|task| task.request.filter(|_| task.number == 2));
-    assert!(made.is_some() && old(&world).state == TaskState::Shutdown);
+    assert!(tasks_created.is_some() && old(&world).state == TaskState::Shutdown);
     // The next one fits only once this one is gone.
     (world.capacity, world.most_at_once) = (1, 0);
     world.change(TASKS, "1 newer");

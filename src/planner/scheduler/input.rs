@@ -11,7 +11,7 @@ use super::Pin;
 
 /// A container to create.
 #[derive(Debug)]
-pub struct CreateOrder<'a> {
+pub struct CreateInput<'a> {
     /// The container's name. The cluster generates one if it is `None`.
     pub name: Option<String>,
     /// The parts of the body that affect placing.
@@ -40,7 +40,7 @@ pub struct CreateOrder<'a> {
     pub is_repeated: bool,
 }
 
-impl<'a> CreateOrder<'a> {
+impl<'a> CreateInput<'a> {
     /// Returns a first attempt at the latest API version, without a name, a body or further restrictions.
     pub fn new(
         wanted: &'a Create<'a>,

@@ -2,7 +2,7 @@
 
 /// The cluster's view of a container that carries its labels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum Classification {
     /// Nothing in the cluster state contradicts the container's labels.
     AsLabelled,
     /// The container was removed while its node was down, and is hidden until the engine removes it.
