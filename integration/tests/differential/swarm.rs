@@ -158,6 +158,9 @@ const STACKS: &[Step] = &[
     Exec("shop_app", "echo $VERSION; cat /data/file"),
     Run("network rm shop_jobs"),
     Run("stack ls"),
+    // Swarm mode stops the tasks of a removed service in the background, and refuses to remove their network until then.
+    Do("service scale -d shop_app=0"),
+    Tasks("shop_app"),
     Run("stack rm shop"),
     Run("service ls -q"),
 ];

@@ -134,7 +134,9 @@ impl<'a> Side<'a> {
         tasks.sort_by_key(|task| task["Slot"].as_u64());
         let ids = tasks.iter().map(|task| task["ID"].to_string());
         let new = ids.filter(|id| self.seen.insert(id.clone())).count();
-        let first = tasks.first().context("the service has no task")?;
+        let Some(first) = tasks.first() else {
+            return Ok("no replicas".to_owned());
+        };
         let container = first["Status"]["ContainerStatus"]["ContainerID"].as_str();
         let container = container.context("the task has no container")?;
         self.containers.insert(name, container.to_owned());
