@@ -12,8 +12,8 @@ use flotilla_planner::view::View;
 use crate::action::Buttons;
 use crate::files::Place;
 use crate::logs::Source;
+use crate::overview::Headline;
 use crate::page::pluralize;
-use crate::pool::Headline;
 use crate::{Action, Cell, Page, Role, Table, Tone, link};
 
 /// The label with the name of a task's service.

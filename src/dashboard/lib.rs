@@ -12,7 +12,7 @@ pub mod history;
 pub mod lists;
 pub mod logs;
 pub mod node;
-pub mod pool;
+pub mod overview;
 pub mod project;
 pub mod service;
 pub mod waiting;

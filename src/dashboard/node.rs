@@ -5,8 +5,8 @@ use flotilla_model::{Node, Resources};
 use flotilla_planner::view::View;
 
 use crate::action::Buttons;
+use crate::overview::{Card, Cards, Headline};
 use crate::page::pluralize;
-use crate::pool::{Card, Cards, Headline};
 use crate::{Action, Cell, Page, Role, Table, Tone, container, link};
 
 /// Renders the node page. `used` is the resource usage of its containers.

@@ -7,7 +7,7 @@ use crate::Role;
 
 /// The menu's titles and URLs.
 const MENU: &[(&str, &str)] = &[
-    ("Pool", "./"),
+    ("Cluster", "./"),
     ("Waiting", "waiting"),
     ("History", "history"),
     ("Services", "services"),

@@ -11,9 +11,9 @@ use flotilla_planner::view::View;
 use crate::action::Buttons;
 use crate::container::{self, Failure, Failures, has_failed};
 use crate::logs::Source;
-use crate::pool::Headline;
+use crate::overview::Headline;
 use crate::service::{self, Progress};
-use crate::waiting::{Problem, Troubles};
+use crate::waiting::{Problem, Problems};
 use crate::{Action, Cell, Page, Role, Table, Tone};
 
 /// The label with the name of a service's stack.
@@ -76,7 +76,7 @@ impl Project {
         &self,
         view: &View<'_>,
         name: &str,
-        troubles: &[Problem],
+        problems: &[Problem],
         last_lines: String,
         role: Role,
     ) -> Page {
@@ -93,7 +93,7 @@ impl Project {
                 },
             )
             .fixed("buttons", &buttons(name, role))
-            .live("troubles", &Troubles(troubles))
+            .live("problems", &Problems(problems))
             .live("services", &services)
             .live(
                 "containers",

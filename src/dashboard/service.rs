@@ -13,9 +13,9 @@ use flotilla_planner::view::{View, services};
 use crate::action::Buttons;
 use crate::container::{Failure, Failures, address};
 use crate::logs::Source;
-use crate::pool::Headline;
+use crate::overview::Headline;
 use crate::versions::Versions;
-use crate::waiting::{Problem, Troubles};
+use crate::waiting::{Problem, Problems};
 use crate::{Action, Cell, Page, Role, Table, Tone, link};
 
 /// The columns of [`row`].
@@ -45,12 +45,12 @@ pub fn page(
     last_lines: String,
     role: Role,
 ) -> Page {
-    let trouble = Problem::of_service(view, service, obstacle);
+    let problem = Problem::of_service(view, service, obstacle);
     let failure = last_failure(view, service).map(|task| failure(view, service, task, last_lines));
     Page::new(format!("Service {}", service.name))
         .live("headline", &headline(view, service))
         .live("buttons", &buttons(service, role))
-        .live("troubles", &Troubles(trouble.as_slice()))
+        .live("problems", &Problems(problem.as_slice()))
         .live("tasks", &Tasks::of(view, service))
         .live("failure", &Failures(failure))
         .live("versions", &Versions::of(service, role))

@@ -23,14 +23,14 @@ pub struct Problem {
 }
 
 #[derive(Template)]
-#[template(path = "troubles.html")]
-pub(super) struct Troubles<'a>(pub(super) &'a [Problem]);
+#[template(path = "problems.html")]
+pub(super) struct Problems<'a>(pub(super) &'a [Problem]);
 
 /// Renders the list of problems.
-pub fn page(troubles: &[Problem], search: &Search) -> Page {
-    let (shown, pager) = search.page(troubles, PAGE_SIZE);
+pub fn page(problems: &[Problem], search: &Search) -> Page {
+    let (shown, pager) = search.page(problems, PAGE_SIZE);
     Page::new("Waiting")
-        .live("troubles", &Troubles(shown))
+        .live("problems", &Problems(shown))
         .live("pager", &pager)
 }
 
@@ -74,14 +74,14 @@ impl Problem {
         service: &Service,
         obstacle: Option<&Obstacle>,
     ) -> Option<Self> {
-        let trouble = obstacle.map(|obstacle| Self::without_node(view, service, obstacle));
-        let mut trouble = trouble
+        let problem = obstacle.map(|obstacle| Self::without_node(view, service, obstacle));
+        let mut problem = problem
             .or_else(|| Self::paused(service))
             .or_else(|| Self::held(view, service))
             .or_else(|| Self::failing(view, service))?;
-        let title = format!("{}: {}", service.name, trouble.title.text);
-        trouble.title = Cell::text(title).to(link("service", &service.name));
-        Some(trouble)
+        let title = format!("{}: {}", service.name, problem.title.text);
+        problem.title = Cell::text(title).to(link("service", &service.name));
+        Some(problem)
     }
 
     fn without_node(view: &View<'_>, service: &Service, obstacle: &Obstacle) -> Self {

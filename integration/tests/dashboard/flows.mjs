@@ -42,7 +42,7 @@ async function takePicture() {
 }
 
 await run({
-  async "the pool shows what comes, and why it is where it is"() {
+  async "the cluster shows what comes, and why it is where it is"() {
     await me.sees("0 containers running on 3 nodes");
     const shop = "--restart always -l com.docker.compose.project=shop";
     await start("db", `${shop} -m 768m --cpus 0.5 -v data:/data`, "echo 42 >/data/answer; echo db is ready; sleep 900");
@@ -107,7 +107,7 @@ await run({
     const node = await nodeOf("mailer");
     await me.open(`what-if?name=${await nodeOf("db")}`);
     await me.sees(/db\s+stops: .*volume data/);
-    await me.follow("Pool");
+    await me.follow("Cluster");
     await me.follow(`What if ${node} dies?`);
     const [, next] = await me.sees(/If you drain it.*mailer\s+moves to (\S+)/);
     await me.press("Drain");
@@ -122,7 +122,7 @@ await run({
     await me.sees("docker service create");
     await me.press("Create");
     await me.sees("Deploying 0/1");
-    await me.follow("Pool");
+    await me.follow("Cluster");
     await me.sees("1 problem needs attention");
     await me.follow("1 problem needs attention");
     const node = await nodeOf("db");
@@ -161,15 +161,15 @@ await run({
 
   async "the web server loses its host, and says why it moved"() {
     const lost = await nodeOf("web");
-    await me.follow("Pool");
+    await me.follow("Cluster");
     await me.follow("web");
     await lab(`power-off ${lost}`);
     await me.sees(`Running.*On node (?!${lost}).*Why here.\\s+web moved from ${lost} to \\S+ because ${lost} was lost`);
     await webAnswers();
-    await me.follow("Pool");
+    await me.follow("Cluster");
     await me.follow("View history");
     await me.sees(`web moved from ${lost} to \\S+\\s+${lost} was lost`);
-    await me.follow("Pool");
+    await me.follow("Cluster");
     await me.sees(`${lost}\\s+down`);
     if (process.env.UPDATE && me.scripts) await takePicture();
   },

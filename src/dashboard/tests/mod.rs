@@ -190,19 +190,19 @@ fn loss() -> Loss {
 }
 
 #[test]
-fn the_pool_has_a_card_for_each_node() {
+fn the_overview_has_a_card_for_each_node() {
     let used = |node| (node == id(1)).then_some(Resources::new(500_000_000, GIB));
     let page =
-        shop().view(|view| pool::page(view, &Search::default(), &[], Some(&[loss()]), &used));
-    check_text("pool", &page.html("test", Role::All, "live?page="));
+        shop().view(|view| overview::page(view, &Search::default(), &[], Some(&[loss()]), &used));
+    check_text("overview", &page.html("test", Role::All, "live?page="));
 }
 
 #[test]
 fn headline_reports_fault_tolerance_only_if_simulated() {
-    let check = |troubles: usize, losses: Option<&[Loss]>, expected: &str| {
-        let troubles = vec![Problem::new("what", "advice"); troubles];
-        let page =
-            shop().view(|view| pool::page(view, &Search::default(), &troubles, losses, &|_| None));
+    let check = |problems: usize, losses: Option<&[Loss]>, expected: &str| {
+        let problems = vec![Problem::new("what", "advice"); problems];
+        let page = shop()
+            .view(|view| overview::page(view, &Search::default(), &problems, losses, &|_| None));
         assert!(
             page.parts[0].html.contains(expected),
             "{}",
@@ -227,15 +227,15 @@ fn waiting_page_shows_reasons_and_remedies() {
     );
     world.view(|view| {
         let held = BTreeMap::from([("shop-db-1".to_owned(), "volume data is there".to_owned())]);
-        let mut troubles = vec![Problem::of_node(
+        let mut problems = vec![Problem::of_node(
             view.cluster.node(id(2)).unwrap(),
             None,
             &held,
         )];
         let service = view.cluster.service_named("api").unwrap();
-        troubles.extend(Problem::of_service(view, service, Some(&obstacle())));
-        troubles.extend(Problem::of_service(view, service, None));
-        check("waiting", &waiting::page(&troubles, &Search::default()));
+        problems.extend(Problem::of_service(view, service, Some(&obstacle())));
+        problems.extend(Problem::of_service(view, service, None));
+        check("waiting", &waiting::page(&problems, &Search::default()));
     });
 }
 
@@ -243,8 +243,8 @@ fn waiting_page_shows_reasons_and_remedies() {
 fn a_down_node_shows_why_nothing_is_rescheduled() {
     shop().view(|view| {
         let node = view.cluster.node(id(2)).unwrap();
-        let trouble = Problem::of_node(node, Some("rescheduling is paused"), &BTreeMap::new());
-        let page = pool::page(view, &Search::default(), &[trouble], None, &|_| None);
+        let problem = Problem::of_node(node, Some("rescheduling is paused"), &BTreeMap::new());
+        let page = overview::page(view, &Search::default(), &[problem], None, &|_| None);
         let html = page.html("test", Role::Look, "");
         assert!(html.contains("; rescheduling is paused"), "{html}");
     });
@@ -341,7 +341,7 @@ fn api_responses_render_as_lists() {
 #[test]
 fn live_updates_contain_only_changed_parts() {
     let page =
-        |used| shop().view(|view| pool::page(view, &Search::default(), &[], None, &|_| used));
+        |used| shop().view(|view| overview::page(view, &Search::default(), &[], None, &|_| used));
     let (before, now) = (page(None), page(Some(Resources::ZERO)));
     let ids = |before| Vec::from_iter(now.changed_since(before).map(|part| part.id));
     assert_eq!(ids(None), ["headline", "nodes", "pager"]);
@@ -355,13 +355,13 @@ fn pages_of_a_thousand_nodes_are_small() {
     let assets: usize = assets::ALL.iter().map(|asset| asset.2.len()).sum();
     world.view(|view| {
         let search = &Search::default();
-        let pool = pool::page(view, search, &[], None, &|_| Some(Resources::ZERO));
+        let overview = overview::page(view, search, &[], None, &|_| Some(Resources::ZERO));
         assert!(
-            pool.parts[0]
+            overview.parts[0]
                 .html
                 .contains("100000 containers running on 1000 nodes")
         );
-        for page in [pool, lists::containers(view, search)] {
+        for page in [overview, lists::containers(view, search)] {
             let bytes = page.html("test", Role::All, "").len() + assets;
             assert!(bytes <= 60_000, "{}: {bytes} bytes", page.title);
         }

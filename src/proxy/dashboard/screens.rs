@@ -33,7 +33,7 @@ pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Ga
         Ok(visitor.proxy.manager.view(|view| list(view, search)))
     };
     match screen {
-        "" => Ok(pool(visitor, search).await),
+        "" => Ok(overview(visitor, search).await),
         "waiting" => Ok(flotilla_dashboard::waiting::page(
             &problems::all(&visitor.proxy).await,
             search,
@@ -69,7 +69,7 @@ pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Ga
     }
 }
 
-async fn pool(visitor: &Visitor, search: &Search) -> Page {
+async fn overview(visitor: &Visitor, search: &Search) -> Page {
     let proxy = &visitor.proxy;
     let problems = problems::all(proxy).await;
     // Problems replace the node-loss plans on the page, and the scheduler has more urgent work then.
@@ -78,7 +78,7 @@ async fn pool(visitor: &Visitor, search: &Search) -> Page {
         false => None,
     };
     proxy.manager.view(|view| {
-        flotilla_dashboard::pool::page(view, search, &problems, losses.as_deref(), &|node| {
+        flotilla_dashboard::overview::page(view, search, &problems, losses.as_deref(), &|node| {
             used(visitor, node)
         })
     })

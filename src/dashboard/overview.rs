@@ -55,7 +55,7 @@ struct Bar {
 pub fn page(
     view: &View<'_>,
     search: &Search,
-    troubles: &[Problem],
+    problems: &[Problem],
     losses: Option<&[Loss]>,
     used: Used<'_>,
 ) -> Page {
@@ -64,8 +64,8 @@ pub fn page(
     let cards = nodes
         .iter()
         .map(|node| Card::new(view, node, used(node.id), BLOCKS / nodes.len()));
-    Page::new("Pool")
-        .live("headline", &Headline::of_pool(view, troubles, losses))
+    Page::new("Cluster")
+        .live("headline", &Headline::of_cluster(view, problems, losses))
         .fixed("search", search)
         .live("nodes", &Cards(cards.collect()))
         .live("pager", &pager)
@@ -83,27 +83,27 @@ fn found<'a>(view: &'a View<'_>, search: &Search) -> Vec<&'a Arc<Node>> {
 }
 
 impl Headline {
-    fn of_pool(view: &View<'_>, troubles: &[Problem], losses: Option<&[Loss]>) -> Self {
+    fn of_cluster(view: &View<'_>, problems: &[Problem], losses: Option<&[Loss]>) -> Self {
         if view.cluster.nodes().next().is_none() {
             return Self {
                 sentence: Cell::state(NO_NODES, Tone::Bad),
                 lines: Vec::new(),
             };
         }
-        let mut headline = match troubles {
+        let mut headline = match problems {
             [] => Self::healthy(losses),
-            _ => Self::of_troubles(troubles),
+            _ => Self::of_problems(problems),
         };
         headline.lines.push(totals(view));
         headline
     }
 
-    fn of_troubles(troubles: &[Problem]) -> Self {
-        let need = if troubles.len() == 1 { "needs" } else { "need" };
-        let sentence = format!("{} {need} attention", pluralize(troubles.len(), "problem"));
+    fn of_problems(problems: &[Problem]) -> Self {
+        let need = if problems.len() == 1 { "needs" } else { "need" };
+        let sentence = format!("{} {need} attention", pluralize(problems.len(), "problem"));
         Self {
             sentence: Cell::state(sentence, Tone::Bad).to("waiting".to_owned()),
-            lines: troubles
+            lines: problems
                 .iter()
                 .take(LINES)
                 .map(|one| one.title.clone())
