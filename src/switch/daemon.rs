@@ -18,7 +18,7 @@ use crate::data_plane::{ApplyError, DataPlane};
 use crate::names::Names;
 use crate::prober::Prober;
 use crate::resolver::Resolver;
-use crate::{Configuration, Report, SwitchRequest, Trouble};
+use crate::{Configuration, Problem, Report, SwitchRequest};
 
 /// The file in which the configuration survives a restart.
 const CONFIGURATION_PATH: &str = "/configuration.json";
@@ -54,7 +54,7 @@ pub fn run() -> Result<(), String> {
         configuration,
         requests: Some(Vec::new()),
         reported: None,
-        trouble: None,
+        problem: None,
         next_reconcile: Duration::ZERO,
     };
     switch.configure();
@@ -74,7 +74,7 @@ struct Switch {
     /// The revision and connection state that were last reported.
     reported: Option<(u64, bool)>,
     /// When the current failure began, and the error that was last reported.
-    trouble: Option<(Duration, Option<Report>)>,
+    problem: Option<(Duration, Option<Report>)>,
     /// When to reconcile next.
     next_reconcile: Duration,
 }
@@ -144,7 +144,7 @@ impl Switch {
         let state = (self.configuration.revision, applied.is_ok());
         match applied.and_then(|()| self.data_plane.apply_services(&self.configuration)) {
             Ok(()) => {
-                self.trouble = None;
+                self.problem = None;
                 self.next_reconcile = now + RECONCILE_INTERVAL;
             }
             Err(problem) => self.record_failure(problem, now),
@@ -159,9 +159,9 @@ impl Switch {
     }
 
     fn record_failure(&mut self, problem: ApplyError, now: Duration) {
-        let ApplyError { trouble, message } = problem;
-        let report = Report::Trouble { trouble, message };
-        let (since, reported) = self.trouble.take().unwrap_or((now, None));
+        let ApplyError { problem, message } = problem;
+        let report = Report::Problem { problem, message };
+        let (since, reported) = self.problem.take().unwrap_or((now, None));
         let is_recent = now.saturating_sub(since) < FAST_RETRY_PERIOD;
         self.next_reconcile = now
             + if is_recent {
@@ -170,12 +170,12 @@ impl Switch {
                 SLOW_RETRY_DELAY
             };
         // The VNI is expected to stay in use for a moment after a restart.
-        let is_vni_in_use = matches!(trouble, Trouble::VniInUse(_));
+        let is_vni_in_use = matches!(problem, Problem::VniInUse(_));
         let is_suppressed = reported.as_ref() == Some(&report) || (is_recent && is_vni_in_use);
         if !is_suppressed {
             send_report(&report);
         }
-        self.trouble = Some((
+        self.problem = Some((
             since,
             if is_suppressed {
                 reported
@@ -224,8 +224,8 @@ impl Switch {
 
     fn handle_request(&mut self, line: &[u8]) {
         let reject = |message: String| {
-            send_report(&Report::Trouble {
-                trouble: Trouble::BadRequest,
+            send_report(&Report::Problem {
+                problem: Problem::BadRequest,
                 message,
             });
         };
@@ -253,8 +253,8 @@ impl Switch {
         for path in self.prober.report(now, true) {
             send_report(&Report::Path(path));
         }
-        if let Some((_, Some(trouble))) = &self.trouble {
-            send_report(trouble);
+        if let Some((_, Some(problem))) = &self.problem {
+            send_report(problem);
         }
         if let Some((revision, connected)) = self.reported {
             send_report(&Report::State {

@@ -13,7 +13,7 @@ use crate::netlink::tc::Filters;
 use crate::netlink::{Socket, fdb, neighbour, route};
 use crate::routes::{Interface, routes};
 use crate::services::Services;
-use crate::{Configuration, Device, Subnet, Trouble, rules};
+use crate::{Configuration, Device, Problem, Subnet, rules};
 
 /// The name of the VXLAN device, in the container.
 const DEVICE: &str = "overlay0";
@@ -46,7 +46,7 @@ struct Tunnel {
 #[derive(Debug)]
 pub struct ApplyError {
     /// The machine-readable cause.
-    pub trouble: Trouble,
+    pub problem: Problem,
     /// The human-readable description.
     pub message: String,
 }
@@ -79,7 +79,7 @@ impl DataPlane {
         let socket = &mut self.socket;
         let applied = self.services.configure(socket, devices, configuration);
         applied.map_err(|error| ApplyError {
-            trouble: Trouble::Other,
+            problem: Problem::Other,
             message: format!("cannot set up the virtual IPs of services: {error}"),
         })
     }
@@ -186,26 +186,26 @@ impl Tunnel {
 
 fn classify(error: &io::Error, device: &Device) -> ApplyError {
     let Device { vni, port, .. } = device;
-    let (trouble, message) = match Errno::from_io_error(error) {
+    let (problem, message) = match Errno::from_io_error(error) {
         Some(Errno::EXIST) => (
-            Trouble::VniInUse(*vni),
+            Problem::VniInUse(*vni),
             format!("VXLAN ID {vni} is already in use on this host"),
         ),
         Some(Errno::ADDRINUSE) => (
-            Trouble::Other,
+            Problem::Other,
             format!("UDP port {port} is already in use on this host"),
         ),
         Some(Errno::PERM) => (
-            Trouble::HostNamespaceDenied,
+            Problem::HostNamespaceDenied,
             "the engine denies containers access to the host's network (user namespaces)"
                 .to_owned(),
         ),
         _ => (
-            Trouble::Other,
+            Problem::Other,
             format!("cannot configure the network: {error}"),
         ),
     };
-    ApplyError { trouble, message }
+    ApplyError { problem, message }
 }
 
 #[cfg(test)]
@@ -223,14 +223,14 @@ mod tests {
                 mode: Mode::Host,
             };
             assert_eq!(
-                classify(&errno.into(), &device).trouble,
+                classify(&errno.into(), &device).problem,
                 expected,
                 "{errno}"
             );
         };
-        check(Errno::EXIST, Trouble::VniInUse(99));
-        check(Errno::ADDRINUSE, Trouble::Other);
-        check(Errno::PERM, Trouble::HostNamespaceDenied);
-        check(Errno::NODEV, Trouble::Other);
+        check(Errno::EXIST, Problem::VniInUse(99));
+        check(Errno::ADDRINUSE, Problem::Other);
+        check(Errno::PERM, Problem::HostNamespaceDenied);
+        check(Errno::NODEV, Problem::Other);
     }
 }

@@ -47,6 +47,6 @@ pub mod rules;
 pub mod services;
 
 pub use flotilla_switch_protocol::{
-    Client, Configuration, Device, Member, Mode, Peer, Report, Resolution, SingleLabels, Subnet,
-    SwitchRequest, Trouble, Upstream, VirtualAddress, Zone, clients, configuration, subnet,
+    Client, Configuration, Device, Member, Mode, Peer, Problem, Report, Resolution, SingleLabels,
+    Subnet, SwitchRequest, Upstream, VirtualAddress, Zone, clients, configuration, subnet,
 };

@@ -48,7 +48,7 @@ enum PlacementOutcome {
     /// The task has a node, or no longer needs one.
     Placed,
     /// No node has capacity for it.
-    NoRoom,
+    NoCapacity,
     /// The attempt failed.
     Later,
 }
@@ -102,7 +102,7 @@ impl Services {
                 .all(|(_, tried)| *tried == PlacementOutcome::Placed);
             let unschedulable = tried
                 .into_iter()
-                .filter(|(_, tried)| *tried == PlacementOutcome::NoRoom);
+                .filter(|(_, tried)| *tried == PlacementOutcome::NoCapacity);
             let has_new_tasks =
                 term.set_unschedulable(service, unschedulable.map(|(task, _)| task).collect());
             let elapsed = clock::instant().duration_since(begun);
@@ -141,7 +141,7 @@ impl Services {
                     Error::Unplaceable(Unplaceable::NoNode(why))
                         if why.is_for_other_containers() =>
                     {
-                        PlacementOutcome::NoRoom
+                        PlacementOutcome::NoCapacity
                     }
                     _ => PlacementOutcome::Later,
                 }

@@ -37,7 +37,7 @@ fn revision_at(output: &[u8]) -> Option<u64> {
     let mut reports = serde_json::Deserializer::from_slice(output).into_iter::<Report>();
     match reports.next()?.ok()? {
         Report::State { revision, .. } => Some(revision),
-        Report::Trouble { .. } | Report::Path(_) => None,
+        Report::Problem { .. } | Report::Path(_) => None,
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use flotilla_model::admin_api::{NetworkCheck, NetworkPath, SwitchState};
 use flotilla_switch_protocol::configuration::Path;
-use flotilla_switch_protocol::{Report, Trouble};
+use flotilla_switch_protocol::{Problem, Report};
 
 /// The status that a switch reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub struct SwitchStatus {
     /// True if the host's kernel carries the network.
     pub connected: bool,
     /// A human-readable reason if it is not connected.
-    pub trouble: String,
+    pub problem: String,
     /// The network's VNI, if it is already in use on the host.
     pub blocked_vni: Option<u32>,
     /// The links to the peers.
@@ -28,25 +28,25 @@ impl SwitchStatus {
     /// until the report is complete.
     pub fn read(output: &[u8]) -> Option<Self> {
         let mut paths = BTreeMap::new();
-        let mut trouble = String::new();
+        let mut problem = String::new();
         let mut blocked_vni = None;
         for at in memchr::memmem::find_iter(output, br#"{""#) {
             let mut reports = serde_json::Deserializer::from_slice(&output[at..]).into_iter();
             match reports.next() {
                 Some(Ok(Report::Path(path))) => drop(paths.insert(path.peer.clone(), path)),
-                Some(Ok(Report::Trouble {
-                    trouble: kind,
+                Some(Ok(Report::Problem {
+                    problem: kind,
                     message,
                 })) => {
-                    trouble = message;
-                    if let Trouble::VniInUse(vni) = kind {
+                    problem = message;
+                    if let Problem::VniInUse(vni) = kind {
                         blocked_vni = Some(vni);
                     }
                 }
                 Some(Ok(Report::State { connected, .. })) => {
                     return Some(Self {
                         connected,
-                        trouble,
+                        problem,
                         blocked_vni: blocked_vni.filter(|_| !connected),
                         paths: paths.into_values().collect(),
                     });
@@ -66,7 +66,7 @@ impl SwitchStatus {
             true => SwitchState::Connected,
             false => SwitchState::NotConnected,
         };
-        entry.message = self.trouble;
+        entry.message = self.problem;
         let path = |path: Path| NetworkPath {
             from: node.to_owned(),
             to: path.peer,
@@ -85,10 +85,10 @@ mod tests {
 
     #[test]
     fn vni_is_blocked_until_the_switch_connects() {
-        let trouble = r#"{"trouble":{"trouble":{"vni_in_use":9},"message":""}}"#;
+        let problem = r#"{"trouble":{"trouble":{"vni_in_use":9},"message":""}}"#;
         for (connected, expected) in [(false, Some(9)), (true, None)] {
             let output =
-                format!(r#"{trouble}{{"state":{{"revision":7,"connected":{connected}}}}}"#);
+                format!(r#"{problem}{{"state":{{"revision":7,"connected":{connected}}}}}"#);
             let read = SwitchStatus::read(output.as_bytes()).expect("a complete report");
             assert_eq!(read.blocked_vni, expected);
         }
@@ -101,10 +101,10 @@ mod tests {
                 "{{\"path\":{{\"peer\":\"{peer}\",\"condition\":\"{condition}\",\"loss_percent\":0,\"round_trip_micros\":9}}}}\n"
             )
         };
-        let trouble = "{\"trouble\":{\"trouble\":\"other\",\"message\":\"no {\\\"device\\\"}\"}}\n";
+        let problem = "{\"trouble\":{\"trouble\":\"other\",\"message\":\"no {\\\"device\\\"}\"}}\n";
         let state = "{\"state\":{\"revision\":7,\"connected\":false}}\n";
         let mut output = format!(
-            "\u{1}\0\0{}{}\u{1}\0{}{trouble}",
+            "\u{1}\0\0{}{}\u{1}\0{}{problem}",
             path("b", "good"),
             path("c", "lossy"),
             path("b", "silent"),
@@ -113,7 +113,7 @@ mod tests {
         output.push_str(state);
         let read = SwitchStatus::read(output.as_bytes()).expect("a complete report");
         assert!(!read.connected);
-        assert_eq!(read.trouble, r#"no {"device"}"#);
+        assert_eq!(read.problem, r#"no {"device"}"#);
         let paths = read
             .paths
             .iter()

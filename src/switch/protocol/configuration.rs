@@ -162,7 +162,7 @@ const fn is_true(value: &bool) -> bool {
 pub enum SwitchRequest {
     /// Applies a configuration.
     Configure(Box<Configuration>),
-    /// Requests the status: one [`Report::Path`] per peer, then any [`Report::Trouble`], and finally [`Report::State`].
+    /// Requests the status: one [`Report::Path`] per peer, then any [`Report::Problem`], and finally [`Report::State`].
     Report,
 }
 
@@ -174,13 +174,15 @@ pub enum Report {
     State {
         /// Its revision.
         revision: u64,
-        /// False while the data plane is not set up. [`Report::Trouble`] gives the reason.
+        /// False while the data plane is not set up. [`Report::Problem`] gives the reason.
         connected: bool,
     },
     /// An error.
-    Trouble {
+    #[serde(rename = "trouble")]
+    Problem {
         /// The machine-readable cause.
-        trouble: Trouble,
+        #[serde(rename = "trouble")]
+        problem: Problem,
         /// The human-readable description.
         message: String,
     },
@@ -191,7 +193,7 @@ pub enum Report {
 /// The kind of error that a switch reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Trouble {
+pub enum Problem {
     /// This VNI is already in use on the host. The switch retries until it is assigned another one.
     VniInUse(u32),
     /// The engine denies containers access to the host's network namespace.

@@ -6,7 +6,7 @@ pub mod subnet;
 
 pub use clients::{Client, Resolution, SingleLabels, Upstream, Zone};
 pub use configuration::{
-    Configuration, Device, Member, Mode, Peer, Report, SwitchRequest, Trouble, VirtualAddress,
+    Configuration, Device, Member, Mode, Peer, Problem, Report, SwitchRequest, VirtualAddress,
 };
 pub use subnet::Subnet;
 

@@ -36,9 +36,9 @@ pub fn limit(
     let (advised, real): (Vec<_>, Vec<_>) =
         growing.partition(|recommendation| recommendation.is_advice());
     if !advised.is_empty() || !real.is_empty() {
-        let mut pool = with_committed_replicas(nodes, cluster, caller);
-        share_capacity(nodes, &mut pool, real);
-        share_capacity(nodes, &mut pool, advised);
+        let mut simulation = with_committed_replicas(nodes, cluster, caller);
+        share_capacity(nodes, &mut simulation, real);
+        share_capacity(nodes, &mut simulation, advised);
     }
 }
 
@@ -48,27 +48,28 @@ fn with_committed_replicas(
     cluster: &Arc<Cluster>,
     caller: Caller,
 ) -> ScaleUpSimulation {
-    let mut pool = ScaleUpSimulation::new(Arc::clone(cluster), caller);
+    let mut simulation = ScaleUpSimulation::new(Arc::clone(cluster), caller);
     for (service, scaling) in cluster
         .services()
         .filter_map(|one| Some((one, one.spec.autoscaled()?)))
     {
-        for _ in pool.placed(service.id).len() as u64..scaling.replicas {
+        for _ in simulation.placed(service.id).len() as u64..scaling.replicas {
             let image = nodes.image_of(service);
-            if !nodes.with_view(|view| pool.add_committed(view, service.id, image.as_deref())) {
+            if !nodes.with_view(|view| simulation.add_committed(view, service.id, image.as_deref()))
+            {
                 break;
             }
         }
     }
-    pool
+    simulation
 }
 
 fn share_capacity(
     nodes: &impl Observed,
-    pool: &mut ScaleUpSimulation,
+    simulation: &mut ScaleUpSimulation,
     recommendations: Vec<&mut Recommendation>,
 ) {
-    let has_headroom = nodes.with_view(|view| pool.has_headroom(view));
+    let has_headroom = nodes.with_view(|view| simulation.has_headroom(view));
     let shares = recommendations.iter().map(|recommendation| Share {
         granted: recommendation.replicas,
         wanted: recommendation.wanted,
@@ -78,7 +79,7 @@ fn share_capacity(
     share(&mut shares, |index| {
         let service = &recommendations[index].service;
         let image = nodes.image_of(service);
-        nodes.with_view(|view| pool.add(view, service.id, image.as_deref()))
+        nodes.with_view(|view| simulation.add(view, service.id, image.as_deref()))
     });
     for (recommendation, share) in recommendations.into_iter().zip(shares) {
         recommendation.granted = share.granted;

@@ -37,7 +37,7 @@ pub(super) fn begin(
 }
 
 /// Adds the manager count, the leader, and a warning for each unreachable manager.
-pub(super) fn add_managers(pool: &mut ClusterInfo, managers: &[Known]) {
+pub(super) fn add_managers(cluster: &mut ClusterInfo, managers: &[Known]) {
     if managers.len() < 2 {
         return;
     }
@@ -54,9 +54,9 @@ pub(super) fn add_managers(pool: &mut ClusterInfo, managers: &[Known]) {
         "Managers".to_owned(),
         format!("{} ({leader})", managers.len()),
     );
-    pool.rows.push(row);
+    cluster.rows.push(row);
     let unreachable = managers.iter().filter(|manager| !manager.reachable);
-    pool.warnings.extend(unreachable.map(|manager| {
+    cluster.warnings.extend(unreachable.map(|manager| {
         format!(
             "WARNING: manager {} is unreachable: `flotilla manager ls` shows all",
             address(manager)
@@ -66,7 +66,7 @@ pub(super) fn add_managers(pool: &mut ClusterInfo, managers: &[Known]) {
 
 /// Adds a node. `health` is newer than that in `seen`.
 pub(super) fn add_node(
-    pool: &mut ClusterInfo,
+    cluster: &mut ClusterInfo,
     view: &View<'_>,
     seen: &Node,
     health: &Health,
@@ -85,23 +85,24 @@ pub(super) fn add_node(
         (name.to_owned(), (reserved, left.of))
     });
     let generic: BTreeMap<_, _> = generic.collect();
-    pool.containers += containers;
-    pool.running += running;
-    pool.paused += paused;
+    cluster.containers += containers;
+    cluster.running += running;
+    cluster.paused += paused;
     if health.liveness == Liveness::Down {
         let (name, reason) = (&seen.info.name, &health.reason);
         let warning = format!("WARNING: node {name} is down: {reason}");
-        pool.warnings.push(warning);
+        cluster.warnings.push(warning);
     } else {
         let capacity = facts.capacity;
-        pool.cpus += capacity.cpu_nanos / 1_000_000_000;
-        pool.memory_bytes = pool.memory_bytes.saturating_add(capacity.memory_bytes);
+        cluster.cpus += capacity.cpu_nanos / 1_000_000_000;
+        cluster.memory_bytes = cluster.memory_bytes.saturating_add(capacity.memory_bytes);
         for (name, (_, has)) in &generic {
-            *pool.generic.entry(name.clone()).or_default() += has;
+            *cluster.generic.entry(name.clone()).or_default() += has;
         }
     }
     if counts.of_another_cluster > 0 {
-        pool.warnings
+        cluster
+            .warnings
             .push(another_cluster(&seen.info.name, counts.of_another_cluster));
     }
     // Reservations are made from this amount. An operator may have set it above or below the hardware's.
@@ -127,7 +128,7 @@ pub(super) fn add_node(
         status: status(node, seen.usage_known, health, now),
         details: Some(details),
     };
-    row.rows(&mut pool.rows);
+    row.rows(&mut cluster.rows);
 }
 
 /// Warns that two clusters share an engine, which happens if a manager starts without its data and without `--join`.
@@ -164,9 +165,9 @@ fn status(
 }
 
 /// Adds an engine that has not joined yet.
-pub(super) fn add_joining(pool: &mut ClusterInfo, endpoint: &Endpoint, reason: &str) {
+pub(super) fn add_joining(cluster: &mut ClusterInfo, endpoint: &Endpoint, reason: &str) {
     let endpoint = endpoint.shown();
-    pool.warnings.push(format!(
+    cluster.warnings.push(format!(
         "WARNING: the engine at {endpoint} has not joined yet: {reason}"
     ));
     let row = NodeRow {
@@ -175,7 +176,7 @@ pub(super) fn add_joining(pool: &mut ClusterInfo, endpoint: &Endpoint, reason: &
         status: format!("Joining ({reason})"),
         details: None,
     };
-    row.rows(&mut pool.rows);
+    row.rows(&mut cluster.rows);
 }
 
 #[cfg(test)]
@@ -189,11 +190,11 @@ mod tests {
 
     /// Adds node 1 of the cluster to an empty response.
     fn info(world: &World) -> ClusterInfo {
-        let mut pool = ClusterInfo::default();
+        let mut cluster = ClusterInfo::default();
         let now = Timestamp::from_second(7).expect("a time");
         let seen = world.inventory.node(node(1)).expect("exists");
-        world.view(|view| add_node(&mut pool, view, seen, &seen.health, now));
-        pool
+        world.view(|view| add_node(&mut cluster, view, seen, &seen.health, now));
+        cluster
     }
 
     #[test]
@@ -240,7 +241,8 @@ mod tests {
             facts.capacity = Resources::new(4_000_000_000, 5);
             seen.facts = facts.into();
         });
-        let sums = |pool: &ClusterInfo| (pool.cpus, pool.memory_bytes, pool.warnings.len());
+        let sums =
+            |cluster: &ClusterInfo| (cluster.cpus, cluster.memory_bytes, cluster.warnings.len());
         assert_eq!(sums(&info(&world)), (4, 5, 0));
         world.loses(1);
         assert_eq!(sums(&info(&world)), (0, 0, 1));
