@@ -9,8 +9,8 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 use integration::bench::{self, Table};
 use integration::client::Docker;
+use integration::cluster::Cluster;
 use integration::lab::Lab;
-use integration::pool::Pool;
 
 const ROUNDS: usize = 7;
 const CONTAINERS: usize = 10;
@@ -20,7 +20,7 @@ fn main() -> ExitCode {
 }
 
 fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("compose.yaml");
     std::fs::write(&file, project())?;
@@ -39,10 +39,10 @@ fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
         Ok(taken)
     };
     let engine = || up(lab.host(0).client());
-    let pooled = || up(pool.docker());
+    let pooled = || up(cluster.docker());
     table.compare(
         "`docker compose up -d` of ten containers",
-        ["one engine", "pool of three"],
+        ["one engine", "cluster of three"],
         ROUNDS,
         [Box::new(engine), Box::new(pooled)],
         1.2,

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use integration::bench::{self, Probe, Table, interleaved, quantile, time};
+use integration::cluster::Cluster;
 use integration::lab::{Host, Lab};
-use integration::pool::Pool;
 use integration::wait;
 
 const ROUNDS: usize = 5;
@@ -49,11 +49,11 @@ fn main() -> ExitCode {
 
 fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
     let host = lab.host(0);
-    let pool = Pool::over(lab)?;
-    pool.ok("run -d --name=it --stop-signal=KILL -p 80 -p 81 busybox sleep 3600")?;
-    let server = serve(&pool, host)?;
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("run -d --name=it --stop-signal=KILL -p 80 -p 81 busybox sleep 3600")?;
+    let server = serve(&cluster, host)?;
     let port = |private: u16| -> Result<u16> {
-        let shown = pool.ok(&format!("port it {private}"))?;
+        let shown = cluster.ok(&format!("port it {private}"))?;
         let (_, number) = shown.rsplit_once(':').context("no port")?;
         Ok(number.parse()?)
     };
@@ -67,13 +67,13 @@ fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
     }
     latency(table, node, entry)?;
     throughput(table, node, entry)?;
-    idle(table, &pool, ([127, 0, 0, 1], held).into())?;
-    drop(pool);
+    idle(table, &cluster, ([127, 0, 0, 1], held).into())?;
+    drop(cluster);
     end(server)
 }
 
-fn serve(pool: &Pool, host: &Host) -> Result<Child> {
-    let pid = pool.ok("inspect -f {{.State.Pid}} it")?;
+fn serve(cluster: &Cluster, host: &Host) -> Result<Child> {
+    let pid = cluster.ok("inspect -f {{.State.Pid}} it")?;
     let mut command = host.command("nsenter")?;
     command.args(["--net", "--target", &pid, "--"]);
     command.args(["perl", "-MIO::Socket::INET", "-e", SERVER]);
@@ -223,8 +223,8 @@ fn copy(mut from: TcpStream, mut to: TcpStream) {
     drop(to.shutdown(Shutdown::Write));
 }
 
-fn idle(table: &mut Table, pool: &Pool, entry: SocketAddr) -> Result<()> {
-    let pid = pool.manager.pid().context("the manager has ended")?;
+fn idle(table: &mut Table, cluster: &Cluster, entry: SocketAddr) -> Result<()> {
+    let pid = cluster.manager.pid().context("the manager has ended")?;
     let before = resident(pid)?;
     let mut held = Vec::with_capacity(IDLE);
     for _ in 0..IDLE {

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use integration::bench::{self, Table, quantile, time};
+use integration::cluster::Cluster;
 use integration::companion::Companion;
 use integration::lab::Lab;
-use integration::pool::Pool;
 use integration::{http, images, install, wait};
 
 /// Number of measured rounds, after one warm-up round.
@@ -58,12 +58,12 @@ fn main() -> ExitCode {
 
 fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
     lab.each(images::nginx)?;
-    let (pool, dir, actual) = (Pool::over(lab)?, tempfile::tempdir()?, free_port()?);
-    pool.ok("swarm init")?;
-    pool.ok(&format!("service create -d --no-resolve-image --replicas 3 -l com.flotilla.http=true -p {actual}:80 nginx"))?;
-    pool.wait_for_output("service ls --format {{.Replicas}}", "3/3", WAIT_TIMEOUT)?;
+    let (cluster, dir, actual) = (Cluster::over(lab)?, tempfile::tempdir()?, free_port()?);
+    cluster.ok("swarm init")?;
+    cluster.ok(&format!("service create -d --no-resolve-image --replicas 3 -l com.flotilla.http=true -p {actual}:80 nginx"))?;
+    cluster.wait_for_output("service ls --format {{.Replicas}}", "3/3", WAIT_TIMEOUT)?;
     let ports = [free_port()?, actual];
-    let _nginx = nginx(&pool, dir.path(), ports[0])?;
+    let _nginx = nginx(&cluster, dir.path(), ports[0])?;
     for address in ports.map(|port| format!("tcp://127.0.0.1:{port}")) {
         wait::until_true(&address, WAIT_TIMEOUT, || {
             Ok(http::get(&address, "/", WAIT_TIMEOUT)?.status == 200)
@@ -117,10 +117,10 @@ fn report(table: &mut Table, rounds: &[[Run; 2]]) {
 }
 
 /// Starts nginx as a proxy for all tasks.
-fn nginx(pool: &Pool, dir: &Path, port: u16) -> Result<Companion> {
+fn nginx(cluster: &Cluster, dir: &Path, port: u16) -> Result<Companion> {
     let mut servers = String::new();
-    for task in pool.ok("ps -q")?.lines() {
-        let shown = pool.ok(&format!("port {task} 80"))?;
+    for task in cluster.ok("ps -q")?.lines() {
+        let shown = cluster.ok(&format!("port {task} 80"))?;
         servers += &format!(
             "server {}; ",
             shown.lines().next().context("a task has no port")?

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use integration::bench::{self, Table};
+use integration::cluster::Cluster;
 use integration::lab::{Host, Lab};
-use integration::pool::Pool;
 use integration::{images, wait};
 
 const ROUNDS: usize = 5;
@@ -22,15 +22,15 @@ fn main() -> ExitCode {
 
 fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
     let (source, target) = (lab.host(0), lab.host(1));
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     images::create(source, NAME, BYTES)?;
-    seen_on(&pool, source, true)?;
+    seen_on(&cluster, source, true)?;
     let hand = || {
         let started = Instant::now();
         manual(source, target)?;
         let taken = started.elapsed().as_secs_f64();
         target.docker(&["rmi", NAME])?;
-        seen_on(&pool, target, false)?;
+        seen_on(&cluster, target, false)?;
         Ok(taken)
     };
     let line = format!(
@@ -38,13 +38,13 @@ fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
         target.name()
     );
     let pooled = || {
-        seen_on(&pool, target, false)?;
+        seen_on(&cluster, target, false)?;
         let started = Instant::now();
-        pool.ok(&line)?;
+        cluster.ok(&line)?;
         let taken = started.elapsed().as_secs_f64();
-        pool.ok("rm it")?;
+        cluster.ok("rm it")?;
         target.docker(&["rmi", NAME])?;
-        seen_on(&pool, target, false)?;
+        seen_on(&cluster, target, false)?;
         Ok(taken)
     };
     table.compare(
@@ -75,9 +75,9 @@ fn manual(source: &Host, target: &Host) -> Result<()> {
 }
 
 /// Waits until the manager has detected that a node has the image, or no longer has it.
-fn seen_on(pool: &Pool, host: &Host, there: bool) -> Result<()> {
+fn seen_on(cluster: &Cluster, host: &Host, there: bool) -> Result<()> {
     let line = format!("images -q --filter node={} {NAME}", host.name());
-    wait::until_true("the pool to notice", WAIT_TIMEOUT, || {
-        Ok(pool.ok(&line)?.is_empty() != there)
+    wait::until_true("the cluster to notice", WAIT_TIMEOUT, || {
+        Ok(cluster.ok(&line)?.is_empty() != there)
     })
 }

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use flotilla_model::admin_api::{self, Node, State};
 use integration::bench::{self, AT_ONCE, Client, Table, at_once, make, manual, quantile};
+use integration::cluster::Cluster;
 use integration::lab::{Host, Lab, Spec};
 use integration::managers::Managers;
-use integration::pool::Pool;
 use integration::{harness, http, wait};
 
 const HOSTS: usize = 4;
@@ -31,11 +31,11 @@ fn main() -> ExitCode {
 fn measure(table: &mut Table) -> Result<()> {
     let losses = usize::try_from(harness::number("LOSSES", 5)?)?;
     let lab = Lab::start(&Spec::hosts(HOSTS))?;
-    let pool = Pool::of(
+    let cluster = Cluster::of(
         &lab.endpoints(),
         &["--engine-grace", &format!("{}s", GRACE.as_secs())],
     )?;
-    let endpoint = pool.manager.unix();
+    let endpoint = cluster.manager.unix();
     let kinds: [(&str, Fault, f64, [f64; 2]); 2] = [
         ("power lost", Host::power_off, 0.0, [5.0, 8.0]),
         (
@@ -51,12 +51,12 @@ fn measure(table: &mut Table) -> Result<()> {
             let host = web_on(&endpoint, &lab, None)?;
             all.push(lose(&endpoint, host, || fault(host))?);
             host.recover()?;
-            pool.wait_until_ready(HOSTS)?;
+            cluster.wait_until_ready(HOSTS)?;
         }
         show(table, what, all, grace, bounds);
     }
-    many(table, &lab, &pool)?;
-    drop(pool);
+    many(table, &lab, &cluster)?;
+    drop(cluster);
     with_leader(table, &lab, losses)
 }
 
@@ -125,8 +125,8 @@ fn lose(endpoint: &str, host: &Host, fault: impl FnOnce() -> Result<()>) -> Resu
 }
 
 /// Compares the move of many containers with their creates and starts manually, on the same engines.
-fn many(table: &mut Table, lab: &Lab, pool: &Pool) -> Result<()> {
-    let endpoint = pool.manager.unix();
+fn many(table: &mut Table, lab: &Lab, cluster: &Cluster) -> Result<()> {
+    let endpoint = cluster.manager.unix();
     let (lost, others) = lab.hosts().split_first().context("no hosts")?;
     let manual = manual(others, MANY)?;
     let created = (0..AT_ONCE).map(|part| {
@@ -160,10 +160,12 @@ fn many(table: &mut Table, lab: &Lab, pool: &Pool) -> Result<()> {
         1.2,
     );
     lost.power_on()?;
-    pool.wait_until_ready(HOSTS)?;
+    cluster.wait_until_ready(HOSTS)?;
     let removed = (0..MANY).map(|number| format!("many{number}"));
     let removed: Vec<_> = removed.collect();
-    pool.ok(&format!("rm -f {}", removed.join(" "))).map(drop)
+    cluster
+        .ok(&format!("rm -f {}", removed.join(" ")))
+        .map(drop)
 }
 
 fn until_all_run_elsewhere(endpoint: &str, lost: &str) -> Result<()> {

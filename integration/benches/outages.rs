@@ -9,7 +9,7 @@ use anyhow::Result;
 use integration::bench::{self, Table};
 use integration::harness;
 use integration::lab::Lab;
-use integration::outage::{CONTAINERS, Cluster, Fault, Setup, Transport, lab_spec};
+use integration::outage::{CONTAINERS, Fault, Setup, Transport, Workload, lab_spec};
 
 /// The faults, with their durations in seconds.
 const FAULTS: [(Fault, u64); 6] = [
@@ -32,13 +32,13 @@ fn measure(table: &mut Table) -> Result<()> {
     };
     let setup = Setup(usize::try_from(harness::number("MANAGERS", 1)?)?, transport);
     let lab = Lab::start(&lab_spec())?;
-    let cluster = Cluster::start(&lab, setup, &[])?;
+    let workload = Workload::start(&lab, setup, &[])?;
     table.part(
         &format!("{CONTAINERS} containers, {setup}"),
         ["restarted", "created", "total"],
     );
     for (fault, seconds) in FAULTS {
-        let damage = cluster.run_fault(fault, seconds)?;
+        let damage = workload.run_fault(fault, seconds)?;
         let (restarted, created) = (damage.restarted.len(), damage.created.len());
         table.at_most(
             &format!("{fault} for {seconds} s"),
@@ -48,7 +48,7 @@ fn measure(table: &mut Table) -> Result<()> {
             0.0,
         );
     }
-    let took = cluster.lose_power()?.as_secs_f64();
+    let took = workload.lose_power()?.as_secs_f64();
     table.part("a host loses power", ["", "", "seconds"]);
     table.at_most("until its containers run elsewhere", "", "", took, 5.0);
     Ok(())

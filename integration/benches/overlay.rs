@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use integration::bench::{self, Table, interleaved, quantile, time};
+use integration::cluster::Cluster;
 use integration::lab::{self, ClientNetwork, Host, Lab, Spec};
-use integration::pool::Pool;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 
 const ROUNDS: usize = 9;
@@ -46,8 +46,8 @@ fn measure(table: &mut Table) -> Result<()> {
     }
     let lab = Lab::start(&Spec::hosts(2))?;
     lab.each(true_to_size)?;
-    let pool = Pool::over(&lab)?;
-    let (reference, actual) = (dockers(&lab)?, flotillas(&lab, &pool)?);
+    let cluster = Cluster::over(&lab)?;
+    let (reference, actual) = (dockers(&lab)?, flotillas(&lab, &cluster)?);
     table.part(
         "one network over two hosts",
         ["Docker's", "Flotilla's", "ratio"],
@@ -55,8 +55,8 @@ fn measure(table: &mut Table) -> Result<()> {
     speed(table, &lab, &reference, &actual)?;
     faults(table, &lab, &reference, &actual)?;
     memory(table, &lab)?;
-    starts(table, &lab, &pool)?;
-    drop(pool);
+    starts(table, &lab, &cluster)?;
+    drop(cluster);
     lab.end()
 }
 
@@ -117,11 +117,11 @@ fn dockers(lab: &Lab) -> Result<Pair> {
     Pair::new(lab, "theirs")
 }
 
-fn flotillas(lab: &Lab, pool: &Pool) -> Result<Pair> {
-    pool.ok("network create -d overlay ours")?;
+fn flotillas(lab: &Lab, cluster: &Cluster) -> Result<Pair> {
+    cluster.ok("network create -d overlay ours")?;
     for (host, name) in lab.hosts().iter().zip(["ours1", "ours2"]) {
         let node = host.name();
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run -d --name {name} --network ours -e constraint:node=={node} busybox sleep 3600"
         ))?;
     }
@@ -453,16 +453,16 @@ fn memory(table: &mut Table, lab: &Lab) -> Result<()> {
 }
 
 /// The first container of a network creates the bridge and switch; the second reuses them.
-fn starts(table: &mut Table, lab: &Lab, pool: &Pool) -> Result<()> {
+fn starts(table: &mut Table, lab: &Lab, cluster: &Cluster) -> Result<()> {
     let node = lab.host(0).name();
     let (mut first, mut second) = ([vec![], vec![]], [vec![], vec![]]);
     for round in 0..=STARTS {
         for (kind, driver) in ["bridge", "overlay"].into_iter().enumerate() {
-            pool.ok(&format!("network create -d {driver} new"))?;
+            cluster.ok(&format!("network create -d {driver} new"))?;
             let run = |name: &str| {
                 let started = Instant::now();
                 let line = format!("run -d --name {name} --network new -e constraint:node=={node}");
-                pool.ok(&format!("{line} busybox sleep 600"))?;
+                cluster.ok(&format!("{line} busybox sleep 600"))?;
                 anyhow::Ok(started.elapsed().as_secs_f64())
             };
             let took = (run("one")?, run("two")?);
@@ -470,8 +470,8 @@ fn starts(table: &mut Table, lab: &Lab, pool: &Pool) -> Result<()> {
                 first[kind].push(took.0);
                 second[kind].push(took.1);
             }
-            pool.ok("rm -f one two")?;
-            pool.ok("network rm new")?;
+            cluster.ok("rm -f one two")?;
+            cluster.ok("network rm new")?;
         }
     }
     table.part(

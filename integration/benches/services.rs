@@ -15,8 +15,8 @@ use anyhow::{Context, Result, ensure};
 use integration::bench::{
     self, Client, Managed, Table, interleaved, manual, quantile, seconds_each, time,
 };
+use integration::cluster::Cluster;
 use integration::lab::{Host, Lab, Spec};
-use integration::pool::Pool;
 use integration::{fake_engine, harness, http, wait};
 use serde_json::{Value, json};
 
@@ -39,9 +39,9 @@ fn main() -> ExitCode {
 fn measure(table: &mut Table) -> Result<()> {
     let lab = Lab::start(&Spec::hosts(HOSTS))?;
     let swarm_mode = in_swarm_mode(&lab)?;
-    let pool = Pool::over(&lab)?;
-    let endpoint = pool.manager.unix();
-    pool.ok("swarm init")?;
+    let cluster = Cluster::over(&lab)?;
+    let endpoint = cluster.manager.unix();
+    cluster.ok("swarm init")?;
     let medians = interleaved(
         ROUNDS[0],
         &mut [
@@ -65,7 +65,7 @@ fn measure(table: &mut Table) -> Result<()> {
     for number in 0..losses {
         let host = lab.host(number % HOSTS);
         moved.push(lose(&endpoint, &lab, host)?);
-        pool.wait_until_ready(HOSTS)?;
+        cluster.wait_until_ready(HOSTS)?;
     }
     table.part("a silent host (s)", ["swarm mode", "median", "longest"]);
     let median = format!("{:.2}", quantile(&mut moved, 0.5));
@@ -76,7 +76,7 @@ fn measure(table: &mut Table) -> Result<()> {
         quantile(&mut moved, 1.0),
         8.0,
     );
-    drop(pool);
+    drop(cluster);
     drop(lab);
     lists(table)
 }

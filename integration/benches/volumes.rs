@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use integration::bench::{self, Table};
+use integration::cluster::Cluster;
 use integration::lab::{Host, Lab};
-use integration::pool::Pool;
 
 const ROUNDS: usize = 3;
 const FILL: &str =
@@ -24,7 +24,7 @@ fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
         host.docker(&["create", "--name", "hand", "-v", "hand:/data", "busybox"])?;
     }
     in_volume(first, FILL)?;
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let mut round = 0;
     let hand = || {
         let started = Instant::now();
@@ -37,14 +37,15 @@ fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
         round += 1;
         let volume = format!("data{round}");
         let there = format!("-e constraint:node=={}", first.name());
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run --rm {there} -v {volume}:/data busybox sh -c '{FILL}'"
         ))?;
         let started = Instant::now();
-        pool.flotilla(&format!("volume move {volume} {}", second.name()))?
+        cluster
+            .flotilla(&format!("volume move {volume} {}", second.name()))?
             .ok()?;
         let taken = started.elapsed().as_secs_f64();
-        pool.ok(&format!("volume rm {volume}"))?;
+        cluster.ok(&format!("volume rm {volume}"))?;
         Ok(taken)
     };
     table.compare(

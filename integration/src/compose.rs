@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 
 use crate::client::{Output, Terminal};
-use crate::pool::{self, Pool};
+use crate::cluster::{self, Cluster};
 
 /// Timeout for a command, including a build and waiting for health.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -16,16 +16,16 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// A project: its name, its files, and its cluster.
 #[derive(Debug)]
 pub struct Project<'a> {
-    pool: &'a Pool,
+    cluster: &'a Cluster,
     name: &'a str,
     dir: TempDir,
 }
 
 impl<'a> Project<'a> {
     /// Creates a project with this name and `compose.yaml`.
-    pub fn new(pool: &'a Pool, name: &'a str, file: &str) -> Result<Self> {
+    pub fn new(cluster: &'a Cluster, name: &'a str, file: &str) -> Result<Self> {
         let dir = tempfile::tempdir().context("no directory for temporary files")?;
-        let project = Self { pool, name, dir };
+        let project = Self { cluster, name, dir };
         project.write("compose.yaml", file)?;
         Ok(project)
     }
@@ -47,7 +47,7 @@ impl<'a> Project<'a> {
 
     /// `docker compose -p <name>` in its directory, without additional arguments.
     pub fn command(&self) -> Result<Command> {
-        let mut command = self.pool.docker().command()?;
+        let mut command = self.cluster.docker().command()?;
         command.current_dir(self.dir());
         command.args(["compose", "-p", self.name]);
         Ok(command)
@@ -55,14 +55,14 @@ impl<'a> Project<'a> {
 
     /// Runs a command made from [`Self::command`] to completion.
     pub fn finish(&self, command: &mut Command) -> Result<Output> {
-        let docker = self.pool.docker().clone().timeout(TIMEOUT);
+        let docker = self.cluster.docker().clone().timeout(TIMEOUT);
         docker.finish(command, b"")
     }
 
     /// Runs `docker compose <line>` to completion.
     pub fn run(&self, line: &str) -> Result<Output> {
         let mut command = self.command()?;
-        self.finish(command.args(pool::words(line)))
+        self.finish(command.args(cluster::words(line)))
     }
 
     /// Returns the output of `docker compose <line>`; an error if it fails.
@@ -74,7 +74,7 @@ impl<'a> Project<'a> {
     pub fn on_terminal(&self, line: &str) -> Result<Terminal> {
         let file = self.dir().join("compose.yaml");
         let file = file.display();
-        self.pool
+        self.cluster
             .on_terminal(&format!("compose -p {} -f {file} {line}", self.name))
     }
 
@@ -95,7 +95,7 @@ impl<'a> Project<'a> {
 
     /// Returns the IDs and nodes of its containers, sorted by ID.
     pub fn containers(&self) -> Result<Vec<(String, String)>> {
-        let listed = self.pool.ok(&format!(
+        let listed = self.cluster.ok(&format!(
             "ps -a --no-trunc --filter label=com.docker.compose.project={} --format '{{{{.ID}}}} {{{{.Label \"com.flotilla.node\"}}}}'",
             self.name
         ))?;

@@ -4,7 +4,7 @@
 //! * [`harness`]: a test binary whose cases share one lab
 //! * [`client`]: the stock docker CLI, with deadlines, with or without a terminal
 //! * [`flotilla`]: builds, starts and stops the `flotilla` binary
-//! * [`pool`]: a cluster of engines behind one manager, and short ways to run the CLI against it
+//! * [`cluster`]: a cluster of engines behind one manager, and short ways to run the CLI against it
 //! * [`managers`]: several managers over the engines of a lab, each beside one of them, and their faults
 //! * [`outage`]: a cluster with healthy work, and faults that must not restart it
 //! * [`mod@contents`]: an engine's actual state, for comparison with the committed state
@@ -33,6 +33,7 @@
 pub mod bench;
 pub mod client;
 pub mod clock;
+pub mod cluster;
 pub mod companion;
 pub mod compose;
 pub mod contents;
@@ -47,7 +48,6 @@ pub mod install;
 pub mod lab;
 pub mod managers;
 pub mod outage;
-pub mod pool;
 mod process;
 pub mod registry;
 pub mod releases;

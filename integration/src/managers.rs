@@ -19,10 +19,10 @@ use flotilla_model::inventory::superseded;
 use serde_json::Value;
 
 use crate::client::{Docker, Output};
+use crate::cluster::words;
 use crate::contents::{self, name, text};
 use crate::flotilla::Flotilla;
 use crate::lab::{Host, Lab};
-use crate::pool::words;
 use crate::{http, wait};
 
 /// The port where managers listen for each other, beside the engine's 2375.

@@ -9,10 +9,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use integration::cluster::Cluster;
 use integration::counter::Counter;
 use integration::harness::{self, Case, case};
 use integration::lab::{Host, HostSpec, Lab, Spec};
-use integration::pool::Pool;
 use integration::wait;
 use integration::wire::Wire;
 
@@ -47,15 +47,15 @@ fn cases() -> Vec<Case> {
 }
 
 /// Starts a cluster with a recording proxy in front of the engine, and discards the startup requests.
-fn counted(lab: &Lab) -> Result<(Pool, Counter)> {
+fn counted(lab: &Lab) -> Result<(Cluster, Counter)> {
     counted_on(lab.host(0))
 }
 
-fn counted_on(host: &Host) -> Result<(Pool, Counter)> {
+fn counted_on(host: &Host) -> Result<(Cluster, Counter)> {
     let counter = Counter::events_first(&host.tcp())?;
-    let pool = Pool::of(&[counter.endpoint()], &[])?;
+    let cluster = Cluster::of(&[counter.endpoint()], &[])?;
     settled(&counter)?;
-    Ok((pool, counter))
+    Ok((cluster, counter))
 }
 
 /// Returns all requests until no more arrive.
@@ -103,16 +103,16 @@ fn cost(counter: &Counter, expected: &[&str]) -> Result<()> {
 const BODY: &[u8] = br#"{"Image":"busybox","Cmd":["sleep","600"]}"#;
 
 fn create_and_start(lab: &Lab) -> Result<()> {
-    let (pool, counter) = counted(lab)?;
-    costs_four(&pool, &counter, BODY)
+    let (cluster, counter) = counted(lab)?;
+    costs_four(&cluster, &counter, BODY)
 }
 
 /// Creates and starts two containers of this body, at four requests each.
-fn costs_four(pool: &Pool, counter: &Counter, body: &[u8]) -> Result<()> {
+fn costs_four(cluster: &Cluster, counter: &Counter, body: &[u8]) -> Result<()> {
     for name in ["one", "two"] {
-        let created = pool.call("POST", &format!("/containers/create?name={name}"), body)?;
+        let created = cluster.call("POST", &format!("/containers/create?name={name}"), body)?;
         ensure!(created.status == 201, "{created:?}");
-        let started = pool.call("POST", &format!("/containers/{name}/start"), b"")?;
+        let started = cluster.call("POST", &format!("/containers/{name}/start"), b"")?;
         ensure!(started.status == 204, "{started:?}");
         cost(
             counter,
@@ -128,16 +128,16 @@ fn costs_four(pool: &Pool, counter: &Counter, body: &[u8]) -> Result<()> {
 }
 
 fn volume_there(lab: &Lab) -> Result<()> {
-    let (pool, counter) = counted(lab)?;
-    pool.ok("run --rm -v data:/d busybox true")?;
+    let (cluster, counter) = counted(lab)?;
+    cluster.ok("run --rm -v data:/d busybox true")?;
     settled(&counter)?;
     let body = br#"{"Image":"busybox","Cmd":["sleep","600"],"HostConfig":{"Binds":["data:/d"]}}"#;
-    costs_four(&pool, &counter, body)
+    costs_four(&cluster, &counter, body)
 }
 
 fn lists(lab: &Lab) -> Result<()> {
-    let (pool, counter) = counted(lab)?;
-    pool.ok("run -d --name=it -l a=b busybox sleep 600")?;
+    let (cluster, counter) = counted(lab)?;
+    cluster.ok("run -d --name=it -l a=b busybox sleep 600")?;
     settled(&counter)?;
     for path in [
         "/_ping",
@@ -149,21 +149,21 @@ fn lists(lab: &Lab) -> Result<()> {
         "/containers/nosuch/json",
         "/containers/json?all=1&filters=%7B%22since%22%3A%5B%22it%22%5D%7D",
     ] {
-        pool.call("GET", path, b"")?;
+        cluster.call("GET", path, b"")?;
     }
     for path in [
         "/containers/nosuch/start",
         "/containers/nosuch/stop",
         "/containers/nosuch/wait",
     ] {
-        pool.call("POST", path, b"")?;
+        cluster.call("POST", path, b"")?;
     }
     cost(&counter, &[])
 }
 
 fn one_each(lab: &Lab) -> Result<()> {
-    let (pool, counter) = counted(lab)?;
-    pool.ok("run -d --name=it busybox sleep 600")?;
+    let (cluster, counter) = counted(lab)?;
+    cluster.ok("run -d --name=it busybox sleep 600")?;
     settled(&counter)?;
     for (method, path) in [
         ("GET", "json"),
@@ -174,65 +174,65 @@ fn one_each(lab: &Lab) -> Result<()> {
         ("HEAD", "archive?path=/etc"),
         ("GET", "archive?path=/etc/passwd"),
     ] {
-        let response = pool.call(method, &format!("/containers/it/{path}"), b"")?;
+        let response = cluster.call(method, &format!("/containers/it/{path}"), b"")?;
         ensure!(response.status == 200, "{path}: {response:?}");
         let path = path.split('?').next().unwrap_or_default();
         cost(&counter, &[&format!("{method} /containers/ID/{path}")])?;
     }
-    let created = pool.call("POST", "/containers/it/exec", br#"{"Cmd":["true"]}"#)?;
+    let created = cluster.call("POST", "/containers/it/exec", br#"{"Cmd":["true"]}"#)?;
     let id = created.json()?["Id"]
         .as_str()
         .unwrap_or_default()
         .to_owned();
     cost(&counter, &["POST /containers/ID/exec"])?;
-    pool.call("POST", &format!("/exec/{id}/start"), br#"{"Detach":true}"#)?;
-    pool.call("GET", &format!("/exec/{id}/json"), b"")?;
+    cluster.call("POST", &format!("/exec/{id}/start"), br#"{"Detach":true}"#)?;
+    cluster.call("GET", &format!("/exec/{id}/json"), b"")?;
     cost(&counter, &["POST /exec/ID/start", "GET /exec/ID/json"])
 }
 
 fn changes(lab: &Lab) -> Result<()> {
-    let (pool, counter) = counted(lab)?;
-    pool.ok("run -d --name=it busybox sleep 600")?;
+    let (cluster, counter) = counted(lab)?;
+    cluster.ok("run -d --name=it busybox sleep 600")?;
     settled(&counter)?;
     for path in ["stop?t=0", "start", "restart?t=0", "rename?name=new"] {
-        let name = if pool.ok("ps -aq --filter name=new")?.is_empty() {
+        let name = if cluster.ok("ps -aq --filter name=new")?.is_empty() {
             "it"
         } else {
             "new"
         };
-        let response = pool.call("POST", &format!("/containers/{name}/{path}"), b"")?;
+        let response = cluster.call("POST", &format!("/containers/{name}/{path}"), b"")?;
         ensure!(response.status == 204, "{path}: {response:?}");
         let path = path.split('?').next().unwrap_or_default();
         let change = format!("POST /containers/ID/{path}");
         cost(&counter, &[&change, "GET /containers/json"])?;
     }
     // The container already runs, so there is nothing to read.
-    let again = pool.call("POST", "/containers/new/start", b"")?;
+    let again = cluster.call("POST", "/containers/new/start", b"")?;
     ensure!(again.status == 304, "{again:?}");
     cost(&counter, &["POST /containers/ID/start"])?;
-    let removed = pool.call("DELETE", "/containers/new?force=1", b"")?;
+    let removed = cluster.call("DELETE", "/containers/new?force=1", b"")?;
     ensure!(removed.status == 204, "{removed:?}");
     cost(&counter, &["DELETE /containers/ID"])
 }
 
 fn refused_name(lab: &Lab) -> Result<()> {
-    let (pool, counter) = counted(lab)?;
-    pool.ok("run -d --name=it busybox sleep 600")?;
+    let (cluster, counter) = counted(lab)?;
+    cluster.ok("run -d --name=it busybox sleep 600")?;
     settled(&counter)?;
-    let refused = pool.call("POST", "/containers/create?name=it", BODY)?;
+    let refused = cluster.call("POST", "/containers/create?name=it", BODY)?;
     ensure!(refused.status == 409, "{refused:?}");
     cost(&counter, &["GET /containers/ID/json"])?;
     let body = br#"{"Image":"busybox","HostConfig":{"Memory":999000000000}}"#;
-    let refused = pool.call("POST", "/containers/create", body)?;
+    let refused = cluster.call("POST", "/containers/create", body)?;
     ensure!(refused.status == 409, "{refused:?}");
     cost(&counter, &[])
 }
 
 fn out_of_band(lab: &Lab) -> Result<()> {
-    let (pool, counter) = counted(lab)?;
+    let (cluster, counter) = counted(lab)?;
     lab.host(0)
         .docker(&["create", "--name=theirs", "busybox", "sleep", "600"])?;
-    pool.wait_for_output("ps -a --format {{.Names}}", "theirs", WAIT_TIMEOUT)?;
+    cluster.wait_for_output("ps -a --format {{.Names}}", "theirs", WAIT_TIMEOUT)?;
     // The list item, and one inspect for the fields that items lack.
     cost(
         &counter,
@@ -241,19 +241,19 @@ fn out_of_band(lab: &Lab) -> Result<()> {
 }
 
 fn idle(lab: &Lab) -> Result<()> {
-    let (pool, counter) = counted(lab)?;
-    pool.ok("run -d --name=it busybox sleep 600")?;
+    let (cluster, counter) = counted(lab)?;
+    cluster.ok("run -d --name=it busybox sleep 600")?;
     settled(&counter)?;
     // Three seconds by the engine's own clock, in which an idle cluster must send no request.
     lab.host(0).docker(&["exec", "it", "sleep", "3"])?;
     let seen = settled(&counter)?;
-    ensure!(seen.is_empty(), "an idle pool asked {seen:?}");
+    ensure!(seen.is_empty(), "an idle cluster requested {seen:?}");
     Ok(())
 }
 
 fn cli_run(lab: &Lab) -> Result<()> {
-    let (pool, counter) = counted(lab)?;
-    pool.assert_output("run --rm busybox echo hi", "hi")?;
+    let (cluster, counter) = counted(lab)?;
+    cluster.assert_output("run --rm busybox echo hi", "hi")?;
     let seen = named(&settled(&counter)?);
     let count = |expected: &str| seen.iter().filter(|request| *request == expected).count();
     for expected in [
@@ -280,14 +280,14 @@ fn cli_run(lab: &Lab) -> Result<()> {
 fn images(lab: &Lab) -> Result<()> {
     // An engine with containerd's store needs some time for each image that it lists.
     for (host, read) in [(0, "GET /images/json"), (1, "GET /images/ID/json")] {
-        let (pool, counter) = counted_on(lab.host(host))?;
+        let (cluster, counter) = counted_on(lab.host(host))?;
         for (method, path, status) in [
             ("POST", "/images/busybox/tag?repo=some&tag=1", 201),
             ("POST", "/images/some:1/tag?repo=some&tag=2", 201),
             ("DELETE", "/images/some:2", 200),
             ("DELETE", "/images/some:1", 200),
         ] {
-            let response = pool.call(method, path, b"")?;
+            let response = cluster.call(method, path, b"")?;
             ensure!(response.status == status, "{path}: {response:?}");
             let path = path.split('?').next().unwrap_or_default();
             cost(&counter, &[&format!("{method} {path}"), read])?;
@@ -300,7 +300,7 @@ fn images(lab: &Lab) -> Result<()> {
 fn listed_once(lab: &Lab) -> Result<()> {
     let host = lab.host(1);
     let counter = Counter::before(&host.tcp())?;
-    let pool = Pool::of(&[lab.host(0).tcp(), counter.endpoint()], &[])?;
+    let cluster = Cluster::of(&[lab.host(0).tcp(), counter.endpoint()], &[])?;
     settled(&counter)?;
     let dir = tempfile::tempdir()?;
     let file = "FROM busybox\nRUN echo built >/it\nCMD [\"cat\", \"/it\"]\n";
@@ -309,11 +309,11 @@ fn listed_once(lab: &Lab) -> Result<()> {
     let here = format!("-e constraint:node=={}", host.name());
     let mut all = Vec::new();
     for kit in ["0", "1"] {
-        let mut command = pool.docker().command()?;
+        let mut command = cluster.docker().command()?;
         command.env("DOCKER_BUILDKIT", kit);
         command.args(["build", "--no-cache", "-t", "it:1", &dir]);
         all.extend(settled(&counter)?);
-        pool.docker().finish(&mut command, b"")?.ok()?;
+        cluster.docker().finish(&mut command, b"")?.ok()?;
         // Each new image is read. Other requests may follow once the client has no open connection, because buildx
         // connects repeatedly.
         let seen = named(&settled(&counter)?);
@@ -325,21 +325,21 @@ fn listed_once(lab: &Lab) -> Result<()> {
         ensure!(of_images <= 11, "a build asked {seen:?}");
         all.extend(seen);
         // Without a format, CLI 29 requests manifests, which only the engines have.
-        pool.ok("images --format table")?;
+        cluster.ok("images --format table")?;
         cost(&counter, &[])?;
-        pool.assert_output(&format!("run --rm {here} it:1"), "built")?;
-        pool.ok("tag it:1 it:2")?;
-        pool.ok("tag it:1 it:3")?;
-        pool.ok("rmi it:2")?;
-        pool.ok(&format!("run --name=made {here} busybox touch /it"))?;
-        pool.ok("commit made it:1")?;
-        pool.ok("commit made")?;
-        pool.ok("rm made")?;
+        cluster.assert_output(&format!("run --rm {here} it:1"), "built")?;
+        cluster.ok("tag it:1 it:2")?;
+        cluster.ok("tag it:1 it:3")?;
+        cluster.ok("rmi it:2")?;
+        cluster.ok(&format!("run --name=made {here} busybox touch /it"))?;
+        cluster.ok("commit made it:1")?;
+        cluster.ok("commit made")?;
+        cluster.ok("rm made")?;
     }
     let list = "images --no-trunc --format '{{.ID}} {{.Repository}}:{{.Tag}} {{.Size}}'";
     let missed_nothing = || -> Result<()> {
-        let listed = pool.ok(&format!("{list} --filter node={}", host.name()))?;
-        let words = integration::pool::words(list);
+        let listed = cluster.ok(&format!("{list} --filter node={}", host.name()))?;
+        let words = integration::cluster::words(list);
         let words: Vec<_> = words.iter().map(String::as_str).collect();
         let expected = host.docker(&words)?;
         // The other engine has another ID for busybox.
@@ -356,8 +356,8 @@ fn listed_once(lab: &Lab) -> Result<()> {
         Ok(())
     };
     missed_nothing()?;
-    pool.ok("rmi it:1 it:3")?;
-    pool.ok("image prune -f")?;
+    cluster.ok("rmi it:1 it:3")?;
+    cluster.ok("image prune -f")?;
     missed_nothing()?;
     let seen = all.into_iter().chain(settled(&counter)?);
     let lists = seen.filter(|sent| sent == "GET /images/json").count();
@@ -380,12 +380,12 @@ fn metric(metrics: &str, series: &str) -> Option<f64> {
 }
 
 fn metrics(lab: &Lab) -> Result<()> {
-    let (pool, counter) = counted(lab)?;
-    pool.ok("run -d -m 64m --cpus 0.05 busybox sh -c 'while :; do :; done'")?;
-    pool.ok("create busybox true")?;
-    pool.error_text("create -m 900t busybox true")?;
+    let (cluster, counter) = counted(lab)?;
+    cluster.ok("run -d -m 64m --cpus 0.05 busybox sh -c 'while :; do :; done'")?;
+    cluster.ok("create busybox true")?;
+    cluster.error_text("create -m 900t busybox true")?;
     settled(&counter)?;
-    let text = pool.call("GET", "/metrics?usage=0", b"")?.text();
+    let text = cluster.call("GET", "/metrics?usage=0", b"")?.text();
     cost(&counter, &[])?;
     for (series, value) in [
         ("leader", 1),
@@ -412,7 +412,7 @@ fn metrics(lab: &Lab) -> Result<()> {
         "the busy container to be measured",
         WAIT_TIMEOUT * 3,
         || {
-            let text = pool.call("GET", "/metrics", b"")?.text();
+            let text = cluster.call("GET", "/metrics", b"")?.text();
             let cores = metric(&text, r#"node_cpu_cores{node="host1",kind="used"}"#);
             Ok(cores.is_some_and(|cores| cores > 0.0 && cores < 1.5))
         },
@@ -424,8 +424,8 @@ fn metrics(lab: &Lab) -> Result<()> {
 }
 
 /// Opens a page's update stream and waits until it contains this text.
-fn watch(pool: &Pool, page: &str, words: &str) -> Result<Wire> {
-    let mut wire = Wire::open(&pool.manager.tcp())?;
+fn watch(cluster: &Cluster, page: &str, words: &str) -> Result<Wire> {
+    let mut wire = Wire::open(&cluster.manager.tcp())?;
     wire.timeout(WAIT_TIMEOUT * 3)?;
     let request =
         format!("GET /flotilla/dashboard/live?page={page} HTTP/1.1\r\nHost: docker\r\n\r\n");
@@ -439,9 +439,9 @@ fn open_pages(lab: &Lab) -> Result<()> {
         Counter::before(&lab.host(0).tcp())?,
         Counter::before(&lab.host(1).tcp())?,
     );
-    let pool = Pool::of(&[shown.endpoint(), hidden.endpoint()], &[])?;
+    let cluster = Cluster::of(&[shown.endpoint(), hidden.endpoint()], &[])?;
     let run = |node| {
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run -d -e constraint:node=={node} busybox sleep 600"
         ))
     };
@@ -450,19 +450,19 @@ fn open_pages(lab: &Lab) -> Result<()> {
     settled(&hidden)?;
     let mut open = Vec::new();
     for page in ["waiting", "history", "containers", "what-if&name=host2"] {
-        open.push(watch(&pool, page, r#""notice":"""#)?);
+        open.push(watch(&cluster, page, r#""notice":"""#)?);
     }
     cost(&shown, &[])?;
     let started = std::time::Instant::now();
     open.push(watch(
-        &pool,
+        &cluster,
         &format!("container&name={one}"),
         "Current usage:",
     )?);
     let mut sent = shown.take();
     ensure!(sent.iter().all(|sent| sent.contains(&one)), "{sent:?}");
     for _ in 0..20 {
-        open.push(watch(&pool, "&q=host1", " used, ")?);
+        open.push(watch(&cluster, "&q=host1", " used, ")?);
     }
     sent.extend(shown.take());
     let is_paced = sent.len() as u64 <= 2 * (2 + started.elapsed().as_secs() / 5);

@@ -4,9 +4,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
+use integration::cluster::Cluster;
 use integration::harness::{self, Case, case};
 use integration::lab::{Host, HostSpec, Lab, Spec};
-use integration::pool::Pool;
 use integration::registry::Registry;
 use integration::{images, wait};
 
@@ -36,14 +36,14 @@ fn cases() -> Vec<Case> {
 
 /// An engine with containerd's store fails to report sizes while it removes a container.
 fn sizes(lab: &Lab) -> Result<()> {
-    let (pool, host) = (Pool::over(lab)?, lab.host(1));
+    let (cluster, host) = (Cluster::over(lab)?, lab.host(1));
     let create = |_| host.docker(&["create", "busybox", "true"]);
     let ids = (0..12).map(create).collect::<Result<Vec<_>>>()?;
     std::thread::scope(|scope| {
         let remove = |id: &String| host.docker(&["rm", id]).map(drop);
         let removals = scope.spawn(move || ids.iter().try_for_each(remove));
         while !removals.is_finished() {
-            let usage = pool.call("GET", "/system/df?type=container", b"")?;
+            let usage = cluster.call("GET", "/system/df?type=container", b"")?;
             ensure!(usage.status == 200, "{}", usage.text());
         }
         removals.join().map_err(|_| anyhow!("a thread panicked"))?
@@ -55,17 +55,17 @@ fn id_on(host: &Host, name: &str) -> Result<String> {
 }
 
 fn one_id(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for (round, from) in [(0, 0), (1, 1)] {
         let (source, other) = (lab.host(from), lab.host(1 - from));
         let name = format!("large:{round}");
         images::create(source, &name, 1 << 20)?;
         let id = id_on(source, &name)?;
         let shown = format!("image inspect -f {{{{.Id}}}} {name}");
-        pool.wait_for_output(&format!("images -q --no-trunc {name}"), &id, WAIT_TIMEOUT)?;
-        pool.assert_output(&shown, &id)?;
+        cluster.wait_for_output(&format!("images -q --no-trunc {name}"), &id, WAIT_TIMEOUT)?;
+        cluster.assert_output(&shown, &id)?;
         for host in [other, source] {
-            pool.ok(&format!(
+            cluster.ok(&format!(
                 "create --name=on-{} -e constraint:node=={} {name} true",
                 host.name(),
                 host.name()
@@ -74,13 +74,13 @@ fn one_id(lab: &Lab) -> Result<()> {
         let twin = id_on(other, &name)?;
         ensure!(!twin.is_empty() && twin != id, "{twin:?} and {id:?}");
         // The image is listed once, under its former ID.
-        pool.assert_output(&shown, &id)?;
-        pool.assert_output(&format!("images -q --no-trunc {name}"), &id)?;
+        cluster.assert_output(&shown, &id)?;
+        cluster.assert_output(&format!("images -q --no-trunc {name}"), &id)?;
         for host in [source, other] {
-            pool.ok(&format!("rm on-{}", host.name()))?;
+            cluster.ok(&format!("rm on-{}", host.name()))?;
         }
-        pool.ok(&format!("rmi {name}"))?;
-        pool.assert_output(&format!("images -q {name}"), "")?;
+        cluster.ok(&format!("rmi {name}"))?;
+        cluster.assert_output(&format!("images -q {name}"), "")?;
         ensure!(id_on(other, &name)?.is_empty(), "{} has it", other.name());
     }
     Ok(())
@@ -91,9 +91,9 @@ const DANGLING: &str = "images -q --filter dangling=true";
 /// A client that removes dangling images must not lose others.
 fn pulled(lab: &Lab) -> Result<()> {
     let registry = Registry::start(lab)?;
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     // Each engine has loaded busybox by itself, so nothing shows that it is the same image.
-    pool.assert_output(DANGLING, "")?;
+    cluster.assert_output(DANGLING, "")?;
     let name = format!("{}/some/it", registry.address());
     let listed = format!("images --format {{{{.Tag}}}} {name}");
     let publish = |bytes| -> Result<()> {
@@ -102,16 +102,16 @@ fn pulled(lab: &Lab) -> Result<()> {
         lab.host(0).docker(&["rmi", &format!("{name}:1")]).map(drop)
     };
     publish(1 << 20)?;
-    pool.ok(&format!("pull {name}:1"))?;
-    pool.assert_output(&listed, "1")?;
-    pool.assert_output(DANGLING, "")?;
+    cluster.ok(&format!("pull {name}:1"))?;
+    cluster.assert_output(&listed, "1")?;
+    cluster.assert_output(DANGLING, "")?;
     publish(2 << 20)?;
-    pool.ok(&format!("pull {name}:1"))?;
-    let old = pool.ok(DANGLING)?;
+    cluster.ok(&format!("pull {name}:1"))?;
+    let old = cluster.ok(DANGLING)?;
     ensure!(old.lines().count() == 1, "{old}");
-    pool.ok("image prune -f")?;
-    pool.assert_output(DANGLING, "")?;
-    pool.ok(&format!("rmi {name}:1"))?;
+    cluster.ok("image prune -f")?;
+    cluster.assert_output(DANGLING, "")?;
+    cluster.ok(&format!("rmi {name}:1"))?;
     for host in lab.hosts() {
         let left = host.docker(&["images", "-aq", "--filter", &format!("reference={name}")])?;
         ensure!(left.is_empty(), "{} has {left}", host.name());
@@ -122,20 +122,20 @@ fn pulled(lab: &Lab) -> Result<()> {
     }
     let nodes = format!("image inspect -f {{{{.Id}}}} {name}:1");
     wait::until_true("the image to be seen", WAIT_TIMEOUT, || {
-        Ok(pool.run(&nodes)?.code == 0)
+        Ok(cluster.run(&nodes)?.code == 0)
     })?;
-    pool.wait_for_output(&listed, "1", WAIT_TIMEOUT)?;
-    pool.assert_output(DANGLING, "")?;
+    cluster.wait_for_output(&listed, "1", WAIT_TIMEOUT)?;
+    cluster.assert_output(DANGLING, "")?;
     // In containerd's store a digest counts as a name, which protects an image from a prune.
     let containerd = lab.host(1);
     containerd.docker(&["rmi", &format!("{name}:1")])?;
     let node = containerd.name();
-    pool.wait_for_output(
+    cluster.wait_for_output(
         &format!("images -q --filter node={node} {name}"),
         "",
         WAIT_TIMEOUT,
     )?;
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "create --name=it -e constraint:node=={node} {name}:1 true"
     ))?;
     let names = [
@@ -147,12 +147,12 @@ fn pulled(lab: &Lab) -> Result<()> {
     ];
     let names = containerd.docker(&names)?;
     ensure!(names == format!("[{name}:1]"), "{names}");
-    pool.ok("rm it")?;
-    pool.ok(&format!("rmi {name}:1")).map(drop)
+    cluster.ok("rm it")?;
+    cluster.ok(&format!("rmi {name}:1")).map(drop)
 }
 
 fn loaded(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("it.tar");
     std::fs::write(&file, images::archive("file", &images::noise(1 << 10)))?;
@@ -161,25 +161,25 @@ fn loaded(lab: &Lab) -> Result<()> {
     own.docker(&["import", "-c", "LABEL prunable=1", &file, "it:1"])?;
     own.docker(&["save", "-o", &file, "it:1"])?;
     own.docker(&["rmi", "it:1"])?;
-    pool.ok(&format!("load -i {file}"))?;
-    pool.assert_output("images --format {{.Tag}} it", "1")?;
-    pool.assert_output(DANGLING, "")?;
+    cluster.ok(&format!("load -i {file}"))?;
+    cluster.assert_output("images --format {{.Tag}} it", "1")?;
+    cluster.assert_output(DANGLING, "")?;
     // With containerd's store, an engine prunes images that are only mounted.
     let node = lab.host(1).name();
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "create --name=user -e constraint:node=={node} --mount type=image,src=it:1,dst=/it busybox true"
     ))?;
-    pool.ok("image prune -af --filter label=prunable")?;
+    cluster.ok("image prune -af --filter label=prunable")?;
     for host in lab.hosts() {
         ensure!(!id_on(host, "it:1")?.is_empty(), "{} lost it", host.name());
     }
-    pool.ok("rm user")?;
-    pool.ok("rmi it:1").map(drop)
+    cluster.ok("rm user")?;
+    cluster.ok("rmi it:1").map(drop)
 }
 
 fn warned(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let output = pool.run("info")?;
+    let cluster = Cluster::over(lab)?;
+    let output = cluster.run("info")?;
     let expected = "keep images in containerd's store";
     ensure!(
         output.stdout.contains(expected) || output.stderr.contains(expected),
@@ -190,7 +190,7 @@ fn warned(lab: &Lab) -> Result<()> {
 
 fn offline(lab: &Lab) -> Result<()> {
     let registry = Registry::start(lab)?;
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let (own, containerd) = (lab.host(0), lab.host(1));
     let name = |tag: &str| format!("{}/some/it:{tag}", registry.address());
     let (pulled, of_own, nowhere) = (name("pulled"), name("own"), name("nowhere"));
@@ -200,14 +200,14 @@ fn offline(lab: &Lab) -> Result<()> {
         host.docker(&["rmi", name])?;
     }
     // The image has a different ID on each of the two engines.
-    pool.ok(&format!("pull {pulled}"))?;
+    cluster.ok(&format!("pull {pulled}"))?;
     own.docker(&["pull", &of_own])?;
-    pool.wait_for_output(
+    cluster.wait_for_output(
         &format!("images -q {of_own}"),
         &own.docker(&["images", "-q", &of_own])?,
         WAIT_TIMEOUT,
     )?;
-    let call = |name: &str| pool.call("GET", &format!("/distribution/{name}/json"), b"");
+    let call = |name: &str| cluster.call("GET", &format!("/distribution/{name}/json"), b"");
     let online = call(&pulled)?;
     ensure!(online.status == 200, "{online:?}");
     ensure!(call(&of_own)?.status == 200 && call(&nowhere)?.status == 404);
@@ -233,7 +233,7 @@ fn offline(lab: &Lab) -> Result<()> {
     images::create(containerd, "other:1", 3 << 20)?;
     containerd.docker(&["tag", "other:1", &pulled])?;
     wait::until_true("the tag to be seen", WAIT_TIMEOUT, || {
-        Ok(!pool.ok("images -q other:1")?.is_empty())
+        Ok(!cluster.ok("images -q other:1")?.is_empty())
     })?;
     let response = call(&pulled)?;
     ensure!(response.status == 500, "{response:?}");

@@ -14,14 +14,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::Parser;
 use integration::client::Docker;
+use integration::cluster::Cluster;
 use integration::flotilla::Flotilla;
 use integration::lab::{Lab, Spec};
 use integration::managers::Managers;
-use integration::pool::Pool;
 use integration::{http, install, wait};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Three throw-away Docker engines pooled by Flotilla, and a short tour with the stock CLI.
+/// Three throw-away Docker engines in a Flotilla cluster, and a short tour with the stock CLI.
 #[derive(Debug, Parser)]
 #[command(name = "cargo demo")]
 struct Arguments {
@@ -90,8 +90,8 @@ fn run(arguments: &Arguments) -> Result<()> {
 }
 
 fn with_one_manager(lab: &Lab, wait_for_signal: impl FnOnce(), once: bool) -> Result<()> {
-    println!("Starting a manager that pools them …");
-    let mut flotilla = Pool::over(lab)?.manager;
+    println!("Starting a manager for them …");
+    let mut flotilla = Cluster::over(lab)?.manager;
     tour(lab, &flotilla)?;
     if !once {
         stay(&flotilla.tcp())?;
@@ -106,7 +106,7 @@ fn with_several_managers(
     wait_for_signal: impl FnOnce(),
     once: bool,
 ) -> Result<()> {
-    println!("Starting {count} managers that pool them, one on each host …");
+    println!("Starting {count} managers for them, one on each host …");
     let mut managers = Managers::start(lab, count)?;
     heading("Any manager answers, and one leads");
     let leader = managers.leader()?;

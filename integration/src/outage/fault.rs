@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use super::{Cluster, Damage, Snapshot};
+use super::{Damage, Snapshot, Workload};
 use crate::lab::{Host, NetworkFault, Traffic};
 
 /// The time between the returns of two hosts. It is longer than a node needs to be declared down.
@@ -51,7 +51,7 @@ impl fmt::Display for Fault {
     }
 }
 
-impl Cluster<'_> {
+impl Workload<'_> {
     /// Injects a fault for at least `seconds`, waits until the cluster has recovered, and returns the damage. Fails if the fault
     /// had no effect, or if managers that reach no host do not report that rescheduling is paused.
     pub fn run_fault(&self, fault: Fault, seconds: u64) -> Result<Damage> {

@@ -1,9 +1,9 @@
 //! Aggregated responses of a multi-node cluster, and unsupported features.
 
 use anyhow::{Context, Result, ensure};
+use integration::cluster::Cluster;
 use integration::harness::{Case, case};
 use integration::lab::Lab;
-use integration::pool::Pool;
 
 use crate::contains;
 
@@ -21,10 +21,10 @@ pub(crate) fn cases() -> Vec<Case> {
 }
 
 fn info(lab: &Lab) -> Result<()> {
-    let pool = Pool::of(&lab.endpoints(), &["--cluster-name=test"])?;
-    pool.ok("run -d -m 64m --cpus=0.5 --name=web busybox sleep 600")?;
-    pool.ok("create busybox true")?;
-    let info = pool.call("GET", "/info", b"")?.json()?;
+    let cluster = Cluster::of(&lab.endpoints(), &["--cluster-name=test"])?;
+    cluster.ok("run -d -m 64m --cpus=0.5 --name=web busybox sleep 600")?;
+    cluster.ok("create busybox true")?;
+    let info = cluster.call("GET", "/info", b"")?.json()?;
     ensure!(info["Name"] == "test" && info["Images"] == 1, "{info}");
     ensure!(
         info["Containers"] == 2 && info["ContainersRunning"] == 1,
@@ -33,7 +33,7 @@ fn info(lab: &Lab) -> Result<()> {
     let one = lab.host(0).docker(&["info", "-f", "{{.NCPU}}"])?;
     let one: u64 = one.parse().context("no number")?;
     ensure!(info["NCPU"] == one * 3, "{info}");
-    let shown = pool.ok("info")?;
+    let shown = cluster.ok("info")?;
     contains(&shown, " Nodes: 3\n")?;
     for host in lab.hosts() {
         contains(&shown, &format!("{}: {}\n", host.name(), host.endpoint()))?;
@@ -46,57 +46,59 @@ fn info(lab: &Lab) -> Result<()> {
 }
 
 fn version(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let shown = pool.ok("version")?;
+    let cluster = Cluster::over(lab)?;
+    let shown = cluster.ok("version")?;
     contains(&shown, "Server: Flotilla")?;
-    pool.assert_output("version -f {{.Server.Version}}", &lab.host(0).version()?)?;
-    pool.assert_output("version -f {{.Server.APIVersion}}", "1.51")?;
-    pool.assert_output("version -f {{.Server.MinAPIVersion}}", "1.24")
+    cluster.assert_output("version -f {{.Server.Version}}", &lab.host(0).version()?)?;
+    cluster.assert_output("version -f {{.Server.APIVersion}}", "1.51")?;
+    cluster.assert_output("version -f {{.Server.MinAPIVersion}}", "1.24")
 }
 
 fn networks(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let listed = pool.ok("network ls --format '{{.Name}} {{.Driver}} {{.Scope}}'")?;
+    let cluster = Cluster::over(lab)?;
+    let listed = cluster.ok("network ls --format '{{.Name}} {{.Driver}} {{.Scope}}'")?;
     let mut listed: Vec<&str> = listed.lines().collect();
     listed.sort_unstable();
     ensure!(
         listed == ["bridge bridge local", "host host local", "none null local"],
         "{listed:?}"
     );
-    pool.assert_output("network inspect -f {{.Name}} bridge", "bridge")?;
-    pool.assert_error("network inspect nosuch", "network nosuch not found")?;
-    pool.assert_error("network rm nosuch", "network nosuch not found")?;
-    pool.assert_output("network ls -q --filter driver=nosuch", "")?;
-    let id = pool.ok("network inspect -f {{.Id}} bridge")?;
-    pool.assert_output(&format!("network inspect -f {{{{.Name}}}} {id}"), "bridge")?;
-    pool.assert_output("network ls -q --no-trunc --filter name=bridge", &id)?;
-    by_any_id(lab, &pool)
+    cluster.assert_output("network inspect -f {{.Name}} bridge", "bridge")?;
+    cluster.assert_error("network inspect nosuch", "network nosuch not found")?;
+    cluster.assert_error("network rm nosuch", "network nosuch not found")?;
+    cluster.assert_output("network ls -q --filter driver=nosuch", "")?;
+    let id = cluster.ok("network inspect -f {{.Id}} bridge")?;
+    cluster.assert_output(&format!("network inspect -f {{{{.Name}}}} {id}"), "bridge")?;
+    cluster.assert_output("network ls -q --no-trunc --filter name=bridge", &id)?;
+    by_any_id(lab, &cluster)
 }
 
 /// Every engine has its own ID for `bridge`. Each of these IDs refers to all of them.
-fn by_any_id(lab: &Lab, pool: &Pool) -> Result<()> {
+fn by_any_id(lab: &Lab, cluster: &Cluster) -> Result<()> {
     for host in lab.hosts() {
         let name = host.name();
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run -d --name=on-{name} -e constraint:node=={name} busybox sleep 600"
         ))?;
     }
     for host in lab.hosts() {
         let id = host.docker(&["network", "inspect", "-f", "{{.Id}}", "bridge"])?;
-        let inspected = pool.call("GET", &format!("/networks/{id}"), b"")?.json()?;
+        let inspected = cluster
+            .call("GET", &format!("/networks/{id}"), b"")?
+            .json()?;
         let inside = inspected["Containers"].as_object();
         let inside = inside.context("no containers")?.len();
         ensure!(
-            inspected["Id"] == *id && inside == pool.size(),
+            inspected["Id"] == *id && inside == cluster.size(),
             "{inspected}"
         );
         for id in [&id, &id[..12]] {
-            pool.assert_output(
+            cluster.assert_output(
                 &format!("network ls --filter id={id} --format {{{{.Name}}}}"),
                 "bridge",
             )?;
-            let listed = pool.ok(&format!("ps -q --filter network={id}"))?;
-            ensure!(listed.lines().count() == pool.size(), "{listed}");
+            let listed = cluster.ok(&format!("ps -q --filter network={id}"))?;
+            ensure!(listed.lines().count() == cluster.size(), "{listed}");
         }
     }
     // Using one engine's ID does not influence the placement.
@@ -104,41 +106,43 @@ fn by_any_id(lab: &Lab, pool: &Pool) -> Result<()> {
         .host(0)
         .docker(&["network", "inspect", "-f", "{{.Id}}", "bridge"])?;
     let other = lab.host(1).name();
-    pool.ok(&format!(
-        "run --rm --network={first} -e constraint:node=={other} busybox true"
-    ))
-    .map(drop)
+    cluster
+        .ok(&format!(
+            "run --rm --network={first} -e constraint:node=={other} busybox true"
+        ))
+        .map(drop)
 }
 
 fn volumes(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.assert_output("volume ls -q", "")?;
-    pool.ok("run -d --name=it -v data:/data busybox sh -c 'echo kept >/data/it; sleep 600'")?;
-    pool.assert_output("volume ls -q", "data")?;
-    pool.assert_output(
+    let cluster = Cluster::over(lab)?;
+    cluster.assert_output("volume ls -q", "")?;
+    cluster.ok("run -d --name=it -v data:/data busybox sh -c 'echo kept >/data/it; sleep 600'")?;
+    cluster.assert_output("volume ls -q", "data")?;
+    cluster.assert_output(
         "volume inspect -f '{{.Name}} {{.Driver}}' data",
         "data local",
     )?;
-    pool.assert_error("volume inspect nosuch", "no such volume: nosuch")
-        .or_else(|_| pool.assert_error("volume inspect nosuch", "nosuch: no such volume"))
-        .or_else(|_| pool.assert_error("volume inspect nosuch", "get nosuch: no such volume"))?;
-    let node = pool.node_of("it")?;
+    cluster
+        .assert_error("volume inspect nosuch", "no such volume: nosuch")
+        .or_else(|_| cluster.assert_error("volume inspect nosuch", "nosuch: no such volume"))
+        .or_else(|_| cluster.assert_error("volume inspect nosuch", "get nosuch: no such volume"))?;
+    let node = cluster.node_of("it")?;
     // A container that uses the volume goes to the volume's node.
     for _ in 0..4 {
         let line = "run -d -v data:/data busybox sleep 600";
-        let id = pool.ok(line)?;
-        ensure!(pool.node_of(&id)? == node, "it is away from its data");
+        let id = cluster.ok(line)?;
+        ensure!(cluster.node_of(&id)? == node, "it is away from its data");
     }
-    pool.assert_error("volume rm data", "volume is in use")?;
-    let all = pool.ok("ps -q")?.replace('\n', " ");
-    pool.ok(&format!("rm -f {all}"))?;
-    pool.assert_output("volume rm data", "data")?;
-    pool.assert_output("volume ls -q", "")
+    cluster.assert_error("volume rm data", "volume is in use")?;
+    let all = cluster.ok("ps -q")?.replace('\n', " ");
+    cluster.ok(&format!("rm -f {all}"))?;
+    cluster.assert_output("volume rm data", "data")?;
+    cluster.assert_output("volume ls -q", "")
 }
 
 fn not_yet(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let response = pool.call("POST", "/swarm/join", b"{}")?;
+    let cluster = Cluster::over(lab)?;
+    let response = cluster.call("POST", "/swarm/join", b"{}")?;
     ensure!(response.status == 501, "{response:?}");
     contains(
         &response.message()?,
@@ -147,7 +151,7 @@ fn not_yet(lab: &Lab) -> Result<()> {
 }
 
 fn swarm(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for line in [
         "service ls",
         "node ls",
@@ -160,25 +164,25 @@ fn swarm(lab: &Lab) -> Result<()> {
     ] {
         let words: Vec<&str> = line.split(' ').collect();
         let reference = lab.host(0).client().run(&words)?.error_text()?;
-        let actual = pool.error_text(line)?;
+        let actual = cluster.error_text(line)?;
         ensure!(
             actual == reference,
             "docker {line}: {actual:?}; an engine: {reference:?}"
         );
     }
-    pool.assert_output(
+    cluster.assert_output(
         "info -f '{{.Swarm.LocalNodeState}} {{.Swarm.ControlAvailable}}'",
         "inactive false",
     )?;
-    pool.assert_output("plugin ls -q", "")
+    cluster.assert_output("plugin ls -q", "")
 }
 
 fn disk_usage(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for _ in 0..3 {
-        pool.ok("run -d busybox sleep 600")?;
+        cluster.ok("run -d busybox sleep 600")?;
     }
-    let usage = pool.call("GET", "/system/df", b"")?.json()?;
+    let usage = cluster.call("GET", "/system/df", b"")?.json()?;
     let one = integration::wire::call(&lab.host(0).tcp(), "GET", "/system/df", b"")?.json()?;
     let bytes = |usage: &serde_json::Value| usage["LayersSize"].as_u64().unwrap_or_default();
     ensure!(
@@ -191,35 +195,35 @@ fn disk_usage(lab: &Lab) -> Result<()> {
         usage["Containers"].as_array().map(Vec::len) == Some(3),
         "{usage}"
     );
-    let shown = pool.ok("system df --format '{{.Type}} {{.TotalCount}}'")?;
+    let shown = cluster.ok("system df --format '{{.Type}} {{.TotalCount}}'")?;
     contains(&shown, "Containers 3")?;
-    pool.ok("system df -v").map(drop)
+    cluster.ok("system df -v").map(drop)
 }
 
 fn prune(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for name in ["a1", "a2", "a3", "a4"] {
-        pool.ok(&format!("run --name={name} -v /data busybox true"))?;
+        cluster.ok(&format!("run --name={name} -v /data busybox true"))?;
     }
-    pool.ok("run -d --name=stays busybox sleep 600")?;
-    let pruned = pool.ok("container prune -f")?;
+    cluster.ok("run -d --name=stays busybox sleep 600")?;
+    let pruned = cluster.ok("container prune -f")?;
     ensure!(
         pruned.lines().filter(|line| line.len() == 64).count() == 4,
         "{pruned}"
     );
-    pool.assert_output("ps -a --format {{.Names}}", "stays")?;
-    let pruned = pool.ok("volume prune -f")?;
+    cluster.assert_output("ps -a --format {{.Names}}", "stays")?;
+    let pruned = cluster.ok("volume prune -f")?;
     ensure!(
         pruned.lines().filter(|line| line.len() == 64).count() == 4,
         "{pruned}"
     );
-    pool.assert_output("volume ls -q", "")?;
+    cluster.assert_output("volume ls -q", "")?;
     // The names are free.
-    pool.ok("run --name=a1 busybox true")?;
-    contains(&pool.ok("system prune -f")?, "Total reclaimed space")?;
-    contains(&pool.ok("image prune -f")?, "Total reclaimed space")?;
+    cluster.ok("run --name=a1 busybox true")?;
+    contains(&cluster.ok("system prune -f")?, "Total reclaimed space")?;
+    contains(&cluster.ok("image prune -f")?, "Total reclaimed space")?;
     contains(
-        &pool.ok("network prune -f").map(|output| output + ".")?,
+        &cluster.ok("network prune -f").map(|output| output + ".")?,
         ".",
     )
 }

@@ -4,10 +4,10 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use integration::client::Docker;
+use integration::cluster::{Cluster, words};
 use integration::harness::{Case, case};
 use integration::images::noise;
 use integration::lab::Lab;
-use integration::pool::{Pool, words};
 use integration::wire::{self, Wire};
 
 use crate::{WAIT_TIMEOUT, contains};
@@ -36,24 +36,24 @@ pub(crate) fn cases() -> Vec<Case> {
 
 /// A browser can send such requests for any web page. They need neither a body nor permission to read the response.
 fn web_page(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("run -di --name=it busybox cat")?;
-    pool.ok("create --name=left busybox")?;
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("run -di --name=it busybox cat")?;
+    cluster.ok("create --name=left busybox")?;
     let page: &[(&str, &str)] = &[("Origin", "http://evil.example")];
     for path in [
         "/containers/prune",
         "/containers/it/attach?stdin=1&stream=1",
     ] {
-        let refused = wire::call_with(&pool.manager.tcp(), "POST", path, page, b"")?;
+        let refused = wire::call_with(&cluster.manager.tcp(), "POST", path, page, b"")?;
         ensure!(refused.status == 403, "{path}: {refused:?}");
         contains(&refused.message()?, "cross-origin browser requests")?;
     }
-    pool.assert_output("ps -a --filter name=left --format {{.Names}}", "left")
+    cluster.assert_output("ps -a --filter name=left --format {{.Names}}", "left")
 }
 
 fn refused_early(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let mut wire = Wire::open(&pool.manager.tcp())?;
+    let cluster = Cluster::over(lab)?;
+    let mut wire = Wire::open(&cluster.manager.tcp())?;
     for (path, status) in [
         ("/swarm/join", 501),
         ("/flotilla/v1/nosuch", 404),
@@ -76,10 +76,10 @@ fn refused_early(lab: &Lab) -> Result<()> {
 }
 
 fn much_refused_early(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     // On TCP, unread bytes break a connection.
-    let docker = Docker::new(&pool.manager.tcp())?;
-    pool.ok("run -d --name=sealed --read-only busybox sleep 600")?;
+    let docker = Docker::new(&cluster.manager.tcp())?;
+    cluster.ok("run -d --name=sealed --read-only busybox sleep 600")?;
     let dir = tempfile::tempdir()?;
     let big = dir.path().join("big");
     std::fs::write(&big, noise(UPLOAD_BYTES))?;
@@ -190,11 +190,11 @@ const INVALID_REQUESTS: &[(&str, &str, &str)] = &[
 ];
 
 fn as_an_engine(lab: &Lab) -> Result<()> {
-    let pool = Pool::of(&lab.endpoints()[..1], &[])?;
+    let cluster = Cluster::of(&lab.endpoints()[..1], &[])?;
     let mut wrong = Vec::new();
     for (method, path, body) in INVALID_REQUESTS {
         let started = Instant::now();
-        let actual = pool.call(method, path, body.as_bytes());
+        let actual = cluster.call(method, path, body.as_bytes());
         ensure!(
             started.elapsed() < WAIT_TIMEOUT,
             "{method} {path} took {:?}",
@@ -224,11 +224,11 @@ fn as_an_engine(lab: &Lab) -> Result<()> {
         wrong.len(),
         wrong.join("\n")
     );
-    pool.assert_output("ps -aq", "")
+    cluster.assert_output("ps -aq", "")
 }
 
 fn no_http(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let nonsense: [&[u8]; 8] = [
         b"\r\n\r\n",
         b"hello\r\n\r\n",
@@ -240,7 +240,7 @@ fn no_http(lab: &Lab) -> Result<()> {
         b"POST /containers/create HTTP/1.1\r\nHost: docker\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n\r\n",
     ];
     for bytes in nonsense {
-        let mut wire = Wire::open(&pool.manager.tcp())?;
+        let mut wire = Wire::open(&cluster.manager.tcp())?;
         wire.send(bytes)?;
         wire.end()?;
         let received = wire.rest().with_context(|| format!("{bytes:?}"))?;
@@ -250,12 +250,12 @@ fn no_http(lab: &Lab) -> Result<()> {
             "{bytes:?}: {received}"
         );
     }
-    pool.assert_output("ps -aq", "")
+    cluster.assert_output("ps -aq", "")
 }
 
 fn huge_head(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let mut wire = Wire::open(&pool.manager.tcp())?;
+    let cluster = Cluster::over(lab)?;
+    let mut wire = Wire::open(&cluster.manager.tcp())?;
     let head = format!(
         "GET /info HTTP/1.1\r\nHost: docker\r\nX-Much: {}\r\n\r\n",
         "x".repeat(2 << 20)
@@ -270,7 +270,7 @@ fn huge_head(lab: &Lab) -> Result<()> {
         "GET /_ping HTTP/1.1\r\nHost: docker\r\nX-Much: {}\r\n\r\n",
         "x".repeat(500 << 10)
     );
-    for endpoint in [lab.host(0).tcp(), pool.manager.tcp()] {
+    for endpoint in [lab.host(0).tcp(), cluster.manager.tcp()] {
         let mut wire = Wire::open(&endpoint)?;
         wire.send(head.as_bytes())?;
         ensure!(
@@ -278,16 +278,16 @@ fn huge_head(lab: &Lab) -> Result<()> {
             "{endpoint} refuses half a megabyte"
         );
     }
-    pool.assert_output("ps -aq", "")
+    cluster.assert_output("ps -aq", "")
 }
 
 fn huge_body(lab: &Lab) -> Result<()> {
-    let pool = Pool::of(&lab.endpoints(), &["--max-body=1MiB"])?;
+    let cluster = Cluster::of(&lab.endpoints(), &["--max-body=1MiB"])?;
     let body = format!(
         "{{\"Image\":\"busybox\",\"Env\":[\"A={}\"]}}",
         "x".repeat(1 << 20)
     );
-    let mut wire = Wire::open(&pool.manager.tcp())?;
+    let mut wire = Wire::open(&cluster.manager.tcp())?;
     let length = body.len().to_string();
     let headers = [
         ("Content-Type", "application/json"),
@@ -304,7 +304,7 @@ fn huge_body(lab: &Lab) -> Result<()> {
         "x".repeat(900 << 10)
     );
     let created = wire::call_with(
-        &pool.manager.tcp(),
+        &cluster.manager.tcp(),
         "POST",
         "/containers/create",
         &headers[..1],
@@ -312,15 +312,16 @@ fn huge_body(lab: &Lab) -> Result<()> {
     )?;
     ensure!(created.status == 201, "{created:?}");
     // Bodies that are only forwarded have no limit.
-    pool.ok("run -d --name=it busybox sleep 600")?;
+    cluster.ok("run -d --name=it busybox sleep 600")?;
     let file = tempfile::NamedTempFile::new()?;
     std::fs::write(file.path(), crate::noise(4 << 20))?;
-    pool.ok(&format!("cp {} it:/tmp/", file.path().display()))
+    cluster
+        .ok(&format!("cp {} it:/tmp/", file.path().display()))
         .map(drop)
 }
 
 fn stalls(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let mut stalled = Vec::new();
     for half in [
         &b"GET /inf"[..],
@@ -329,12 +330,12 @@ fn stalls(lab: &Lab) -> Result<()> {
         b"GET /info HTTP/1.1\r\nHost: docker\r\n\r\n",
     ] {
         for _ in 0..20 {
-            let mut wire = Wire::open(&pool.manager.tcp())?;
+            let mut wire = Wire::open(&cluster.manager.tcp())?;
             wire.send(half)?;
             stalled.push(wire);
         }
     }
-    pool.assert_output("run --rm busybox echo hi", "hi")?;
+    cluster.assert_output("run --rm busybox echo hi", "hi")?;
     drop(stalled);
-    pool.assert_output("run --rm busybox echo hi", "hi")
+    cluster.assert_output("run --rm busybox echo hi", "hi")
 }

@@ -1,10 +1,10 @@
 //! Bind mounts. Their paths are on the nodes, but users usually mean paths on the client's machine.
 
 use anyhow::{Result, ensure};
+use integration::cluster::Cluster;
 use integration::compose::Project;
 use integration::harness::{Case, case};
 use integration::lab::{Host, Lab};
-use integration::pool::Pool;
 
 use crate::contains;
 
@@ -29,20 +29,20 @@ fn exists(host: &Host, path: &str) -> Result<bool> {
 }
 
 fn refused(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for bind in [
         format!("-v {NOWHERE}:/x"),
         format!("-v {NOWHERE}:/x:ro -v /etc/hosts:/y"),
         format!("--mount type=bind,src={NOWHERE},dst=/x"),
     ] {
-        let output = pool.error_text(&format!("run --name=it {bind} busybox true"))?;
+        let output = cluster.error_text(&format!("run --name=it {bind} busybox true"))?;
         contains(
             &output,
             &format!("bind source path does not exist: {NOWHERE} (looked for on node host"),
         )?;
         contains(&output, "not on the machine of the client")?;
     }
-    pool.assert_output("ps -aq", "")?;
+    cluster.assert_output("ps -aq", "")?;
     for host in lab.hosts() {
         ensure!(
             !exists(host, NOWHERE)?,
@@ -51,30 +51,32 @@ fn refused(lab: &Lab) -> Result<()> {
         );
     }
     // The name is free.
-    pool.assert_output("run --rm --name=it busybox echo hi", "hi")
+    cluster.assert_output("run --rm --name=it busybox echo hi", "hi")
 }
 
 fn works(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.assert_output(
+    let cluster = Cluster::over(lab)?;
+    cluster.assert_output(
         "run --rm -v /etc/hostname:/it:ro -v /var/run/docker.sock:/s busybox sh -c 'test -S /s && wc -l </it'",
         "1",
     )?;
-    pool.ok("create --name=it -v /etc/hosts:/h:ro --mount type=bind,src=/etc,dst=/e busybox true")?;
-    let it = pool.inspect("it")?;
+    cluster.ok(
+        "create --name=it -v /etc/hosts:/h:ro --mount type=bind,src=/etc,dst=/e busybox true",
+    )?;
+    let it = cluster.inspect("it")?;
     let host = &it["HostConfig"];
     ensure!(
         host["Binds"] == serde_json::json!(["/etc/hosts:/h:ro"]),
         "what was sent was changed: {host}"
     );
-    pool.assert_error(
+    cluster.assert_error(
         "create -v /etc/hosts:relative busybox true",
         "mount path must be absolute",
     )
 }
 
 fn led(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let path = "/srv/only-there";
     let host = lab.host(2);
     ensure!(
@@ -83,8 +85,8 @@ fn led(lab: &Lab) -> Result<()> {
     );
     for number in 0..3 {
         let name = format!("it-{number}");
-        pool.ok(&format!("create --name={name} -v {path}:/x busybox true"))?;
-        let node = pool.node_of(&name)?;
+        cluster.ok(&format!("create --name={name} -v {path}:/x busybox true"))?;
+        let node = cluster.node_of(&name)?;
         ensure!(node == host.name(), "{name} is on {node}");
     }
     ensure!(
@@ -95,15 +97,15 @@ fn led(lab: &Lab) -> Result<()> {
 }
 
 fn made(lab: &Lab) -> Result<()> {
-    let pool = Pool::of(&lab.endpoints(), &["--missing-bind=create"])?;
+    let cluster = Cluster::of(&lab.endpoints(), &["--missing-bind=create"])?;
     let path = "/srv/made/here";
-    pool.assert_output(&format!("run --name=it -v {path}:/x busybox ls /x"), "")?;
-    let node = pool.node_of("it")?;
+    cluster.assert_output(&format!("run --name=it -v {path}:/x busybox ls /x"), "")?;
+    let node = cluster.node_of("it")?;
     let host = lab.hosts().iter().find(|host| host.name() == node);
     let host = host.expect("a host of the lab");
     ensure!(exists(host, path)?, "{node} made nothing");
     // The manager does not check this path on the engine.
-    pool.assert_error(
+    cluster.assert_error(
         &format!("run --mount type=bind,src={NOWHERE},dst=/x busybox true"),
         "bind source path does not exist",
     )?;
@@ -118,8 +120,8 @@ fn made(lab: &Lab) -> Result<()> {
 }
 
 fn of_one(lab: &Lab) -> Result<()> {
-    let pool = Pool::of(&lab.endpoints()[..1], &[])?;
-    pool.assert_output("run --rm -v /srv/made:/x busybox ls /x", "")?;
+    let cluster = Cluster::of(&lab.endpoints()[..1], &[])?;
+    cluster.assert_output("run --rm -v /srv/made:/x busybox ls /x", "")?;
     let host = lab.host(0);
     ensure!(
         host.command("rmdir")?.arg("/srv/made").status()?.success(),
@@ -137,8 +139,8 @@ services:
 "#;
 
 fn by_compose(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let project = Project::new(&pool, "bound", PROJECT)?;
+    let cluster = Cluster::over(lab)?;
+    let project = Project::new(&cluster, "bound", PROJECT)?;
     project.write("source", "of this machine")?;
     let mut command = project.command()?;
     command.args(["up", "-d"]);

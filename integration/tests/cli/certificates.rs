@@ -4,10 +4,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use integration::client::Output;
+use integration::cluster::Cluster;
 use integration::harness::{Case, case};
 use integration::images::noise;
 use integration::lab::{Authority, Lab};
-use integration::pool::Pool;
 use integration::{flotilla, wire};
 use tempfile::TempDir;
 
@@ -26,27 +26,27 @@ pub(crate) fn cases() -> Vec<Case> {
 const PAYLOAD_BYTES: usize = 6 << 20;
 
 /// Starts a cluster whose manager accepts remote clients, with extra arguments.
-fn pool(lab: &Lab, arguments: &[&str]) -> Result<Pool> {
+fn cluster(lab: &Lab, arguments: &[&str]) -> Result<Cluster> {
     let listen = format!("--listen=tcp://{}:0", lab.gateway());
     let arguments: Vec<&str> = [listen.as_str()].iter().chain(arguments).copied().collect();
-    Pool::of(&lab.endpoints()[..1], &arguments)
+    Cluster::of(&lab.endpoints()[..1], &arguments)
 }
 
 /// A user on another machine, with a directory and a shell.
 struct RemoteUser<'a> {
-    pool: &'a Pool,
+    cluster: &'a Cluster,
     dir: TempDir,
 }
 
 impl<'a> RemoteUser<'a> {
     /// Issues a certificate and runs the printed setup commands.
-    fn with_certificate(pool: &'a Pool, name: &str) -> Result<Self> {
+    fn with_certificate(cluster: &'a Cluster, name: &str) -> Result<Self> {
         let user = Self {
-            pool,
+            cluster,
             dir: TempDir::new()?,
         };
         let out = user.dir.path().join(name);
-        let created = pool.flotilla(&format!("client-cert {name} --out {}", out.display()))?;
+        let created = cluster.flotilla(&format!("client-cert {name} --out {}", out.display()))?;
         let text = created.ok()?;
         let commands: Vec<_> = text
             .lines()
@@ -61,12 +61,12 @@ impl<'a> RemoteUser<'a> {
 
     fn run(&self, line: &str, stdin: &[u8]) -> Result<Output> {
         let mut shell = Command::new("sh");
-        self.pool.docker().point(&mut shell)?;
+        self.cluster.docker().point(&mut shell)?;
         let program = flotilla::binary()?;
         let program = program.parent().context("the program has no directory")?;
         let path = format!("PATH={}:$PATH; {line}", program.display());
         shell.args(["-c", &path]).current_dir(self.dir.path());
-        self.pool.docker().finish(&mut shell, stdin)
+        self.cluster.docker().finish(&mut shell, stdin)
     }
 
     fn docker(&self, line: &str) -> Result<Output> {
@@ -75,8 +75,8 @@ impl<'a> RemoteUser<'a> {
 }
 
 fn by_context(lab: &Lab) -> Result<()> {
-    let mut pool = pool(lab, &[])?;
-    let alice = RemoteUser::with_certificate(&pool, "alice")?;
+    let mut cluster = cluster(lab, &[])?;
+    let alice = RemoteUser::with_certificate(&cluster, "alice")?;
     let sum = |text: &str| text.split_whitespace().next().map(str::to_owned);
     // EOF on stdin reaches the container, and its output is returned.
     let input = noise(PAYLOAD_BYTES);
@@ -93,7 +93,7 @@ fn by_context(lab: &Lab) -> Result<()> {
         "busybox",
         "sh",
     ];
-    let mut terminal = pool.docker().on_terminal(&words)?;
+    let mut terminal = cluster.docker().on_terminal(&words)?;
     terminal.send("echo $((40 + 2))\n")?;
     terminal.expect("42", WAIT_TIMEOUT)?;
     terminal.send("exit 3\n")?;
@@ -110,28 +110,28 @@ fn by_context(lab: &Lab) -> Result<()> {
     contains(&nodes.ok()?, lab.host(0).name())?;
     // The certificate stays valid after a manager restart.
     let context = alice.dir;
-    pool.manager.stop()?;
-    pool.manager.start_again()?;
-    pool.wait_until_ready(1)?;
+    cluster.manager.stop()?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(1)?;
     drop(context);
     Ok(())
 }
 
 fn revoked(lab: &Lab) -> Result<()> {
-    let pool = pool(lab, &[])?;
-    let alice = RemoteUser::with_certificate(&pool, "alice")?;
-    pool.ok("run -d --name=web busybox sleep 600")?;
+    let cluster = cluster(lab, &[])?;
+    let alice = RemoteUser::with_certificate(&cluster, "alice")?;
+    cluster.ok("run -d --name=web busybox sleep 600")?;
     let shell = ["--context", "flotilla", "exec", "-it", "web", "sh"];
-    let mut shell = pool.docker().on_terminal(&shell)?;
+    let mut shell = cluster.docker().on_terminal(&shell)?;
     shell.send("echo $((40 + 2))\n")?;
     shell.expect("42", WAIT_TIMEOUT)?;
-    let events = pool
+    let events = cluster
         .docker()
         .on_terminal(&["--context", "flotilla", "events"])?;
-    let table = pool.flotilla("client-cert ls")?.ok()?;
+    let table = cluster.flotilla("client-cert ls")?.ok()?;
     contains(&table, "alice")?;
     contains(&table, "Valid until")?;
-    ensure!(pool.flotilla("client-cert revoke alice")?.ok()? == "alice");
+    ensure!(cluster.flotilla("client-cert revoke alice")?.ok()? == "alice");
     // Open streams are closed immediately.
     shell.finish(WAIT_TIMEOUT)?;
     events.finish(WAIT_TIMEOUT)?;
@@ -140,18 +140,18 @@ fn revoked(lab: &Lab) -> Result<()> {
         .run("flotilla node ls -c flotilla", b"")?
         .error_text()?;
     contains(&flotilla, "CertificateRevoked")?;
-    contains(&pool.flotilla("client-cert ls")?.ok()?, "Revoked")?;
+    contains(&cluster.flotilla("client-cert ls")?.ok()?, "Revoked")?;
     let dir = alice.dir.path().join("ci");
     let created = format!("client-cert ci@build-1 --out {}", dir.display());
-    pool.flotilla(&created)?.ok()?;
-    ensure!(pool.flotilla("client-cert revoke ci@build-1")?.ok()? == "ci@build-1");
-    let again = pool.flotilla("client-cert revoke alice")?.error_text()?;
+    cluster.flotilla(&created)?.ok()?;
+    ensure!(cluster.flotilla("client-cert revoke ci@build-1")?.ok()? == "ci@build-1");
+    let again = cluster.flotilla("client-cert revoke alice")?.error_text()?;
     contains(&again, "No such certificate: alice")
 }
 
 /// Returns the listen address for remote clients, and writes the cluster's `ca.pem` to the directory.
-fn address(pool: &Pool, dir: &TempDir) -> Result<String> {
-    let created = pool.flotilla(&format!("client-cert x --out {}", dir.path().display()))?;
+fn address(cluster: &Cluster, dir: &TempDir) -> Result<String> {
+    let created = cluster.flotilla(&format!("client-cert x --out {}", dir.path().display()))?;
     let created = created.ok()?;
     let address = created.split("host=tcp://").nth(1);
     let address = address.and_then(|rest| rest.split(',').next());
@@ -159,9 +159,9 @@ fn address(pool: &Pool, dir: &TempDir) -> Result<String> {
 }
 
 fn without(lab: &Lab) -> Result<()> {
-    let pool = pool(lab, &[])?;
+    let cluster = cluster(lab, &[])?;
     let own = TempDir::new()?;
-    let address = address(&pool, &own)?;
+    let address = address(&cluster, &own)?;
     let response = wire::call(&address, "GET", "/version", b"")?;
     ensure!(response.status == 400, "{response:?}");
     contains(&response.message()?, "`flotilla client-cert NAME`")?;
@@ -169,7 +169,7 @@ fn without(lab: &Lab) -> Result<()> {
     let untrusted = TempDir::new()?;
     Authority::new()?.write_client(untrusted.path())?;
     let user = RemoteUser {
-        pool: &pool,
+        cluster: &cluster,
         dir: nobody,
     };
     let ca = own.path().join("ca.pem");
@@ -202,9 +202,9 @@ fn own_files(lab: &Lab) -> Result<()> {
         .port();
     let listen = format!("--listen=tcp://{}:{port}", lab.gateway());
     let files = format!("--tls={}", server.path().display());
-    let pool = Pool::of(&lab.endpoints()[..1], &[&listen, &files])?;
+    let cluster = Cluster::of(&lab.endpoints()[..1], &[&listen, &files])?;
     let user = RemoteUser {
-        pool: &pool,
+        cluster: &cluster,
         dir: TempDir::new()?,
     };
     let ps = format!(
@@ -217,7 +217,7 @@ fn own_files(lab: &Lab) -> Result<()> {
         .replace("docker -H", "flotilla node ls -H")
         .replace(" ps", "");
     user.run(&nodes, b"")?.ok()?;
-    let message = pool.flotilla("client-cert alice")?.error_text()?;
+    let message = cluster.flotilla("client-cert alice")?.error_text()?;
     contains(&message, "external CA for client certificates (--tls)")?;
     // Renewed files apply to the next connection.
     let other = Authority::new()?;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use integration::cluster::Cluster;
 use integration::compose::Project;
 use integration::harness::{Case, case};
 use integration::lab::{Host, Lab};
-use integration::pool::Pool;
 use integration::wait;
 
 use crate::{WAIT_TIMEOUT, contains};
@@ -86,8 +86,8 @@ secrets:
 const IMAGE: &str =
     "FROM busybox\nRUN mkdir /source\nCMD [\"sh\", \"-c\", \"echo serving; exec sleep 600\"]\n";
 
-fn shop(pool: &Pool) -> Result<Shop<'_>> {
-    let project = Project::new(pool, "shop", PROJECT)?;
+fn shop(cluster: &Cluster) -> Result<Shop<'_>> {
+    let project = Project::new(cluster, "shop", PROJECT)?;
     project.write("Dockerfile", IMAGE)?;
     Ok(Shop(project))
 }
@@ -99,7 +99,7 @@ impl Shop<'_> {
     fn ok(&self, line: &str) -> Result<String> {
         let mut command = self.0.command()?;
         command
-            .args(integration::pool::words(line))
+            .args(integration::cluster::words(line))
             .env("TOKEN", "s3cret");
         self.0.finish(&mut command)?.ok()
     }
@@ -115,11 +115,11 @@ impl Shop<'_> {
 }
 
 /// Checks that only the standard image is left.
-fn assert_no_leftovers(lab: &Lab, pool: &Pool) -> Result<()> {
-    pool.assert_output("ps -aq", "")?;
-    pool.assert_output("volume ls -q", "")?;
-    pool.assert_output("network ls -q --filter type=custom", "")?;
-    pool.assert_output("images --format {{.Repository}}", "busybox")?;
+fn assert_no_leftovers(lab: &Lab, cluster: &Cluster) -> Result<()> {
+    cluster.assert_output("ps -aq", "")?;
+    cluster.assert_output("volume ls -q", "")?;
+    cluster.assert_output("network ls -q --filter type=custom", "")?;
+    cluster.assert_output("images --format {{.Repository}}", "busybox")?;
     for host in lab.hosts() {
         for list in [
             "ps -aq",
@@ -138,24 +138,24 @@ fn assert_no_leftovers(lab: &Lab, pool: &Pool) -> Result<()> {
 }
 
 fn whole(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    does_all(&pool)?;
-    assert_no_leftovers(lab, &pool)
+    let cluster = Cluster::over(lab)?;
+    does_all(&cluster)?;
+    assert_no_leftovers(lab, &cluster)
 }
 
 fn of_one(lab: &Lab) -> Result<()> {
-    let pool = Pool::of(&lab.endpoints()[..1], &[])?;
-    does_all(&pool)?;
-    assert_no_leftovers(lab, &pool)
+    let cluster = Cluster::of(&lab.endpoints()[..1], &[])?;
+    does_all(&cluster)?;
+    assert_no_leftovers(lab, &cluster)
 }
 
-fn does_all(pool: &Pool) -> Result<()> {
-    let shop = shop(pool)?;
+fn does_all(cluster: &Cluster) -> Result<()> {
+    let shop = shop(cluster)?;
     shop.ok("up -d --build")?;
     let first = shop.0.containers()?;
     ensure!(first.len() == 3, "{first:?}");
     let node = shop.0.node()?;
-    pool.assert_output("inspect -f {{.State.Health.Status}} shop-db-1", "healthy")?;
+    cluster.assert_output("inspect -f {{.State.Health.Status}} shop-db-1", "healthy")?;
     shop.is_up_to_date()?;
     for (line, output) in [
         ("exec -T web cat /greeting", "hello"),
@@ -257,8 +257,8 @@ fn changes(shop: &Shop<'_>) -> Result<()> {
 
 fn one_off(lab: &Lab) -> Result<()> {
     for engines in [1, 3] {
-        let pool = Pool::of(&lab.endpoints()[..engines], &[])?;
-        let shop = shop(&pool)?;
+        let cluster = Cluster::of(&lab.endpoints()[..engines], &[])?;
+        let shop = shop(&cluster)?;
         let output = shop.ok("run --rm --no-deps -T web echo hi")?;
         ensure!(output.ends_with("hi"), "{output}");
         let mut fails = shop.0.command()?;
@@ -278,7 +278,7 @@ fn one_off(lab: &Lab) -> Result<()> {
         ensure!(front.code == 6, "{front:?}");
         contains(&front.stdout, "from web")?;
         shop.ok("down -v --rmi local -t 0")?;
-        assert_no_leftovers(lab, &pool)?;
+        assert_no_leftovers(lab, &cluster)?;
     }
     Ok(())
 }
@@ -295,20 +295,20 @@ services:
 /// A stopped service that is no longer in the file must not prevent `down`.
 fn ended(lab: &Lab) -> Result<()> {
     for engines in [1, 3] {
-        let pool = Pool::of(&lab.endpoints()[..engines], &[])?;
-        let project = Project::new(&pool, "talk", TALKER)?;
+        let cluster = Cluster::of(&lab.endpoints()[..engines], &[])?;
+        let project = Project::new(&cluster, "talk", TALKER)?;
         project.ok("up -d")?;
         project.ok("stop two")?;
         // With the project's name as an argument, compose would not read the file.
         let one = format!("name: talk\n{}", TALKER.replace("  two: *talker\n", ""));
         project.write("compose.yaml", &one)?;
-        let mut down = pool.docker().command()?;
+        let mut down = cluster.docker().command()?;
         down.current_dir(project.dir()).args(["compose", "down"]);
         project.finish(&mut down)?.ok()?;
-        pool.assert_output("ps -a --format {{.Names}}", "talk-two-1")?;
-        pool.assert_output("network ls -q --filter type=custom", "")?;
-        pool.ok("rm talk-two-1")?;
-        assert_no_leftovers(lab, &pool)?;
+        cluster.assert_output("ps -a --format {{.Names}}", "talk-two-1")?;
+        cluster.assert_output("network ls -q --filter type=custom", "")?;
+        cluster.ok("rm talk-two-1")?;
+        assert_no_leftovers(lab, &cluster)?;
     }
     Ok(())
 }
@@ -341,17 +341,17 @@ volumes:
 ";
 
 fn shared(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("network create front")?;
-    pool.ok("volume create pool")?;
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("network create front")?;
+    cluster.ok("volume create pool")?;
     // With this container, its node is the fullest one.
     let proxy = "run -d --name=proxy --network front -v pool:/pool busybox sleep 600";
     let names = ["one", "two", "three"];
     for is_bound in [true, false] {
         if is_bound {
-            pool.ok(proxy)?;
+            cluster.ok(proxy)?;
         }
-        let projects = names.map(|name| Project::new(&pool, name, SHARING));
+        let projects = names.map(|name| Project::new(&cluster, name, SHARING));
         let projects = projects.into_iter().collect::<Result<Vec<_>>>()?;
         std::thread::scope(|scope| {
             let ups: Vec<_> = projects
@@ -370,18 +370,18 @@ fn shared(lab: &Lab) -> Result<()> {
             project.ok("down -v")?;
         }
         if is_bound {
-            pool.ok("rm -f proxy")?;
+            cluster.ok("rm -f proxy")?;
         }
     }
-    pool.ok("network rm front")?;
-    pool.ok("volume rm pool")?;
-    assert_no_leftovers(lab, &pool)
+    cluster.ok("network rm front")?;
+    cluster.ok("volume rm pool")?;
+    assert_no_leftovers(lab, &cluster)
 }
 
 /// Compose creates the replacement before it stops the old container, which must not use up the replacement's capacity.
 fn recreated(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let memory = pool.call("GET", "/info", b"")?.json()?["MemTotal"].as_u64();
+    let cluster = Cluster::over(lab)?;
+    let memory = cluster.call("GET", "/info", b"")?.json()?["MemTotal"].as_u64();
     let most = memory.context("no memory")? / 3 / 100 * 70;
     for (what, output) in [
         (
@@ -397,7 +397,7 @@ fn recreated(lab: &Lab) -> Result<()> {
                  network_mode: none\n    labels: {{round: '{round}'}}\n    {output}\nvolumes:\n  data:\n"
             )
         };
-        let project = Project::new(&pool, "again", &file("1"))?;
+        let project = Project::new(&cluster, "again", &file("1"))?;
         project.ok("up -d")?;
         let first = project.containers()?;
         for round in ["2", "3"] {
@@ -406,13 +406,13 @@ fn recreated(lab: &Lab) -> Result<()> {
             let now = project.containers()?;
             ensure!(now.len() == first.len(), "{what}: {now:?}");
             let rounds = vec![round; now.len()].join("\n");
-            pool.assert_output("ps --format '{{.Label \"round\"}}'", &rounds)?;
+            cluster.assert_output("ps --format '{{.Label \"round\"}}'", &rounds)?;
         }
         project.ok("down -v")?;
     }
     // The resources of removed containers are free again.
-    pool.ok(&format!("run --rm -m {most} busybox true"))?;
-    assert_no_leftovers(lab, &pool)
+    cluster.ok(&format!("run --rm -m {most} busybox true"))?;
+    assert_no_leftovers(lab, &cluster)
 }
 
 /// Places one container on each of three nodes.
@@ -421,8 +421,8 @@ fn parted(from: &str) -> String {
 }
 
 fn followed(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let project = Project::new(&pool, "talk", TALKER)?;
+    let cluster = Cluster::over(lab)?;
+    let project = Project::new(&cluster, "talk", TALKER)?;
     project.ok("up -d")?;
     let logs = project.on_terminal("logs -f --no-color")?;
     for service in ["one-1", "two-1"] {
@@ -443,12 +443,12 @@ fn followed(lab: &Lab) -> Result<()> {
     attached.expect("it talks", WAIT_TIMEOUT)?;
     drop((logs, events, attached));
     project.ok("down -t 0")?;
-    assert_no_leftovers(lab, &pool)
+    assert_no_leftovers(lab, &cluster)
 }
 
 fn watched(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let shop = shop(&pool)?;
+    let cluster = Cluster::over(lab)?;
+    let shop = shop(&cluster)?;
     shop.0.write("source/page", "old")?;
     shop.ok("up -d")?;
     let watch = shop.0.on_terminal("watch --no-up")?;
@@ -465,16 +465,16 @@ fn watched(lab: &Lab) -> Result<()> {
     })?;
     drop(watch);
     shop.ok("down -v --rmi local -t 0")?;
-    assert_no_leftovers(lab, &pool)
+    assert_no_leftovers(lab, &cluster)
 }
 
 fn at_once(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let names = ["one", "two", "three"];
     let projects: Vec<_> = names
         .iter()
         .map(|name| {
-            let project = Project::new(&pool, name, PROJECT)?;
+            let project = Project::new(&cluster, name, PROJECT)?;
             project.write("Dockerfile", IMAGE)?;
             Ok(Shop(project))
         })
@@ -502,25 +502,25 @@ fn at_once(lab: &Lab) -> Result<()> {
         project.ok("exec -T web ping -c 1 -W 5 db")?;
     }
     all_at_once("down -v --rmi local -t 0")?;
-    assert_no_leftovers(lab, &pool)
+    assert_no_leftovers(lab, &cluster)
 }
 
 /// Powers off a node's host, and waits until the manager has detected.
-fn power_off<'a>(lab: &'a Lab, pool: &Pool, node: &str) -> Result<&'a Host> {
+fn power_off<'a>(lab: &'a Lab, cluster: &Cluster, node: &str) -> Result<&'a Host> {
     let host = lab.host_named(node)?;
     host.power_off()?;
-    pool.wait_until_ready(2)?;
+    cluster.wait_until_ready(2)?;
     Ok(host)
 }
 
 /// A project whose node is lost: it is still listed, and it is back with its data once the node is.
 fn lost(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let shop = shop(&pool)?;
+    let cluster = Cluster::over(lab)?;
+    let shop = shop(&cluster)?;
     shop.ok("up -d --build")?;
     let node = shop.0.node()?;
     let before = shop.0.containers()?;
-    let host = power_off(lab, &pool, &node)?;
+    let host = power_off(lab, &cluster, &node)?;
     // It must not be started elsewhere without its data.
     let mut again = shop.0.command()?;
     again.args(["up", "-d"]).env("TOKEN", "s3cret");
@@ -540,40 +540,40 @@ fn lost(lab: &Lab) -> Result<()> {
         "{listed}"
     );
     // Other projects still work.
-    let other = Project::new(&pool, "talk", TALKER)?;
+    let other = Project::new(&cluster, "talk", TALKER)?;
     other.ok("up -d")?;
     other.ok("down -t 0")?;
     host.power_on()?;
-    pool.wait_until_ready(3)?;
+    cluster.wait_until_ready(3)?;
     shop.ok("up -d")?;
     ensure!(shop.0.containers()? == before, "{before:?}");
     shop.ok("exec -T web cat /data/ready /greeting")?;
     shop.ok("down -v --rmi local -t 0")?;
-    assert_no_leftovers(lab, &pool)
+    assert_no_leftovers(lab, &cluster)
 }
 
 fn let_go(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let project = Project::new(&pool, "talk", TALKER)?;
+    let cluster = Cluster::over(lab)?;
+    let project = Project::new(&cluster, "talk", TALKER)?;
     project.ok("up -d")?;
     let node = project.node()?;
-    let host = power_off(lab, &pool, &node)?;
+    let host = power_off(lab, &cluster, &node)?;
     // A container that may still run there cannot be stopped. A removal is deferred until the node is back.
     contains(
         &project.run("down -t 0")?.error_text()?,
         &format!("node {node} is not reachable"),
     )?;
-    pool.ok("rm -f talk-one-1 talk-two-1")?;
+    cluster.ok("rm -f talk-one-1 talk-two-1")?;
     project.ok("down -t 0")?;
-    pool.assert_output("network ls -q --filter type=custom", "")?;
+    cluster.assert_output("network ls -q --filter type=custom", "")?;
     // Its names are free immediately.
     project.ok("up -d")?;
     ensure!(project.node()? != node);
     host.power_on()?;
-    pool.wait_until_ready(3)?;
+    cluster.wait_until_ready(3)?;
     project.is_up_to_date()?;
     project.ok("down -t 0")?;
-    assert_no_leftovers(lab, &pool)
+    assert_no_leftovers(lab, &cluster)
 }
 
 const DATABASE: &str = r"
@@ -590,8 +590,8 @@ volumes: { data: }
 /// A database is recreated while its host is down. When the host is back, its old container and volume must not
 /// replace the new ones.
 fn recreated_while_down(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let project = Project::new(&pool, "shop", DATABASE)?;
+    let cluster = Cluster::over(lab)?;
+    let project = Project::new(&cluster, "shop", DATABASE)?;
     let write = |text: &str| {
         let write = format!("exec -T db sh -c 'echo {text} > /data/text'");
         project.ok(&write).map(drop)
@@ -604,19 +604,19 @@ fn recreated_while_down(lab: &Lab) -> Result<()> {
     project.ok("up -d")?;
     write("old")?;
     let node = project.node()?;
-    let host = power_off(lab, &pool, &node)?;
-    pool.flotilla(&format!("node rm --force {node}"))?.ok()?;
+    let host = power_off(lab, &cluster, &node)?;
+    cluster.flotilla(&format!("node rm --force {node}"))?.ok()?;
     project.ok("up -d")?;
     write("new")?;
     let new = project.containers()?;
     host.power_on()?;
-    let added = pool.flotilla(&format!("node add {}", host.tcp()))?;
+    let added = cluster.flotilla(&format!("node add {}", host.tcp()))?;
     project.ok("up -d")?;
     ensure!(project.containers()? == new, "{new:?}");
     holds("new")?;
     let superseded =
         "ps -a --filter label=com.flotilla.superseded --format '{{.Names}} {{.State}}'";
-    pool.wait_for_output(superseded, "shop-db-1.superseded exited", WAIT_TIMEOUT)?;
+    cluster.wait_for_output(superseded, "shop-db-1.superseded exited", WAIT_TIMEOUT)?;
     // A restarted engine starts the old container again, because of its restart policy. The manager must stop it
     // again.
     host.stop_engine()?;
@@ -624,7 +624,7 @@ fn recreated_while_down(lab: &Lab) -> Result<()> {
     wait::until_true("it to be stopped again", WAIT_TIMEOUT, || {
         Ok(host.docker(&["ps", "-q"])?.is_empty())
     })?;
-    pool.wait_until_ready(3)?;
+    cluster.wait_until_ready(3)?;
     // Even if the new one is removed with its data, the next one starts empty.
     project.ok("down -v -t 0")?;
     project.ok("up -d")?;
@@ -638,7 +638,7 @@ fn recreated_while_down(lab: &Lab) -> Result<()> {
         .lines()
         .filter_map(|line| line.strip_prefix("  docker "));
     for command in commands.filter(|command| !command.starts_with("start ")) {
-        pool.ok(command)?;
+        cluster.ok(command)?;
     }
     project.ok("up -d")?;
     holds("old")?;
@@ -665,16 +665,16 @@ networks: { back: {}, front: {} }
 
 fn by_old_compose(lab: &Lab) -> Result<()> {
     let program = integration::install::old_compose()?;
-    let pool = Pool::over(lab)?;
-    let project = Project::new(&pool, "old", OLD_PROJECT)?;
+    let cluster = Cluster::over(lab)?;
+    let project = Project::new(&cluster, "old", OLD_PROJECT)?;
     project.write("Dockerfile", IMAGE)?;
     let ok = |line: &str| {
         let mut command = Command::new(&program);
         command
             .current_dir(project.dir())
-            .env("DOCKER_HOST", pool.docker().endpoint())
+            .env("DOCKER_HOST", cluster.docker().endpoint())
             .args(["-p", "old", "-f", "compose.yaml"])
-            .args(integration::pool::words(line));
+            .args(integration::cluster::words(line));
         project.finish(&mut command)?.ok()
     };
     ok("up -d")?;
@@ -707,7 +707,7 @@ fn by_old_compose(lab: &Lab) -> Result<()> {
         "it moved"
     );
     ok("down -v --rmi local -t 0")?;
-    assert_no_leftovers(lab, &pool)
+    assert_no_leftovers(lab, &cluster)
 }
 
 /// A project that users run on each host before the hosts join.
@@ -731,7 +731,7 @@ fn at(project: &Project<'_>, endpoint: &str, line: &str) -> Result<String> {
     let mut command = project.command()?;
     command
         .env("DOCKER_HOST", endpoint)
-        .args(integration::pool::words(line));
+        .args(integration::cluster::words(line));
     project.finish(&mut command)?.ok()
 }
 
@@ -753,8 +753,8 @@ fn without_images(lab: &Lab) -> Result<()> {
 
 fn on_several(lab: &Lab) -> Result<()> {
     with_images(lab)?;
-    let pool = Pool::over(lab)?;
-    let project = Project::new(&pool, "monitoring", MONITORING)?;
+    let cluster = Cluster::over(lab)?;
+    let project = Project::new(&cluster, "monitoring", MONITORING)?;
     let (one, other) = (lab.host(0), lab.host(1));
     for host in [one, other] {
         at(&project, &host.tcp(), "up -d")?;
@@ -763,7 +763,7 @@ fn on_several(lab: &Lab) -> Result<()> {
     wait::until_true("all containers to be seen", WAIT_TIMEOUT, seen)?;
     let before = project.containers()?;
     // The request is ambiguous, so neither project is touched.
-    let socket = pool.manager.unix().replace(".sock", "-host1.sock");
+    let socket = cluster.manager.unix().replace(".sock", "-host1.sock");
     for line in ["up -d", "stop -t 0", "kill", "restart -t 0", "down -v -t 0"] {
         let refused = project.run(line)?.error_text()?;
         contains(&refused, "project monitoring exists on host1 and host2")?;
@@ -774,7 +774,7 @@ fn on_several(lab: &Lab) -> Result<()> {
     let way = format!(
         "use host1/monitoring_data or host2/monitoring_data; for that of host1 use `DOCKER_HOST={socket}"
     );
-    pool.assert_error("volume inspect monitoring_data", &way)?;
+    cluster.assert_error("volume inspect monitoring_data", &way)?;
     // A per-node socket removes the ambiguity.
     at(&project, &socket, "up -d --scale agent=2")?;
     at(&project, &socket, "exec -T web true")?;
@@ -790,13 +790,13 @@ fn on_several(lab: &Lab) -> Result<()> {
     wait::until_true("the end of one to be seen", WAIT_TIMEOUT, seen)?;
     project.ok("down -v -t 0")?;
     without_images(lab)?;
-    assert_no_leftovers(lab, &pool)
+    assert_no_leftovers(lab, &cluster)
 }
 
 fn brought(lab: &Lab) -> Result<()> {
     with_images(lab)?;
-    let pool = Pool::over(lab)?;
-    let project = Project::new(&pool, "monitoring", MONITORING)?;
+    let cluster = Cluster::over(lab)?;
+    let project = Project::new(&cluster, "monitoring", MONITORING)?;
     // The last host has the newest image, but this project uses another one.
     let host = lab.host(0);
     at(&project, &host.tcp(), "up -d")?;
@@ -806,7 +806,7 @@ fn brought(lab: &Lab) -> Result<()> {
     let labels = ["--label", "com.docker.compose.project=monitoring"];
     lab.host(1)
         .docker(&[&["volume", "create"], &labels[..], &["monitoring_data"]].concat())?;
-    pool.wait_for_output(
+    cluster.wait_for_output(
         "volume ls -q",
         "host1/monitoring_data\nhost2/monitoring_data",
         WAIT_TIMEOUT,
@@ -818,15 +818,15 @@ fn brought(lab: &Lab) -> Result<()> {
     ensure!(project.node()? == host.name() && project.containers()?.len() == 2);
     let images = "ps -aq --filter label=of=host1";
     ensure!(
-        pool.ok(images)?.lines().count() == 2,
+        cluster.ok(images)?.lines().count() == 2,
         "made of another image"
     );
     project.is_up_to_date()?;
     project.ok("down -v -t 0")?;
-    pool.assert_output("volume ls -q", "monitoring_data")?;
-    pool.ok("volume rm monitoring_data")?;
+    cluster.assert_output("volume ls -q", "monitoring_data")?;
+    cluster.ok("volume rm monitoring_data")?;
     without_images(lab)?;
-    assert_no_leftovers(lab, &pool)
+    assert_no_leftovers(lab, &cluster)
 }
 
 const HOST_MODE: &str = "services:
@@ -840,16 +840,16 @@ const HOST_MODE: &str = "services:
 
 /// A service in its host's network reaches the others at `localhost`, whichever is created first.
 fn host_mode(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for first in ["app", "front", ""] {
-        let project = Project::new(&pool, "local", HOST_MODE)?;
+        let project = Project::new(&cluster, "local", HOST_MODE)?;
         project.ok(&format!("create {first}"))?;
         project.ok("create")?;
         project.node()?;
         project.ok("down")?;
     }
     // Replicas would compete for their ports.
-    let project = Project::new(&pool, "local", HOST_MODE)?;
+    let project = Project::new(&cluster, "local", HOST_MODE)?;
     project.ok("create front")?;
     project.ok("create --scale front=3 front")?;
     let containers = project.containers()?;

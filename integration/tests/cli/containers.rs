@@ -1,9 +1,9 @@
 //! Every container command, as a user types it.
 
 use anyhow::{Context, Result, ensure};
+use integration::cluster::Cluster;
 use integration::harness::{Case, case};
 use integration::lab::Lab;
-use integration::pool::Pool;
 
 use crate::{WAIT_TIMEOUT, contains, now};
 
@@ -26,23 +26,23 @@ pub(crate) fn cases() -> Vec<Case> {
 }
 
 fn exit_codes(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.assert_output("run --rm busybox echo hi", "hi")?;
-    pool.ends_with("run --rm busybox true", 0)?;
-    pool.ends_with("run --rm busybox sh -c 'exit 7'", 7)?;
-    pool.ends_with("run --rm --memory=1 busybox true", 125)?;
-    pool.ends_with("run --rm busybox /etc/passwd", 126)?;
-    pool.ends_with("run --rm busybox nosuch", 127)?;
-    pool.ok("run -d --name=here busybox sleep 600")?;
-    pool.assert_output("exec here echo hi", "hi")?;
-    pool.ends_with("exec here sh -c 'exit 7'", 7)?;
-    pool.ends_with("exec here /etc/passwd", 126)?;
-    pool.ends_with("exec here nosuch", 127)?;
-    pool.ends_with("exec nosuch true", 1)?;
-    pool.ok("exec -d here touch /tmp/detached")?;
-    pool.wait_for_output("exec here ls /tmp", "detached", WAIT_TIMEOUT)?;
-    pool.assert_output("exec -e A=b -w /tmp here sh -c 'echo $A; pwd'", "b\n/tmp")?;
-    let both = pool.run("run --rm busybox sh -c 'echo out; echo err >&2'")?;
+    let cluster = Cluster::over(lab)?;
+    cluster.assert_output("run --rm busybox echo hi", "hi")?;
+    cluster.ends_with("run --rm busybox true", 0)?;
+    cluster.ends_with("run --rm busybox sh -c 'exit 7'", 7)?;
+    cluster.ends_with("run --rm --memory=1 busybox true", 125)?;
+    cluster.ends_with("run --rm busybox /etc/passwd", 126)?;
+    cluster.ends_with("run --rm busybox nosuch", 127)?;
+    cluster.ok("run -d --name=here busybox sleep 600")?;
+    cluster.assert_output("exec here echo hi", "hi")?;
+    cluster.ends_with("exec here sh -c 'exit 7'", 7)?;
+    cluster.ends_with("exec here /etc/passwd", 126)?;
+    cluster.ends_with("exec here nosuch", 127)?;
+    cluster.ends_with("exec nosuch true", 1)?;
+    cluster.ok("exec -d here touch /tmp/detached")?;
+    cluster.wait_for_output("exec here ls /tmp", "detached", WAIT_TIMEOUT)?;
+    cluster.assert_output("exec -e A=b -w /tmp here sh -c 'echo $A; pwd'", "b\n/tmp")?;
+    let both = cluster.run("run --rm busybox sh -c 'echo out; echo err >&2'")?;
     ensure!(
         (both.stdout.as_str(), both.stderr.as_str()) == ("out\n", "err\n"),
         "the streams are mixed: {both:?}"
@@ -51,93 +51,93 @@ fn exit_codes(lab: &Lab) -> Result<()> {
 }
 
 fn ten_runs(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for round in 0..10 {
         let line = format!("run --rm --name=again busybox echo {round}");
-        pool.assert_output(&line, &round.to_string())?;
+        cluster.assert_output(&line, &round.to_string())?;
     }
-    pool.assert_output("ps -aq", "")
+    cluster.assert_output("ps -aq", "")
 }
 
 fn shows_its_node(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let id = pool.ok("run -d --name=here busybox sleep 600")?;
+    let cluster = Cluster::over(lab)?;
+    let id = cluster.ok("run -d --name=here busybox sleep 600")?;
     ensure!(id.len() == 64, "the id is {id}");
-    let node = pool.node_of("here")?;
+    let node = cluster.node_of("here")?;
     let host = lab.hosts().iter().find(|host| host.name() == node);
     let host = host.with_context(|| format!("no host is called {node}"))?;
     ensure!(
         host.docker(&["ps", "-q", "--no-trunc"])? == id,
         "it is not on {node}"
     );
-    let shown = pool.inspect("here")?["Node"].clone();
+    let shown = cluster.inspect("here")?["Node"].clone();
     ensure!(shown["IP"] == host.address(), "{shown}");
     ensure!(shown["Cpus"].as_u64() > Some(0), "{shown}");
     let row = "ps --format '{{.Names}} {{.State}} {{.Label \"com.flotilla.node\"}}'";
-    pool.assert_output(row, &format!("here running {node}"))?;
-    let labels = pool.inspect("here")?["Config"]["Labels"].clone();
+    cluster.assert_output(row, &format!("here running {node}"))?;
+    let labels = cluster.inspect("here")?["Config"]["Labels"].clone();
     ensure!(
         labels.as_object().is_none_or(serde_json::Map::is_empty),
         "our own labels show: {labels}"
     );
-    pool.ok("rm -f here")?;
+    cluster.ok("rm -f here")?;
     ensure!(host.docker(&["ps", "-aq"])?.is_empty(), "it is left behind");
     Ok(())
 }
 
 fn lifecycle(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let id = pool
+    let cluster = Cluster::over(lab)?;
+    let id = cluster
         .ok("create --name=it busybox sh -c 'trap \"exit 3\" USR1; while :; do sleep 0.1; done'")?;
     ensure!(id.len() == 64, "the id is {id}");
     // The next list shows each change.
-    let state = |expected: &str| pool.assert_output("ps -a --format {{.State}}", expected);
+    let state = |expected: &str| cluster.assert_output("ps -a --format {{.State}}", expected);
     state("created")?;
-    pool.assert_output("start it", "it")?;
+    cluster.assert_output("start it", "it")?;
     state("running")?;
-    pool.assert_output("pause it", "it")?;
+    cluster.assert_output("pause it", "it")?;
     state("paused")?;
-    pool.assert_error("exec it true", "is paused")?;
-    pool.assert_output("unpause it", "it")?;
+    cluster.assert_error("exec it true", "is paused")?;
+    cluster.assert_output("unpause it", "it")?;
     state("running")?;
-    pool.assert_output("stop -t 0 it", "it")?;
+    cluster.assert_output("stop -t 0 it", "it")?;
     state("exited")?;
-    pool.assert_output("stop -t 0 it", "it")?;
-    pool.assert_output("start it", "it")?;
-    pool.assert_output("restart -t 0 it", "it")?;
+    cluster.assert_output("stop -t 0 it", "it")?;
+    cluster.assert_output("start it", "it")?;
+    cluster.assert_output("restart -t 0 it", "it")?;
     state("running")?;
     // The container reacts to the signal only once its trap is set.
     integration::wait::until_true("the signal to be heard", WAIT_TIMEOUT, || {
-        pool.run("kill -s USR1 it")?;
-        Ok(pool.ok("ps -q")?.is_empty())
+        cluster.run("kill -s USR1 it")?;
+        Ok(cluster.ok("ps -q")?.is_empty())
     })?;
-    pool.assert_output("wait it", "3")?;
-    pool.assert_error("kill it", "is not running")?;
-    pool.ok("start it")?;
-    pool.assert_error("rm it", "container is running")?;
-    pool.assert_output("rm -f it", "it")?;
-    pool.assert_output("ps -aq", "")?;
-    pool.assert_error("rm it", "No such container: it")
+    cluster.assert_output("wait it", "3")?;
+    cluster.assert_error("kill it", "is not running")?;
+    cluster.ok("start it")?;
+    cluster.assert_error("rm it", "container is running")?;
+    cluster.assert_output("rm -f it", "it")?;
+    cluster.assert_output("ps -aq", "")?;
+    cluster.assert_error("rm it", "No such container: it")
 }
 
 fn wait(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("run -d --name=early busybox sh -c 'read line; exit 5'")?;
-    pool.assert_output("wait early", "5")?;
-    pool.ok("run -di --name=late busybox sh -c 'read line; exit 5'")?;
-    let waiting = pool.on_terminal("wait late")?;
-    pool.run_with("attach late", b"go\n")?;
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("run -d --name=early busybox sh -c 'read line; exit 5'")?;
+    cluster.assert_output("wait early", "5")?;
+    cluster.ok("run -di --name=late busybox sh -c 'read line; exit 5'")?;
+    let waiting = cluster.on_terminal("wait late")?;
+    cluster.run_with("attach late", b"go\n")?;
     let waited = waiting.finish(WAIT_TIMEOUT)?;
     ensure!(waited.stdout.trim() == "5", "wait said {:?}", waited.stdout);
-    pool.assert_output("wait late", "5")?;
+    cluster.assert_output("wait late", "5")?;
     // A client that has seen the exit must not see the container as running. On a busy machine even an engine sometimes
     // lags.
     let mut late = 0;
     for _ in 0..5 {
-        let id = pool.ok("run -d busybox sleep 0.3")?;
-        let waited = pool.call("POST", &format!("/containers/{id}/wait"), b"")?;
+        let id = cluster.ok("run -d busybox sleep 0.3")?;
+        let waited = cluster.call("POST", &format!("/containers/{id}/wait"), b"")?;
         ensure!(waited.status == 200, "{waited:?}");
-        let running = pool.call("GET", "/containers/json", b"")?.json()?;
+        let running = cluster.call("GET", "/containers/json", b"")?.json()?;
         late += usize::from(running != serde_json::json!([]));
     }
     ensure!(late <= 2, "{late} of 5 were still listed as running");
@@ -145,76 +145,76 @@ fn wait(lab: &Lab) -> Result<()> {
 }
 
 fn rename_and_update(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("run -d --name=old busybox sleep 600")?;
-    pool.ok("run -d --name=other busybox sleep 600")?;
-    pool.ok("rename old new")?;
-    pool.assert_output("ps --filter name=new --format {{.Names}}", "new")?;
-    pool.assert_error(
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("run -d --name=old busybox sleep 600")?;
+    cluster.ok("run -d --name=other busybox sleep 600")?;
+    cluster.ok("rename old new")?;
+    cluster.assert_output("ps --filter name=new --format {{.Names}}", "new")?;
+    cluster.assert_error(
         "inspect -f {{.Id}} --type container old",
         "No such container: old",
     )?;
-    let holder = pool.ok("inspect -f {{.Id}} other")?;
-    let error_text = pool.error_text("rename new other")?;
+    let holder = cluster.ok("inspect -f {{.Id}} other")?;
+    let error_text = cluster.error_text("rename new other")?;
     contains(
         &error_text,
         &format!("is already in use by container \"{holder}\""),
     )?;
-    pool.assert_output("inspect -f {{.Name}} new", "/new")?;
+    cluster.assert_output("inspect -f {{.Name}} new", "/new")?;
     // The old name is free.
-    pool.ok("run -d --name=old busybox true")?;
-    pool.assert_output(
+    cluster.ok("run -d --name=old busybox true")?;
+    cluster.assert_output(
         "update -m 64m --memory-swap 64m --restart=always new",
         "new",
     )?;
     let limits = "inspect -f '{{.HostConfig.Memory}} {{.HostConfig.RestartPolicy.Name}}' new";
-    pool.assert_output(limits, &format!("{} always", 64 << 20))
+    cluster.assert_output(limits, &format!("{} always", 64 << 20))
 }
 
 fn links(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("run -d --name=server busybox sleep 600")?;
-    unlink(&pool)?;
-    linked(lab, &pool)
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("run -d --name=server busybox sleep 600")?;
+    unlink(&cluster)?;
+    linked(lab, &cluster)
 }
 
-fn unlink(pool: &Pool) -> Result<()> {
-    pool.ok("run -d --name=client --link server:alias busybox sleep 600")?;
+fn unlink(cluster: &Cluster) -> Result<()> {
+    cluster.ok("run -d --name=client --link server:alias busybox sleep 600")?;
     for nothing in ["client/nosuch", "nosuch/alias", "alias"] {
-        pool.assert_error(
+        cluster.assert_error(
             &format!("rm --link {nothing}"),
             &format!("No such container: {nothing}"),
         )?;
     }
-    pool.assert_error(
+    cluster.assert_error(
         "rm --link client",
         "cannot remove the default link name of the container",
     )?;
-    pool.ok("rm --link client/alias")?;
-    pool.assert_output("inspect -f {{.HostConfig.Links}} client", "[]")?;
-    pool.assert_output("ps --format {{.Names}} --filter name=server", "server")?;
-    pool.assert_error("rm --link client/alias", "No such container: client/alias")?;
-    pool.ok("rm -f client").map(drop)
+    cluster.ok("rm --link client/alias")?;
+    cluster.assert_output("inspect -f {{.HostConfig.Links}} client", "[]")?;
+    cluster.assert_output("ps --format {{.Names}} --filter name=server", "server")?;
+    cluster.assert_error("rm --link client/alias", "No such container: client/alias")?;
+    cluster.ok("rm -f client").map(drop)
 }
 
 /// Lists show a container under its names from links, which engines report only with the linking containers.
-fn linked(lab: &Lab, pool: &Pool) -> Result<()> {
-    pool.ok("run -d --name=client --link server:alias busybox sleep 600")?;
+fn linked(lab: &Lab, cluster: &Cluster) -> Result<()> {
+    cluster.ok("run -d --name=client --link server:alias busybox sleep 600")?;
     let names = "ps --no-trunc --filter name=server --format {{.Names}}";
-    pool.assert_output(names, "client/alias,server")?;
-    let node = pool.node_of("server")?;
+    cluster.assert_output(names, "client/alias,server")?;
+    let node = cluster.node_of("server")?;
     for link in ["client/alias", &format!("{node}/client/alias")] {
-        pool.assert_output(
+        cluster.assert_output(
             &format!("container inspect -f {{{{.Name}}}} {link}"),
             "/server",
         )?;
     }
-    pool.ok("rename client user")?;
-    pool.assert_output(names, "server,user/alias")?;
-    pool.assert_output("container inspect -f {{.Name}} user/alias", "/server")?;
-    pool.ok("rm -f user")?;
-    pool.assert_output(names, "server")?;
-    pool.assert_error(
+    cluster.ok("rename client user")?;
+    cluster.assert_output(names, "server,user/alias")?;
+    cluster.assert_output("container inspect -f {{.Name}} user/alias", "/server")?;
+    cluster.ok("rm -f user")?;
+    cluster.assert_output(names, "server")?;
+    cluster.assert_error(
         "container inspect user/alias",
         "No such container: user/alias",
     )?;
@@ -229,27 +229,30 @@ fn linked(lab: &Lab, pool: &Pool) -> Result<()> {
         ("rm -f other", "server"),
     ] {
         host.docker(&change.split(' ').collect::<Vec<_>>())?;
-        pool.wait_for_output(names, shown, WAIT_TIMEOUT)?;
+        cluster.wait_for_output(names, shown, WAIT_TIMEOUT)?;
     }
     Ok(())
 }
 
 fn insides(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("run -d --name=it -p 8080:80 busybox sh -c 'echo hi >/new; exec httpd -f'")?;
-    contains(&pool.ok("top it")?, "httpd")?;
-    pool.wait_for_output("diff it", "A /new", WAIT_TIMEOUT)?;
-    let node = pool.node_of("it")?;
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("run -d --name=it -p 8080:80 busybox sh -c 'echo hi >/new; exec httpd -f'")?;
+    contains(&cluster.ok("top it")?, "httpd")?;
+    cluster.wait_for_output("diff it", "A /new", WAIT_TIMEOUT)?;
+    let node = cluster.node_of("it")?;
     let host = lab.hosts().iter().find(|host| host.name() == node);
     let address = host.context("no such host")?.address();
     // Published ports show the node's address, because the client is elsewhere.
-    contains(&pool.ok("port it")?, &format!("80/tcp -> {address}:8080"))?;
-    contains(&pool.ok("ps")?, &format!("{address}:8080->80/tcp"))?;
-    let stats = pool.ok("stats --no-stream --format '{{.Name}} {{.PIDs}}'")?;
+    contains(
+        &cluster.ok("port it")?,
+        &format!("80/tcp -> {address}:8080"),
+    )?;
+    contains(&cluster.ok("ps")?, &format!("{address}:8080->80/tcp"))?;
+    let stats = cluster.ok("stats --no-stream --format '{{.Name}} {{.PIDs}}'")?;
     contains(&stats, "it ")?;
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("it.tar");
-    pool.ok(&format!("export -o {} it", file.display()))?;
+    cluster.ok(&format!("export -o {} it", file.display()))?;
     let listed = std::process::Command::new("tar")
         .arg("-tf")
         .arg(&file)
@@ -258,97 +261,98 @@ fn insides(lab: &Lab) -> Result<()> {
 }
 
 fn commit(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("run --name=it busybox sh -c 'echo kept >/kept'")?;
-    let image = pool.ok("commit -m 'with a file' -c 'ENV A=b' it made:1")?;
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("run --name=it busybox sh -c 'echo kept >/kept'")?;
+    let image = cluster.ok("commit -m 'with a file' -c 'ENV A=b' it made:1")?;
     ensure!(image.starts_with("sha256:"), "{image}");
-    pool.assert_output("images -q --no-trunc made", &image)?;
-    pool.assert_output("run --rm made:1 sh -c 'cat /kept; echo $A'", "kept\nb")?;
+    cluster.assert_output("images -q --no-trunc made", &image)?;
+    cluster.assert_output("run --rm made:1 sh -c 'cat /kept; echo $A'", "kept\nb")?;
     // Flotilla's labels must not get into the image.
-    pool.assert_output("ps -aq --filter ancestor=made:1", "")?;
-    pool.ok("run --name=twin made:1 true")?;
-    pool.assert_output("ps -a --filter ancestor=made:1 --format {{.Names}}", "twin")?;
-    pool.ok("rm it twin")?;
-    pool.ok("rmi made:1").map(drop)
+    cluster.assert_output("ps -aq --filter ancestor=made:1", "")?;
+    cluster.ok("run --name=twin made:1 true")?;
+    cluster.assert_output("ps -a --filter ancestor=made:1 --format {{.Names}}", "twin")?;
+    cluster.ok("rm it twin")?;
+    cluster.ok("rmi made:1").map(drop)
 }
 
 fn copy(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("run -d --name=it busybox sleep 600")?;
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("run -d --name=it busybox sleep 600")?;
     let dir = tempfile::tempdir()?;
     let (there, back) = (dir.path().join("there"), dir.path().join("back"));
     std::fs::create_dir_all(there.join("deep"))?;
     let bytes = crate::noise(3 << 20);
     std::fs::write(there.join("big"), &bytes)?;
     std::fs::write(there.join("deep/small"), "small")?;
-    pool.ok(&format!("cp {} it:/tmp/", there.display()))?;
-    pool.assert_output(
+    cluster.ok(&format!("cp {} it:/tmp/", there.display()))?;
+    cluster.assert_output(
         "exec it wc -c /tmp/there/big",
         &format!("{} /tmp/there/big", bytes.len()),
     )?;
-    pool.ok(&format!("cp it:/tmp/there {}", back.display()))?;
+    cluster.ok(&format!("cp it:/tmp/there {}", back.display()))?;
     ensure!(
         std::fs::read(back.join("big"))? == bytes,
         "the file changed"
     );
     ensure!(std::fs::read(back.join("deep/small"))? == b"small");
     let one = dir.path().join("one");
-    pool.ok(&format!("cp it:/tmp/there/deep/small {}", one.display()))?;
+    cluster.ok(&format!("cp it:/tmp/there/deep/small {}", one.display()))?;
     ensure!(std::fs::read(one)? == b"small");
     // Copies from a pipe, to a pipe, and from a container that never ran.
-    let archive = pool
+    let archive = cluster
         .docker()
         .run(&["cp", "it:/tmp/there/deep/small", "-"])?;
     contains(&archive.ok()?, "small")?;
-    pool.ok("create --name=still busybox true")?;
-    pool.ok(&format!("cp {} still:/", back.display()))?;
-    pool.assert_error(
+    cluster.ok("create --name=still busybox true")?;
+    cluster.ok(&format!("cp {} still:/", back.display()))?;
+    cluster.assert_error(
         "cp it:/nosuch -",
         "Could not find the file /nosuch in container it",
     )?;
-    pool.assert_error("cp nosuch:/etc/passwd -", "No such container: nosuch")
+    cluster.assert_error("cp nosuch:/etc/passwd -", "No such container: nosuch")
 }
 
 fn logs(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("run -di --name=it busybox sh -c 'echo one; echo two >&2; read line; echo $line'")?;
-    let follower = pool.on_terminal("logs -f it")?;
+    let cluster = Cluster::over(lab)?;
+    cluster
+        .ok("run -di --name=it busybox sh -c 'echo one; echo two >&2; read line; echo $line'")?;
+    let follower = cluster.on_terminal("logs -f it")?;
     follower.expect("two", WAIT_TIMEOUT)?;
-    pool.run_with("attach it", b"three\n")?;
+    cluster.run_with("attach it", b"three\n")?;
     let followed = follower.finish(WAIT_TIMEOUT)?;
     ensure!(followed.code == 0, "{followed:?}");
     contains(&followed.stdout, "three")?;
-    let whole = pool.run("logs it")?;
+    let whole = cluster.run("logs it")?;
     ensure!(
         (whole.stdout.as_str(), whole.stderr.as_str()) == ("one\nthree\n", "two\n"),
         "{whole:?}"
     );
-    pool.assert_output("logs --tail 1 it", "three")?;
-    pool.assert_output("logs -f it", "one\nthree")?;
-    let dated = pool.ok("logs -t --tail 1 it")?;
+    cluster.assert_output("logs --tail 1 it", "three")?;
+    cluster.assert_output("logs -f it", "one\nthree")?;
+    let dated = cluster.ok("logs -t --tail 1 it")?;
     ensure!(dated.contains('T') && dated.ends_with(" three"), "{dated}");
-    pool.assert_output("logs --since 2100-01-01 it", "")
+    cluster.assert_output("logs --since 2100-01-01 it", "")
 }
 
 fn events(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let format = "--format '{{.Type}} {{.Action}} {{.Actor.Attributes.name}}.'";
-    let live = pool.on_terminal(&format!("events {format}"))?;
-    let picky = pool.on_terminal(&format!(
+    let live = cluster.on_terminal(&format!("events {format}"))?;
+    let picky = cluster.on_terminal(&format!(
         "events {format} --filter container=second --filter event=die"
     ))?;
     // An event shows that the stream is open.
     let mut round = 0;
     integration::wait::until_true("both streams to be open", WAIT_TIMEOUT, || {
         round += 1;
-        pool.ok("run --rm --name=second busybox true")?;
+        cluster.ok("run --rm --name=second busybox true")?;
         Ok(live.screen().contains("container die second.")
             && picky.screen().contains("die second."))
     })?;
     let before = now();
-    pool.ok("run -d --name=first busybox sleep 600")?;
-    pool.ok("run -d --name=third busybox sleep 600")?;
-    pool.ok("rm -f first third")?;
+    cluster.ok("run -d --name=first busybox sleep 600")?;
+    cluster.ok("run -d --name=third busybox sleep 600")?;
+    cluster.ok("rm -f first third")?;
     for action in ["create", "start", "die", "destroy"] {
         live.expect(&format!("container {action} first."), WAIT_TIMEOUT)?;
         live.expect(&format!("container {action} third."), WAIT_TIMEOUT)?;
@@ -356,7 +360,7 @@ fn events(lab: &Lab) -> Result<()> {
     ensure!(!picky.screen().contains("first"), "{}", picky.screen());
     drop((live, picky));
     // Past events come from all nodes, in order.
-    let past = pool.ok(&format!("events --since {before} --until {} {format} --filter type=container --filter event=start --filter event=destroy", now()))?;
+    let past = cluster.ok(&format!("events --since {before} --until {} {format} --filter type=container --filter event=start --filter event=destroy", now()))?;
     let past: Vec<&str> = past.lines().collect();
     ensure!(past.len() == 4, "{past:?}");
     ensure!(
@@ -364,7 +368,7 @@ fn events(lab: &Lab) -> Result<()> {
         "{past:?}"
     );
     ensure!(past[2..].contains(&"container destroy first."), "{past:?}");
-    pool.assert_output(
+    cluster.assert_output(
         &format!(
             "events --since {before} --until {} --filter container=nosuch",
             now()
@@ -372,41 +376,42 @@ fn events(lab: &Lab) -> Result<()> {
         "",
     )?;
     let node = "--filter event=destroy --format '{{index .Actor.Attributes \"node.name\"}}'";
-    let nodes = pool.ok(&format!("events --since 1h --until {} {node}", now()))?;
+    let nodes = cluster.ok(&format!("events --since 1h --until {} {node}", now()))?;
     ensure!(
         nodes.lines().count() > 0 && nodes.lines().all(|node| node.starts_with("host")),
         "{nodes}"
     );
-    pool.assert_error("events --since 1s --until 1h", "`since` time")
+    cluster
+        .assert_error("events --since 1s --until 1h", "`since` time")
         .map(drop)
 }
 
 fn status_ages(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     // In this order, the first has ended for at least as long as the second has run.
-    pool.ends_with("run --name=over busybox sh -c 'exit 4'", 4)?;
-    pool.ok("run -d --name=up busybox sleep 600")?;
+    cluster.ends_with("run --name=over busybox sh -c 'exit 4'", 4)?;
+    cluster.ok("run -d --name=up busybox sleep 600")?;
     let up = "ps --filter name=up --format {{.Status}}";
     for age in [2, 4] {
         integration::wait::until_true(&format!("an age of {age} s"), WAIT_TIMEOUT, || {
-            let output = pool.ok(up)?;
+            let output = cluster.ok(up)?;
             let seconds = output
                 .strip_prefix("Up ")
                 .and_then(|s| s.strip_suffix(" seconds"));
             Ok(seconds.is_some_and(|s| s.parse().is_ok_and(|s: u64| s >= age)))
         })?;
     }
-    let over = pool.ok("ps -a --filter name=over --format {{.Status}}")?;
+    let over = cluster.ok("ps -a --filter name=over --format {{.Status}}")?;
     ensure!(
         over.starts_with("Exited (4) ") && over.ends_with(" seconds ago"),
         "{over}"
     );
     // The manager and the engine must agree in the same second.
-    let node = pool.node_of("up")?;
+    let node = cluster.node_of("up")?;
     let host = lab.hosts().iter().find(|host| host.name() == node);
     let host = host.context("no such host")?;
     integration::wait::until_true("the same status", WAIT_TIMEOUT, || {
-        let actual = pool.ok(up)?;
+        let actual = cluster.ok(up)?;
         Ok(actual == host.docker(&["ps", "--filter=name=up", "--format={{.Status}}"])?)
     })
 }

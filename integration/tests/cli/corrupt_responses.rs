@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use integration::client::Docker;
+use integration::cluster::Cluster;
 use integration::corruption::CorruptingProxy;
 use integration::harness::{self, Case, case};
 use integration::lab::{Host, Lab};
-use integration::pool::Pool;
 use integration::wait;
 
 use crate::WAIT_TIMEOUT;
@@ -70,11 +70,11 @@ fn corrupted_responses(lab: &Lab, seed: u64) -> Result<()> {
         .map(|(engine, seed)| CorruptingProxy::before(engine, seed))
         .collect::<Result<Vec<_>>>()?;
     let endpoints: Vec<String> = liars.iter().map(CorruptingProxy::endpoint).collect();
-    let pool = Pool::begun(&endpoints, &[])?;
+    let cluster = Cluster::begun(&endpoints, &[])?;
     for line in COMMANDS {
         // The command may succeed or fail.
         let started = Instant::now();
-        pool.run(line)?;
+        cluster.run(line)?;
         let took = started.elapsed();
         ensure!(took < TIMEOUT, "`docker {line}` took {took:?}");
     }
@@ -82,9 +82,9 @@ fn corrupted_responses(lab: &Lab, seed: u64) -> Result<()> {
         liar.stop_corrupting();
     }
     for liar in liars.iter().filter(|liar| liar.first_id_was_corrupted()) {
-        replace_node(&pool, &liar.endpoint())?;
+        replace_node(&cluster, &liar.endpoint())?;
     }
-    pool.wait_until_ready(engines.len())?;
+    cluster.wait_until_ready(engines.len())?;
     let hosts = engines
         .iter()
         .map(|engine| Docker::new(engine))
@@ -94,17 +94,17 @@ fn corrupted_responses(lab: &Lab, seed: u64) -> Result<()> {
         for host in &hosts {
             there.extend(listed(&host.run(&["ps", "-aq", "--no-trunc"])?.ok()?));
         }
-        Ok(listed(&pool.ok("ps -aq --no-trunc")?) == there)
+        Ok(listed(&cluster.ok("ps -aq --no-trunc")?) == there)
     })?;
-    let all = listed(&pool.ok("ps -aq")?);
+    let all = listed(&cluster.ok("ps -aq")?);
     if !all.is_empty() {
-        pool.ok(&format!("rm -f {}", Vec::from_iter(all).join(" ")))?;
+        cluster.ok(&format!("rm -f {}", Vec::from_iter(all).join(" ")))?;
     }
     // A corrupted response may have hidden a volume, which then exists twice and is rejected.
     for name in ["one", "two", "three", "other"] {
-        pool.assert_output(&format!("run --rm --name={name} busybox echo fine"), "fine")?;
+        cluster.assert_output(&format!("run --rm --name={name} busybox echo fine"), "fine")?;
     }
-    let log = pool.manager.log();
+    let log = cluster.manager.log();
     let panicked = log.lines().find(|line| line.contains("panicked"));
     ensure!(panicked.is_none(), "{panicked:?}");
     Ok(())
@@ -112,19 +112,19 @@ fn corrupted_responses(lab: &Lab, seed: u64) -> Result<()> {
 
 /// To a manager, an engine that joined with a false ID now looks like another machine. Checks that the manager rejects it,
 /// and follows the advice in that error.
-fn replace_node(pool: &Pool, endpoint: &str) -> Result<()> {
+fn replace_node(cluster: &Cluster, endpoint: &str) -> Result<()> {
     let rejection = format!("the engine at {endpoint} is not the one registered for node");
     wait::until_true("the changed engine ID to be rejected", WAIT_TIMEOUT, || {
-        Ok(pool.ok("info")?.contains(&rejection))
+        Ok(cluster.ok("info")?.contains(&rejection))
     })?;
-    let nodes = pool.call("GET", "/flotilla/v1/nodes", b"")?.json()?;
+    let nodes = cluster.call("GET", "/flotilla/v1/nodes", b"")?.json()?;
     let mut nodes = nodes.as_array().into_iter().flatten();
     let node = nodes.find(|node| node["Endpoint"] == endpoint);
     let id = node
         .and_then(|node| node["ID"].as_str())
         .context("the node is not listed")?;
-    pool.flotilla(&format!("node rm --force {id}"))?.ok()?;
-    pool.flotilla(&format!("node add {endpoint}"))?.ok()?;
+    cluster.flotilla(&format!("node rm --force {id}"))?.ok()?;
+    cluster.flotilla(&format!("node add {endpoint}"))?.ok()?;
     Ok(())
 }
 

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use integration::cluster::Cluster;
 use integration::harness::{Case, case};
 use integration::lab::{Host, Lab};
-use integration::pool::Pool;
 use integration::wait;
 use integration::wire::{self, Wire};
 
@@ -54,14 +54,14 @@ pub(crate) fn cases() -> Vec<Case> {
 }
 
 /// Starts one container on each node, never to be rescheduled. Returns the name of the one on `host`.
-fn one_each(pool: &Pool, host: &Host) -> Result<String> {
-    for number in 0..pool.size() {
-        pool.ok(&format!(
+fn one_each(cluster: &Cluster, host: &Host) -> Result<String> {
+    for number in 0..cluster.size() {
+        cluster.ok(&format!(
             "run -d --restart=always -l com.flotilla.on-node-loss=hold --stop-signal=KILL --name=on-{number} busybox sh -c 'echo begun; exec sleep 600'"
         ))?;
     }
     let filter = format!("ps --filter node={} --format {{{{.Names}}}}", host.name());
-    let name = pool.ok(&filter)?;
+    let name = cluster.ok(&filter)?;
     ensure!(
         name.starts_with("on-") && name.lines().count() == 1,
         "the node has {name:?}"
@@ -70,8 +70,8 @@ fn one_each(pool: &Pool, host: &Host) -> Result<String> {
 }
 
 /// Runs `docker <line>` and fails if it exceeds the limit.
-fn quick(pool: &Pool, line: &str, limit: Duration) -> Result<integration::client::Output> {
-    let output = pool.run(line)?;
+fn quick(cluster: &Cluster, line: &str, limit: Duration) -> Result<integration::client::Output> {
+    let output = cluster.run(line)?;
     ensure!(
         output.took < limit,
         "`docker {line}` took {:?}: {output:?}",
@@ -80,39 +80,39 @@ fn quick(pool: &Pool, line: &str, limit: Duration) -> Result<integration::client
     Ok(output)
 }
 
-fn is_marked(pool: &Pool, name: &str) -> Result<bool> {
+fn is_marked(cluster: &Cluster, name: &str) -> Result<bool> {
     let line = format!("ps -a --filter name={name} --format {{{{.Status}}}}");
-    Ok(quick(pool, &line, AT_ONCE)?
+    Ok(quick(cluster, &line, AT_ONCE)?
         .ok()?
         .starts_with("Host Down (last seen "))
 }
 
 fn lost(lab: &Lab, break_it: fn(&Host) -> Result<()>, keeps_running: bool) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let host = lab.host(1);
-    let name = one_each(&pool, host)?;
+    let name = one_each(&cluster, host)?;
     // A wait is open once its headers have arrived, a log once it has shown something.
-    let mut waiting = Wire::open(&pool.manager.tcp())?;
+    let mut waiting = Wire::open(&cluster.manager.tcp())?;
     waiting.request("POST", &format!("/containers/{name}/wait"), &[], b"")?;
     let head = waiting.head()?;
     ensure!(head.status == 200, "{head:?}");
-    let following = pool.on_terminal(&format!("logs -f {name}"))?;
+    let following = cluster.on_terminal(&format!("logs -f {name}"))?;
     following.expect("begun", WAIT_TIMEOUT)?;
     let started = Instant::now();
     break_it(host)?;
     let inspected = quick(
-        &pool,
+        &cluster,
         &format!("container inspect {name}"),
         LOST_NODE_TIMEOUT,
     )?;
     let output = format!("{}{}", inspected.stdout, inspected.stderr);
     contains(&output, "node host2 is not reachable")?;
     wait::until_true("the loss to be noticed", DETECTION_TIMEOUT, || {
-        is_marked(&pool, &name)
+        is_marked(&cluster, &name)
     })?;
     let noticed = started.elapsed();
     ensure!(noticed < DETECTION_TIMEOUT, "it took {noticed:?} to notice");
-    let others = quick(&pool, "ps --format {{.Names}}", AT_ONCE)?.ok()?;
+    let others = quick(&cluster, "ps --format {{.Names}}", AT_ONCE)?.ok()?;
     ensure!(
         others.lines().count() == 2 && !others.contains(&name),
         "{others}"
@@ -123,34 +123,34 @@ fn lost(lab: &Lab, break_it: fn(&Host) -> Result<()>, keeps_running: bool) -> Re
         } else {
             ""
         };
-        let refused = quick(&pool, &format!("{line} {name}{tail}"), AT_ONCE)?.error_text()?;
+        let refused = quick(&cluster, &format!("{line} {name}{tail}"), AT_ONCE)?.error_text()?;
         contains(&refused, "node host2")?;
     }
-    let response = pool.call("GET", &format!("/containers/{name}/json"), b"")?;
+    let response = cluster.call("GET", &format!("/containers/{name}/json"), b"")?;
     let state = &response.json()?["State"];
     ensure!(
         state["Status"] == "dead" && state["ExitCode"] == 125,
         "{state}"
     );
-    let listed = pool.call("GET", "/containers/json?all=1", b"")?;
+    let listed = cluster.call("GET", "/containers/json?all=1", b"")?;
     for response in [response, listed] {
         let partial = response
             .header("x-cluster-partial")
             .context("nothing says that a node is missing")?;
         contains(partial, "host2")?;
     }
-    let info = quick(&pool, "info", AT_ONCE)?.ok()?;
+    let info = quick(&cluster, "info", AT_ONCE)?.ok()?;
     contains(&info, "└ Status: Down (")?;
     // New containers go to other nodes at once.
     for round in 0..4 {
         let started = Instant::now();
-        pool.ok(&format!("run -d --name=new-{round} busybox sleep 600"))?;
+        cluster.ok(&format!("run -d --name=new-{round} busybox sleep 600"))?;
         ensure!(
             started.elapsed() < DETECTION_TIMEOUT,
             "a run took {:?}",
             started.elapsed()
         );
-        ensure!(pool.node_of(&format!("new-{round}"))? != host.name());
+        ensure!(cluster.node_of(&format!("new-{round}"))? != host.name());
     }
     let waited = waiting.body(&head).context("a wait on the lost node")?;
     contains(&String::from_utf8_lossy(&waited), "node host2 lost")?;
@@ -158,68 +158,75 @@ fn lost(lab: &Lab, break_it: fn(&Host) -> Result<()>, keeps_running: bool) -> Re
         .finish(WAIT_TIMEOUT)
         .context("`docker logs -f` on the lost node")?;
     host.recover()?;
-    pool.wait_until_ready(3)?;
+    cluster.wait_until_ready(3)?;
     let line = format!("ps --filter name={name} --format {{{{.State}}}}");
-    pool.wait_for_output(&line, "running", RECOVERY_TIMEOUT)?;
-    pool.assert_output(&format!("exec {name} echo hi"), "hi")?;
+    cluster.wait_for_output(&line, "running", RECOVERY_TIMEOUT)?;
+    cluster.assert_output(&format!("exec {name} echo hi"), "hi")?;
     if keeps_running {
-        let status = pool.ok(&format!("inspect -f {{{{.RestartCount}}}} {name}"))?;
+        let status = cluster.ok(&format!("inspect -f {{{{.RestartCount}}}} {name}"))?;
         ensure!(status == "0", "it was restarted: {status}");
     }
-    ensure!(pool.ok("ps -q")?.lines().count() == 7, "not all are listed");
-    pool.ok(&format!("rm -f {name}")).map(drop)
+    ensure!(
+        cluster.ok("ps -q")?.lines().count() == 7,
+        "not all are listed"
+    );
+    cluster.ok(&format!("rm -f {name}")).map(drop)
 }
 
 fn stopped(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let host = lab.host(1);
-    let name = one_each(&pool, host)?;
+    let name = one_each(&cluster, host)?;
     host.stop_engine()?;
     wait::until_true("the loss to be noticed", DETECTION_TIMEOUT, || {
-        is_marked(&pool, &name)
+        is_marked(&cluster, &name)
     })?;
     host.start_engine()?;
     let line = format!("ps --filter name={name} --format {{{{.State}}}}");
-    pool.wait_for_output(&line, "running", RECOVERY_TIMEOUT)
+    cluster.wait_for_output(&line, "running", RECOVERY_TIMEOUT)
 }
 
 fn removed_while_down(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let host = lab.host(1);
-    let name = one_each(&pool, host)?;
-    let id = pool.ok(&format!("inspect -f {{{{.Id}}}} {name}"))?;
+    let name = one_each(&cluster, host)?;
+    let id = cluster.ok(&format!("inspect -f {{{{.Id}}}} {name}"))?;
     host.cut()?;
     wait::until_true("the loss to be noticed", DETECTION_TIMEOUT, || {
-        is_marked(&pool, &name)
+        is_marked(&cluster, &name)
     })?;
-    pool.assert_error(&format!("rm {name}"), "node host2")?;
-    quick(&pool, &format!("rm -f {name}"), AT_ONCE)?.ok()?;
-    pool.assert_output(&format!("ps -a --filter name={name} -q"), "")?;
+    cluster.assert_error(&format!("rm {name}"), "node host2")?;
+    quick(&cluster, &format!("rm -f {name}"), AT_ONCE)?.ok()?;
+    cluster.assert_output(&format!("ps -a --filter name={name} -q"), "")?;
     // The name is free, and the next container with it is a new one.
-    let next = pool.ok(&format!("run -d --name={name} busybox sleep 600"))?;
+    let next = cluster.ok(&format!("run -d --name={name} busybox sleep 600"))?;
     ensure!(next != id);
     host.heal()?;
     // Its engine still has the container for a while, but clients do not see it.
     let mut is_shown = false;
     wait::until_true("the removal", RECOVERY_TIMEOUT, || {
-        let listed = pool.call("GET", "/containers/json?all=1", b"")?.text();
+        let listed = cluster.call("GET", "/containers/json?all=1", b"")?.text();
         is_shown |= listed.contains(&id);
         Ok(!host.docker(&["ps", "-aq", "--no-trunc"])?.contains(&id))
     })?;
     ensure!(!is_shown, "it was listed again as its node came back");
-    pool.wait_until_ready(3)?;
-    pool.assert_output(&format!("ps -a --no-trunc --filter name={name} -q"), &next)
+    cluster.wait_until_ready(3)?;
+    cluster.assert_output(&format!("ps -a --no-trunc --filter name={name} -q"), &next)
 }
 
 fn name_while_down(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let name = one_each(&pool, lab.host(1))?;
-    let id = pool.ok(&format!("inspect -f {{{{.Id}}}} {name}"))?;
+    let cluster = Cluster::over(lab)?;
+    let name = one_each(&cluster, lab.host(1))?;
+    let id = cluster.ok(&format!("inspect -f {{{{.Id}}}} {name}"))?;
     lab.host(1).cut()?;
     wait::until_true("the loss to be noticed", DETECTION_TIMEOUT, || {
-        is_marked(&pool, &name)
+        is_marked(&cluster, &name)
     })?;
-    let refused = quick(&pool, &format!("run --name={name} busybox true"), AT_ONCE)?;
+    let refused = quick(
+        &cluster,
+        &format!("run --name={name} busybox true"),
+        AT_ONCE,
+    )?;
     contains(
         &refused.error_text()?,
         &format!("is already in use by container \"{id}\""),
@@ -227,25 +234,25 @@ fn name_while_down(lab: &Lab) -> Result<()> {
 }
 
 fn all_lost(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let name = one_each(&pool, lab.host(1))?;
+    let cluster = Cluster::over(lab)?;
+    let name = one_each(&cluster, lab.host(1))?;
     lab.each(Host::cut)?;
     wait::until_true("the loss to be noticed", DETECTION_TIMEOUT, || {
-        Ok(quick(&pool, "ps -q", AT_ONCE)?.ok()?.is_empty())
+        Ok(quick(&cluster, "ps -q", AT_ONCE)?.ok()?.is_empty())
     })?;
-    ensure!(quick(&pool, "ps -aq", AT_ONCE)?.ok()?.lines().count() == 3);
-    quick(&pool, "info", AT_ONCE)?.ok()?;
-    quick(&pool, "version", AT_ONCE)?.ok()?;
-    quick(&pool, "images", AT_ONCE)?.ok()?;
-    let refused = quick(&pool, "run busybox true", AT_ONCE)?.error_text()?;
+    ensure!(quick(&cluster, "ps -aq", AT_ONCE)?.ok()?.lines().count() == 3);
+    quick(&cluster, "info", AT_ONCE)?.ok()?;
+    quick(&cluster, "version", AT_ONCE)?.ok()?;
+    quick(&cluster, "images", AT_ONCE)?.ok()?;
+    let refused = quick(&cluster, "run busybox true", AT_ONCE)?.error_text()?;
     for host in lab.hosts() {
         contains(&refused, host.name())?;
     }
-    let inspected = quick(&pool, &format!("inspect {name}"), AT_ONCE)?.ok()?;
+    let inspected = quick(&cluster, &format!("inspect {name}"), AT_ONCE)?.ok()?;
     contains(&inspected, "is not reachable (last seen ")?;
     lab.each(Host::heal)?;
-    pool.wait_until_ready(3)?;
-    pool.ok("run --rm busybox true").map(drop)
+    cluster.wait_until_ready(3)?;
+    cluster.ok("run --rm busybox true").map(drop)
 }
 
 fn engines_late(lab: &Lab) -> Result<()> {
@@ -272,7 +279,7 @@ fn engines_late(lab: &Lab) -> Result<()> {
 
 fn out_of_band(lab: &Lab) -> Result<()> {
     const BOUND: Duration = Duration::from_secs(5);
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let host = lab.host(2);
     let mut worst = Duration::ZERO;
     let mut step = |arguments: &[&str], filter: &str, expected: &str| -> Result<()> {
@@ -284,7 +291,7 @@ fn out_of_band(lab: &Lab) -> Result<()> {
             .replace('}', "%7D");
         let path = format!("/containers/json?all=1&filters={filter}");
         wait::until_true(&format!("{arguments:?} to show"), BOUND, || {
-            let list = wire::call(&pool.manager.tcp(), "GET", &path, b"")?.json()?;
+            let list = wire::call(&cluster.manager.tcp(), "GET", &path, b"")?.json()?;
             let state = list[0]["State"].as_str().unwrap_or("none");
             Ok(state == expected)
         })?;
@@ -316,8 +323,8 @@ fn same_hostname(lab: &Lab) -> Result<()> {
     };
     name(lab.host(1), "host1")?;
     let outcome = (|| {
-        let pool = Pool::over(lab)?;
-        let rows = pool.call("GET", "/info", b"")?.json()?["SystemStatus"].clone();
+        let cluster = Cluster::over(lab)?;
+        let rows = cluster.call("GET", "/info", b"")?.json()?["SystemStatus"].clone();
         let endpoints = lab.endpoints();
         let nodes: Vec<String> = rows
             .as_array()
@@ -334,10 +341,10 @@ fn same_hostname(lab: &Lab) -> Result<()> {
             "the nodes are {nodes:?}"
         );
         for number in 0..3 {
-            pool.ok(&format!("run -d --name=on-{number} busybox sleep 600"))?;
+            cluster.ok(&format!("run -d --name=on-{number} busybox sleep 600"))?;
         }
         for node in &distinct {
-            let there = pool.ok(&format!("ps -q --filter node={node}"))?;
+            let there = cluster.ok(&format!("ps -q --filter node={node}"))?;
             ensure!(there.lines().count() == 1, "{node} has {there:?}");
         }
         Ok(())
@@ -347,17 +354,17 @@ fn same_hostname(lab: &Lab) -> Result<()> {
 }
 
 fn manager_killed(lab: &Lab) -> Result<()> {
-    let mut pool = Pool::over(lab)?;
+    let mut cluster = Cluster::over(lab)?;
     for number in 0..3 {
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run -d --name=run-{number} -l n={number} busybox sleep 600"
         ))?;
     }
-    pool.ok("create --name=made busybox true")?;
-    pool.ends_with("run --name=over busybox sh -c 'exit 3'", 3)?;
+    cluster.ok("create --name=made busybox true")?;
+    cluster.ends_with("run --name=over busybox sh -c 'exit 3'", 3)?;
     let format = "ps -a --no-trunc --format '{{.ID}} {{.Names}} {{.State}} {{.Label \"com.flotilla.node\"}}'";
-    let before = pool.ok(format)?;
-    pool.manager.kill()?;
+    let before = cluster.ok(format)?;
+    cluster.manager.kill()?;
     // Containers keep running meanwhile.
     let node = before
         .lines()
@@ -370,31 +377,31 @@ fn manager_killed(lab: &Lab) -> Result<()> {
         .context("no such host")?;
     host.docker(&["rm", "-f", "run-1"])?;
     host.docker(&["run", "-d", "--name=theirs", "busybox", "sleep", "600"])?;
-    pool.manager.start_again()?;
-    pool.wait_until_ready(3)?;
-    let after = pool.ok(format)?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(3)?;
+    let after = cluster.ok(format)?;
     for line in before.lines().filter(|line| !line.contains("run-1")) {
         contains(&after, line)?;
     }
     ensure!(!after.contains("run-1"), "{after}");
     contains(&after, " theirs running ")?;
     for name in ["run-0", "run-2", "made", "over", "theirs"] {
-        pool.assert_error(
+        cluster.assert_error(
             &format!("create --name={name} busybox true"),
             "is already in use by container",
         )?;
     }
-    pool.ok("create --name=run-1 busybox true")?;
-    pool.assert_output("stop -t 0 run-0", "run-0")?;
-    pool.ok("start made over run-0")?;
-    pool.ok("rm -f run-0 run-1 run-2 made over theirs")?;
-    pool.assert_output("ps -aq", "")?;
-    pool.ok("create --name=run-0 busybox true").map(drop)
+    cluster.ok("create --name=run-1 busybox true")?;
+    cluster.assert_output("stop -t 0 run-0", "run-0")?;
+    cluster.ok("start made over run-0")?;
+    cluster.ok("rm -f run-0 run-1 run-2 made over theirs")?;
+    cluster.assert_output("ps -aq", "")?;
+    cluster.ok("create --name=run-0 busybox true").map(drop)
 }
 
 fn manager_killed_during_creates(lab: &Lab) -> Result<()> {
-    let mut pool = Pool::over(lab)?;
-    let endpoint = pool.manager.tcp();
+    let mut cluster = Cluster::over(lab)?;
+    let endpoint = cluster.manager.tcp();
     let acknowledged = std::thread::scope(|scope| {
         let clients: Vec<_> = (0..4)
             .map(|client| {
@@ -422,16 +429,16 @@ fn manager_killed_during_creates(lab: &Lab) -> Result<()> {
             let list = wire::call(&endpoint, "GET", "/containers/json?all=1", b"")?.json()?;
             Ok(list.as_array().is_some_and(|list| list.len() >= 12))
         });
-        let killed = pool.manager.kill();
+        let killed = cluster.manager.kill();
         let created = clients
             .into_iter()
             .flat_map(|client| client.join().expect("no panic"));
         let created: Vec<(String, String)> = created.collect();
         enough.and(killed).map(|()| created)
     })?;
-    pool.manager.start_again()?;
-    pool.wait_until_ready(3)?;
-    let list = pool.call("GET", "/containers/json?all=1", b"")?.json()?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(3)?;
+    let list = cluster.call("GET", "/containers/json?all=1", b"")?.json()?;
     let list = list.as_array().cloned().unwrap_or_default();
     for (name, id) in &acknowledged {
         let found = list.iter().find(|item| item["Id"] == **id);
@@ -456,11 +463,11 @@ fn manager_killed_during_creates(lab: &Lab) -> Result<()> {
 }
 
 fn manager_stopped(lab: &Lab) -> Result<()> {
-    let mut pool = Pool::over(lab)?;
-    pool.ok("run -d --name=it busybox sh -c 'echo begun; sleep 2; echo ended'")?;
-    let follower = pool.on_terminal("logs -f it")?;
+    let mut cluster = Cluster::over(lab)?;
+    cluster.ok("run -d --name=it busybox sh -c 'echo begun; sleep 2; echo ended'")?;
+    let follower = cluster.on_terminal("logs -f it")?;
     follower.expect("begun", WAIT_TIMEOUT)?;
-    pool.manager.stop()?;
+    cluster.manager.stop()?;
     let followed = follower.finish(WAIT_TIMEOUT)?;
     ensure!(
         followed.code == 0 && followed.stdout.contains("ended"),

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use integration::cluster::Cluster;
 use integration::counter::{Counter, Moment, Watcher};
 use integration::harness::{Case, case};
 use integration::lab::{Host, Lab};
-use integration::pool::Pool;
 use integration::registry::Registry;
 use integration::{images, wait};
 
@@ -61,59 +61,59 @@ pub(crate) fn cases() -> Vec<Case> {
 }
 
 /// Gives one node an image that no other has.
-fn only_on(pool: &Pool, host: &Host, name: &str) -> Result<()> {
+fn only_on(cluster: &Cluster, host: &Host, name: &str) -> Result<()> {
     images::create(host, name, 1 << 20)?;
     let id = host.docker(&["images", "-q", name])?;
-    pool.wait_for_output(&format!("images -q {name}"), &id, WAIT_TIMEOUT)
+    cluster.wait_for_output(&format!("images -q {name}"), &id, WAIT_TIMEOUT)
 }
 
 fn has(host: &Host, name: &str) -> Result<bool> {
     Ok(!host.docker(&["images", "-q", name])?.is_empty())
 }
 
-fn until_down(pool: &Pool, host: &Host) -> Result<()> {
+fn until_down(cluster: &Cluster, host: &Host) -> Result<()> {
     let marker = format!("WARNING: node {} is down", host.name());
     wait::until_true("the loss to be noticed", DETECTION_TIMEOUT, || {
-        Ok(pool.run("info")?.stderr.contains(&marker) || pool.ok("info")?.contains(&marker))
+        Ok(cluster.run("info")?.stderr.contains(&marker) || cluster.ok("info")?.contains(&marker))
     })
 }
 
 fn in_use(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("tag busybox some:1")?;
-    only_on(&pool, lab.host(0), "it:1")?;
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("tag busybox some:1")?;
+    only_on(&cluster, lab.host(0), "it:1")?;
     let node = lab.host(1).name();
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "create --name=user -e constraint:node=={node} it:1 true"
     ))?;
-    let id = pool.ok("images -q --no-trunc it:1")?;
-    let output = pool.error_text("rmi it:1")?;
+    let id = cluster.ok("images -q --no-trunc it:1")?;
+    let output = cluster.error_text("rmi it:1")?;
     contains(
         &output,
         "conflict: unable to remove repository reference \"it:1\" (must force) - container ",
     )?;
     contains(&output, &format!("on node {node}"))?;
     contains(
-        &pool.error_text(&format!("rmi {id}"))?,
+        &cluster.error_text(&format!("rmi {id}"))?,
         "(must be forced) - image is being used by stopped container",
     )?;
     for host in [lab.host(0), lab.host(1)] {
         ensure!(has(host, "it:1")?, "{} lost it", host.name());
     }
     // One of two names can be removed even if a container uses the image.
-    pool.assert_output("rmi some:1", "Untagged: some:1")?;
-    pool.ok("rm user")?;
+    cluster.assert_output("rmi some:1", "Untagged: some:1")?;
+    cluster.ok("rm user")?;
     // A mounted image counts as used.
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "create --name=user -e constraint:node=={node} --mount type=image,src=it:1,dst=/it busybox true"
     ))?;
-    pool.assert_error("rmi it:1", "is using its referenced image")?;
-    pool.assert_output("image prune -af", "Total reclaimed space: 0B")?;
+    cluster.assert_error("rmi it:1", "is using its referenced image")?;
+    cluster.assert_output("image prune -af", "Total reclaimed space: 0B")?;
     for host in [lab.host(0), lab.host(1)] {
         ensure!(has(host, "it:1")?, "{} lost it", host.name());
     }
-    pool.ok("rm user")?;
-    contains(&pool.ok("rmi it:1")?, "Untagged: it:1")?;
+    cluster.ok("rm user")?;
+    contains(&cluster.ok("rmi it:1")?, "Untagged: it:1")?;
     for host in lab.hosts() {
         ensure!(!has(host, "it:1")?, "{} has it still", host.name());
     }
@@ -122,127 +122,130 @@ fn in_use(lab: &Lab) -> Result<()> {
 
 /// A forced removal of a used image removes only its name.
 fn forced(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("run --name=made busybox touch /it")?;
-    let id = pool.ok("commit made it:1")?;
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("run --name=made busybox touch /it")?;
+    let id = cluster.ok("commit made it:1")?;
     for host in lab.hosts() {
         let node = host.name();
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "create --name=on-{node} -e constraint:node=={node} it:1 sleep 600"
         ))?;
     }
-    pool.ok("rm made on-host1 on-host2")?;
-    pool.ok("start on-host3")?;
-    pool.assert_output("rmi -f it:1", "Untagged: it:1")?;
-    pool.assert_output("images -q --no-trunc --filter dangling=true", &id)?;
-    pool.ok("rm -f on-host3")?;
-    contains(&pool.ok(&format!("rmi {id}"))?, &format!("Deleted: {id}"))?;
-    pool.assert_output("images -q --filter dangling=true", "")
+    cluster.ok("rm made on-host1 on-host2")?;
+    cluster.ok("start on-host3")?;
+    cluster.assert_output("rmi -f it:1", "Untagged: it:1")?;
+    cluster.assert_output("images -q --no-trunc --filter dangling=true", &id)?;
+    cluster.ok("rm -f on-host3")?;
+    contains(
+        &cluster.ok(&format!("rmi {id}"))?,
+        &format!("Deleted: {id}"),
+    )?;
+    cluster.assert_output("images -q --filter dangling=true", "")
 }
 
 fn moved_while_down(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let host = lab.host(1);
-    only_on(&pool, lab.host(0), "old:1")?;
-    pool.ok("tag old:1 it:1")?;
-    pool.ok(&format!(
+    only_on(&cluster, lab.host(0), "old:1")?;
+    cluster.ok("tag old:1 it:1")?;
+    cluster.ok(&format!(
         "create --name=user -e constraint:node=={} it:1 true",
         host.name()
     ))?;
-    let old = pool.ok("images -q --no-trunc it:1")?;
+    let old = cluster.ok("images -q --no-trunc it:1")?;
     ensure!(has(host, "it:1")?, "it was not brought");
     host.cut()?;
-    until_down(&pool, host)?;
-    pool.ok("tag busybox it:1")?;
+    until_down(&cluster, host)?;
+    cluster.ok("tag busybox it:1")?;
     host.heal()?;
-    pool.wait_until_ready(3)?;
+    cluster.wait_until_ready(3)?;
     wait::until_true("the tag to go", RECOVERY_TIMEOUT, || {
         Ok(!has(host, "it:1")?)
     })?;
     // The image itself is kept.
     host.docker(&["image", "inspect", &old])?;
-    pool.assert_output("inspect -f {{.Image}} user", &old)?;
-    pool.ok("rm user")?;
-    pool.ok("rmi it:1 old:1")?;
-    pool.ok("image prune -f").map(drop)
+    cluster.assert_output("inspect -f {{.Image}} user", &old)?;
+    cluster.ok("rm user")?;
+    cluster.ok("rmi it:1 old:1")?;
+    cluster.ok("image prune -f").map(drop)
 }
 
 fn removed_while_down(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let host = lab.host(1);
     for name in ["some:1", "other:1", "again:1"] {
-        pool.ok(&format!("tag busybox {name}"))?;
+        cluster.ok(&format!("tag busybox {name}"))?;
     }
     host.cut()?;
-    until_down(&pool, host)?;
-    pool.assert_output("rmi some:1", "Untagged: some:1")?;
-    pool.ok("rmi again:1")?;
-    pool.ok("tag busybox again:1")?;
-    let response = pool.call("DELETE", "/images/other:1", b"")?;
+    until_down(&cluster, host)?;
+    cluster.assert_output("rmi some:1", "Untagged: some:1")?;
+    cluster.ok("rmi again:1")?;
+    cluster.ok("tag busybox again:1")?;
+    let response = cluster.call("DELETE", "/images/other:1", b"")?;
     ensure!(
         (response.status, response.header("x-cluster-partial")) == (200, Some("host2=unreachable")),
         "{response:?}"
     );
-    pool.assert_error("image inspect some:1", "No such image: some:1")?;
-    pool.assert_error("rmi some:1", "No such image: some:1")?;
+    cluster.assert_error("image inspect some:1", "No such image: some:1")?;
+    cluster.assert_error("rmi some:1", "No such image: some:1")?;
     host.heal()?;
-    pool.wait_until_ready(3)?;
+    cluster.wait_until_ready(3)?;
     for name in ["some:1", "other:1"] {
         wait::until_true("the removal", RECOVERY_TIMEOUT, || Ok(!has(host, name)?))
             .with_context(|| name.to_owned())?;
-        pool.assert_output(&format!("images -q {name}"), "")?;
+        cluster.assert_output(&format!("images -q {name}"), "")?;
     }
     ensure!(has(host, "again:1")?, "what was wanted again is gone");
-    pool.ok("rmi again:1").map(drop)
+    cluster.ok("rmi again:1").map(drop)
 }
 
 fn of_dead_node(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let host = lab.host(1);
     // A name in a registry that refuses connections at once.
     let used = "127.0.0.1:1/used:1";
-    only_on(&pool, host, "it:1")?;
-    only_on(&pool, host, used)?;
-    pool.ok(&format!(
+    only_on(&cluster, host, "it:1")?;
+    only_on(&cluster, host, used)?;
+    cluster.ok(&format!(
         "create --name=user -e constraint:node=={} {used} true",
         host.name()
     ))?;
     host.kill_engine()?;
-    until_down(&pool, host)?;
+    until_down(&cluster, host)?;
     // If no ready node has the image, the client tries to pull it, though it may be in no registry.
-    let error_text = pool.error_text(&format!("run --rm {used} true"))?;
+    let error_text = cluster.error_text(&format!("run --rm {used} true"))?;
     contains(&error_text, "connection refused; the cluster's own image")?;
     contains(&error_text, "is on no other node: node host2 ")?;
-    pool.assert_output("rmi it:1", "Untagged: it:1")?;
-    pool.assert_error("image inspect it:1", "No such image: it:1")?;
-    pool.assert_error(&format!("rmi {used}"), "is using its referenced image")?;
+    cluster.assert_output("rmi it:1", "Untagged: it:1")?;
+    cluster.assert_error("image inspect it:1", "No such image: it:1")?;
+    cluster.assert_error(&format!("rmi {used}"), "is using its referenced image")?;
     host.start_engine()?;
     host.wait_until_responsive()?;
-    pool.wait_until_ready(3)?;
+    cluster.wait_until_ready(3)?;
     wait::until_true("the removal", RECOVERY_TIMEOUT, || Ok(!has(host, "it:1")?))?;
-    pool.ok("rm user")?;
-    pool.ok(&format!("rmi {used}")).map(drop)
+    cluster.ok("rm user")?;
+    cluster.ok(&format!("rmi {used}")).map(drop)
 }
 
 fn pruned(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    only_on(&pool, lab.host(0), "it:1")?;
+    let cluster = Cluster::over(lab)?;
+    only_on(&cluster, lab.host(0), "it:1")?;
     // Images of the same size would share a layer.
     images::create(lab.host(0), "unused:1", 2 << 20)?;
     wait::until_true("the image to be seen", WAIT_TIMEOUT, || {
-        Ok(!pool.ok("images -q unused:1")?.is_empty())
+        Ok(!cluster.ok("images -q unused:1")?.is_empty())
     })?;
     let node = lab.host(1).name();
     for (name, image) in [("user", "it:1"), ("keeper", "busybox")] {
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "create --name={name} -e constraint:node=={node} {image} true"
         ))?;
     }
-    pool.assert_output(
+    cluster.assert_output(
         "image prune -af --filter label=nosuch",
         "Total reclaimed space: 0B",
     )?;
-    let output = pool.ok("image prune -af")?;
+    let output = cluster.ok("image prune -af")?;
     contains(&output, "untagged: unused:1")?;
     ensure!(
         !output.contains("it:1") && !output.contains("reclaimed space: 0B"),
@@ -253,17 +256,17 @@ fn pruned(lab: &Lab) -> Result<()> {
         ensure!(has(host, name)?, "{} lost {name}", host.name());
     }
     ensure!(!has(lab.host(0), "unused:1")?);
-    pool.ok("rm user")?;
-    contains(&pool.ok("image prune -af")?, "untagged: it:1")?;
+    cluster.ok("rm user")?;
+    contains(&cluster.ok("image prune -af")?, "untagged: it:1")?;
     ensure!(!has(lab.host(0), "it:1")? && !has(lab.host(1), "it:1")?);
-    pool.ok("rm keeper").map(drop)
+    cluster.ok("rm keeper").map(drop)
 }
 
 fn reported(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let since = now();
     lab.host(1).cut()?;
-    until_down(&pool, lab.host(1))?;
+    until_down(&cluster, lab.host(1))?;
     let mut started = Instant::now();
     for (method, path) in [
         ("POST", "/containers/prune"),
@@ -275,7 +278,7 @@ fn reported(lab: &Lab) -> Result<()> {
         ("GET", "/system/df?type=image"),
         ("GET", "/images/json"),
     ] {
-        let response = pool.call(method, path, b"")?;
+        let response = cluster.call(method, path, b"")?;
         ensure!(
             (response.status, response.header("x-cluster-partial"))
                 == (200, Some("host2=unreachable")),
@@ -288,7 +291,7 @@ fn reported(lab: &Lab) -> Result<()> {
         );
         started = Instant::now();
     }
-    let reported = pool.ok(&format!(
+    let reported = cluster.ok(&format!(
         "events --since {since} --until {} --filter type=node --filter event=partial --format '{{{{.Actor.Attributes.name}}}} {{{{.Actor.Attributes.operation}}}}'",
         now()
     ))?;
@@ -303,15 +306,15 @@ fn reported(lab: &Lab) -> Result<()> {
         .map(|operation| format!("host2 {operation}"))
         .join("\n");
     ensure!(reported == expected, "{reported:?}");
-    contains(&pool.ok("system df")?, "Images")
+    contains(&cluster.ok("system df")?, "Images")
 }
 
 fn registry(lab: &Lab) -> Result<()> {
     let registry = Registry::start(lab)?;
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let name = format!("{}/some/it:1", registry.address());
-    pool.ok(&format!("tag busybox {name}"))?;
-    pool.ok(&format!("push {name}"))?;
+    cluster.ok(&format!("tag busybox {name}"))?;
+    cluster.ok(&format!("push {name}"))?;
     let path = format!("/distribution/{name}/json");
     let (_, port) = registry.address().rsplit_once(':').context("no port")?;
     for target in ["DROP", "REJECT"] {
@@ -323,7 +326,7 @@ fn registry(lab: &Lab) -> Result<()> {
         };
         rule("-I")?;
         let started = Instant::now();
-        let response = pool.call("GET", &path, b"")?;
+        let response = cluster.call("GET", &path, b"")?;
         rule("-D")?;
         ensure!(response.status == 200, "{response:?}");
         ensure!(
@@ -334,10 +337,10 @@ fn registry(lab: &Lab) -> Result<()> {
     }
     // No request reaches the public registry.
     let started = Instant::now();
-    let response = pool.call("GET", "/images/search?term=busybox", b"")?;
+    let response = cluster.call("GET", "/images/search?term=busybox", b"")?;
     ensure!(response.status >= 500, "{response:?}");
     ensure!(started.elapsed() < WAIT_TIMEOUT, "{:?}", started.elapsed());
-    pool.ok(&format!("rmi {name}")).map(drop)
+    cluster.ok(&format!("rmi {name}")).map(drop)
 }
 
 /// Runs `work` and kills the node that first got this request, among those that may fail. If it has responded already,
@@ -346,8 +349,8 @@ fn killed_during<T: Send>(
     lab: &Lab,
     may_die: &[usize],
     request: &'static str,
-    work: impl FnOnce(&Pool) -> Result<T> + Send,
-) -> Result<(Pool, T, usize)> {
+    work: impl FnOnce(&Cluster) -> Result<T> + Send,
+) -> Result<(Cluster, T, usize)> {
     killed_at(lab, Moment::Responded, may_die, request, work)
 }
 
@@ -357,8 +360,8 @@ pub(crate) fn killed_at<T: Send>(
     at: Moment,
     may_die: &[usize],
     request: &'static str,
-    work: impl FnOnce(&Pool) -> Result<T> + Send,
-) -> Result<(Pool, T, usize)> {
+    work: impl FnOnce(&Cluster) -> Result<T> + Send,
+) -> Result<(Cluster, T, usize)> {
     let (reported, stopped) = mpsc::channel();
     let (go_on, wait) = mpsc::channel::<()>();
     let once = Arc::new(Mutex::new(Some((reported, wait))));
@@ -384,16 +387,16 @@ pub(crate) fn killed_at<T: Send>(
         })
         .collect::<Result<Vec<_>>>()?;
     let engines: Vec<_> = counters.iter().map(Counter::endpoint).collect();
-    let pool = Pool::of(&engines, &[])?;
+    let cluster = Cluster::of(&engines, &[])?;
     let (outcome, dead) = std::thread::scope(|scope| {
-        let working = scope.spawn(|| work(&pool));
+        let working = scope.spawn(|| work(&cluster));
         let dead = stopped.recv_timeout(WAIT_TIMEOUT);
         let dead = dead.with_context(|| format!("nobody was asked {request}"))?;
         lab.host(dead).kill_engine()?;
         let _ = go_on.send(());
         anyhow::Ok((working.join().expect("no panic")?, dead))
     })?;
-    Ok((pool, outcome, dead))
+    Ok((cluster, outcome, dead))
 }
 
 fn is_about(sent: &str, request: &str) -> bool {
@@ -403,9 +406,9 @@ fn is_about(sent: &str, request: &str) -> bool {
     }
 }
 
-pub(crate) fn is_back(lab: &Lab, pool: &Pool, dead: usize) -> Result<()> {
+pub(crate) fn is_back(lab: &Lab, cluster: &Cluster, dead: usize) -> Result<()> {
     lab.host(dead).recover()?;
-    pool.wait_until_ready(3)
+    cluster.wait_until_ready(3)
 }
 
 fn killed_in_pull(lab: &Lab) -> Result<()> {
@@ -415,15 +418,16 @@ fn killed_in_pull(lab: &Lab) -> Result<()> {
     lab.host(0).docker(&["push", &name])?;
     lab.host(0).docker(&["rmi", &name])?;
     let line = format!("pull {name}");
-    let (pool, output, _) =
-        killed_during(lab, &[1], "POST /images/create", |pool| pool.run(&line))?;
+    let (cluster, output, _) = killed_during(lab, &[1], "POST /images/create", |cluster| {
+        cluster.run(&line)
+    })?;
     ensure!(output.took < WAIT_TIMEOUT && output.code != 0, "{output:?}");
     contains(&format!("{}{}", output.stdout, output.stderr), "host2")?;
     ensure!(has(lab.host(0), &name)? && has(lab.host(2), &name)?);
-    pool.ok(&format!("create --name=it {name} true"))?;
-    is_back(lab, &pool, 1)?;
-    pool.ok("rm it")?;
-    pool.ok(&format!("rmi {name}")).map(drop)
+    cluster.ok(&format!("create --name=it {name} true"))?;
+    is_back(lab, &cluster, 1)?;
+    cluster.ok("rm it")?;
+    cluster.ok(&format!("rmi {name}")).map(drop)
 }
 
 fn killed_in_load(lab: &Lab) -> Result<()> {
@@ -433,27 +437,28 @@ fn killed_in_load(lab: &Lab) -> Result<()> {
     lab.host(0).docker(&["save", "-o", &file, "it:1"])?;
     lab.host(0).docker(&["rmi", "it:1"])?;
     let line = format!("load -i {file}");
-    let (pool, output, _) = killed_during(lab, &[1], "POST /images/load", |pool| pool.run(&line))?;
+    let (cluster, output, _) =
+        killed_during(lab, &[1], "POST /images/load", |cluster| cluster.run(&line))?;
     ensure!(output.took < WAIT_TIMEOUT && output.code != 0, "{output:?}");
     contains(&format!("{}{}", output.stdout, output.stderr), "host2")?;
     ensure!(has(lab.host(0), "it:1")? && has(lab.host(2), "it:1")?);
-    is_back(lab, &pool, 1)?;
-    pool.ok("rmi it:1").map(drop)
+    is_back(lab, &cluster, 1)?;
+    cluster.ok("rmi it:1").map(drop)
 }
 
 fn killed_in_removal(lab: &Lab) -> Result<()> {
     lab.each(|host| host.docker(&["tag", "busybox", "some:1"]).map(drop))?;
-    let (pool, output, _) = killed_during(lab, &[1], "DELETE /images/some", |pool| {
-        pool.run("rmi some:1")
+    let (cluster, output, _) = killed_during(lab, &[1], "DELETE /images/some", |cluster| {
+        cluster.run("rmi some:1")
     })?;
     ensure!(output.took < WAIT_TIMEOUT, "{output:?}");
     ensure!(output.ok()? == "Untagged: some:1");
-    pool.wait_for_output("images -q some:1", "", DETECTION_TIMEOUT)?;
-    is_back(lab, &pool, 1)?;
+    cluster.wait_for_output("images -q some:1", "", DETECTION_TIMEOUT)?;
+    is_back(lab, &cluster, 1)?;
     wait::until_true("the removal", RECOVERY_TIMEOUT, || {
         Ok(!has(lab.host(1), "some:1")?)
     })?;
-    pool.assert_output("images -q some:1", "")
+    cluster.assert_output("images -q some:1", "")
 }
 
 /// Checks that the response came in time and names the failed node.
@@ -468,32 +473,33 @@ fn is_partial(response: &integration::wire::RawResponse, started: Instant) -> Re
 
 fn killed_in_prune(lab: &Lab) -> Result<()> {
     let started = Instant::now();
-    let (pool, response, _) = killed_during(lab, &[1], "POST /images/prune", |pool| {
-        pool.call("POST", "/images/prune", b"")
+    let (cluster, response, _) = killed_during(lab, &[1], "POST /images/prune", |cluster| {
+        cluster.call("POST", "/images/prune", b"")
     })?;
     is_partial(&response, started)?;
-    is_back(lab, &pool, 1)
+    is_back(lab, &cluster, 1)
 }
 
 fn killed_in_df(lab: &Lab) -> Result<()> {
     let started = Instant::now();
-    let (pool, response, _) = killed_during(lab, &[1], "GET /system/df", |pool| {
-        pool.call("GET", "/system/df", b"")
+    let (cluster, response, _) = killed_during(lab, &[1], "GET /system/df", |cluster| {
+        cluster.call("GET", "/system/df", b"")
     })?;
     is_partial(&response, started)?;
-    is_back(lab, &pool, 1)
+    is_back(lab, &cluster, 1)
 }
 
 fn killed_in_save(lab: &Lab) -> Result<()> {
     images::create(lab.host(1), "it:1", 20 << 20)?;
     let dir = tempfile::tempdir()?;
     let line = format!("save -o {} it:1", dir.path().join("it.tar").display());
-    let (pool, output, _) = killed_during(lab, &[1], "GET /images/get", |pool| pool.run(&line))?;
+    let (cluster, output, _) =
+        killed_during(lab, &[1], "GET /images/get", |cluster| cluster.run(&line))?;
     ensure!(output.took < WAIT_TIMEOUT && output.code != 0, "{output:?}");
     contains(&output.stderr, "host2")?;
-    is_back(lab, &pool, 1)?;
-    pool.ok(&line)?;
-    pool.ok("rmi it:1").map(drop)
+    is_back(lab, &cluster, 1)?;
+    cluster.ok(&line)?;
+    cluster.ok("rmi it:1").map(drop)
 }
 
 /// Gives two nodes the same image.
@@ -510,18 +516,19 @@ fn saved_elsewhere(lab: &Lab) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("it.tar").display().to_string();
     let line = format!("save -o {file} it:1");
-    let (pool, output, dead) =
-        killed_during(lab, &[0, 1], "GET /images/get", |pool| pool.run(&line))?;
+    let (cluster, output, dead) = killed_during(lab, &[0, 1], "GET /images/get", |cluster| {
+        cluster.run(&line)
+    })?;
     ensure!(output.took < WAIT_TIMEOUT, "{output:?}");
     output.ok()?;
     lab.host(2).docker(&["load", "-i", &file])?;
     ensure!(has(lab.host(2), "it:1")?, "it was no whole image");
     lab.host(2).docker(&["rmi", "it:1"])?;
-    is_back(lab, &pool, dead)?;
-    drop(pool);
+    is_back(lab, &cluster, dead)?;
+    drop(cluster);
     // Older clients put the name into the path.
-    let (pool, response, dead) = killed_during(lab, &[0, 1], "GET /images/it", |pool| {
-        pool.call("GET", "/images/it:1/get", b"")
+    let (cluster, response, dead) = killed_during(lab, &[0, 1], "GET /images/it", |cluster| {
+        cluster.call("GET", "/images/it:1/get", b"")
     })?;
     ensure!(
         response.status == 200 && response.body.len() > 20 << 20,
@@ -529,8 +536,8 @@ fn saved_elsewhere(lab: &Lab) -> Result<()> {
         response.status,
         response.body.len()
     );
-    is_back(lab, &pool, dead)?;
-    pool.ok("rmi it:1").map(drop)
+    is_back(lab, &cluster, dead)?;
+    cluster.ok("rmi it:1").map(drop)
 }
 
 fn cut_short(lab: &Lab) -> Result<()> {
@@ -538,38 +545,41 @@ fn cut_short(lab: &Lab) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("it.tar");
     let line = format!("save -o {} it:1", file.display());
-    let (pool, output, dead) =
-        killed_at(lab, Moment::Returned, &[0, 1], "GET /images/get", |pool| {
-            pool.run(&line)
-        })?;
+    let (cluster, output, dead) = killed_at(
+        lab,
+        Moment::Returned,
+        &[0, 1],
+        "GET /images/get",
+        |cluster| cluster.run(&line),
+    )?;
     // The client keeps the incomplete file, as with a single engine.
     ensure!(output.took < WAIT_TIMEOUT && output.code != 0, "{output:?}");
     contains(&output.stderr, "unexpected EOF")?;
     // The next request uses the other node.
-    pool.ok(&line)?;
-    is_back(lab, &pool, dead)?;
-    pool.ok("rmi it:1").map(drop)
+    cluster.ok(&line)?;
+    is_back(lab, &cluster, dead)?;
+    cluster.ok("rmi it:1").map(drop)
 }
 
 fn killed_in_build(lab: &Lab) -> Result<()> {
     let dir = tempfile::tempdir()?;
     std::fs::write(dir.path().join("Dockerfile"), "FROM busybox\nRUN sleep 1\n")?;
-    let build = |pool: &Pool| {
-        let mut command = pool.docker().command()?;
+    let build = |cluster: &Cluster| {
+        let mut command = cluster.docker().command()?;
         command
             .env("DOCKER_BUILDKIT", "0")
             .args(["build", "-t", "it:1"])
             .arg(dir.path());
-        pool.docker().finish(&mut command, b"")
+        cluster.docker().finish(&mut command, b"")
     };
-    let (pool, output, dead) = killed_during(lab, &[0, 1, 2], "POST /build", build)?;
+    let (cluster, output, dead) = killed_during(lab, &[0, 1, 2], "POST /build", build)?;
     ensure!(output.took < WAIT_TIMEOUT && output.code != 0, "{output:?}");
     contains(&output.stderr, lab.host(dead).name())?;
     // Another node now builds for this client.
-    build(&pool)?.ok()?;
-    pool.ok("run --rm it:1 true")?;
-    is_back(lab, &pool, dead)?;
-    pool.ok("rmi it:1").map(drop)
+    build(&cluster)?.ok()?;
+    cluster.ok("run --rm it:1 true")?;
+    is_back(lab, &cluster, dead)?;
+    cluster.ok("rmi it:1").map(drop)
 }
 
 /// BuildKit uses hijacked connections, whose content the manager does not read.
@@ -584,13 +594,13 @@ fn lost_building(lab: &Lab, lose: fn(&Host) -> Result<()>) -> Result<()> {
     let counters = hosts.iter().map(|host| Counter::before(&host.tcp()));
     let counters: Vec<_> = counters.collect::<Result<_>>()?;
     let engines: Vec<_> = counters.iter().map(Counter::endpoint).collect();
-    let mut pool = Pool::of(&engines, &[])?;
+    let mut cluster = Cluster::of(&engines, &[])?;
     let dir = tempfile::tempdir()?;
     let dockerfile = dir.path().join("Dockerfile");
     std::fs::write(&dockerfile, "FROM busybox\nRUN echo begun-it; sleep 600\n")?;
     let build = |output: &Path| -> Result<Command> {
         let output = std::fs::File::create(output)?;
-        let mut command = pool.docker().command()?;
+        let mut command = cluster.docker().command()?;
         command
             .env("DOCKER_BUILDKIT", "1")
             .args(["build", "--progress=plain", "-t", "it:1"])
@@ -632,17 +642,17 @@ fn lost_building(lab: &Lab, lose: fn(&Host) -> Result<()>) -> Result<()> {
     let status = build(&file)?.status()?;
     ensure!(status.success(), "{}", output());
     ensure!(builder().is_some_and(|next| next != dead), "the same node");
-    pool.ok("run --rm it:1 true")?;
-    is_back(lab, &pool, dead)?;
+    cluster.ok("run --rm it:1 true")?;
+    is_back(lab, &cluster, dead)?;
     // A client that is the first to hit the failure must also fail over to the next node. After an unexplained
     // connection error it would assume that the engine lacks BuildKit.
     lose(lab.host(dead))?;
-    pool.ok("builder prune -f")?;
-    is_back(lab, &pool, dead)?;
-    pool.ok("rmi it:1")?;
+    cluster.ok("builder prune -f")?;
+    is_back(lab, &cluster, dead)?;
+    cluster.ok("rmi it:1")?;
     // No remains of the build may delay the stop.
     let started = Instant::now();
-    pool.manager.stop()?;
+    cluster.manager.stop()?;
     ensure!(
         started.elapsed() < DETECTION_TIMEOUT,
         "{:?}",

@@ -7,11 +7,11 @@ use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use integration::cluster::Cluster;
 use integration::compose::Project;
 use integration::harness::{Case, case};
 use integration::images::noise;
 use integration::lab::{Host, Lab};
-use integration::pool::Pool;
 use integration::wait;
 
 use crate::{WAIT_TIMEOUT, contains};
@@ -90,92 +90,92 @@ fn address_of<'a>(lab: &'a Lab, node: &str) -> Result<&'a str> {
 }
 
 fn both(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let port = free_port()?;
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "run -d --name=web --hostname=web -p {port}:80 {HOSTNAME_SERVER}"
     ))?;
-    let node = address_of(lab, &pool.node_of("web")?)?;
+    let node = address_of(lab, &cluster.node_of("web")?)?;
     wait_for_response(node, port, "web")?;
     wait_for_response(MANAGER, port, "web")?;
     wait_for_response("[::1]", port, "web")?;
     let shown = format!("{node}:{port}");
-    pool.assert_output("port web 80", &shown)?;
+    cluster.assert_output("port web 80", &shown)?;
     contains(
-        &pool.ok("ps --format {{.Ports}}")?,
+        &cluster.ok("ps --format {{.Ports}}")?,
         &format!("{shown}->80/tcp"),
     )?;
     // The port is open only while the container runs.
-    pool.ok("stop -t 0 web")?;
+    cluster.ok("stop -t 0 web")?;
     wait_until_refused(port)?;
-    pool.ok("start web")?;
+    cluster.ok("start web")?;
     wait_for_response(MANAGER, port, "web")?;
-    pool.ok("rm -f web")?;
+    cluster.ok("rm -f web")?;
     wait_until_refused(port)?;
     // A port published on one address of the node is not opened at the manager.
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "run -d --name=own -p 127.0.0.1:{port}:80 {HOSTNAME_SERVER}"
     ))?;
     wait::until("its server", WAIT_TIMEOUT, || {
-        pool.ok("exec own wget -q -O - 127.0.0.1:80").map(Some)
+        cluster.ok("exec own wget -q -O - 127.0.0.1:80").map(Some)
     })?;
     wait_until_refused(port)
 }
 
 fn on_ipv6_alone(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let port = free_port()?;
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "run -d --name=six -p '[::]:{port}:80' {HOSTNAME_SERVER}"
     ))?;
-    pool.assert_output("port six", &format!("80/tcp -> [::]:{port}"))?;
-    pool.assert_output("ps --format {{.Ports}}", &format!("[::]:{port}->80/tcp"))?;
+    cluster.assert_output("port six", &format!("80/tcp -> [::]:{port}"))?;
+    cluster.assert_output("ps --format {{.Ports}}", &format!("[::]:{port}->80/tcp"))?;
     ensure!(
         TcpStream::connect((MANAGER, port)).is_err(),
         "the manager listens on it"
     );
     // The port is free in IPv4, even on the same node.
-    let node = pool.node_of("six")?;
-    pool.ok(&format!(
+    let node = cluster.node_of("six")?;
+    cluster.ok(&format!(
         "run -d --name=four --hostname=four -p 0.0.0.0:{port}:80 -e constraint:node=={node} {HOSTNAME_SERVER}"
     ))?;
     wait_for_response(MANAGER, port, "four")
 }
 
 fn of_a_node(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let port = free_port()?;
     for host in lab.hosts() {
         let (name, address) = (host.name(), host.address());
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run -d --name=on-{name} -p {address}:{port}:80 --hostname={name} {HOSTNAME_SERVER}"
         ))?;
         wait_for_response(address, port, name)?;
-        let node = pool.node_of(&format!("on-{name}"))?;
+        let node = cluster.node_of(&format!("on-{name}"))?;
         ensure!(node == name, "{address} of {name} is on {node}");
         let port = free_port()?;
-        pool.assert_error(
+        cluster.assert_error(
             &format!("run -p {address}:{port}:80 -e constraint:node!={name} {HOSTNAME_SERVER}"),
             &format!("excluded by address {address}, which is on {name}"),
         )?;
     }
     // No node has this address. The container is created, and the engine's own error is shown.
-    let error_text = pool.error_text(&format!(
+    let error_text = cluster.error_text(&format!(
         "run --name=lost -p 192.0.2.1:{port}:80 {HOSTNAME_SERVER}"
     ))?;
     contains(&error_text, "cannot assign requested address")?;
-    let node = pool.node_of("lost")?;
+    let node = cluster.node_of("lost")?;
     contains(&error_text, &format!("(on node {node})"))
 }
 
 /// As with an engine, the port opens before the start returns and closes before the stop returns.
 fn at_once(lab: &Lab) -> Result<()> {
     const ROUNDS: usize = 30;
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let port = free_port()?;
-    pool.ok(&format!("create --name=web -p {port}:80 busybox sleep 600"))?;
+    cluster.ok(&format!("create --name=web -p {port}:80 busybox sleep 600"))?;
     let change = |change: &str| {
-        let response = pool.call("POST", &format!("/containers/web/{change}"), b"")?;
+        let response = cluster.call("POST", &format!("/containers/web/{change}"), b"")?;
         ensure!(response.status == 204, "{change}: {}", response.text());
         // No server runs in the container, so a connection may end at once.
         let refused = TcpStream::connect((MANAGER, port)).err();
@@ -193,9 +193,9 @@ fn at_once(lab: &Lab) -> Result<()> {
 
 fn long(lab: &Lab) -> Result<()> {
     const BYTES: usize = 32 << 20;
-    let pool = Pool::over(lab)?;
-    pool.ok("run -d --name=echo --stop-signal=KILL -p 80 busybox nc -ll -p 80 -e cat")?;
-    let port = number(&pool, "echo")?;
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("run -d --name=echo --stop-signal=KILL -p 80 busybox nc -ll -p 80 -e cat")?;
+    let port = number(&cluster, "echo")?;
     wait::until("the first echo", WAIT_TIMEOUT, || {
         let mut stream = TcpStream::connect((MANAGER, port))?;
         stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
@@ -226,17 +226,17 @@ fn long(lab: &Lab) -> Result<()> {
 }
 
 /// Returns the host port of the container's port 80.
-fn number(pool: &Pool, name: &str) -> Result<u16> {
-    let shown = pool.ok(&format!("port {name} 80"))?;
+fn number(cluster: &Cluster, name: &str) -> Result<u16> {
+    let shown = cluster.ok(&format!("port {name} 80"))?;
     let (_, number) = shown.rsplit_once(':').context("no port")?;
     Ok(number.parse()?)
 }
 
 fn random(lab: &Lab) -> Result<()> {
-    let mut pool = Pool::of(&lab.endpoints(), &["--random-ports=21000-21999"])?;
+    let mut cluster = Cluster::of(&lab.endpoints(), &["--random-ports=21000-21999"])?;
     let names: Vec<String> = (0..12).map(|round| format!("web-{round}")).collect();
     let run = &|name: &str| {
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run -d --name={name} --hostname={name} -p 80 {HOSTNAME_SERVER}"
         ))
     };
@@ -252,54 +252,54 @@ fn random(lab: &Lab) -> Result<()> {
     let mut ports = BTreeSet::new();
     let mut nodes = BTreeSet::new();
     for name in &names {
-        let number = number(&pool, name)?;
+        let number = number(&cluster, name)?;
         ensure!((21_000..22_000).contains(&number), "{name} has {number}");
         ensure!(ports.insert(number), "two have {number}");
         wait_for_response(MANAGER, number, name)?;
-        nodes.insert(pool.node_of(name)?);
+        nodes.insert(cluster.node_of(name)?);
     }
     ensure!(nodes.len() == 3, "{nodes:?}");
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "run -d --name=all --hostname=all -P --expose 80 {HOSTNAME_SERVER}"
     ))?;
-    let all = number(&pool, "all")?;
+    let all = number(&cluster, "all")?;
     ensure!(
         (21_000..22_000).contains(&all) && ports.insert(all),
         "-P got {all}"
     );
     wait_for_response(MANAGER, all, "all")?;
-    pool.ok("commit --change 'EXPOSE 80' all exposing")?;
-    pool.ok("run -d --name=image --hostname=image -P exposing")?;
-    let image = number(&pool, "image")?;
+    cluster.ok("commit --change 'EXPOSE 80' all exposing")?;
+    cluster.ok("run -d --name=image --hostname=image -P exposing")?;
+    let image = number(&cluster, "image")?;
     ensure!(
         (21_000..22_000).contains(&image) && ports.insert(image),
         "-P got {image}"
     );
     wait_for_response(MANAGER, image, "image")?;
-    let before = number(&pool, "web-0")?;
-    pool.ok("restart -t 0 web-0")?;
-    ensure!(number(&pool, "web-0")? == before, "it has another port");
-    pool.ok("stop -t 0 web-0")?;
-    pool.ok("start web-0")?;
+    let before = number(&cluster, "web-0")?;
+    cluster.ok("restart -t 0 web-0")?;
+    ensure!(number(&cluster, "web-0")? == before, "it has another port");
+    cluster.ok("stop -t 0 web-0")?;
+    cluster.ok("start web-0")?;
     wait_for_response(MANAGER, before, "web-0")?;
-    pool.manager.kill()?;
-    pool.manager.start_again()?;
-    pool.wait_until_ready(3)?;
-    ensure!(number(&pool, "web-0")? == before, "it has another port");
+    cluster.manager.kill()?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(3)?;
+    ensure!(number(&cluster, "web-0")? == before, "it has another port");
     wait_for_response(MANAGER, before, "web-0")?;
     // The port is reserved while the container is stopped, and free once it is removed.
-    pool.ok("stop -t 0 web-0")?;
-    let again = number_of_all(&pool, 6)?;
+    cluster.ok("stop -t 0 web-0")?;
+    let again = number_of_all(&cluster, 6)?;
     ensure!(!again.contains(&before), "{before} was given away");
     Ok(())
 }
 
-fn number_of_all(pool: &Pool, count: usize) -> Result<BTreeSet<u16>> {
+fn number_of_all(cluster: &Cluster, count: usize) -> Result<BTreeSet<u16>> {
     let mut numbers = BTreeSet::new();
     for round in 0..count {
         let name = format!("more-{round}");
-        pool.ok(&format!("run -d --name={name} -p 80 {HOSTNAME_SERVER}"))?;
-        numbers.insert(number(pool, &name)?);
+        cluster.ok(&format!("run -d --name={name} -p 80 {HOSTNAME_SERVER}"))?;
+        numbers.insert(number(cluster, &name)?);
     }
     Ok(numbers)
 }
@@ -328,14 +328,14 @@ impl Perl {
 fn taken(lab: &Lab) -> Result<()> {
     let host = lab.host(0);
     let endpoints = [host.tcp()];
-    let pool = Pool::of(&endpoints, &["--random-ports=24000-24000"])?;
+    let cluster = Cluster::of(&endpoints, &["--random-ports=24000-24000"])?;
     let listen = "$s = IO::Socket::INET->new(LocalPort => 24000, Listen => 1) or die; sleep 60";
     let listener = Perl::start(host, &[], listen)?;
     let address: SocketAddr = format!("{}:24000", host.address()).parse()?;
     wait::until_true("the listener", WAIT_TIMEOUT, || {
         Ok(TcpStream::connect(address).is_ok())
     })?;
-    let refused = pool.error_text(&format!(
+    let refused = cluster.error_text(&format!(
         "run -d --name=web --hostname=web -p 80 {HOSTNAME_SERVER}"
     ))?;
     contains(
@@ -343,12 +343,12 @@ fn taken(lab: &Lab) -> Result<()> {
         "the cluster chose host port 24000/tcp for this container",
     )?;
     contains(&refused, "remove the container and create it again")?;
-    pool.assert_error(
+    cluster.assert_error(
         &format!("run -d -p 80 {HOSTNAME_SERVER}"),
         "all tcp ports from 24000 to 24000 are taken",
     )?;
     listener.end()?;
-    pool.ok("start web")?;
+    cluster.ok("start web")?;
     wait_for_response(MANAGER, 24_000, "web")
 }
 
@@ -356,7 +356,7 @@ fn taken(lab: &Lab) -> Result<()> {
 /// container.
 fn own(lab: &Lab) -> Result<()> {
     const ELSEWHERE: &str = "127.0.0.2";
-    let pool = Pool::of(
+    let cluster = Cluster::of(
         &lab.endpoints(),
         &[
             "--random-ports=24100-24101",
@@ -365,11 +365,15 @@ fn own(lab: &Lab) -> Result<()> {
     )?;
     let tcp = TcpListener::bind((ELSEWHERE, 24_100))?;
     let _udp = UdpSocket::bind((ELSEWHERE, 24_101))?;
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "run -d --name=web --hostname=web -p 80 -p 53/udp {HOSTNAME_SERVER}"
     ))?;
-    ensure!(number(&pool, "web")? == 24_101, "{}", number(&pool, "web")?);
-    contains(&pool.ok("port web 53/udp")?, ":24100")?;
+    ensure!(
+        number(&cluster, "web")? == 24_101,
+        "{}",
+        number(&cluster, "web")?
+    );
+    contains(&cluster.ok("port web 53/udp")?, ":24100")?;
     wait_for_response(ELSEWHERE, 24_101, "web")?;
     ensure!(
         TcpStream::connect((MANAGER, 24_101)).is_err(),
@@ -377,7 +381,7 @@ fn own(lab: &Lab) -> Result<()> {
     );
     // A request for exactly this port gets a warning, and gets the port once it is free.
     let run = format!("run -d --name=asked --hostname=asked -p 24100:80 {HOSTNAME_SERVER}");
-    let requested = pool.run(&run)?;
+    let requested = cluster.run(&run)?;
     contains(
         &requested.stderr,
         "port 24100/tcp is not open at the manager: another process on its machine is using the port",
@@ -387,50 +391,50 @@ fn own(lab: &Lab) -> Result<()> {
 }
 
 fn range(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for name in ["one", "two"] {
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run -d --name={name} -p 22100-22101:80 {HOSTNAME_SERVER}"
         ))?;
     }
-    let numbers = BTreeSet::from([number(&pool, "one")?, number(&pool, "two")?]);
+    let numbers = BTreeSet::from([number(&cluster, "one")?, number(&cluster, "two")?]);
     ensure!(numbers == BTreeSet::from([22_100, 22_101]), "{numbers:?}");
     // Both ports are taken in the cluster. The third container still gets one of them, on a node where it is free.
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "run -d --name=three -p 22100-22101:80 {HOSTNAME_SERVER}"
     ))?;
-    let third = number(&pool, "three")?;
+    let third = number(&cluster, "three")?;
     ensure!((22_100..=22_101).contains(&third), "{third}");
     Ok(())
 }
 
-fn three(lab: &Lab, port: u16) -> Result<Pool> {
-    let pool = Pool::of(
+fn three(lab: &Lab, port: u16) -> Result<Cluster> {
+    let cluster = Cluster::of(
         &lab.endpoints(),
         &["--log=info,flotilla::balance::tcp=debug"],
     )?;
     // The container outlives its server.
     let server = "sh -c 'hostname >/tmp/index.html; httpd -p 80 -h /tmp; exec sleep 600'";
     for name in ["web-a", "web-b", "web-c"] {
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run -d --name={name} --hostname={name} --label com.flotilla.entry=web --stop-signal=KILL -p {port}:80 busybox {server}"
         ))?;
     }
-    let all = ["web-a", "web-b", "web-c"].map(|name| pool.node_of(name));
+    let all = ["web-a", "web-b", "web-c"].map(|name| cluster.node_of(name));
     let nodes: BTreeSet<String> = all.into_iter().collect::<Result<_>>()?;
     ensure!(nodes.len() == 3, "{nodes:?}");
     wait::until_true("all three to answer", WAIT_TIMEOUT, || {
         Ok(answers(port, 6).is_ok_and(|answers| answers.len() == 3))
     })?;
-    Ok(pool)
+    Ok(cluster)
 }
 
 fn balanced(lab: &Lab) -> Result<()> {
     let port = free_port()?;
-    let pool = three(lab, port)?;
+    let cluster = three(lab, port)?;
     let counts = answers(port, 30)?;
     ensure!(counts.values().all(|count| *count == 10), "{counts:?}");
-    pool.ok("rm -f web-b")?;
+    cluster.ok("rm -f web-b")?;
     wait::until_true("two to answer", WAIT_TIMEOUT, || {
         Ok(answers(port, 4)?.len() == 2)
     })?;
@@ -439,14 +443,14 @@ fn balanced(lab: &Lab) -> Result<()> {
 
 fn dead(lab: &Lab) -> Result<()> {
     let port = free_port()?;
-    let pool = three(lab, port)?;
+    let cluster = three(lab, port)?;
     // The server is dead but the container still runs. Only a failing connection can show that.
-    pool.ok("exec web-b killall -KILL httpd")?;
+    cluster.ok("exec web-b killall -KILL httpd")?;
     let counts = answers(port, 30)?;
     ensure!(counts.keys().eq(["web-a", "web-c"]), "{counts:?}");
     // The manager learns of an exit no earlier than its clients, yet no new connection may fail.
     let ended = std::thread::scope(|scope| {
-        let killed = scope.spawn(|| pool.ok("kill web-a"));
+        let killed = scope.spawn(|| cluster.ok("kill web-a"));
         let started = Instant::now();
         while started.elapsed() < Duration::from_secs(2) {
             let requested = Instant::now();
@@ -480,9 +484,9 @@ fn tolerate(error: &anyhow::Error) -> Result<()> {
 
 fn cut(lab: &Lab) -> Result<()> {
     let port = free_port()?;
-    let pool = three(lab, port)?;
+    let cluster = three(lab, port)?;
     let host = lab.host(1);
-    let (logged, started) = (pool.manager.log().len(), Instant::now());
+    let (logged, started) = (cluster.manager.log().len(), Instant::now());
     host.cut()?;
     // Before the loss is detected, connections skip the container on that node. Afterwards it is left out.
     for _ in 0..24 {
@@ -492,7 +496,7 @@ fn cut(lab: &Lab) -> Result<()> {
         ensure!(took < Duration::from_secs(3), "{took:?}");
     }
     // A backend that failed is ejected for five seconds, so only one connection in that time waits for it.
-    let log = pool.manager.log();
+    let log = cluster.manager.log();
     let attempts = log[logged..]
         .lines()
         .filter(|line| line.contains("skipped") && line.contains("node=host2"));
@@ -501,28 +505,28 @@ fn cut(lab: &Lab) -> Result<()> {
         attempts <= 1 + started.elapsed().as_secs() / 5,
         "{attempts} connections waited for one lost node"
     );
-    pool.wait_until_ready(2)?;
+    cluster.wait_until_ready(2)?;
     let counts = answers(port, 10)?;
     ensure!(counts.len() == 2, "{counts:?}");
     host.heal()?;
-    pool.wait_until_ready(3)?;
+    cluster.wait_until_ready(3)?;
     wait::until_true("all three to answer", WAIT_TIMEOUT, || {
         Ok(answers(port, 6)?.len() == 3)
     })
 }
 
 fn unrelated(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let port = free_port()?;
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "run -d --name=first --hostname=first -p {port}:80 {HOSTNAME_SERVER}"
     ))?;
     wait_for_response(MANAGER, port, "first")?;
-    let second = pool.run(&format!(
+    let second = cluster.run(&format!(
         "run -d --name=second --hostname=second -p {port}:80 {HOSTNAME_SERVER}"
     ))?;
-    let node = pool.node_of("second")?;
-    ensure!(node != pool.node_of("first")?);
+    let node = cluster.node_of("second")?;
+    ensure!(node != cluster.node_of("first")?);
     contains(
         &second.stderr,
         &format!("port {port} of the cluster is routed to container first"),
@@ -536,17 +540,17 @@ fn unrelated(lab: &Lab) -> Result<()> {
         "{counts:?}"
     );
     // Once the first is removed, the second gets the port.
-    pool.ok("rm -f first")?;
+    cluster.ok("rm -f first")?;
     wait_for_response(MANAGER, port, "second")
 }
 
 /// As on an engine, a container is reachable before its health check has passed. If another container is healthy,
 /// that one is preferred.
 fn health(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let port = free_port()?;
     let run = |name: &str| {
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run -d --name={name} --hostname={name} --label com.flotilla.entry=web --stop-signal=KILL -p {port}:80 \
              --health-cmd='test -e /well' --health-interval=300ms --health-retries=1 {HOSTNAME_SERVER}"
         ))
@@ -558,18 +562,18 @@ fn health(lab: &Lab) -> Result<()> {
         "the port is closed"
     );
     wait_for_response(MANAGER, port, "one")?;
-    pool.wait_for_output(
+    cluster.wait_for_output(
         "inspect -f {{.State.Health.Status}} one",
         "unhealthy",
         WAIT_TIMEOUT,
     )?;
     wait_for_response(MANAGER, port, "one")?;
     run("two")?;
-    pool.ok("exec two touch /well")?;
+    cluster.ok("exec two touch /well")?;
     wait::until_true("the healthy one alone to answer", WAIT_TIMEOUT, || {
         Ok(answers(port, 6)?.get("two") == Some(&6))
     })?;
-    pool.ok("exec two rm /well")?;
+    cluster.ok("exec two rm /well")?;
     wait::until_true("both to answer", WAIT_TIMEOUT, || {
         Ok(answers(port, 6)?.len() == 2)
     })
@@ -580,14 +584,14 @@ const ECHO: &str = "$s = IO::Socket::INET->new(LocalPort => 7, Proto => 'udp') o
                     while ($from = $s->recv($it, 9999)) { $s->send($it, 0, $from) }";
 
 fn udp(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let port = free_port()?;
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "run -d --name=echo --stop-signal=KILL -p {port}:7/udp busybox sleep 600"
     ))?;
-    let host = lab.host_named(&pool.node_of("echo")?)?;
+    let host = lab.host_named(&cluster.node_of("echo")?)?;
     // The image has no UDP server, so the host's perl runs one in the container's network namespace.
-    let pid = pool.ok("inspect -f {{.State.Pid}} echo")?;
+    let pid = cluster.ok("inspect -f {{.State.Pid}} echo")?;
     let echo = Perl::start(host, &["nsenter", "--net", "--target", &pid, "--"], ECHO)?;
     let clients: Vec<UdpSocket> = (0..3)
         .map(|_| {
@@ -607,12 +611,12 @@ fn udp(lab: &Lab) -> Result<()> {
             Ok(received.is_ok_and(|length| buffer[..length] == *sent.as_bytes()))
         })?;
     }
-    pool.ok("rm -f echo")?;
+    cluster.ok("rm -f echo")?;
     echo.end()
 }
 
 fn compose(lab: &Lab) -> Result<()> {
-    let pool = Pool::of(&lab.endpoints(), &["--random-ports=23000-23999"])?;
+    let cluster = Cluster::of(&lab.endpoints(), &["--random-ports=23000-23999"])?;
     let port = free_port()?;
     let file = format!(
         "
@@ -631,7 +635,7 @@ services:
     deploy: {{ replicas: 3 }}
 "
     );
-    let project = Project::new(&pool, "it", &file)?;
+    let project = Project::new(&cluster, "it", &file)?;
     project.ok("up -d")?;
     wait_for_response(MANAGER, port, "web")?;
     let shown = project.ok("port any 80")?;
@@ -654,10 +658,10 @@ services:
 fn beside(lab: &Lab) -> Result<()> {
     let (here, there) = (lab.host(0), lab.host(1));
     let manager = integration::flotilla::Flotilla::start_beside(here, &[here.unix(), there.tcp()])?;
-    let pool = Pool::behind(manager, 2)?;
+    let cluster = Cluster::behind(manager, 2)?;
     let port = 8080;
     let on = |host: &Host, name: &str| {
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run -d --name={name} --hostname={name} -e constraint:node=={} --stop-signal=KILL -p {port}:80 {HOSTNAME_SERVER}",
             host.name()
         ))
@@ -669,36 +673,36 @@ fn beside(lab: &Lab) -> Result<()> {
     // A container on the manager's own host gets the port, although the manager listened on it.
     on(here, "near")?;
     wait_for_response(here.address(), port, "near")?;
-    pool.ok("restart -t 0 near")?;
+    cluster.ok("restart -t 0 near")?;
     wait_for_response(here.address(), port, "near")?;
     // It keeps the port while it is stopped, and while its engine is down and returns.
-    pool.ok("stop -t 0 near")?;
+    cluster.ok("stop -t 0 near")?;
     std::thread::sleep(Duration::from_secs(2));
     ensure!(
         call(here.address(), port).is_err(),
         "the manager took the port"
     );
-    pool.ok("start near")?;
+    cluster.ok("start near")?;
     wait_for_response(here.address(), port, "near")?;
-    pool.ok("update --restart=always near")?;
+    cluster.ok("update --restart=always near")?;
     here.kill_engine()?;
     std::thread::sleep(Duration::from_secs(2));
     here.recover()?;
     wait_for_response(here.address(), port, "near")?;
-    pool.wait_until_ready(2)?;
+    cluster.wait_until_ready(2)?;
     // Once it is removed, the other container gets the port immediately.
-    pool.ok("rm -f near")?;
+    cluster.ok("rm -f near")?;
     let output = call(here.address(), port)?;
     ensure!(output == "far", "{output}");
     Ok(())
 }
 
 fn off(lab: &Lab) -> Result<()> {
-    let pool = Pool::of(&lab.endpoints(), &["--entry-point=off"])?;
+    let cluster = Cluster::of(&lab.endpoints(), &["--entry-point=off"])?;
     let port = free_port()?;
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "run -d --name=web --hostname=web -p {port}:80 {HOSTNAME_SERVER}"
     ))?;
-    wait_for_response(address_of(lab, &pool.node_of("web")?)?, port, "web")?;
+    wait_for_response(address_of(lab, &cluster.node_of("web")?)?, port, "web")?;
     wait_until_refused(port)
 }

@@ -1,9 +1,9 @@
 //! Labels inherited from an image or forged by a client do not change how the cluster classifies a container.
 
 use anyhow::{Result, ensure};
+use integration::cluster::Cluster;
 use integration::harness::{Case, case};
 use integration::lab::Lab;
-use integration::pool::Pool;
 
 use crate::{WAIT_TIMEOUT, contains, now};
 
@@ -15,7 +15,7 @@ pub(crate) fn cases() -> Vec<Case> {
 }
 
 fn of_an_image(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let id = "0a".repeat(16);
     let host = lab.host(0);
     host.docker(&["create", "--name=base", "busybox"])?;
@@ -29,36 +29,36 @@ fn of_an_image(lab: &Lab) -> Result<()> {
             format!("{name}:1"),
         );
         host.docker(&["commit", "-c", &label, "base", &image])?;
-        pool.wait_for_output(
+        cluster.wait_for_output(
             &format!("images --format {{{{.Tag}}}} {name}"),
             "1",
             WAIT_TIMEOUT,
         )?;
         let since = now();
-        pool.ok(&format!("run -di --name={name} {image} cat"))?;
+        cluster.ok(&format!("run -di --name={name} {image} cat"))?;
         let state = format!("ps -a --filter name={name} --format {{{{.State}}}}");
-        pool.assert_output(&state, "running")?;
+        cluster.assert_output(&state, "running")?;
         // The manager learns of this from the container's events alone.
-        let node = pool.node_of(name)?;
-        let engine = (0..pool.size())
+        let node = cluster.node_of(name)?;
+        let engine = (0..cluster.size())
             .map(|index| lab.host(index))
             .find(|it| it.name() == node);
         engine.unwrap_or(host).docker(&["kill", name])?;
-        pool.wait_for_output(&state, "exited", WAIT_TIMEOUT)?;
+        cluster.wait_for_output(&state, "exited", WAIT_TIMEOUT)?;
         let events = format!(
             "events --since {since} --until {} -f container={name}",
             now()
         );
-        contains(&pool.ok(&events)?, "container create")?;
-        pool.ok(&format!("rm {name}"))?;
+        contains(&cluster.ok(&events)?, "container create")?;
+        cluster.ok(&format!("rm {name}"))?;
     }
     // The removal of the last switch takes the switch image with it, and no other.
-    pool.ok("network create -d overlay --attachable wide")?;
-    pool.ok(&format!(
+    cluster.ok("network create -d overlay --attachable wide")?;
+    cluster.ok(&format!(
         "run --rm --network wide -e constraint:node=={} busybox true",
         host.name()
     ))?;
-    pool.ok("network rm wide")?;
+    cluster.ok("network rm wide")?;
     let labelled = [
         "images",
         "--format={{.Repository}}",
@@ -71,30 +71,30 @@ fn of_an_image(lab: &Lab) -> Result<()> {
 }
 
 fn of_a_task(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("swarm init")?;
-    pool.ok(
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("swarm init")?;
+    cluster.ok(
         "service create -d --name web --no-resolve-image --stop-signal KILL busybox sleep 600",
     )?;
-    let service = pool.ok("service inspect -f {{.ID}} web")?;
+    let service = cluster.ok("service inspect -f {{.ID}} web")?;
     let label = format!("com.docker.swarm.service.id={}", service.trim());
     let tasks = format!("ps --filter label={label} --format {{{{.State}}}}");
-    pool.wait_for_output(&tasks, "running", WAIT_TIMEOUT)?;
-    let task = pool.ok(&format!("ps -q --filter label={label}"))?;
-    pool.ok(&format!(
+    cluster.wait_for_output(&tasks, "running", WAIT_TIMEOUT)?;
+    let task = cluster.ok(&format!("ps -q --filter label={label}"))?;
+    cluster.ok(&format!(
         "commit -c 'LABEL com.flotilla.restart=always com.flotilla.strategy=binpack' {} copy:1",
         task.trim()
     ))?;
-    let inherited = pool.run("run -di --name=inherited copy:1 cat")?;
+    let inherited = cluster.run("run -di --name=inherited copy:1 cat")?;
     contains(&inherited.stderr, "com.flotilla.strategy was not applied")?;
-    let forged = pool.run(&format!("run -di --name=forged -l {label} busybox cat"))?;
+    let forged = cluster.run(&format!("run -di --name=forged -l {label} busybox cat"))?;
     contains(&forged.stderr, "reserved for the cluster")?;
     inherited.ok()?;
     forged.ok()?;
-    pool.assert_output(&tasks, "running")?;
-    let node = pool.node_of("inherited")?;
+    cluster.assert_output(&tasks, "running")?;
+    let node = cluster.node_of("inherited")?;
     let format = r#"{{index .Config.Labels "com.flotilla.restart"}}"#;
-    for host in (0..pool.size())
+    for host in (0..cluster.size())
         .map(|index| lab.host(index))
         .filter(|it| it.name() == node)
     {

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use integration::cluster::Cluster;
 use integration::harness::{Case, case};
 use integration::lab::{Host, Lab};
-use integration::pool::Pool;
 use integration::wait;
 
 use crate::WAIT_TIMEOUT;
@@ -91,21 +91,21 @@ const OPERATIONS: &[(&str, Expected)] = &[
 ];
 
 fn all_at_once(lab: &Lab, lose: fn(&Host) -> Result<()>) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let host = lab.host(1);
     let here = host.name();
     let there = |arguments: &str| {
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run -d --stop-signal=KILL -e constraint:node=={here} {arguments}"
         ))
     };
     for name in ["net", "free"] {
-        pool.ok(&format!("network create {name}"))?;
+        cluster.ok(&format!("network create {name}"))?;
     }
     there("--name=in-net --network=net busybox sleep 600")?;
     there("--name=with-data -v data:/data busybox sleep 600")?;
     for name in ["bound", "loose"] {
-        pool.ok(&format!("volume create {here}/{name}"))?;
+        cluster.ok(&format!("volume create {here}/{name}"))?;
     }
     let mut lines = Vec::new();
     for (number, (line, ends)) in OPERATIONS.iter().enumerate() {
@@ -119,7 +119,7 @@ fn all_at_once(lab: &Lab, lose: fn(&Host) -> Result<()>) -> Result<()> {
     std::thread::scope(|scope| {
         let runs: Vec<_> = lines
             .iter()
-            .map(|(line, ends)| scope.spawn(|| ends_so(&pool, line, *ends, here)))
+            .map(|(line, ends)| scope.spawn(|| ends_so(&cluster, line, *ends, here)))
             .collect();
         let wrong: Vec<String> = runs
             .into_iter()
@@ -130,12 +130,12 @@ fn all_at_once(lab: &Lab, lose: fn(&Host) -> Result<()>) -> Result<()> {
         Ok(())
     })?;
     host.recover()?;
-    pool.wait_until_ready(3)?;
-    settled(lab, &pool)
+    cluster.wait_until_ready(3)?;
+    settled(lab, &cluster)
 }
 
-fn ends_so(pool: &Pool, line: &str, ends: Expected, node: &str) -> Result<()> {
-    let output = pool.run(line)?;
+fn ends_so(cluster: &Cluster, line: &str, ends: Expected, node: &str) -> Result<()> {
+    let output = cluster.run(line)?;
     let took = output.took;
     ensure!(
         took < NODE_DOWN_TIMEOUT,
@@ -152,7 +152,7 @@ fn ends_so(pool: &Pool, line: &str, ends: Expected, node: &str) -> Result<()> {
 }
 
 /// Checks that the manager shows exactly what the engines have, and that all removals were carried out.
-fn settled(lab: &Lab, pool: &Pool) -> Result<()> {
+fn settled(lab: &Lab, cluster: &Cluster) -> Result<()> {
     for (what, list) in [
         ("containers", "ps -a --format {{.Names}}"),
         ("volumes", "volume ls -q"),
@@ -168,14 +168,14 @@ fn settled(lab: &Lab, pool: &Pool) -> Result<()> {
                         ensure!(there.insert(name.to_owned()), "two of {name}");
                     }
                 }
-                let mut shown = lines(&pool.ok(list)?);
+                let mut shown = lines(&cluster.ok(list)?);
                 // This volume is only recorded; no engine has it yet.
                 shown.remove("fresh");
                 Ok(shown == there)
             },
         )?;
     }
-    let names = lines(&pool.ok("ps -a --format {{.Names}}")?);
+    let names = lines(&cluster.ok("ps -a --format {{.Names}}")?);
     for gone in ["there", "beside", "netted", "stored"] {
         ensure!(!names.contains(gone), "{gone} was refused, and is there");
     }
@@ -183,7 +183,7 @@ fn settled(lab: &Lab, pool: &Pool) -> Result<()> {
     let removed = OPERATIONS.iter().position(|(line, _)| *line == "rm -f X");
     let removed = removed.context("no forced removal")?;
     ensure!(!names.contains(&format!("own-{removed}")), "{names:?}");
-    let volumes = lines(&pool.ok("volume ls -q")?);
+    let volumes = lines(&cluster.ok("volume ls -q")?);
     // The engine may still have carried out a request that failed with "not reachable", so `bound` may exist or not.
     ensure!(
         volumes.contains("data") && !volumes.contains("loose"),
@@ -191,7 +191,7 @@ fn settled(lab: &Lab, pool: &Pool) -> Result<()> {
     );
     // The names of refused containers are free.
     for name in ["there", "beside", "netted", "stored"] {
-        pool.ok(&format!("run -d --name={name} busybox sleep 600"))?;
+        cluster.ok(&format!("run -d --name={name} busybox sleep 600"))?;
     }
     Ok(())
 }

@@ -1,9 +1,9 @@
 //! Finding a container by every kind of name and ID, and by list filters.
 
 use anyhow::{Context, Result, ensure};
+use integration::cluster::Cluster;
 use integration::harness::{Case, case};
 use integration::lab::Lab;
-use integration::pool::Pool;
 
 use crate::contains;
 
@@ -23,11 +23,11 @@ pub(crate) fn cases() -> Vec<Case> {
 }
 
 fn by_all_names(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let id = pool.ok("run -d --name=web busybox sleep 600")?;
-    pool.ok("run -d --name=webby busybox sleep 600")?;
-    let node = pool.node_of("web")?;
-    let node_id = pool.ok("inspect -f {{.Node.ID}} web")?;
+    let cluster = Cluster::over(lab)?;
+    let id = cluster.ok("run -d --name=web busybox sleep 600")?;
+    cluster.ok("run -d --name=webby busybox sleep 600")?;
+    let node = cluster.node_of("web")?;
+    let node_id = cluster.ok("inspect -f {{.Node.ID}} web")?;
     let names = [
         "web".to_owned(),
         "/web".to_owned(),
@@ -38,43 +38,44 @@ fn by_all_names(lab: &Lab) -> Result<()> {
         format!("{node_id}/web"),
     ];
     for name in &names {
-        pool.assert_output(&format!("exec {name} echo hi"), "hi")
+        cluster
+            .assert_output(&format!("exec {name} echo hi"), "hi")
             .context(name.clone())?;
-        pool.assert_output(&format!("container inspect -f {{{{.Id}}}} {name}"), &id)?;
+        cluster.assert_output(&format!("container inspect -f {{{{.Id}}}} {name}"), &id)?;
     }
     let other = lab.hosts().iter().find(|host| host.name() != node);
     let other = other.context("no other host")?.name();
-    pool.assert_error(
+    cluster.assert_error(
         &format!("stop {other}/web"),
         &format!("No such container: {other}/web"),
     )?;
-    pool.assert_error("stop we", "No such container: we")?;
-    pool.assert_output(&format!("rm -f {node}/web"), &format!("{node}/web"))
+    cluster.assert_error("stop we", "No such container: we")?;
+    cluster.assert_output(&format!("rm -f {node}/web"), &format!("{node}/web"))
 }
 
 fn ambiguous(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     // Seventeen IDs have only sixteen possible first digits, so two of them begin with the same one.
     let mut ids: Vec<String> = Vec::new();
     let prefix = loop {
-        let id = pool.ok("create busybox true")?;
+        let id = cluster.ok("create busybox true")?;
         let twin = ids.iter().find(|other| other[..1] == id[..1]);
         if twin.is_some() {
             break id[..1].to_owned();
         }
         ids.push(id);
     };
-    pool.assert_error(
+    cluster.assert_error(
         &format!("start {prefix}"),
         &format!("multiple IDs found with provided prefix: {prefix}"),
     )?;
-    let response = pool.call("GET", &format!("/containers/{prefix}/json"), b"")?;
+    let response = cluster.call("GET", &format!("/containers/{prefix}/json"), b"")?;
     ensure!(response.status == 400, "{response:?}");
     Ok(())
 }
 
 fn unknown(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for line in [
         "logs nosuch",
         "start nosuch",
@@ -95,7 +96,7 @@ fn unknown(lab: &Lab) -> Result<()> {
         "port nosuch",
         "stats --no-stream nosuch",
     ] {
-        let error_text = pool.error_text(line)?;
+        let error_text = cluster.error_text(line)?;
         let expected = if line.contains('/') && !line.contains(':') {
             "No such container: nosuch/nosuch"
         } else {
@@ -104,11 +105,11 @@ fn unknown(lab: &Lab) -> Result<()> {
         contains(&error_text, expected).with_context(|| format!("docker {line}"))?;
     }
     // The CLI requests every kind of object, and then prints its own message.
-    pool.assert_error("inspect nosuch", "no such object: nosuch")
+    cluster.assert_error("inspect nosuch", "no such object: nosuch")
 }
 
 fn strange_names(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for name in [
         "json",
         "containers",
@@ -118,24 +119,24 @@ fn strange_names(lab: &Lab) -> Result<()> {
         "exec",
         "start",
     ] {
-        let id = pool.ok(&format!("run -d --name={name} busybox sleep 600"))?;
-        pool.assert_output(&format!("inspect -f {{{{.Id}}}} {name}"), &id)?;
-        pool.assert_output(&format!("exec {name} echo hi"), "hi")?;
-        pool.assert_output(&format!("stop -t 0 {name}"), name)?;
-        pool.assert_output(&format!("rm {name}"), name)?;
+        let id = cluster.ok(&format!("run -d --name={name} busybox sleep 600"))?;
+        cluster.assert_output(&format!("inspect -f {{{{.Id}}}} {name}"), &id)?;
+        cluster.assert_output(&format!("exec {name} echo hi"), "hi")?;
+        cluster.assert_output(&format!("stop -t 0 {name}"), name)?;
+        cluster.assert_output(&format!("rm {name}"), name)?;
     }
-    pool.assert_output("ps -aq", "")
+    cluster.assert_output("ps -aq", "")
 }
 
 fn filters(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("run -d --name=one -l app=web -l tier=front -p 8080:80 busybox sleep 600")?;
-    pool.ok("run -d --name=two -l app=web busybox sleep 600")?;
-    pool.ends_with("run --name=over -l app=job busybox sh -c 'exit 3'", 3)?;
-    pool.ok("create --name=made busybox true")?;
-    let first = pool.ok("inspect -f {{.Id}} one")?;
-    let node = pool.node_of("one")?;
-    let on_node = pool.ok("ps -a --format '{{.Names}} {{.Label \"com.flotilla.node\"}}'")?;
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("run -d --name=one -l app=web -l tier=front -p 8080:80 busybox sleep 600")?;
+    cluster.ok("run -d --name=two -l app=web busybox sleep 600")?;
+    cluster.ends_with("run --name=over -l app=job busybox sh -c 'exit 3'", 3)?;
+    cluster.ok("create --name=made busybox true")?;
+    let first = cluster.ok("inspect -f {{.Id}} one")?;
+    let node = cluster.node_of("one")?;
+    let on_node = cluster.ok("ps -a --format '{{.Names}} {{.Label \"com.flotilla.node\"}}'")?;
     let mut on_node: Vec<&str> = on_node
         .lines()
         .filter_map(|line| line.split_once(' '))
@@ -175,7 +176,7 @@ fn filters(lab: &Lab) -> Result<()> {
         ("--filter health=none", "one\ntwo"),
     ];
     let check = |line: &str, expected: &str| {
-        let listed = pool.ok(&format!("ps {line} --format {{{{.Names}}}}"))?;
+        let listed = cluster.ok(&format!("ps {line} --format {{{{.Names}}}}"))?;
         let mut names: Vec<&str> = listed.lines().collect();
         names.sort_unstable();
         ensure!(
@@ -195,36 +196,36 @@ fn filters(lab: &Lab) -> Result<()> {
         &on_node,
     )?;
     check("-a --filter node=nosuch", "")?;
-    pool.assert_error("ps --filter nosuch=x", "invalid filter 'nosuch'")?;
-    pool.assert_error(
+    cluster.assert_error("ps --filter nosuch=x", "invalid filter 'nosuch'")?;
+    cluster.assert_error(
         "ps --filter status=nosuch",
         "invalid filter 'status=nosuch'",
     )?;
-    pool.assert_error("ps --filter since=nosuch", "No such container: nosuch")?;
-    pool.assert_output("ps -q --no-trunc --filter name=one", &first)?;
-    pool.assert_output("ps -q --filter name=one", &first[..12])?;
-    let size = pool.ok("ps -s --filter name=one --format {{.Size}}")?;
+    cluster.assert_error("ps --filter since=nosuch", "No such container: nosuch")?;
+    cluster.assert_output("ps -q --no-trunc --filter name=one", &first)?;
+    cluster.assert_output("ps -q --filter name=one", &first[..12])?;
+    let size = cluster.ok("ps -s --filter name=one --format {{.Size}}")?;
     contains(&size, "virtual")
 }
 
 fn limits(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for name in ["c1", "c2", "c3", "c4", "c5"] {
-        pool.ok(&format!("create --name={name} busybox true"))?;
+        cluster.ok(&format!("create --name={name} busybox true"))?;
     }
     let names = "--format {{.Names}}";
-    pool.assert_output(&format!("ps -n 3 {names}"), "c5\nc4\nc3")?;
-    pool.assert_output(&format!("ps -l {names}"), "c5")?;
-    pool.assert_output(&format!("ps -a {names}"), "c5\nc4\nc3\nc2\nc1")?;
-    pool.assert_output(&format!("ps -n 2 --filter before=c4 {names}"), "c3\nc2")?;
-    pool.assert_output(&format!("ps {names}"), "")
+    cluster.assert_output(&format!("ps -n 3 {names}"), "c5\nc4\nc3")?;
+    cluster.assert_output(&format!("ps -l {names}"), "c5")?;
+    cluster.assert_output(&format!("ps -a {names}"), "c5\nc4\nc3\nc2\nc1")?;
+    cluster.assert_output(&format!("ps -n 2 --filter before=c4 {names}"), "c3\nc2")?;
+    cluster.assert_output(&format!("ps {names}"), "")
 }
 
 fn names_with_node(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let noded = Pool::of(&lab.endpoints(), &["--names=node"])?;
-    pool.ok("run -d --name=web busybox sleep 600")?;
-    let node = pool.node_of("web")?;
+    let cluster = Cluster::over(lab)?;
+    let noded = Cluster::of(&lab.endpoints(), &["--names=node"])?;
+    cluster.ok("run -d --name=web busybox sleep 600")?;
+    let node = cluster.node_of("web")?;
     // The CLI shows a name with a slash only with `--no-trunc`.
     let both = format!("{node}/web,web");
     noded.wait_for_output(
@@ -246,15 +247,15 @@ fn names_with_node(lab: &Lab) -> Result<()> {
         noded.assert_output(&line, &both)?;
     }
     noded.assert_output(&format!("exec {node}/web echo hi"), "hi")?;
-    pool.assert_output("ps --format {{.Names}}", "web")
+    cluster.assert_output("ps --format {{.Names}}", "web")
 }
 
 fn misnamed(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("run -d --name=web -e constraint:node==host1 busybox sleep 600")?;
-    pool.ok("run -d --name=db -e constraint:node==host2 busybox sleep 600")?;
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("run -d --name=web -e constraint:node==host1 busybox sleep 600")?;
+    cluster.ok("run -d --name=db -e constraint:node==host2 busybox sleep 600")?;
     let host = lab.host(0);
-    let id = pool.ok("inspect -f {{.Id}} web")?;
+    let id = cluster.ok("inspect -f {{.Id}} web")?;
     let named = |expected: &str| {
         let named = || Ok(host.docker(&["inspect", "-f", "{{.Name}}", &id])? == expected);
         integration::wait::until_true(
@@ -266,50 +267,50 @@ fn misnamed(lab: &Lab) -> Result<()> {
     // The name is free on its own node, but another container of the cluster has it.
     host.docker(&["rename", "web", "db"])?;
     named("/web")?;
-    pool.wait_for_output(
+    cluster.wait_for_output(
         &format!("inspect -f {{{{.Name}}}} {id}"),
         "/web",
         crate::WAIT_TIMEOUT,
     )?;
-    pool.assert_output("inspect -f {{.Node.Name}} db", "host2")?;
+    cluster.assert_output("inspect -f {{.Node.Name}} db", "host2")?;
     // A rename to a free name is adopted.
     host.docker(&["rename", "web", "site"])?;
-    pool.wait_for_output("inspect -f {{.Id}} site", &id, crate::WAIT_TIMEOUT)?;
+    cluster.wait_for_output("inspect -f {{.Id}} site", &id, crate::WAIT_TIMEOUT)?;
     named("/site")
 }
 
 fn twins(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for host in &lab.hosts()[..2] {
         host.docker(&["run", "-d", "--name=twin", "busybox", "sleep", "600"])?;
     }
     let both = "ps -q --filter name=twin";
     integration::wait::until_true("both to be seen", crate::WAIT_TIMEOUT, || {
-        Ok(pool.ok(both)?.lines().count() == 2)
+        Ok(cluster.ok(both)?.lines().count() == 2)
     })?;
-    let error_text = pool.error_text("stop -t 0 twin")?;
+    let error_text = cluster.error_text("stop -t 0 twin")?;
     contains(&error_text, "container name twin exists on host1 and host2")?;
     contains(&error_text, "host1/twin, host2/twin")?;
-    pool.assert_output("stop -t 0 host2/twin", "host2/twin")?;
+    cluster.assert_output("stop -t 0 host2/twin", "host2/twin")?;
     ensure!(
         lab.host(0).docker(&["ps", "-q"])?.lines().count() == 1,
         "the wrong one stopped"
     );
-    let error_text = pool.error_text("run --name=twin busybox true")?;
+    let error_text = cluster.error_text("run --name=twin busybox true")?;
     contains(
         &error_text,
         "The container name \"/twin\" is already in use by container",
     )?;
     for share in SHARES {
         let line = format!("create {}", share.replace("NAME", "twin"));
-        let error_text = pool.error_text(&line)?;
+        let error_text = cluster.error_text(&line)?;
         contains(
             &error_text,
             "container name twin exists on host1 and host2: use host1/twin, host2/twin or an ID",
         )
         .context(line)?;
     }
-    pool.ok("rm -f host1/twin host2/twin").map(drop)
+    cluster.ok("rm -f host1/twin host2/twin").map(drop)
 }
 
 /// All kinds of dependencies between containers.
@@ -323,13 +324,13 @@ const SHARES: [&str; 6] = [
 ];
 
 fn shared(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("network create host2/pair")?;
-    let id = pool.ok(
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("network create host2/pair")?;
+    let id = cluster.ok(
         "run -d --name=shared --ipc=shareable -v /data -e constraint:node==host2 busybox sh -c \
          'touch /data/it; sleep 600'",
     )?;
-    pool.ok("network connect pair shared")?;
+    cluster.ok("network connect pair shared")?;
     let qualified = format!("host2/{}", &id[..12]);
     for name in ["shared", "host2/shared", &qualified] {
         for share in SHARES {
@@ -338,10 +339,11 @@ fn shared(lab: &Lab) -> Result<()> {
                 continue;
             }
             let line = share.replace("NAME", name);
-            pool.ok(&format!("run --name=with {line}"))?;
-            pool.assert_output("inspect -f {{.Node.Name}} with", "host2")
+            cluster.ok(&format!("run --name=with {line}"))?;
+            cluster
+                .assert_output("inspect -f {{.Node.Name}} with", "host2")
                 .with_context(|| line.clone())?;
-            pool.ok("rm with")?;
+            cluster.ok("rm with")?;
         }
     }
     Ok(())

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use integration::cluster::Cluster;
 use integration::compose::Project;
 use integration::counter::Counter;
 use integration::harness::{Case, case};
 use integration::lab::{Host, Lab};
-use integration::pool::Pool;
 use integration::{wait, wire};
 use serde_json::Value;
 
@@ -83,19 +83,19 @@ pub(crate) fn comes_to_nothing(lab: &Lab) -> Result<()> {
 }
 
 fn nowhere(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let id = pool.ok("network create -d bridge --label a=b --subnet 10.177.0.0/24 front")?;
+    let cluster = Cluster::over(lab)?;
+    let id = cluster.ok("network create -d bridge --label a=b --subnet 10.177.0.0/24 front")?;
     ensure!(id.len() == 64, "{id}");
     assert_no_leftovers(lab)?;
-    pool.assert_output("network ls -q --no-trunc --filter name=front", &id)?;
-    pool.assert_output("network ls -q --no-trunc --filter label=a=b", &id)?;
-    pool.assert_output("network ls -q --no-trunc --filter dangling=true", &id)?;
-    pool.assert_output(
+    cluster.assert_output("network ls -q --no-trunc --filter name=front", &id)?;
+    cluster.assert_output("network ls -q --no-trunc --filter label=a=b", &id)?;
+    cluster.assert_output("network ls -q --no-trunc --filter dangling=true", &id)?;
+    cluster.assert_output(
         "network ls -q --filter dangling=false --filter type=custom",
         "",
     )?;
     for reference in ["front", &id, &id[..12]] {
-        let shown = pool.inspect(reference)?;
+        let shown = cluster.inspect(reference)?;
         ensure!(shown["Id"] == *id && shown["Name"] == "front", "{shown}");
         ensure!(
             shown["Driver"] == "bridge" && shown["Scope"] == "local",
@@ -108,17 +108,17 @@ fn nowhere(lab: &Lab) -> Result<()> {
         );
         ensure!(shown["Containers"] == serde_json::json!({}), "{shown}");
     }
-    pool.assert_error(
+    cluster.assert_error(
         "network create front",
         "network with name front already exists",
     )?;
-    pool.assert_output("network rm front", "front")?;
-    pool.assert_error("network inspect front", "network front not found")?;
-    pool.ok("network create front").map(drop)
+    cluster.assert_output("network rm front", "front")?;
+    cluster.assert_error("network inspect front", "network front not found")?;
+    cluster.ok("network create front").map(drop)
 }
 
 fn bad(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for body in [
         "",
         "{",
@@ -155,7 +155,7 @@ fn bad(lab: &Lab) -> Result<()> {
         r#"{"Name":"x","Driver":"ipvlan","Options":{"ipvlan_mode":"foo"}}"#,
         r#"{"Name":"x","Driver":"ipvlan","Options":{"ipvlan_flag":"foo"}}"#,
     ] {
-        let actual = pool.call("POST", "/networks/create", body.as_bytes())?;
+        let actual = cluster.call("POST", "/networks/create", body.as_bytes())?;
         let reference = wire::call(
             &lab.host(0).tcp(),
             "POST",
@@ -171,9 +171,9 @@ fn bad(lab: &Lab) -> Result<()> {
             "{body}: {actual:?}, an engine: {reference:?}"
         );
     }
-    pool.assert_output("network ls -q --filter type=custom", "")?;
-    pool.assert_error("network create -d overlay -o encrypted x", "encrypted")?;
-    pool.assert_error(
+    cluster.assert_output("network ls -q --filter type=custom", "")?;
+    cluster.assert_error("network create -d overlay -o encrypted x", "encrypted")?;
+    cluster.assert_error(
         "network create --config-only host1/x",
         "configuration networks are not supported on a cluster endpoint",
     )?;
@@ -182,46 +182,46 @@ fn bad(lab: &Lab) -> Result<()> {
     let address = endpoint.trim_start_matches("tcp://");
     let address = address.split(':').next().unwrap_or_default();
     for name in ["x", "host1/x"] {
-        pool.assert_error(
+        cluster.assert_error(
             &format!("network create --subnet {address}/32 {name}"),
             &format!("holds {address}, the address of node host2"),
         )?;
     }
     // Only the engine of the node can detect this conflict.
-    pool.ok("network create --subnet 10.178.0.0/24 one")?;
-    pool.ok("network create --subnet 10.178.0.0/24 two")?;
-    pool.ok("run -d --name=c1 --network one -e constraint:node==host1 busybox sleep 600")?;
-    pool.assert_error(
+    cluster.ok("network create --subnet 10.178.0.0/24 one")?;
+    cluster.ok("network create --subnet 10.178.0.0/24 two")?;
+    cluster.ok("run -d --name=c1 --network one -e constraint:node==host1 busybox sleep 600")?;
+    cluster.assert_error(
         "run -d --name=c2 --network two -e constraint:node==host1 busybox sleep 600",
         "network two cannot be created on node host1: ",
     )?;
-    pool.ok("run -d --name=c2 --network two -e constraint:node!=host1 busybox sleep 600")?;
+    cluster.ok("run -d --name=c2 --network two -e constraint:node!=host1 busybox sleep 600")?;
     // A name that engines already have is taken, including one of an unmanaged network.
     lab.host(2).docker(&["network", "create", "theirs"])?;
-    pool.wait_for_output(
+    cluster.wait_for_output(
         "network ls -q --filter name=theirs --format {{.Name}}",
         "theirs",
         WAIT_TIMEOUT,
     )?;
-    pool.assert_error(
+    cluster.assert_error(
         "network create theirs",
         "network with name theirs already exists",
     )
 }
 
 fn joined(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let id = pool.ok("network create front")?;
-    let since = pool.ok("info -f {{.SystemTime}}")?;
-    pool.ok("run -d --name=web --network front --network-alias www busybox sleep 600")?;
-    let node = pool.node_of("web")?;
+    let cluster = Cluster::over(lab)?;
+    let id = cluster.ok("network create front")?;
+    let since = cluster.ok("info -f {{.SystemTime}}")?;
+    cluster.ok("run -d --name=web --network front --network-alias www busybox sleep 600")?;
+    let node = cluster.node_of("web")?;
     for (name, reference) in [("a1", "front"), ("a2", &*id), ("a3", &id[..10])] {
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run -d --name={name} --network {reference} busybox sleep 600"
         ))?;
-        ensure!(pool.node_of(name)? == node, "{name} is on another node");
-        pool.ok(&format!("exec {name} ping -c 1 -W 5 www"))?;
-        let shown = pool.inspect(name)?;
+        ensure!(cluster.node_of(name)? == node, "{name} is on another node");
+        cluster.ok(&format!("exec {name} ping -c 1 -W 5 www"))?;
+        let shown = cluster.inspect(name)?;
         ensure!(shown["HostConfig"]["NetworkMode"] == reference, "{shown}");
         ensure!(
             shown["NetworkSettings"]["Networks"]["front"]["NetworkID"] == *id,
@@ -233,8 +233,8 @@ fn joined(lab: &Lab) -> Result<()> {
         "{:?}",
         holders(lab, "front")?
     );
-    pool.assert_output(&format!("network ls -q --no-trunc --filter id={id}"), &id)?;
-    let shown = pool.inspect("front")?;
+    cluster.assert_output(&format!("network ls -q --no-trunc --filter id={id}"), &id)?;
+    let shown = cluster.inspect("front")?;
     ensure!(
         shown["Id"] == *id && shown["Labels"] == serde_json::json!({}),
         "{shown}"
@@ -242,12 +242,12 @@ fn joined(lab: &Lab) -> Result<()> {
     let there = shown["Containers"].as_object().map(serde_json::Map::len);
     ensure!(there == Some(4), "{shown}");
     for filter in ["front", &*id, &id[..12]] {
-        let names = pool.ok(&format!(
+        let names = cluster.ok(&format!(
             "ps --filter network={filter} --format {{{{.Names}}}}"
         ))?;
         ensure!(names.lines().count() == 4, "{filter}: {names}");
     }
-    let list = pool.call("GET", "/containers/json", b"")?.json()?;
+    let list = cluster.call("GET", "/containers/json", b"")?.json()?;
     let ids = list.as_array().into_iter().flatten();
     for item in ids {
         ensure!(
@@ -255,7 +255,7 @@ fn joined(lab: &Lab) -> Result<()> {
             "{item}"
         );
     }
-    let events = pool.ok(&format!(
+    let events = cluster.ok(&format!(
         "events --since {since} --until {} --filter type=network --filter network={id} --format {{{{.Action}}}}",
         now()
     ))?;
@@ -263,12 +263,12 @@ fn joined(lab: &Lab) -> Result<()> {
         events == "create\nconnect\nconnect\nconnect\nconnect",
         "{events}"
     );
-    let all = pool.ok(&format!(
+    let all = cluster.ok(&format!(
         "events --since {since} --until {} --filter type=network --format {{{{.Actor.ID}}}}",
         now()
     ))?;
     ensure!(all.lines().all(|actor| actor == id), "{all}");
-    pool.assert_error(
+    cluster.assert_error(
         "run -d --network front -e constraint:node!=HERE busybox true"
             .replace("HERE", &node)
             .as_str(),
@@ -277,236 +277,242 @@ fn joined(lab: &Lab) -> Result<()> {
 }
 
 fn leaves(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let id = pool.ok("network create front")?;
-    pool.ok("run -d --name=web --network front -e constraint:node==host1 busybox sleep 600")?;
-    pool.ok("create --name=made --network front busybox true")?;
+    let cluster = Cluster::over(lab)?;
+    let id = cluster.ok("network create front")?;
+    cluster.ok("run -d --name=web --network front -e constraint:node==host1 busybox sleep 600")?;
+    cluster.ok("create --name=made --network front busybox true")?;
     ensure!(
         holders(lab, "front")? == ["host1"],
         "{:?}",
         holders(lab, "front")?
     );
     // A stopped container keeps the network.
-    pool.ok("rm -f web")?;
-    pool.ok("start made")?;
-    pool.ok("rm -f made")?;
+    cluster.ok("rm -f web")?;
+    cluster.ok("start made")?;
+    cluster.ok("rm -f made")?;
     comes_to_nothing(lab)?;
-    pool.assert_output("network ls -q --no-trunc --filter name=front", &id)?;
-    pool.ok("run -d --name=web --network front -e constraint:node==host2 busybox sleep 600")?;
+    cluster.assert_output("network ls -q --no-trunc --filter name=front", &id)?;
+    cluster.ok("run -d --name=web --network front -e constraint:node==host2 busybox sleep 600")?;
     ensure!(
         holders(lab, "front")? == ["host2"],
         "{:?}",
         holders(lab, "front")?
     );
-    pool.assert_output(
+    cluster.assert_output(
         "inspect -f {{.NetworkSettings.Networks.front.NetworkID}} web",
         &id,
     )?;
-    pool.ok("rm -f web")?;
-    pool.ok("network rm front")?;
+    cluster.ok("rm -f web")?;
+    cluster.ok("network rm front")?;
     assert_no_leftovers(lab)?;
     // The same with containers that remove themselves.
-    pool.ok("network create front")?;
+    cluster.ok("network create front")?;
     for _ in 0..3 {
-        pool.ok("run --rm --network front busybox true")?;
+        cluster.ok("run --rm --network front busybox true")?;
     }
-    pool.ok("network rm front")?;
+    cluster.ok("network rm front")?;
     assert_no_leftovers(lab)
 }
 
 fn pinned(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let id = pool.ok("network create host2/where")?;
+    let cluster = Cluster::over(lab)?;
+    let id = cluster.ok("network create host2/where")?;
     ensure!(
         holders(lab, "where")? == ["host2"],
         "{:?}",
         holders(lab, "where")?
     );
-    pool.assert_output("network inspect -f {{.Name}} where", "where")?;
-    pool.assert_output("network inspect -f {{.Id}} host2/where", &id)?;
-    pool.assert_output(
+    cluster.assert_output("network inspect -f {{.Name}} where", "where")?;
+    cluster.assert_output("network inspect -f {{.Id}} host2/where", &id)?;
+    cluster.assert_output(
         "network ls -q --no-trunc --filter node=host2 --filter type=custom",
         &id,
     )?;
-    pool.assert_output("network ls -q --filter node=host1 --filter type=custom", "")?;
-    pool.ok("run -d --name=c1 --network where busybox sleep 600")?;
-    pool.ok("run -d --name=c2 --network host2/where busybox sleep 600")?;
+    cluster.assert_output("network ls -q --filter node=host1 --filter type=custom", "")?;
+    cluster.ok("run -d --name=c1 --network where busybox sleep 600")?;
+    cluster.ok("run -d --name=c2 --network host2/where busybox sleep 600")?;
     ensure!(
-        pool.node_of("c1")? == "host2" && pool.node_of("c2")? == "host2",
+        cluster.node_of("c1")? == "host2" && cluster.node_of("c2")? == "host2",
         "elsewhere"
     );
-    pool.assert_error(
+    cluster.assert_error(
         "run -d --network where -e constraint:node==host1 busybox true",
         "network where, which is on host2",
     )?;
-    pool.ok("rm -f c1 c2")?;
+    cluster.ok("rm -f c1 c2")?;
     ensure!(
         holders(lab, "where")? == ["host2"],
         "{:?}",
         holders(lab, "where")?
     );
-    pool.assert_error(
+    cluster.assert_error(
         "network create host1/where",
         "network with name where already exists",
     )?;
     // If a node is given, its engine refuses at once, and no record remains.
-    pool.ok("network create --subnet 10.181.0.0/24 host1/one")?;
-    pool.assert_error(
+    cluster.ok("network create --subnet 10.181.0.0/24 host1/one")?;
+    cluster.assert_error(
         "network create --subnet 10.181.0.0/24 host1/two",
         "network two cannot be created on node host1: ",
     )?;
-    pool.assert_output("network ls -q --filter name=two", "")?;
-    pool.ok("network rm one")?;
-    pool.ok("network rm where")?;
+    cluster.assert_output("network ls -q --filter name=two", "")?;
+    cluster.ok("network rm one")?;
+    cluster.ok("network rm where")?;
     assert_no_leftovers(lab)
 }
 
 fn connected(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for node in ["host1", "host2"] {
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run -d --name=on-{node} -e constraint:node=={node} busybox sleep 600"
         ))?;
     }
-    let id = pool.ok("network create --subnet 10.179.0.0/24 front")?;
-    pool.ok("network connect --alias it --ip 10.179.0.9 front on-host1")?;
+    let id = cluster.ok("network create --subnet 10.179.0.0/24 front")?;
+    cluster.ok("network connect --alias it --ip 10.179.0.9 front on-host1")?;
     ensure!(
         holders(lab, "front")? == ["host1"],
         "{:?}",
         holders(lab, "front")?
     );
-    let shown = pool.inspect("on-host1")?;
+    let shown = cluster.inspect("on-host1")?;
     let endpoint = &shown["NetworkSettings"]["Networks"]["front"];
     ensure!(
         endpoint["NetworkID"] == *id && endpoint["IPAddress"] == "10.179.0.9",
         "{endpoint}"
     );
-    pool.ok("run --rm --network front busybox ping -c 1 -W 5 it")?;
-    pool.assert_error(
+    cluster.ok("run --rm --network front busybox ping -c 1 -W 5 it")?;
+    cluster.assert_error(
         "network connect front on-host2",
         "network front is on node host1, not on node host2",
     )?;
-    pool.assert_error("network connect front nosuch", "No such container: nosuch")?;
-    pool.assert_error(
+    cluster.assert_error("network connect front nosuch", "No such container: nosuch")?;
+    cluster.assert_error(
         "network connect nosuch on-host1",
         "network nosuch not found",
     )?;
-    pool.assert_error("network rm front", "has active endpoints")?;
+    cluster.assert_error("network rm front", "has active endpoints")?;
     // The engine refuses in the same way, and nothing changes.
-    pool.assert_error(
+    cluster.assert_error(
         "network connect front on-host1",
         "already exists in network",
     )?;
     for force in ["", "-f "] {
-        pool.assert_error(
+        cluster.assert_error(
             &format!("network disconnect {force}front on-host2"),
             "is not connected to",
         )?;
     }
     // A container that has left is reported as not connected, whether its node still has the network or not.
-    pool.ok("network disconnect front on-host1")?;
+    cluster.ok("network disconnect front on-host1")?;
     let apart = format!(
         "container {} is not connected to ",
-        pool.inspect("on-host1")?["Id"].as_str().unwrap_or_default()
+        cluster.inspect("on-host1")?["Id"]
+            .as_str()
+            .unwrap_or_default()
     );
     for _ in 0..3 {
-        pool.assert_error("network disconnect front on-host1", &apart)?;
-        pool.assert_error("network disconnect -f front on-host1", &apart)?;
+        cluster.assert_error("network disconnect front on-host1", &apart)?;
+        cluster.assert_error("network disconnect -f front on-host1", &apart)?;
     }
     comes_to_nothing(lab)?;
-    pool.assert_error(
+    cluster.assert_error(
         "network disconnect -f front nosuch",
         "endpoint nosuch not found",
     )?;
-    pool.assert_output(
+    cluster.assert_output(
         "inspect -f '{{len .NetworkSettings.Networks}}' on-host1",
         "1",
     )?;
     // The network is on no node again, so another container can use it on its node, whether it runs or not.
-    pool.ok("stop -t 0 on-host2")?;
-    pool.ok(&format!("network connect {} on-host2", &id[..12]))?;
+    cluster.ok("stop -t 0 on-host2")?;
+    cluster.ok(&format!("network connect {} on-host2", &id[..12]))?;
     ensure!(
         holders(lab, "front")? == ["host2"],
         "{:?}",
         holders(lab, "front")?
     );
-    pool.ok("start on-host2")?;
-    pool.assert_output(
+    cluster.ok("start on-host2")?;
+    cluster.assert_output(
         "inspect -f {{.NetworkSettings.Networks.front.NetworkID}} on-host2",
         &id,
     )?;
-    pool.ok("rm -f on-host2")?;
+    cluster.ok("rm -f on-host2")?;
     comes_to_nothing(lab)?;
-    pool.ok("network rm front").map(drop)
+    cluster.ok("network rm front").map(drop)
 }
 
 fn in_use(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("network create front")?;
-    let id = pool.ok("run -d --name=web --network front busybox sleep 600")?;
-    pool.assert_error(
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("network create front")?;
+    let id = cluster.ok("run -d --name=web --network front busybox sleep 600")?;
+    cluster.assert_error(
         "network rm front",
         &format!(
             "network front has active endpoints (name:\"web\" id:\"{}\")",
             &id[..12]
         ),
     )?;
-    let response = pool.call("DELETE", "/networks/front", b"")?;
+    let response = cluster.call("DELETE", "/networks/front", b"")?;
     ensure!(response.status == 403, "{response:?}");
-    pool.assert_error(
+    cluster.assert_error(
         "network rm bridge",
         "bridge is a pre-defined network and cannot be removed",
     )?;
     // The container was removed a moment ago on its engine, not through the cluster.
-    let host = lab.host_named(&pool.node_of("web")?)?;
+    let host = lab.host_named(&cluster.node_of("web")?)?;
     host.docker(&["rm", "-f", "web"])?;
-    pool.ok("network rm front")?;
+    cluster.ok("network rm front")?;
     assert_no_leftovers(lab)
 }
 
 /// As with one engine, a stopped container does not keep its network, and cannot start without it.
 fn let_go(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for remove in ["network rm front", "network prune -f"] {
-        let id = pool.ok("network create front")?;
-        pool.ok("create --name=made --network front busybox sleep 600")?;
-        pool.ok("run -d --name=ended --network front busybox true")?;
-        pool.wait_for_output("inspect -f {{.State.Status}} ended", "exited", WAIT_TIMEOUT)?;
-        pool.ok(remove)?;
-        pool.assert_output("network ls -q --filter type=custom", "")?;
+        let id = cluster.ok("network create front")?;
+        cluster.ok("create --name=made --network front busybox sleep 600")?;
+        cluster.ok("run -d --name=ended --network front busybox true")?;
+        cluster.wait_for_output("inspect -f {{.State.Status}} ended", "exited", WAIT_TIMEOUT)?;
+        cluster.ok(remove)?;
+        cluster.assert_output("network ls -q --filter type=custom", "")?;
         assert_no_leftovers(lab)?;
         for name in ["made", "ended"] {
-            pool.assert_error(&format!("start {name}"), "not found")?;
+            cluster.assert_error(&format!("start {name}"), "not found")?;
         }
         // A new network of the same name is another one, and can be used freely.
-        pool.ok("network create front")?;
-        let node = pool.node_of("ended")?;
-        pool.ok(&format!(
+        cluster.ok("network create front")?;
+        let node = cluster.node_of("ended")?;
+        cluster.ok(&format!(
             "run -d --name=web --network front -e constraint:node=={node} busybox sleep 600"
         ))?;
-        pool.assert_output("ps --filter network=front --format {{.Names}}", "web")?;
+        cluster.assert_output("ps --filter network=front --format {{.Names}}", "web")?;
         // The error names the ID that clients know.
         let gone = format!("network {id} not found");
-        pool.assert_error("start ended", &gone)?;
-        contains(&pool.ok("inspect -f {{.State.Error}} ended")?, &gone)?;
-        pool.ok("rm -f web made ended")?;
-        pool.ok("network rm front")?;
+        cluster.assert_error("start ended", &gone)?;
+        contains(&cluster.ok("inspect -f {{.State.Error}} ended")?, &gone)?;
+        cluster.ok("rm -f web made ended")?;
+        cluster.ok("network rm front")?;
     }
     assert_no_leftovers(lab)
 }
 
 fn elsewhere(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let takes = |host: &Host| {
         host.docker(&["network", "create", "--subnet", "10.183.0.0/24", "taken"])
             .map(drop)
     };
     takes(lab.host(0))?;
     takes(lab.host(1))?;
-    pool.ok("network create --subnet 10.183.0.0/24 front")?;
-    pool.ok("run -d --name=c1 --network front busybox sleep 600")?;
-    ensure!(pool.node_of("c1")? == "host3", "{}", pool.node_of("c1")?);
-    pool.ok("rm -f c1")?;
+    cluster.ok("network create --subnet 10.183.0.0/24 front")?;
+    cluster.ok("run -d --name=c1 --network front busybox sleep 600")?;
+    ensure!(
+        cluster.node_of("c1")? == "host3",
+        "{}",
+        cluster.node_of("c1")?
+    );
+    cluster.ok("rm -f c1")?;
     wait_for_holders(lab, "front", &[])?;
     // The error comes from the chosen node, or from every node if none can create the network.
     let output = |host: usize| {
@@ -515,69 +521,69 @@ fn elsewhere(lab: &Lab) -> Result<()> {
         )
     };
     let run = "run -d --network front";
-    pool.assert_error(
+    cluster.assert_error(
         &format!("{run} -e constraint:node==host2 busybox true"),
         &format!("network front cannot be created on {}", output(2)),
     )?;
     takes(lab.host(2))?;
     for host in 1..=3 {
-        pool.assert_error(&format!("{run} busybox true"), &output(host))?;
+        cluster.assert_error(&format!("{run} busybox true"), &output(host))?;
     }
-    pool.assert_output("ps -aq", "")
+    cluster.assert_output("ps -aq", "")
 }
 
 fn pruned(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for name in ["a", "b", "c"] {
-        pool.ok(&format!("network create --label n={name} net-{name}"))?;
+        cluster.ok(&format!("network create --label n={name} net-{name}"))?;
     }
-    pool.ok("run -d --name=web --network net-a busybox sleep 600")?;
+    cluster.ok("run -d --name=web --network net-a busybox sleep 600")?;
     lab.host(0).docker(&["network", "create", "theirs"])?;
-    pool.wait_for_output(
+    cluster.wait_for_output(
         "network ls --filter name=theirs --format {{.Name}}",
         "theirs",
         WAIT_TIMEOUT,
     )?;
-    contains(&pool.ok("network prune -f --filter label=n=b")?, "net-b")?;
-    pool.assert_output("network ls --filter name=net-b --format {{.Name}}", "")?;
-    let output = pool.ok("network prune -f")?;
+    contains(&cluster.ok("network prune -f --filter label=n=b")?, "net-b")?;
+    cluster.assert_output("network ls --filter name=net-b --format {{.Name}}", "")?;
+    let output = cluster.ok("network prune -f")?;
     ensure!(
         output.contains("net-c") && output.contains("theirs") && !output.contains("net-a"),
         "{output}"
     );
-    pool.assert_output(
+    cluster.assert_output(
         "network ls --filter type=custom --format {{.Name}}",
         "net-a",
     )?;
-    pool.ok("stop -t 0 web")?;
-    contains(&pool.ok("system prune -f")?, "net-a")?;
+    cluster.ok("stop -t 0 web")?;
+    contains(&cluster.ok("system prune -f")?, "net-a")?;
     comes_to_nothing(lab)
 }
 
 fn unmanaged_containers(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     lab.host(1)
         .docker(&["run", "-d", "--name=theirs", "busybox", "sleep", "600"])?;
-    pool.wait_for_output("ps --format {{.Names}}", "theirs", WAIT_TIMEOUT)?;
-    let id = pool.ok("network create front")?;
-    pool.ok("network connect front theirs")?;
-    pool.assert_output(
+    cluster.wait_for_output("ps --format {{.Names}}", "theirs", WAIT_TIMEOUT)?;
+    let id = cluster.ok("network create front")?;
+    cluster.ok("network connect front theirs")?;
+    cluster.assert_output(
         "inspect -f {{.NetworkSettings.Networks.front.NetworkID}} theirs",
         &id,
     )?;
-    pool.ok("run -d --name=ours --network front busybox sleep 600")?;
-    ensure!(pool.node_of("ours")? == "host2", "it is elsewhere");
-    pool.ok("exec ours ping -c 1 -W 5 theirs")?;
-    pool.ok("rm -f ours")?;
+    cluster.ok("run -d --name=ours --network front busybox sleep 600")?;
+    ensure!(cluster.node_of("ours")? == "host2", "it is elsewhere");
+    cluster.ok("exec ours ping -c 1 -W 5 theirs")?;
+    cluster.ok("rm -f ours")?;
     ensure!(
         holders(lab, "front")? == ["host2"],
         "{:?}",
         holders(lab, "front")?
     );
-    pool.assert_error("network rm front", "has active endpoints (name:\"theirs\"")?;
+    cluster.assert_error("network rm front", "has active endpoints (name:\"theirs\"")?;
     lab.host(1).docker(&["rm", "-f", "theirs"])?;
     comes_to_nothing(lab)?;
-    pool.ok("network rm front").map(drop)
+    cluster.ok("network rm front").map(drop)
 }
 
 const PROJECT: &str = "
@@ -605,8 +611,8 @@ networks:
 ";
 
 fn compose(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let project = Project::new(&pool, "shop", PROJECT)?;
+    let cluster = Cluster::over(lab)?;
+    let project = Project::new(&cluster, "shop", PROJECT)?;
     project.ok("up -d")?;
     let node = project.node()?;
     let first = project.containers()?;
@@ -642,16 +648,16 @@ fn compose(lab: &Lab) -> Result<()> {
     project.ok("exec -T edge ping -c 1 -W 5 other")?;
     project.ok("down")?;
     assert_no_leftovers(lab)?;
-    pool.assert_output("network ls -q --filter type=custom", "")?;
-    pool.assert_output("ps -aq", "")
+    cluster.assert_output("network ls -q --filter type=custom", "")?;
+    cluster.assert_output("ps -aq", "")
 }
 
 fn projects(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let names = ["one", "two", "three"];
     let projects: Vec<_> = names
         .iter()
-        .map(|name| Project::new(&pool, name, PROJECT))
+        .map(|name| Project::new(&cluster, name, PROJECT))
         .collect::<Result<_>>()?;
     // Start all projects at once.
     std::thread::scope(|scope| {
@@ -677,7 +683,7 @@ fn projects(lab: &Lab) -> Result<()> {
 
 /// Two services that share no network, and a third one that joins both of their networks.
 fn apart(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let file = "
 services:
   left: {image: busybox, command: sleep 600, stop_signal: KILL, networks: [a]}
@@ -690,7 +696,7 @@ services:
     networks: [a, b]
 networks: {a: {}, b: {}}
 ";
-    let project = Project::new(&pool, "apart", file)?;
+    let project = Project::new(&cluster, "apart", file)?;
     project.ok("up -d")?;
     project.node()?;
     for service in ["left", "right"] {
@@ -701,32 +707,32 @@ networks: {a: {}, b: {}}
 }
 
 fn restarted(lab: &Lab) -> Result<()> {
-    let mut pool = Pool::over(lab)?;
-    let front = pool.ok("network create front")?;
-    let back = pool.ok("network create back")?;
-    pool.ok("run -d --name=web --network front busybox sleep 600")?;
+    let mut cluster = Cluster::over(lab)?;
+    let front = cluster.ok("network create front")?;
+    let back = cluster.ok("network create back")?;
+    cluster.ok("run -d --name=web --network front busybox sleep 600")?;
     let format = "network ls --no-trunc --filter type=custom --format '{{.ID}} {{.Name}}'";
-    let before = pool.ok(format)?;
-    let node = pool.node_of("web")?;
-    pool.manager.kill()?;
-    pool.manager.start_again()?;
-    pool.wait_until_ready(3)?;
-    pool.assert_output(format, &before)?;
+    let before = cluster.ok(format)?;
+    let node = cluster.node_of("web")?;
+    cluster.manager.kill()?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(3)?;
+    cluster.assert_output(format, &before)?;
     contains(&before, &format!("{front} front"))?;
     contains(&before, &format!("{back} back"))?;
-    pool.assert_output(
+    cluster.assert_output(
         "inspect -f {{.NetworkSettings.Networks.front.NetworkID}} web",
         &front,
     )?;
-    pool.ok("run -d --name=other --network front busybox sleep 600")?;
-    ensure!(pool.node_of("other")? == node, "it is on another node");
-    let shown: Value = pool.inspect("front")?;
+    cluster.ok("run -d --name=other --network front busybox sleep 600")?;
+    ensure!(cluster.node_of("other")? == node, "it is on another node");
+    let shown: Value = cluster.inspect("front")?;
     ensure!(
         shown["Containers"].as_object().map(serde_json::Map::len) == Some(2),
         "{shown}"
     );
-    pool.ok("rm -f web other")?;
-    pool.ok("network rm front back")?;
+    cluster.ok("rm -f web other")?;
+    cluster.ok("network rm front back")?;
     assert_no_leftovers(lab)
 }
 
@@ -737,9 +743,9 @@ fn costs(lab: &Lab) -> Result<()> {
         .map(|host| Counter::events_first(&host.tcp()))
         .collect::<Result<_>>()?;
     let engines: Vec<_> = counters.iter().map(Counter::endpoint).collect();
-    let pool = Pool::of(&engines, &[])?;
-    pool.ok("network create front")?;
-    pool.ok("run -d --name=first --network front busybox sleep 600")?;
+    let cluster = Cluster::of(&engines, &[])?;
+    cluster.ok("network create front")?;
+    cluster.ok("run -d --name=first --network front busybox sleep 600")?;
     let quiet = || {
         let mut last = std::time::Instant::now();
         wait::until_true("the engines to be left alone", WAIT_TIMEOUT, || {
@@ -751,9 +757,9 @@ fn costs(lab: &Lab) -> Result<()> {
     };
     quiet()?;
     let body = br#"{"Image":"busybox","Cmd":["sleep","600"],"HostConfig":{"NetworkMode":"front"}}"#;
-    let created = pool.call("POST", "/containers/create?name=second", body)?;
+    let created = cluster.call("POST", "/containers/create?name=second", body)?;
     ensure!(created.status == 201, "{created:?}");
-    let started = pool.call("POST", "/containers/second/start", b"")?;
+    let started = cluster.call("POST", "/containers/second/start", b"")?;
     ensure!(started.status == 204, "{started:?}");
     std::thread::sleep(Duration::from_millis(400));
     let requests: Vec<String> = counters.iter().flat_map(Counter::take).collect();
@@ -762,13 +768,13 @@ fn costs(lab: &Lab) -> Result<()> {
         !requests.iter().any(|request| request.contains("/networks")),
         "{requests:?}"
     );
-    pool.ok("rm -f first second")?;
-    pool.ok("network rm front")?;
+    cluster.ok("rm -f first second")?;
+    cluster.ok("network rm front")?;
     assert_no_leftovers(lab)
 }
 
 fn out_of_band(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for host in lab.hosts() {
         host.docker(&["network", "create", "theirs"])?;
     }
@@ -776,20 +782,20 @@ fn out_of_band(lab: &Lab) -> Result<()> {
         let reference = format!("{}/theirs", host.name());
         let name = format!("it-{number}");
         wait::until_true("the network to be seen", WAIT_TIMEOUT, || {
-            Ok(pool.run(&format!("network inspect {reference}"))?.code == 0)
+            Ok(cluster.run(&format!("network inspect {reference}"))?.code == 0)
         })?;
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run -d --name={name} --network={reference} busybox sleep 600"
         ))?;
-        let node = pool.node_of(&name)?;
+        let node = cluster.node_of(&name)?;
         ensure!(node == host.name(), "{name} is on {node}");
-        let joined = pool.ok(&format!(
+        let joined = cluster.ok(&format!(
             "inspect -f '{{{{range $name, $_ := .NetworkSettings.Networks}}}}{{{{$name}}}}{{{{end}}}}' {name}"
         ))?;
         ensure!(joined == "theirs", "{name} joins {joined}");
-        pool.ok(&format!("network disconnect {reference} {name}"))?;
-        pool.ok(&format!("rm -f {name}"))?;
-        pool.ok(&format!("network rm {reference}"))?;
+        cluster.ok(&format!("network disconnect {reference} {name}"))?;
+        cluster.ok(&format!("rm -f {name}"))?;
+        cluster.ok(&format!("network rm {reference}"))?;
     }
     Ok(())
 }

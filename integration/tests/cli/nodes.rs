@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use integration::cluster::Cluster;
 use integration::harness::{Case, case};
 use integration::lab::{Host, Lab};
-use integration::pool::Pool;
 use integration::wait;
 use serde_json::Value;
 
@@ -47,23 +47,23 @@ pub(crate) fn cases() -> Vec<Case> {
 }
 
 /// Returns a cluster of the first hosts of a lab.
-fn pool_of(lab: &Lab, hosts: usize) -> Result<Pool> {
-    Pool::of(&lab.endpoints()[..hosts], &[])
+fn cluster_of(lab: &Lab, hosts: usize) -> Result<Cluster> {
+    Cluster::of(&lab.endpoints()[..hosts], &[])
 }
 
-fn node(pool: &Pool, name: &str) -> Result<Value> {
+fn node(cluster: &Cluster, name: &str) -> Result<Value> {
     let path = format!("/flotilla/v1/nodes/{name}");
-    pool.call("GET", &path, b"")?.json()
+    cluster.call("GET", &path, b"")?.json()
 }
 
-fn state(pool: &Pool, name: &str) -> Result<String> {
-    let state = node(pool, name)?["Status"]["State"].clone();
+fn state(cluster: &Cluster, name: &str) -> Result<String> {
+    let state = node(cluster, name)?["Status"]["State"].clone();
     Ok(state.as_str().unwrap_or_default().to_owned())
 }
 
 /// Returns the memory that a node's containers use.
-fn node_used(pool: &Pool, name: &str) -> Result<Value> {
-    let nodes = pool
+fn node_used(cluster: &Cluster, name: &str) -> Result<Value> {
+    let nodes = cluster
         .call("GET", "/flotilla/v1/nodes?usage=1", b"")?
         .json()?;
     let mut nodes = nodes.as_array().into_iter().flatten();
@@ -79,36 +79,36 @@ fn line_of(table: &str, what: &str) -> Result<String> {
 }
 
 fn by_command(lab: &Lab) -> Result<()> {
-    let pool = pool_of(lab, 2)?;
+    let cluster = cluster_of(lab, 2)?;
     let third = lab.host(2);
     let endpoint = third.tcp();
-    let table = pool.flotilla("node ls")?.ok()?;
+    let table = cluster.flotilla("node ls")?.ok()?;
     ensure!(table.lines().count() == 3, "{table}");
     contains(&line_of(&table, "NAME")?, "STATUS")?;
     contains(&line_of(&table, &lab.host(0).tcp())?, "host1 Ready active")?;
-    let added = pool.flotilla(&format!(
+    let added = cluster.flotilla(&format!(
         "node add {endpoint} --name third --label zone=b --label rack=7"
     ))?;
     ensure!(added.ok()? == "third");
     // The node is schedulable immediately.
-    pool.ok(
+    cluster.ok(
         "run -d --name=on-third -e constraint:node==third -m 64m --cpus 0.5 busybox sleep 600",
     )?;
-    ensure!(pool.node_of("on-third")? == "third");
-    let table = pool.flotilla("node ls")?.ok()?;
+    ensure!(cluster.node_of("on-third")? == "third");
+    let table = cluster.flotilla("node ls")?.ok()?;
     let line = line_of(&table, &endpoint)?;
     contains(&line, "third Ready active")?;
     contains(&line, "1 (1 running) 0.5 / ")?;
     contains(&line, "64MiB / ")?;
     // A container runs there, so some memory is in use.
     wait::until_true("a sample of the memory in use", WAIT_TIMEOUT, || {
-        Ok(node_used(&pool, "third")?.as_u64() > Some(0))
+        Ok(node_used(&cluster, "third")?.as_u64() > Some(0))
     })?;
     contains(&line, "rack=7,zone=b")?;
-    let updated =
-        pool.flotilla("node update third --label-add zone=c --label-rm rack --address 192.0.2.7")?;
+    let updated = cluster
+        .flotilla("node update third --label-add zone=c --label-rm rack --address 192.0.2.7")?;
     ensure!(updated.ok()? == "third");
-    let shown: Value = serde_json::from_str(&pool.flotilla("node inspect third")?.ok()?)?;
+    let shown: Value = serde_json::from_str(&cluster.flotilla("node inspect third")?.ok()?)?;
     ensure!(
         shown[0]["Spec"]["Labels"] == serde_json::json!({"zone": "c"}),
         "{shown}"
@@ -119,30 +119,30 @@ fn by_command(lab: &Lab) -> Result<()> {
         "{shown}"
     );
     // Published ports show the new address at once.
-    pool.ok("run -d --name=web -e constraint:node==third -p 8088:80 busybox sleep 600")?;
-    pool.assert_output(
+    cluster.ok("run -d --name=web -e constraint:node==third -p 8088:80 busybox sleep 600")?;
+    cluster.assert_output(
         "ps --filter name=web --format {{.Ports}}",
         "192.0.2.7:8088->80/tcp",
     )?;
-    let names = pool
+    let names = cluster
         .flotilla("node ls -q --filter status=ready --filter label=zone=c")?
         .ok()?;
     ensure!(names == "third", "{names}");
-    let json = pool.flotilla("node ls --format json")?.ok()?;
+    let json = cluster.flotilla("node ls --format json")?.ok()?;
     ensure!(json.lines().count() == 3, "{json}");
     for line in json.lines() {
         let one: Value = serde_json::from_str(line)?;
         ensure!(one["Counted"] == true, "{one}");
     }
-    pool.ok("rm -f on-third web")?;
-    let removed = pool.flotilla("node rm third nosuch")?;
+    cluster.ok("rm -f on-third web")?;
+    let removed = cluster.flotilla("node rm third nosuch")?;
     ensure!(
         removed.code == 1 && removed.stdout == "third\n",
         "{removed:?}"
     );
     contains(&removed.stderr, "No such node: nosuch")?;
-    ensure!(pool.flotilla("node ls -q")?.ok()? == "host1\nhost2");
-    let cpus = pool.ok("info --format {{.NCPU}}")?;
+    ensure!(cluster.flotilla("node ls -q")?.ok()? == "host1\nhost2");
+    let cpus = cluster.ok("info --format {{.NCPU}}")?;
     let two: u64 = json.lines().take(2).map(cpus_of).sum::<Result<u64>>()?;
     ensure!(cpus == two.to_string(), "{cpus} CPUs are left, not {two}");
     Ok(())
@@ -155,10 +155,10 @@ fn cpus_of(line: &str) -> Result<u64> {
 }
 
 fn by_api(lab: &Lab) -> Result<()> {
-    let pool = pool_of(lab, 2)?;
+    let cluster = cluster_of(lab, 2)?;
     let endpoint = lab.host(2).tcp();
     let body = format!(r#"{{"Endpoint":"{endpoint}","Labels":{{"zone":"b"}}}}"#);
-    let added = pool.call("POST", "/flotilla/v1/nodes", body.as_bytes())?;
+    let added = cluster.call("POST", "/flotilla/v1/nodes", body.as_bytes())?;
     ensure!(added.status == 201, "{added:?}");
     let added = added.json()?;
     ensure!(
@@ -167,9 +167,9 @@ fn by_api(lab: &Lab) -> Result<()> {
     );
     let id = added["ID"].as_str().context("no id")?;
     let body = br#"{"AddLabels":{"disk":"ssd"},"Availability":"pause"}"#;
-    let updated = pool.call("POST", &format!("/flotilla/v1/nodes/{id}/update"), body)?;
+    let updated = cluster.call("POST", &format!("/flotilla/v1/nodes/{id}/update"), body)?;
     ensure!(updated.status == 200, "{updated:?}");
-    let list = pool.call("GET", "/flotilla/v1/nodes", b"")?;
+    let list = cluster.call("GET", "/flotilla/v1/nodes", b"")?;
     ensure!(list.header("api-version").is_some(), "{list:?}");
     let list = list.json()?;
     ensure!(
@@ -183,20 +183,20 @@ fn by_api(lab: &Lab) -> Result<()> {
         "{last}"
     );
     ensure!(last["Spec"]["Labels"]["disk"] == "ssd", "{last}");
-    let removed = pool.call("DELETE", &format!("/flotilla/v1/nodes/{id}"), b"")?;
+    let removed = cluster.call("DELETE", &format!("/flotilla/v1/nodes/{id}"), b"")?;
     ensure!(removed.status == 204, "{removed:?}");
-    let again = pool.call("DELETE", &format!("/flotilla/v1/nodes/{id}"), b"")?;
+    let again = cluster.call("DELETE", &format!("/flotilla/v1/nodes/{id}"), b"")?;
     ensure!(again.status == 404, "{again:?}");
     Ok(())
 }
 
 fn invalid_requests(lab: &Lab) -> Result<()> {
-    let pool = pool_of(lab, 2)?;
+    let cluster = cluster_of(lab, 2)?;
     let free = lab.host(2).tcp();
     let taken = lab.host(0).tcp();
     let call = |method: &str, path: &str, body: &str, status: u16, output: &str| -> Result<()> {
         let path = format!("/flotilla/v1/{path}");
-        let response = pool.call(method, &path, body.as_bytes())?;
+        let response = cluster.call(method, &path, body.as_bytes())?;
         ensure!(
             response.status == status,
             "{method} {path} {body}: {response:?}"
@@ -257,7 +257,7 @@ fn invalid_requests(lab: &Lab) -> Result<()> {
         409,
         "it is node host1 already",
     )?;
-    let itself = format!(r#"{{"Endpoint":"{}"}}"#, pool.manager.unix());
+    let itself = format!(r#"{{"Endpoint":"{}"}}"#, cluster.manager.unix());
     call("POST", "nodes", &itself, 409, "it is this cluster itself")?;
     let nobody = r#"{"Endpoint":"tcp://127.0.0.1:1"}"#;
     call(
@@ -320,13 +320,13 @@ fn invalid_requests(lab: &Lab) -> Result<()> {
         "its engine id is that of node host1",
     )?;
     ensure!(
-        pool.flotilla("node ls -q")?.ok()? == "host1\nhost2",
+        cluster.flotilla("node ls -q")?.ok()? == "host1\nhost2",
         "something changed"
     );
     // A server that is not a manager gives another error than a manager that refuses.
-    let refused = pool.flotilla(&format!("node ls -H {taken}"))?;
+    let refused = cluster.flotilla(&format!("node ls -H {taken}"))?;
     contains(&refused.error_text()?, "is not a Flotilla manager")?;
-    let refused = pool.flotilla("node ls -H tcp://127.0.0.1:1")?;
+    let refused = cluster.flotilla("node ls -H tcp://127.0.0.1:1")?;
     contains(
         &refused.error_text()?,
         "no manager responds at tcp://127.0.0.1:1: Connection refused",
@@ -334,45 +334,49 @@ fn invalid_requests(lab: &Lab) -> Result<()> {
 }
 
 fn paused(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("run -d --name=stays -e constraint:node==host1 busybox sleep 600")?;
-    pool.flotilla("node update host1 --availability pause")?
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("run -d --name=stays -e constraint:node==host1 busybox sleep 600")?;
+    cluster
+        .flotilla("node update host1 --availability pause")?
         .ok()?;
-    pool.flotilla("node update host2 --availability drain")?
+    cluster
+        .flotilla("node update host2 --availability drain")?
         .ok()?;
     for _ in 0..3 {
-        let name = pool.ok("run -d busybox sleep 600")?;
-        ensure!(pool.node_of(&name)? == "host3");
+        let name = cluster.ok("run -d busybox sleep 600")?;
+        ensure!(cluster.node_of(&name)? == "host3");
     }
-    let error_text = pool.error_text("run -d -e constraint:node!=host3 busybox true")?;
+    let error_text = cluster.error_text("run -d -e constraint:node!=host3 busybox true")?;
     contains(
         &error_text,
         "host1 is paused; host2 is drained; host3 excluded by constraint node!=host3",
     )?;
     contains(
-        &pool.ok("info")?,
+        &cluster.ok("info")?,
         "└ Status: Ready (paused: it takes no new containers)",
     )?;
     // Its containers stay, and can be stopped and started.
-    pool.assert_output("exec stays echo hi", "hi")?;
-    pool.ok("stop -t 0 stays")?;
-    pool.ok("start stays")?;
-    pool.flotilla("node update host1 --availability active")?
+    cluster.assert_output("exec stays echo hi", "hi")?;
+    cluster.ok("stop -t 0 stays")?;
+    cluster.ok("start stays")?;
+    cluster
+        .flotilla("node update host1 --availability active")?
         .ok()?;
-    pool.ok("run -d -e constraint:node==host1 busybox sleep 600")
+    cluster
+        .ok("run -d -e constraint:node==host1 busybox sleep 600")
         .map(drop)
 }
 
 fn constraints(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for (name, zone) in [("host1", "a"), ("host2", "b"), ("host3", "b")] {
         let line = format!("node update {name} --label-add zone={zone} --label-add own={name}");
-        pool.flotilla(&line)?.ok()?;
+        cluster.flotilla(&line)?.ok()?;
     }
     let lands = |flags: &str, expected: &[&str]| -> Result<()> {
         for _ in 0..2 {
-            let id = pool.ok(&format!("run -d {flags} busybox sleep 600"))?;
-            let node = pool.node_of(&id)?;
+            let id = cluster.ok(&format!("run -d {flags} busybox sleep 600"))?;
+            let node = cluster.node_of(&id)?;
             ensure!(
                 expected.contains(&node.as_str()),
                 "{flags}: it is on {node}"
@@ -406,44 +410,44 @@ fn constraints(lab: &Lab) -> Result<()> {
     let address = lab.host(2).address();
     lands(&format!("-e constraint:node.ip=={address}/32"), &["host3"])?;
     // The constraint stays visible in an inspect, also as a label, and does not appear in the container's environment.
-    pool.ok("run -d --name=seen -e constraint:zone==a -e A=b busybox sleep 600")?;
-    let seen = pool.inspect("seen")?;
+    cluster.ok("run -d --name=seen -e constraint:zone==a -e A=b busybox sleep 600")?;
+    let seen = cluster.inspect("seen")?;
     let env = &seen["Config"]["Env"];
     // The docker CLI sends its `-e` options in random order. The image's variables follow them.
     let mut sent = [env[0].as_str(), env[1].as_str()];
     sent.sort_unstable();
     ensure!(sent == [Some("A=b"), Some("constraint:zone==a")], "{env}");
-    let inside = pool.ok("exec seen env")?;
+    let inside = cluster.ok("exec seen env")?;
     ensure!(!inside.contains("constraint"), "{inside}");
     ensure!(
         seen["Config"]["Labels"]["com.docker.swarm.constraints"] == r#"["zone==a"]"#,
         "{seen}"
     );
     ensure!(seen["Node"]["Labels"]["zone"] == "a", "{seen}");
-    let error_text = pool.error_text("run -d -e constraint:zone==c busybox true")?;
+    let error_text = cluster.error_text("run -d -e constraint:zone==c busybox true")?;
     contains(
         &error_text,
         "no node fits: host1, host2, host3 excluded by constraint zone==c (zone is a, b, b)",
     )?;
-    let error_text = pool.error_text("run -d -e constraint:disk==ssd busybox true")?;
+    let error_text = cluster.error_text("run -d -e constraint:disk==ssd busybox true")?;
     contains(
         &error_text,
         "host1, host2, host3 excluded by constraint disk==ssd (disk is unset)",
     )?;
     // Containers with the same published port are separated among the nodes that constraints allow.
     for expected in [["host2", "host3"], ["host2", "host3"]] {
-        let id = pool.ok("run -d -p 8089:80 -e constraint:zone==b busybox sleep 600")?;
-        let node = pool.node_of(&id)?;
+        let id = cluster.ok("run -d -p 8089:80 -e constraint:zone==b busybox sleep 600")?;
+        let node = cluster.node_of(&id)?;
         ensure!(expected.contains(&node.as_str()));
     }
-    pool.assert_error(
+    cluster.assert_error(
         "run -d -p 8089:80 -e constraint:zone==b busybox sleep 600",
         "port is already allocated",
     )
 }
 
 fn bad_constraints(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for (flags, output) in [
         (
             "-e constraint:zone=b",
@@ -463,24 +467,24 @@ fn bad_constraints(lab: &Lab) -> Result<()> {
             "must be a JSON array of strings",
         ),
     ] {
-        pool.assert_error(&format!("create {flags} busybox true"), output)?;
+        cluster.assert_error(&format!("create {flags} busybox true"), output)?;
     }
-    let response = pool.call(
+    let response = cluster.call(
         "POST",
         "/containers/create",
         br#"{"Image":"busybox","Env":["constraint:zone"]}"#,
     )?;
     ensure!(response.status == 400, "{response:?}");
-    pool.assert_error(
+    cluster.assert_error(
         "create -e affinity:container==x busybox true",
         "excluded by affinity container==x",
     )
 }
 
 /// One container on each of these nodes, named after it.
-fn one_on_each(pool: &Pool, nodes: &[&str]) -> Result<()> {
+fn one_on_each(cluster: &Cluster, nodes: &[&str]) -> Result<()> {
     for node in nodes {
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run -d --name=on-{node} -m 64m -e constraint:node=={node} busybox sleep 600"
         ))?;
     }
@@ -494,99 +498,101 @@ fn engine_has(host: &Host, name: &str) -> Result<bool> {
 }
 
 fn removed_with_containers(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    one_on_each(&pool, &["host2", "host3"])?;
-    let refused = pool.flotilla("node rm host3")?;
+    let cluster = Cluster::over(lab)?;
+    one_on_each(&cluster, &["host2", "host3"])?;
+    let refused = cluster.flotilla("node rm host3")?;
     ensure!(refused.code == 1, "{refused:?}");
     contains(
         &refused.error_text()?,
         "node host3 has 1 container of the cluster: remove it, or force it",
     )?;
-    let following = pool.on_terminal("logs -f on-host3")?;
-    pool.flotilla("node rm --force host3")?.ok()?;
+    let following = cluster.on_terminal("logs -f on-host3")?;
+    cluster.flotilla("node rm --force host3")?.ok()?;
     following
         .finish(WAIT_TIMEOUT)
         .context("`docker logs -f` on a node that left")?;
-    ensure!(pool.flotilla("node ls -q")?.ok()? == "host1\nhost2");
+    ensure!(cluster.flotilla("node ls -q")?.ok()? == "host1\nhost2");
     // Its container keeps running, but no longer belongs to the cluster.
     ensure!(engine_has(lab.host(2), "on-host3")?, "it was stopped");
-    pool.assert_output("ps -a --filter name=on-host3 -q", "")?;
-    pool.assert_error("inspect on-host3", "o such object: on-host3")?;
-    let info = pool.ok("info")?;
+    cluster.assert_output("ps -a --filter name=on-host3 -q", "")?;
+    cluster.assert_error("inspect on-host3", "o such object: on-host3")?;
+    let info = cluster.ok("info")?;
     ensure!(!info.contains("host3"), "{info}");
     // Its name is free.
-    pool.ok("run -d --name=on-host3 busybox sleep 600")?;
-    ensure!(pool.node_of("on-host3")? != "host3");
-    pool.assert_output("exec on-host2 echo hi", "hi")
+    cluster.ok("run -d --name=on-host3 busybox sleep 600")?;
+    ensure!(cluster.node_of("on-host3")? != "host3");
+    cluster.assert_output("exec on-host2 echo hi", "hi")
 }
 
 fn removed_for_good(lab: &Lab) -> Result<()> {
-    let mut pool = Pool::over(lab)?;
-    one_on_each(&pool, &["host1", "host3"])?;
-    let id = pool.ok("inspect -f {{.Id}} on-host3")?;
-    pool.flotilla("node rm --force host3")?.ok()?;
-    pool.manager.stop()?;
-    pool.manager.start_again()?;
-    pool.wait_until_ready(2)?;
-    ensure!(pool.flotilla("node ls -q")?.ok()? == "host1\nhost2");
+    let mut cluster = Cluster::over(lab)?;
+    one_on_each(&cluster, &["host1", "host3"])?;
+    let id = cluster.ok("inspect -f {{.Id}} on-host3")?;
+    cluster.flotilla("node rm --force host3")?.ok()?;
+    cluster.manager.stop()?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(2)?;
+    ensure!(cluster.flotilla("node ls -q")?.ok()? == "host1\nhost2");
     let endpoint = lab.host(2).tcp();
     contains(
-        &pool.manager.log(),
+        &cluster.manager.log(),
         &format!(
             "engine {endpoint} stays out: it was removed as node host3. `flotilla node add {endpoint}` brings it back"
         ),
     )?;
     ensure!(engine_has(lab.host(2), "on-host3")?, "it was stopped");
-    ensure!(pool.flotilla(&format!("node add {endpoint}"))?.ok()? == "host3");
-    pool.assert_output(
+    ensure!(cluster.flotilla(&format!("node add {endpoint}"))?.ok()? == "host3");
+    cluster.assert_output(
         "ps -a --no-trunc --filter name=on-host3 --format {{.ID}}",
         &id,
     )?;
-    ensure!(pool.node_of("on-host3")? == "host3");
+    ensure!(cluster.node_of("on-host3")? == "host3");
     // The container belongs to the cluster again: its name is taken, and its resources count.
-    pool.assert_error(
+    cluster.assert_error(
         "create --name=on-host3 busybox true",
         "is already in use by container",
     )?;
-    ensure!(node(&pool, "host3")?["Reserved"]["MemoryBytes"] == 64 << 20);
-    let refused = pool.flotilla("node rm host3")?;
+    ensure!(node(&cluster, "host3")?["Reserved"]["MemoryBytes"] == 64 << 20);
+    let refused = cluster.flotilla("node rm host3")?;
     contains(
         &refused.error_text()?,
         "node host3 has 1 container of the cluster",
     )?;
-    pool.ok("rm -f on-host3")?;
-    pool.manager.stop()?;
-    pool.manager.start_again()?;
-    pool.wait_until_ready(3)
+    cluster.ok("rm -f on-host3")?;
+    cluster.manager.stop()?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(3)
 }
 
 fn name_given_away(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    one_on_each(&pool, &["host3"])?;
-    let old = pool.ok("inspect -f {{.Id}} on-host3")?;
-    pool.flotilla("node rm --force host3")?.ok()?;
-    let new = pool.ok("run -d --name=on-host3 -e constraint:node==host1 busybox sleep 600")?;
+    let cluster = Cluster::over(lab)?;
+    one_on_each(&cluster, &["host3"])?;
+    let old = cluster.ok("inspect -f {{.Id}} on-host3")?;
+    cluster.flotilla("node rm --force host3")?.ok()?;
+    let new = cluster.ok("run -d --name=on-host3 -e constraint:node==host1 busybox sleep 600")?;
     let endpoint = lab.host(2).tcp();
-    let added = pool.flotilla(&format!("node add {endpoint}"))?;
+    let added = cluster.flotilla(&format!("node add {endpoint}"))?;
     contains(
         &added.stderr,
         "container on-host3.superseded: on-host3 is on host1 now",
     )?;
     ensure!(added.ok()? == "host3");
-    pool.assert_output("inspect -f {{.Id}} on-host3", &new)?;
-    pool.assert_output("inspect -f {{.Id}} on-host3.superseded", &old)?;
-    let output = pool.flotilla("explain on-host3.superseded")?.error_text()?;
+    cluster.assert_output("inspect -f {{.Id}} on-host3", &new)?;
+    cluster.assert_output("inspect -f {{.Id}} on-host3.superseded", &old)?;
+    let output = cluster
+        .flotilla("explain on-host3.superseded")?
+        .error_text()?;
     contains(&output, "another container took the place of on-host3")?;
     // A user may start it to look at it. Its resources count then.
     let running = "ps --filter label=com.flotilla.superseded --format {{.Names}}";
-    pool.wait_for_output(running, "", WAIT_TIMEOUT)?;
-    pool.ok("start on-host3.superseded")?;
-    pool.assert_output(running, "on-host3.superseded")?;
+    cluster.wait_for_output(running, "", WAIT_TIMEOUT)?;
+    cluster.ok("start on-host3.superseded")?;
+    cluster.assert_output(running, "on-host3.superseded")?;
     wait::until_true("what it claims to be counted", WAIT_TIMEOUT, || {
-        Ok(node(&pool, "host3")?["Reserved"]["MemoryBytes"] == 64 << 20)
+        Ok(node(&cluster, "host3")?["Reserved"]["MemoryBytes"] == 64 << 20)
     })?;
     // It does not prevent the node from being removed.
-    pool.flotilla("node rm host3")?.ok()?;
+    cluster.flotilla("node rm host3")?.ok()?;
     ensure!(
         engine_has(lab.host(2), "on-host3.superseded")?,
         "it was stopped"
@@ -595,17 +601,21 @@ fn name_given_away(lab: &Lab) -> Result<()> {
 }
 
 fn restarted(lab: &Lab) -> Result<()> {
-    let mut pool = Pool::over(lab)?;
-    pool.flotilla("node update host1 --label-add zone=a --availability drain")?
+    let mut cluster = Cluster::over(lab)?;
+    cluster
+        .flotilla("node update host1 --label-add zone=a --availability drain")?
         .ok()?;
-    pool.flotilla("node update host2 --label-add zone=b --label-add disk=ssd --address 192.0.2.9")?
+    cluster
+        .flotilla("node update host2 --label-add zone=b --label-add disk=ssd --address 192.0.2.9")?
         .ok()?;
-    pool.flotilla("node update host2 --label-rm disk")?.ok()?;
-    let before = node(&pool, "host2")?;
-    pool.manager.kill()?;
-    pool.manager.start_again()?;
-    pool.wait_until_ready(3)?;
-    let after = node(&pool, "host2")?;
+    cluster
+        .flotilla("node update host2 --label-rm disk")?
+        .ok()?;
+    let before = node(&cluster, "host2")?;
+    cluster.manager.kill()?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(3)?;
+    let after = node(&cluster, "host2")?;
     for field in ["ID", "Spec", "Endpoint", "Description"] {
         ensure!(
             before[field] == after[field],
@@ -615,61 +625,61 @@ fn restarted(lab: &Lab) -> Result<()> {
         );
     }
     ensure!(after["Status"]["Addr"] == "192.0.2.9", "{after}");
-    ensure!(node(&pool, "host1")?["Spec"]["Availability"] == "drain");
-    let id = pool.ok("run -d -e constraint:zone==b busybox sleep 600")?;
-    ensure!(pool.node_of(&id)? == "host2");
-    pool.assert_error(
+    ensure!(node(&cluster, "host1")?["Spec"]["Availability"] == "drain");
+    let id = cluster.ok("run -d -e constraint:zone==b busybox sleep 600")?;
+    ensure!(cluster.node_of(&id)? == "host2");
+    cluster.assert_error(
         "run -d -e constraint:zone==a busybox true",
         "host1 is drained",
     )
 }
 
 fn down_at_the_start(lab: &Lab) -> Result<()> {
-    let mut pool = Pool::over(lab)?;
-    one_on_each(&pool, &["host2", "host3"])?;
-    let id = pool.ok("inspect -f {{.Id}} on-host3")?;
-    pool.manager.kill()?;
+    let mut cluster = Cluster::over(lab)?;
+    one_on_each(&cluster, &["host2", "host3"])?;
+    let id = cluster.ok("inspect -f {{.Id}} on-host3")?;
+    cluster.manager.kill()?;
     lab.host(2).stop_engine()?;
-    pool.manager.start_again()?;
+    cluster.manager.start_again()?;
     wait::until_true("the others to be ready", WAIT_TIMEOUT, || {
-        Ok(state(&pool, "host1")? == "ready" && state(&pool, "host2")? == "ready")
+        Ok(state(&cluster, "host1")? == "ready" && state(&cluster, "host2")? == "ready")
     })?;
-    let shown = node(&pool, "host3")?;
+    let shown = node(&cluster, "host3")?;
     ensure!(shown["Status"]["State"] == "down", "{shown}");
     ensure!(
         shown["Containers"] == 1 && shown["Reserved"]["MemoryBytes"] == 64 << 20,
         "{shown}"
     );
-    let table = pool.flotilla("node ls")?.ok()?;
+    let table = cluster.flotilla("node ls")?.ok()?;
     let line = line_of(&table, "host3")?;
     contains(&line, " ago: ")?;
     contains(&line, "Down ")?;
     // Reservations there remain, and are shown as far as they are known.
-    pool.assert_output(
+    cluster.assert_output(
         "ps -a --no-trunc --filter name=on-host3 --format '{{.ID}} {{.Label \"com.flotilla.node\"}}'",
         &format!("{id} host3"),
     )?;
-    pool.assert_error(
+    cluster.assert_error(
         "create --name=on-host3 busybox true",
         &format!("is already in use by container \"{id}\""),
     )?;
-    pool.assert_output("container inspect -f {{.State.Status}} on-host3", "dead")?;
-    pool.assert_error("rm on-host3", "node host3 is not reachable")?;
-    pool.ok("rm -f on-host3")?;
-    let next = pool.ok("run -d --name=on-host3 busybox sleep 600")?;
+    cluster.assert_output("container inspect -f {{.State.Status}} on-host3", "dead")?;
+    cluster.assert_error("rm on-host3", "node host3 is not reachable")?;
+    cluster.ok("rm -f on-host3")?;
+    let next = cluster.ok("run -d --name=on-host3 busybox sleep 600")?;
     lab.host(2).start_engine()?;
-    pool.wait_until_ready(3)?;
+    cluster.wait_until_ready(3)?;
     wait::until_true("the removal", WAIT_TIMEOUT, || {
         Ok(!lab
             .host(2)
             .docker(&["ps", "-aq", "--no-trunc"])?
             .contains(&id))
     })?;
-    pool.assert_output(
+    cluster.assert_output(
         "ps -a --no-trunc --filter name=on-host3 --format {{.ID}}",
         &next,
     )?;
-    pool.assert_output(
+    cluster.assert_output(
         "ps -a --filter name=on-host2 --format {{.State}}",
         "running",
     )
@@ -678,43 +688,45 @@ fn down_at_the_start(lab: &Lab) -> Result<()> {
 fn not_joined(lab: &Lab) -> Result<()> {
     let late = lab.host(2);
     late.stop_engine()?;
-    let mut pool = Pool::begun(&lab.endpoints(), &[])?;
+    let mut cluster = Cluster::begun(&lab.endpoints(), &[])?;
     wait::until_true("the others to be ready", DETECTION_TIMEOUT, || {
-        Ok(state(&pool, "host1")? == "ready" && state(&pool, "host2")? == "ready")
+        Ok(state(&cluster, "host1")? == "ready" && state(&cluster, "host2")? == "ready")
     })?;
-    let table = pool.flotilla("node ls")?.ok()?;
+    let table = cluster.flotilla("node ls")?.ok()?;
     contains(
         &line_of(&table, &late.tcp())?,
         "Joining: connection refused by ",
     )?;
-    let list = pool.call("GET", "/flotilla/v1/nodes", b"")?.json()?;
+    let list = cluster.call("GET", "/flotilla/v1/nodes", b"")?.json()?;
     ensure!(
         list[2]["Status"]["State"] == "joining" && list[2]["ID"].is_null(),
         "{list}"
     );
-    let refused = pool.flotilla(&format!("node inspect {}", late.tcp()))?;
+    let refused = cluster.flotilla(&format!("node inspect {}", late.tcp()))?;
     contains(
         &refused.error_text()?,
         "has not joined yet (connection refused by ",
     )?;
-    let refused = pool.flotilla(&format!("node add {}", late.tcp()))?;
+    let refused = cluster.flotilla(&format!("node add {}", late.tcp()))?;
     contains(
         &refused.error_text()?,
         "cannot be reached: connection refused by",
     )?;
     // An engine that was removed before it joined stays out, even when it responds, and after a restart.
-    pool.flotilla(&format!("node rm {}", late.tcp()))?.ok()?;
+    cluster.flotilla(&format!("node rm {}", late.tcp()))?.ok()?;
     late.start_engine()?;
-    pool.manager.stop()?;
-    pool.manager.start_again()?;
-    pool.wait_until_ready(2)?;
-    pool.flotilla(&format!("node add {}", late.tcp()))?.ok()?;
-    ensure!(pool.flotilla("node ls -q")?.ok()? == "host1\nhost2\nhost3");
+    cluster.manager.stop()?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(2)?;
+    cluster
+        .flotilla(&format!("node add {}", late.tcp()))?
+        .ok()?;
+    ensure!(cluster.flotilla("node ls -q")?.ok()? == "host1\nhost2\nhost3");
     // A cluster without nodes tells the user what to do.
-    pool.flotilla("node rm host1 host2 host3")?.ok()?;
+    cluster.flotilla("node rm host1 host2 host3")?.ok()?;
     let what_to_do = "the cluster has no nodes: add one with `flotilla node add ENDPOINT`";
-    contains(&pool.flotilla("node ls")?.stderr, what_to_do)?;
-    contains(&pool.run("info")?.stderr, what_to_do)?;
-    pool.assert_error("run busybox true", what_to_do)?;
-    pool.assert_error("pull busybox", what_to_do)
+    contains(&cluster.flotilla("node ls")?.stderr, what_to_do)?;
+    contains(&cluster.run("info")?.stderr, what_to_do)?;
+    cluster.assert_error("run busybox true", what_to_do)?;
+    cluster.assert_error("pull busybox", what_to_do)
 }

@@ -1,9 +1,9 @@
 //! Very old clients: streams without upgrade headers, pings by GET, and the oldest API version.
 
 use anyhow::{Result, ensure};
+use integration::cluster::Cluster;
 use integration::harness::{Case, case};
 use integration::lab::Lab;
-use integration::pool::Pool;
 use integration::wire::{Wire, frames};
 
 use crate::contains;
@@ -24,11 +24,11 @@ pub(crate) fn cases() -> Vec<Case> {
 }
 
 fn attach(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for name in ["first", "second", "third"] {
-        pool.ok(&format!("create -i --name={name} busybox cat"))?;
-        pool.ok(&format!("start {name}"))?;
-        let mut wire = Wire::open(&pool.manager.tcp())?;
+        cluster.ok(&format!("create -i --name={name} busybox cat"))?;
+        cluster.ok(&format!("start {name}"))?;
+        let mut wire = Wire::open(&cluster.manager.tcp())?;
         wire.request(
             "POST",
             &format!("/v1.24/containers/{name}/attach?stream=1&stdin=1&stdout=1"),
@@ -51,19 +51,19 @@ fn attach(lab: &Lab) -> Result<()> {
         wire.end()?;
         let rest = wire.rest()?;
         ensure!(frames(&rest)? == [(1, "more\n".to_owned())], "{rest:?}");
-        pool.assert_output(&format!("wait {name}"), "0")?;
+        cluster.assert_output(&format!("wait {name}"), "0")?;
     }
     Ok(())
 }
 
 fn exec(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("run -d --name=it busybox sleep 600")?;
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("run -d --name=it busybox sleep 600")?;
     let order = br#"{"AttachStdin":true,"AttachStdout":true,"AttachStderr":true,"Cmd":["sh","-c","cat; echo bad >&2; exit 4"]}"#;
-    let created = pool.call("POST", "/v1.24/containers/it/exec", order)?;
+    let created = cluster.call("POST", "/v1.24/containers/it/exec", order)?;
     let id = created.json()?["Id"].clone();
     let id = id.as_str().unwrap_or_default();
-    let mut wire = Wire::open(&pool.manager.tcp())?;
+    let mut wire = Wire::open(&cluster.manager.tcp())?;
     wire.request(
         "POST",
         &format!("/v1.24/exec/{id}/start"),
@@ -81,34 +81,34 @@ fn exec(lab: &Lab) -> Result<()> {
         parts == [(1, "hello".to_owned()), (2, "bad\n".to_owned())],
         "{parts:?}"
     );
-    let code = pool
+    let code = cluster
         .call("GET", &format!("/v1.24/exec/{id}/json"), b"")?
         .json()?["ExitCode"]
         .clone();
     ensure!(code == 4, "{code}");
     // A detached exec is an ordinary request.
-    let created = pool.call(
+    let created = cluster.call(
         "POST",
         "/v1.24/containers/it/exec",
         br#"{"Cmd":["touch","/detached"]}"#,
     )?;
     let id = created.json()?["Id"].clone();
     let path = format!("/v1.24/exec/{}/start", id.as_str().unwrap_or_default());
-    let started = pool.call("POST", &path, br#"{"Detach":true}"#)?;
+    let started = cluster.call("POST", &path, br#"{"Detach":true}"#)?;
     ensure!(
         started.status == 200 && started.body.is_empty(),
         "{started:?}"
     );
-    pool.wait_for_output("exec it ls /detached", "/detached", crate::WAIT_TIMEOUT)
+    cluster.wait_for_output("exec it ls /detached", "/detached", crate::WAIT_TIMEOUT)
 }
 
 fn attach_nothing(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for path in [
         "/v1.24/containers/nosuch/attach?stream=1&stdout=1",
         "/v1.24/exec/nosuch/start",
     ] {
-        let mut wire = Wire::open(&pool.manager.tcp())?;
+        let mut wire = Wire::open(&cluster.manager.tcp())?;
         wire.request("POST", path, &[("Content-Type", "application/json")], b"{}")?;
         let received = String::from_utf8_lossy(&wire.rest()?).into_owned();
         ensure!(received.starts_with("HTTP/1.1 404 "), "{received}");
@@ -118,10 +118,10 @@ fn attach_nothing(lab: &Lab) -> Result<()> {
 }
 
 fn ping(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for path in ["/_ping", "/v1.24/_ping", "/v1.51/_ping"] {
         for method in ["HEAD", "GET"] {
-            let response = pool.call(method, path, b"")?;
+            let response = cluster.call(method, path, b"")?;
             ensure!(response.status == 200, "{method} {path}: {response:?}");
             ensure!(
                 response.header("api-version") == Some("1.51"),
@@ -140,12 +140,12 @@ fn ping(lab: &Lab) -> Result<()> {
 }
 
 fn oldest(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("run -d --name=it busybox sleep 600")?;
-    let list = pool.call("GET", "/v1.24/containers/json", b"")?.json()?;
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("run -d --name=it busybox sleep 600")?;
+    let list = cluster.call("GET", "/v1.24/containers/json", b"")?.json()?;
     ensure!(list[0]["Names"][0] == "/it", "{list}");
     ensure!(list[0].get("ImageManifestDescriptor").is_none(), "{list}");
-    let created = pool.call(
+    let created = cluster.call(
         "POST",
         "/v1.24/containers/create?name=old",
         br#"{"Image":"busybox","Cmd":["sleep","600"]}"#,
@@ -157,21 +157,21 @@ fn oldest(lab: &Lab) -> Result<()> {
         ("stop?t=0", 204),
         ("stop?t=0", 304),
     ] {
-        let response = pool.call("POST", &format!("/v1.24/containers/old/{path}"), b"")?;
+        let response = cluster.call("POST", &format!("/v1.24/containers/old/{path}"), b"")?;
         ensure!(response.status == expected, "{path}: {response:?}");
     }
-    let removed = pool.call("DELETE", "/v1.24/containers/old", b"")?;
+    let removed = cluster.call("DELETE", "/v1.24/containers/old", b"")?;
     ensure!(removed.status == 204, "{removed:?}");
-    let mut command = pool.docker().command()?;
+    let mut command = cluster.docker().command()?;
     command
         .env("DOCKER_API_VERSION", "1.24")
         .args(["ps", "--format={{.Names}}"]);
-    ensure!(pool.docker().finish(&mut command, b"")?.ok()? == "it");
+    ensure!(cluster.docker().finish(&mut command, b"")?.ok()? == "it");
     Ok(())
 }
 
 fn window(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let host = lab.host(0).tcp();
     for path in [
         "/v1.52/info",
@@ -181,7 +181,7 @@ fn window(lab: &Lab) -> Result<()> {
         "/v2/info",
         "/v0/info",
     ] {
-        let actual = pool.call("GET", path, b"")?;
+        let actual = cluster.call("GET", path, b"")?;
         let reference = integration::wire::call(&host, "GET", path, b"")?;
         ensure!(actual.status == 400, "{path}: {actual:?}");
         ensure!(
@@ -193,8 +193,8 @@ fn window(lab: &Lab) -> Result<()> {
 }
 
 fn keep_alive(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let mut wire = Wire::open(&pool.manager.tcp())?;
+    let cluster = Cluster::over(lab)?;
+    let mut wire = Wire::open(&cluster.manager.tcp())?;
     for _ in 0..50 {
         for (path, status) in [
             ("/_ping", 200),

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
+use integration::cluster::Cluster;
 use integration::harness::{Case, case};
 use integration::lab::Lab;
-use integration::pool::Pool;
 
 use crate::contains;
 
@@ -22,8 +22,8 @@ pub(crate) fn cases() -> Vec<Case> {
     ]
 }
 
-fn counts(pool: &Pool) -> Result<BTreeMap<String, usize>> {
-    let nodes = pool.ok("ps --format '{{.Label \"com.flotilla.node\"}}'")?;
+fn counts(cluster: &Cluster) -> Result<BTreeMap<String, usize>> {
+    let nodes = cluster.ok("ps --format '{{.Label \"com.flotilla.node\"}}'")?;
     let mut counts = BTreeMap::new();
     for node in nodes.lines() {
         *counts.entry(node.to_owned()).or_default() += 1;
@@ -31,40 +31,40 @@ fn counts(pool: &Pool) -> Result<BTreeMap<String, usize>> {
     Ok(counts)
 }
 
-fn even(pool: &Pool, each: usize) -> Result<()> {
-    let counts = counts(pool)?;
+fn even(cluster: &Cluster, each: usize) -> Result<()> {
+    let counts = counts(cluster)?;
     ensure!(
-        counts.len() == pool.size() && counts.values().all(|&count| count == each),
+        counts.len() == cluster.size() && counts.values().all(|&count| count == each),
         "the spread is {counts:?}"
     );
     Ok(())
 }
 
 fn spread(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for _ in 0..9 {
-        pool.ok("run -d busybox sleep 600")?;
+        cluster.ok("run -d busybox sleep 600")?;
     }
-    even(&pool, 3)
+    even(&cluster, 3)
 }
 
 fn spread_at_once(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     std::thread::scope(|scope| {
         let runs: Vec<_> = (0..9)
-            .map(|_| scope.spawn(|| pool.ok("run -d busybox sleep 600")))
+            .map(|_| scope.spawn(|| cluster.ok("run -d busybox sleep 600")))
             .collect();
         let mut ended = runs.into_iter().map(|run| run.join().expect("no panic"));
         ended.try_for_each(|run| run.map(drop))
     })?;
-    even(&pool, 3)
+    even(&cluster, 3)
 }
 
 fn conflict(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let holder = pool.ok("run -d --name=web busybox sleep 600")?;
+    let cluster = Cluster::over(lab)?;
+    let holder = cluster.ok("run -d --name=web busybox sleep 600")?;
     for _ in 0..4 {
-        let error_text = pool.error_text("run -d --name=web busybox sleep 600")?;
+        let error_text = cluster.error_text("run -d --name=web busybox sleep 600")?;
         contains(
             &error_text,
             &format!(
@@ -72,16 +72,16 @@ fn conflict(lab: &Lab) -> Result<()> {
             ),
         )?;
     }
-    pool.ok("rm -f web")?;
-    pool.ok("run -d --name=web busybox sleep 600").map(drop)
+    cluster.ok("rm -f web")?;
+    cluster.ok("run -d --name=web busybox sleep 600").map(drop)
 }
 
 fn race(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let body = br#"{"Image":"busybox","Cmd":["true"]}"#;
     let responses = std::thread::scope(|scope| {
         let requests: Vec<_> = (0..12)
-            .map(|_| scope.spawn(|| pool.call("POST", "/containers/create?name=only", body)))
+            .map(|_| scope.spawn(|| cluster.call("POST", "/containers/create?name=only", body)))
             .collect();
         let ended = requests
             .into_iter()
@@ -102,7 +102,7 @@ fn race(lab: &Lab) -> Result<()> {
             &format!("in use by container \"{id}\""),
         )?;
     }
-    pool.assert_output("ps -aq --no-trunc", id)?;
+    cluster.assert_output("ps -aq --no-trunc", id)?;
     let there = lab.hosts().iter().map(|host| host.docker(&["ps", "-aq"]));
     let there: Vec<String> = there.collect::<Result<_>>()?;
     ensure!(there.concat().len() == 12, "the engines have {there:?}");
@@ -110,13 +110,13 @@ fn race(lab: &Lab) -> Result<()> {
 }
 
 fn error_text(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let error_text = pool.error_text("run --memory 999g busybox true")?;
+    let cluster = Cluster::over(lab)?;
+    let error_text = cluster.error_text("run --memory 999g busybox true")?;
     contains(
         &error_text,
         "no node fits: host1, host2, host3 lack memory (need 999GiB;",
     )?;
-    let response = pool.call(
+    let response = cluster.call(
         "POST",
         "/containers/create",
         br#"{"Image":"busybox","HostConfig":{"NanoCpus":999000000000}}"#,
@@ -126,58 +126,58 @@ fn error_text(lab: &Lab) -> Result<()> {
         contains(&response.message()?, host.name())?;
     }
     // None of the refused requests leaves anything behind.
-    pool.assert_output("ps -aq", "")
+    cluster.assert_output("ps -aq", "")
 }
 
 fn ports(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for name in ["a1", "a2", "a3"] {
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run -d --name={name} -p 8080:80 busybox sleep 600"
         ))?;
     }
-    even(&pool, 1)?;
+    even(&cluster, 1)?;
     // As with one engine, the container is created, and its start is refused while the port is taken.
-    let error_text = pool.error_text("run -d --name=a4 -p 8080:80 busybox sleep 600")?;
+    let error_text = cluster.error_text("run -d --name=a4 -p 8080:80 busybox sleep 600")?;
     contains(&error_text, "port is already allocated (on node host")?;
     contains(&error_text, "port 8080/tcp is taken by container a")?;
     contains(
-        &pool.flotilla("explain a4")?.ok()?,
+        &cluster.flotilla("explain a4")?.ok()?,
         "has to wait for them: host1, host2, host3 have port 8080/tcp taken (by a1, a2, a3)",
     )?;
-    pool.assert_output("ps -a --filter name=a4 --format {{.Status}}", "Created")?;
-    pool.ok("rm a4")?;
-    pool.ok("run -d -p 8080:80/udp busybox sleep 600")?;
-    let node = pool.node_of("a2")?;
-    pool.ok("rm -f a2")?;
-    pool.ok("run -d --name=a4 -p 8080:80 busybox sleep 600")?;
-    ensure!(pool.node_of("a4")? == node, "it is on another node");
+    cluster.assert_output("ps -a --filter name=a4 --format {{.Status}}", "Created")?;
+    cluster.ok("rm a4")?;
+    cluster.ok("run -d -p 8080:80/udp busybox sleep 600")?;
+    let node = cluster.node_of("a2")?;
+    cluster.ok("rm -f a2")?;
+    cluster.ok("run -d --name=a4 -p 8080:80 busybox sleep 600")?;
+    ensure!(cluster.node_of("a4")? == node, "it is on another node");
     Ok(())
 }
 
 fn resources(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let memory = pool.call("GET", "/info", b"")?.json()?["MemTotal"].as_u64();
+    let cluster = Cluster::over(lab)?;
+    let memory = cluster.call("GET", "/info", b"")?.json()?["MemTotal"].as_u64();
     let most = memory.unwrap_or_default() / 3 / 10 * 7;
     for name in ["a1", "a2", "a3"] {
-        pool.ok(&format!("run -d --name={name} -m {most} busybox sleep 600"))?;
+        cluster.ok(&format!("run -d --name={name} -m {most} busybox sleep 600"))?;
     }
-    even(&pool, 1)?;
+    even(&cluster, 1)?;
     let line = format!("run -d --name=a4 -m {most} busybox sleep 600");
-    pool.assert_error(&line, "host1, host2, host3 lack memory")?;
+    cluster.assert_error(&line, "host1, host2, host3 lack memory")?;
     // A container that has ended holds no resources.
-    pool.ok("stop -t 0 a3")?;
-    let node = pool.node_of("a3")?;
-    pool.ok(&line)?;
-    ensure!(pool.node_of("a4")? == node, "it is on another node");
-    let error_text = pool.error_text("start a3")?;
+    cluster.ok("stop -t 0 a3")?;
+    let node = cluster.node_of("a3")?;
+    cluster.ok(&line)?;
+    ensure!(cluster.node_of("a4")? == node, "it is on another node");
+    let error_text = cluster.error_text("start a3")?;
     contains(&error_text, &node)?;
-    pool.ok("rm -f a4")?;
-    pool.ok("start a3").map(drop)
+    cluster.ok("rm -f a4")?;
+    cluster.ok("start a3").map(drop)
 }
 
 fn engine_messages(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for line in [
         "run --memory=1 busybox true",
         "run --name=! busybox true",
@@ -188,7 +188,7 @@ fn engine_messages(lab: &Lab) -> Result<()> {
         "run --cap-add=NOSUCH busybox true",
         "run --device=/dev/nosuch busybox true",
     ] {
-        let actual = pool.run(line)?;
+        let actual = cluster.run(line)?;
         let words: Vec<&str> = line.split(' ').collect();
         let reference = lab.host(0).client().run(&words)?;
         ensure!(

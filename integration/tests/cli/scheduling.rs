@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use integration::cluster::Cluster;
 use integration::harness::{self, Case, case};
 use integration::lab::Lab;
-use integration::pool::Pool;
 
 use crate::contains;
 
@@ -50,38 +50,41 @@ pub(crate) fn cases() -> Vec<Case> {
 }
 
 fn strategies(lab: &Lab) -> Result<()> {
-    let pool = Pool::of(&lab.endpoints(), &["--strategy", "binpack"])?;
+    let cluster = Cluster::of(&lab.endpoints(), &["--strategy", "binpack"])?;
     let mut nodes = BTreeSet::new();
     for name in ["a1", "a2", "a3", "a4"] {
-        pool.ok(&format!("run -d --name={name} -m 16m busybox sleep 600"))?;
-        nodes.insert(pool.node_of(name)?);
+        cluster.ok(&format!("run -d --name={name} -m 16m busybox sleep 600"))?;
+        nodes.insert(cluster.node_of(name)?);
     }
     ensure!(nodes.len() == 1, "packed onto {nodes:?}");
-    contains(&pool.ok("info")?, " Strategy: binpack\n")?;
-    pool.ok("run -d --name=b1 -l com.flotilla.strategy=spread busybox sleep 600")?;
-    ensure!(!nodes.contains(&pool.node_of("b1")?), "it was packed too");
-    pool.ok("run -d --name=c1 -l com.flotilla.strategy=random busybox sleep 600")?;
-    pool.assert_error(
+    contains(&cluster.ok("info")?, " Strategy: binpack\n")?;
+    cluster.ok("run -d --name=b1 -l com.flotilla.strategy=spread busybox sleep 600")?;
+    ensure!(
+        !nodes.contains(&cluster.node_of("b1")?),
+        "it was packed too"
+    );
+    cluster.ok("run -d --name=c1 -l com.flotilla.strategy=random busybox sleep 600")?;
+    cluster.assert_error(
         "run -d -l com.flotilla.strategy=most busybox true",
         "label com.flotilla.strategy: `most` is not a valid strategy: use spread, binpack or random",
     )?;
-    let settings = pool.flotilla("settings strategy=spread slots=9")?.ok()?;
+    let settings = cluster.flotilla("settings strategy=spread slots=9")?.ok()?;
     let mut rows = settings.lines().map(|row| row.split_whitespace());
     ensure!(rows.any(|row| row.eq(["slots", "9"])), "{settings}");
-    contains(&pool.ok("info")?, " Strategy: spread\n")?;
-    let refused = pool.flotilla("settings slots=0")?.error_text()?;
+    contains(&cluster.ok("info")?, " Strategy: spread\n")?;
+    let refused = cluster.flotilla("settings slots=0")?.error_text()?;
     contains(&refused, "slots: `0` must be a number of containers")
 }
 
 fn affinities(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("run -d --name=db -l tier=back busybox sleep 600")?;
-    let home = pool.node_of("db")?;
-    let id = pool.ok("inspect -f {{.Id}} db")?;
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("run -d --name=db -l tier=back busybox sleep 600")?;
+    let home = cluster.node_of("db")?;
+    let id = cluster.ok("inspect -f {{.Id}} db")?;
     let same = |preference: &str, expected: bool| {
-        pool.ok(&format!("run -d --name=it {preference} busybox sleep 600"))?;
-        let node = pool.node_of("it")?;
-        pool.ok("rm -f it")?;
+        cluster.ok(&format!("run -d --name=it {preference} busybox sleep 600"))?;
+        let node = cluster.node_of("it")?;
+        cluster.ok("rm -f it")?;
         ensure!(
             (node == home) == expected,
             "{preference}: it is on {node}, db on {home}"
@@ -106,54 +109,54 @@ fn affinities(lab: &Lab) -> Result<()> {
     same(&format!("-e 'whitelist:node=={home}|nosuch'"), true)?;
     same(&format!("-e constraint:node!={home}"), false)?;
     // A soft affinity is ignored if no node satisfies it, a hard one is not.
-    pool.ok("run -d --name=x1 -e affinity:container==~nosuch busybox sleep 600")?;
-    pool.assert_error(
+    cluster.ok("run -d --name=x1 -e affinity:container==~nosuch busybox sleep 600")?;
+    cluster.assert_error(
         "run -d -e affinity:container==nosuch busybox true",
         "no node fits: host1, host2, host3 excluded by affinity container==nosuch (have no match)",
     )?;
     // An image that only one node has.
     lab.host(1).docker(&["tag", "busybox", "only:there"])?;
     let probe = || {
-        let output = pool.run("create --name=z1 -e affinity:image==only busybox true")?;
+        let output = cluster.run("create --name=z1 -e affinity:image==only busybox true")?;
         Ok(output.code == 0)
     };
     let seen = integration::wait::until_true("the tag is seen", crate::WAIT_TIMEOUT, probe);
     lab.host(1).docker(&["rmi", "only:there"])?;
     seen?;
-    ensure!(pool.node_of("z1")? == "host2", "it is on another node");
-    let output = pool.run("create --name=r1 -e reschedule:on-node-failure busybox true")?;
+    ensure!(cluster.node_of("z1")? == "host2", "it is on another node");
+    let output = cluster.run("create --name=r1 -e reschedule:on-node-failure busybox true")?;
     ensure!(output.stderr.is_empty(), "{output:?}");
     // The affinity becomes a label and is removed from the container's environment.
-    pool.ok("run -d --name=y1 -e affinity:container==db busybox sleep 600")?;
-    let labels = pool.ok("inspect -f '{{json .Config.Labels}} {{json .Config.Env}}' y1")?;
+    cluster.ok("run -d --name=y1 -e affinity:container==db busybox sleep 600")?;
+    let labels = cluster.ok("inspect -f '{{json .Config.Labels}} {{json .Config.Env}}' y1")?;
     contains(
         &labels,
         r#""com.docker.swarm.affinities":"[\"container==db\"]""#,
     )?;
     contains(&labels, r#"["affinity:container==db""#)?;
-    let inside = pool.ok("exec y1 env")?;
+    let inside = cluster.ok("exec y1 env")?;
     ensure!(!inside.contains("affinity:container"), "{inside}");
     Ok(())
 }
 
 fn parting_at_once(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let line = "run -d -l app=web -e affinity:app!=web busybox sleep 600";
     let outputs = std::thread::scope(|scope| {
-        let runs: Vec<_> = (0..5).map(|_| scope.spawn(|| pool.run(line))).collect();
+        let runs: Vec<_> = (0..5).map(|_| scope.spawn(|| cluster.run(line))).collect();
         let ended = runs.into_iter().map(|run| run.join().expect("no panic"));
         ended.collect::<Result<Vec<_>>>()
     })?;
     let ran = outputs.iter().filter(|output| output.code == 0).count();
     ensure!(ran == 3, "{ran} of five ran: {outputs:?}");
-    let nodes = pool.ok("ps -f label=app=web --format '{{.Label \"com.flotilla.node\"}}'")?;
+    let nodes = cluster.ok("ps -f label=app=web --format '{{.Label \"com.flotilla.node\"}}'")?;
     let nodes: BTreeSet<&str> = nodes.lines().collect();
     ensure!(nodes.len() == 3, "they are on {nodes:?}");
-    pool.assert_error(line, "excluded by affinity app!=web (have it)")
+    cluster.assert_error(line, "excluded by affinity app!=web (have it)")
 }
 
 fn invalid_preferences(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for (preference, expected) in [
         (
             "-e affinity:container=web",
@@ -175,29 +178,29 @@ fn invalid_preferences(lab: &Lab) -> Result<()> {
             "must be a JSON array of strings, as in [\"container==web\"]",
         ),
     ] {
-        pool.assert_error(&format!("create {preference} busybox true"), expected)?;
+        cluster.assert_error(&format!("create {preference} busybox true"), expected)?;
     }
     let body = br#"{"Image":"busybox","Env":["affinity:a=b"]}"#;
-    let response = pool.call("POST", "/containers/create", body)?;
+    let response = cluster.call("POST", "/containers/create", body)?;
     ensure!(response.status == 400, "{response:?}");
     Ok(())
 }
 
 fn in_vain(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.assert_error(
+    let cluster = Cluster::over(lab)?;
+    cluster.assert_error(
         "create -l com.flotilla.constraints=zone==b busybox true",
         "the label com.flotilla.constraints would have no effect on a container: did you mean com.flotilla.constraint?",
     )?;
     // A new container may have labels that lists show.
-    pool.ok("create --name=it -l com.flotilla.node=host9 -l com.flotilla.id=1 busybox true")?;
-    let shown = pool.ok("inspect -f {{.Config.Labels}} it")?;
+    cluster.ok("create --name=it -l com.flotilla.node=host9 -l com.flotilla.id=1 busybox true")?;
+    let shown = cluster.ok("inspect -f {{.Config.Labels}} it")?;
     ensure!(!shown.contains("com.flotilla.id"), "{shown}");
     let create = |label: &str, node: &str| {
         let constraint = format!("node=={node}");
         let labels = serde_json::json!({(label): "1", "com.flotilla.constraint": constraint});
         let body = serde_json::json!({"Image": "busybox", "Labels": labels});
-        let response = pool.call("POST", "/containers/create", body.to_string().as_bytes())?;
+        let response = cluster.call("POST", "/containers/create", body.to_string().as_bytes())?;
         ensure!(response.status == 201, "{response:?}");
         Ok::<_, anyhow::Error>(response.json()?["Warnings"].to_string())
     };
@@ -206,45 +209,49 @@ fn in_vain(lab: &Lab) -> Result<()> {
         &create(tpu, "host2")?,
         "the label com.flotilla.resource.tpu reserves nothing",
     )?;
-    pool.flotilla(&format!("node update host1 --label-add {tpu}=1"))?
+    cluster
+        .flotilla(&format!("node update host1 --label-add {tpu}=1"))?
         .ok()?;
     ensure!(
         create(tpu, "host1")? == "[]",
         "a label that counts is warned of"
     );
     // A container's request for a resource counts as soon as its node states an amount.
-    pool.flotilla(&format!("node update host2 --label-add {tpu}=1"))?
+    cluster
+        .flotilla(&format!("node update host2 --label-add {tpu}=1"))?
         .ok()?;
     let all_taken = format!("create -l {tpu}=1 -e constraint:node!=host3 busybox true");
-    pool.assert_error(
+    cluster.assert_error(
         &all_taken,
         "no node fits: host1, host2 lack tpu (need 1; 0, 0 free of 1); host3 excluded by constraint node!=host3",
     )?;
     let arguments = "%7B%22constraint%3Anode%22%3A%22%3Dhost2%22%7D";
-    let response = pool.call("POST", &format!("/build?buildargs={arguments}"), b"")?;
+    let response = cluster.call("POST", &format!("/build?buildargs={arguments}"), b"")?;
     ensure!(response.status == 400, "{response:?}");
     Ok(())
 }
 
 fn slots(lab: &Lab) -> Result<()> {
-    let pool = Pool::of(&lab.endpoints(), &["--slots", "2"])?;
-    pool.flotilla("node update host1 --label-add com.flotilla.slots=1")?
+    let cluster = Cluster::of(&lab.endpoints(), &["--slots", "2"])?;
+    cluster
+        .flotilla("node update host1 --label-add com.flotilla.slots=1")?
         .ok()?;
     for _ in 0..5 {
-        pool.ok("run -d busybox sleep 600")?;
+        cluster.ok("run -d busybox sleep 600")?;
     }
-    pool.assert_error(
+    cluster.assert_error(
         "run -d busybox true",
         "no node fits: host1 has all of its 1 slots taken; host2, host3 have all of their 2 slots taken",
     )?;
     // Classic Swarm's label has the same effect.
-    pool.flotilla("node update host1 --label-rm com.flotilla.slots --label-add containerslots=0")?
+    cluster
+        .flotilla("node update host1 --label-rm com.flotilla.slots --label-add containerslots=0")?
         .ok()?;
-    pool.assert_error(
+    cluster.assert_error(
         "run -d busybox true",
         "no node fits: host1 has all of its 0 slots taken; host2",
     )?;
-    let error_text = pool
+    let error_text = cluster
         .flotilla("node update host1 --label-add com.flotilla.slots=few")?
         .error_text()?;
     contains(
@@ -254,43 +261,47 @@ fn slots(lab: &Lab) -> Result<()> {
 }
 
 fn explained(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.flotilla("node update host2 --label-add zone=b")?
+    let cluster = Cluster::over(lab)?;
+    cluster
+        .flotilla("node update host2 --label-add zone=b")?
         .ok()?;
-    pool.ok("run -d --name=web -m 64m --restart=always -e constraint:zone==b busybox sleep 600")?;
-    let output = pool.flotilla("explain web")?.ok()?;
+    cluster
+        .ok("run -d --name=web -m 64m --restart=always -e constraint:zone==b busybox sleep 600")?;
+    let output = cluster.flotilla("explain web")?.ok()?;
     contains(&output, "web goes to host2")?;
     contains(
         &output,
         "host1, host3 excluded by constraint zone==b (zone is unset)",
     )?;
-    pool.error_text("run -d --name=big -m 999g busybox true")?;
-    let output = pool.flotilla("explain big")?.ok()?;
+    cluster.error_text("run -d --name=big -m 999g busybox true")?;
+    let output = cluster.flotilla("explain big")?.ok()?;
     contains(&output, "big fits nowhere")?;
     contains(&output, "lack memory (need 999GiB")?;
-    let error_text = pool.flotilla("explain nosuch")?.error_text()?;
+    let error_text = cluster.flotilla("explain nosuch")?.error_text()?;
     contains(&error_text, "no decision about nosuch is remembered")?;
-    let json = pool
+    let json = cluster
         .call("GET", "/flotilla/v1/decisions/web", b"")?
         .json()?;
     ensure!(json["Node"] == "host2" && json["Fit"] == 1, "{json}");
 
-    let before = pool.ok("ps -aq")?;
-    let output = pool
+    let before = cluster.ok("ps -aq")?;
+    let output = cluster
         .flotilla("plan --count 2 --memory 1m --constraint zone==b")?
         .ok()?;
     contains(&output, "2 of 2 would fit: host2 2")?;
     // Every container of the plan is placed at random.
-    let output = pool.flotilla("plan --count 40 --strategy random")?.ok()?;
+    let output = cluster
+        .flotilla("plan --count 40 --strategy random")?
+        .ok()?;
     for node in ["40 of 40 would fit: host1", "host2", "host3"] {
         contains(output.lines().next().unwrap_or_default(), node)?;
     }
-    let output = pool.flotilla("plan --memory 999g")?.ok()?;
+    let output = cluster.flotilla("plan --memory 999g")?.ok()?;
     contains(&output, "0 of 1 would fit")?;
     contains(&output, "lack memory")?;
     let options = "--restart=always --label x=y -e constraint:node==host2";
-    pool.ok(&format!("run -d --name=free {options} busybox sleep 600"))?;
-    let output = pool.flotilla("plan --lose host2")?.ok()?;
+    cluster.ok(&format!("run -d --name=free {options} busybox sleep 600"))?;
+    let output = cluster.flotilla("plan --lose host2")?.ok()?;
     contains(
         &output,
         "Without host2, 0 of its 2 containers could run elsewhere",
@@ -303,9 +314,9 @@ fn explained(lab: &Lab) -> Result<()> {
         &output,
         "free: no node fits: host1, host3 excluded by constraint node==host2",
     )?;
-    pool.ok("rm -f free")?;
+    cluster.ok("rm -f free")?;
     // Containers that are planned for the node are lost with it.
-    let output = pool
+    let output = cluster
         .flotilla("plan --memory 1m --constraint zone==b --lose host2")?
         .ok()?;
     contains(&output, "0 of its 2 containers could run elsewhere")?;
@@ -313,25 +324,25 @@ fn explained(lab: &Lab) -> Result<()> {
         &output,
         "(planned): no node fits: host1, host3 excluded by constraint zone==b",
     )?;
-    pool.assert_output("ps -aq", &before)?;
+    cluster.assert_output("ps -aq", &before)?;
     lab.host(0)
         .docker(&["create", "--name=own", "busybox", "true"])?;
-    pool.wait_for_output(
+    cluster.wait_for_output(
         "ps -a -f name=own --format {{.Names}}",
         "own",
         crate::WAIT_TIMEOUT,
     )?;
     contains(
-        &pool.flotilla("explain own")?.error_text()?,
+        &cluster.flotilla("explain own")?.error_text()?,
         "own was not scheduled by the cluster: it was created directly on node host1",
     )
 }
 
 fn planned(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let placed = |count: usize, create: serde_json::Value| {
         let body = serde_json::json!({ "Create": create, "Count": count }).to_string();
-        let response = pool.call("POST", "/flotilla/v1/plan", body.as_bytes())?;
+        let response = cluster.call("POST", "/flotilla/v1/plan", body.as_bytes())?;
         ensure!(response.status == 200, "{}", response.text());
         let plan = response.json()?;
         let placed = plan["Placed"].as_array().context("nothing is placed")?;
@@ -346,8 +357,8 @@ fn planned(lab: &Lab) -> Result<()> {
     )?;
     ensure!(nodes.len() == 3, "they are on {nodes:?}");
     // A network and a volume stay on the node of the first container that uses them.
-    pool.ok("network create front")?;
-    pool.ok("volume create data")?;
+    cluster.ok("network create front")?;
+    cluster.ok("volume create data")?;
     for host_config in [
         serde_json::json!({ "NetworkMode": "front" }),
         serde_json::json!({ "Binds": ["data:/data"] }),
@@ -376,16 +387,16 @@ fn planned_outcome(output: &str, container: &str) -> Result<String> {
 }
 
 fn lost(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let run = |name: &str, options: &str| {
         let home = "-e constraint:node==~host1";
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run -d --restart=always --name={name} {home} {options} busybox sleep 600"
         ))?;
-        ensure!(pool.node_of(name)? == "host1", "{name} is elsewhere");
+        ensure!(cluster.node_of(name)? == "host1", "{name} is elsewhere");
         Ok(())
     };
-    let lose = || pool.flotilla("plan --lose host1")?.ok();
+    let lose = || cluster.flotilla("plan --lose host1")?.ok();
     let own = lab.host(0);
     own.docker(&["run", "-d", "--name=own", "busybox", "sleep", "600"])?;
     own.docker(&[
@@ -402,26 +413,26 @@ fn lost(lab: &Lab) -> Result<()> {
     run("db", "-v data:/data")?;
     run("app", "--link=db")?;
     run("near", "-m 64m -e affinity:container==web")?;
-    pool.ok("run -d --name=job -e constraint:node==~host1 busybox sleep 600")?;
-    pool.ok("create --name=idle -e constraint:node==~host1 busybox true")?;
+    cluster.ok("run -d --name=job -e constraint:node==~host1 busybox sleep 600")?;
+    cluster.ok("create --name=idle -e constraint:node==~host1 busybox true")?;
     // Other containers have the port on both other nodes. A port that is only exposed does not prevent the move.
     let exposing = "--network=host --expose=9072";
     run("hint", exposing)?;
     for node in ["host2", "host3"] {
         let options = format!("{exposing} -e constraint:node=={node}");
-        pool.ok(&format!("run -d {options} busybox sleep 600"))?;
+        cluster.ok(&format!("run -d {options} busybox sleep 600"))?;
     }
-    let image = || Ok(pool.run("image inspect labelled")?.code == 0);
+    let image = || Ok(cluster.run("image inspect labelled")?.code == 0);
     integration::wait::until_true("the image is seen", crate::WAIT_TIMEOUT, image)?;
     let options = "--restart=always -e constraint:node==~host1";
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "run -d --name=wanted {options} labelled sleep 600"
     ))?;
     // Its image is copied to a second node before long.
     integration::wait::until_true("the image to have a second copy", COPY_TIMEOUT, || {
         Ok(planned_outcome(&lose()?, "wanted")?.starts_with("on host"))
     })?;
-    pool.wait_for_output(
+    cluster.wait_for_output(
         "ps -f name=own --format {{.Names}}",
         "own",
         crate::WAIT_TIMEOUT,
@@ -458,18 +469,18 @@ fn lost(lab: &Lab) -> Result<()> {
             "{output}"
         );
     }
-    pool.ok("stop -t 0 web")?;
+    cluster.ok("stop -t 0 web")?;
     let planned_outcome = planned_outcome(&lose()?, "side")?;
     ensure!(
         planned_outcome == "it needs web, which does not run",
         "{planned_outcome}"
     );
     own.docker(&["rm", "-f", "own"])?;
-    pool.ok("rm -f wanted")?;
+    cluster.ok("rm -f wanted")?;
     own.docker(&["rmi", "labelled"])?;
     // The same in a cluster without another node.
-    drop(pool);
-    let alone = Pool::of(&[lab.host(1).tcp()], &[])?;
+    drop(cluster);
+    let alone = Cluster::of(&[lab.host(1).tcp()], &[])?;
     alone.ok("run -d --restart=always --name=web busybox sleep 600")?;
     let name = alone.node_of("web")?;
     let output = alone.flotilla(&format!("plan --lose {name}"))?.ok()?;
@@ -477,55 +488,57 @@ fn lost(lab: &Lab) -> Result<()> {
 }
 
 fn lost_unseen(lab: &Lab) -> Result<()> {
-    let mut pool = Pool::over(lab)?;
+    let mut cluster = Cluster::over(lab)?;
     let options = "--restart=always -e constraint:node==host1";
-    pool.ok(&format!("run -d --name=pinned {options} busybox sleep 600"))?;
+    cluster.ok(&format!("run -d --name=pinned {options} busybox sleep 600"))?;
     let options = "--restart=always -e constraint:node==~host1";
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "run -d --name=anon -v /data {options} busybox sleep 600"
     ))?;
     lab.host(0).power_off()?;
-    pool.manager.stop()?;
-    pool.manager.start_again()?;
-    pool.wait_until_ready(2)?;
-    let output = pool.flotilla("plan --lose host1")?.ok()?;
+    cluster.manager.stop()?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(2)?;
+    let output = cluster.flotilla("plan --lose host1")?.ok()?;
     contains(
         &output,
         "pinned: no node fits: host2, host3 excluded by constraint node==host1",
     )?;
     contains(&output, "anon: an anonymous volume is on that node only")?;
     lab.host(0).power_on()?;
-    pool.wait_until_ready(3)
+    cluster.wait_until_ready(3)
 }
 
 fn told_apart(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("run -d --name=web -e constraint:node==host2 busybox sleep 600")?;
-    pool.ok("rm -f web")?;
-    contains(&pool.flotilla("explain web")?.ok()?, "web goes to host2")?;
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("run -d --name=web -e constraint:node==host2 busybox sleep 600")?;
+    cluster.ok("rm -f web")?;
+    contains(&cluster.flotilla("explain web")?.ok()?, "web goes to host2")?;
     lab.host(0)
         .docker(&["create", "--name=web", "busybox", "true"])?;
-    pool.wait_for_output(
+    cluster.wait_for_output(
         "ps -a -f name=web --format {{.Names}}",
         "web",
         crate::WAIT_TIMEOUT,
     )?;
     contains(
-        &pool.flotilla("explain web")?.error_text()?,
+        &cluster.flotilla("explain web")?.error_text()?,
         "web was not scheduled by the cluster: it was created directly on node host1",
     )?;
     // Ports exposed on the host's network are only hints, so no container is refused for them.
     for name in ["h1", "h2", "h3", "h4"] {
         let options = "--network=host --expose=9071";
-        pool.ok(&format!("run -d --name={name} {options} busybox sleep 600"))?;
+        cluster.ok(&format!("run -d --name={name} {options} busybox sleep 600"))?;
     }
-    let output = pool.flotilla("explain h4")?.ok()?;
+    let output = cluster.flotilla("explain h4")?.ok()?;
     contains(
         &output,
         "it runs anyway, because exposed ports are only a hint",
     )?;
     ensure!(!output.contains("has to wait"), "{output}");
-    let json = pool.call("GET", "/flotilla/v1/decisions/h4", b"")?.json()?;
+    let json = cluster
+        .call("GET", "/flotilla/v1/decisions/h4", b"")?
+        .json()?;
     ensure!(
         json["ExposedTaken"].is_string() && json["PortsTaken"].is_null(),
         "{json}"
@@ -535,8 +548,8 @@ fn told_apart(lab: &Lab) -> Result<()> {
 
 fn reserved(lab: &Lab) -> Result<()> {
     let memory = {
-        let pool = Pool::over(lab)?;
-        pool.call("GET", "/info", b"")?.json()?["MemTotal"].as_u64()
+        let cluster = Cluster::over(lab)?;
+        cluster.call("GET", "/info", b"")?.json()?["MemTotal"].as_u64()
     };
     // On each node 200 MiB remain, and containers may reserve half as much again.
     let keep = (memory.unwrap_or_default() / 3)
@@ -550,44 +563,44 @@ fn reserved(lab: &Lab) -> Result<()> {
         "--default-memory",
         "140m",
     ];
-    let pool = Pool::of(&lab.endpoints(), &settings)?;
+    let cluster = Cluster::of(&lab.endpoints(), &settings)?;
     for name in ["a1", "a2", "a3", "a4", "a5", "a6"] {
-        pool.ok(&format!("run -d --name={name} busybox sleep 600"))?;
+        cluster.ok(&format!("run -d --name={name} busybox sleep 600"))?;
     }
-    pool.assert_error(
+    cluster.assert_error(
         "run -d busybox true",
         "lack memory (need 140MiB; 20MiB, 20MiB, 20MiB free of 300MiB)",
     )?;
-    pool.assert_error(
+    cluster.assert_error(
         "update -m 170m --memory-swap 400m a1",
         "lacks memory for container a1 to claim 170MiB (need 30MiB more, 20MiB free of 300MiB)",
     )?;
-    contains(&pool.ok("info")?, "└ Reserved Memory: 280MiB / 300MiB\n")?;
+    contains(&cluster.ok("info")?, "└ Reserved Memory: 280MiB / 300MiB\n")?;
     // The memory reservation counts, even after the limit changes.
-    pool.ok("rm -f a6")?;
-    pool.ok("run -d --name=b6 -m 60m --memory-reservation 20m busybox sleep 600")?;
-    pool.ok("update -m 90m --memory-swap 400m b6")?;
+    cluster.ok("rm -f a6")?;
+    cluster.ok("run -d --name=b6 -m 60m --memory-reservation 20m busybox sleep 600")?;
+    cluster.ok("update -m 90m --memory-swap 400m b6")?;
     let reserved = |mib: &str| {
-        let shown = pool.ok("info")?;
+        let shown = cluster.ok("info")?;
         contains(&shown, &format!("└ Reserved Memory: {mib}MiB / 300MiB\n"))
     };
     reserved("160")?;
-    pool.ok("update --memory-reservation 30m b6")?;
+    cluster.ok("update --memory-reservation 30m b6")?;
     reserved("170")?;
     // The same for a change on the node itself, which the manager cannot refuse.
-    let host = lab.host_named(&pool.node_of("b6")?)?;
+    let host = lab.host_named(&cluster.node_of("b6")?)?;
     for (amount, expected) in [("40m", "180"), ("80m", "220")] {
         host.docker(&["update", "--memory-reservation", amount, "b6"])?;
         integration::wait::until_true("the update is counted", crate::WAIT_TIMEOUT, || {
             Ok(reserved(expected).is_ok())
         })?;
     }
-    pool.assert_error("run -d busybox true", "lack memory (need 140MiB; ")?;
-    pool.ok("rm -f b6")?;
-    pool.ok("run -d --name=a6 busybox sleep 600")?;
+    cluster.assert_error("run -d busybox true", "lack memory (need 140MiB; ")?;
+    cluster.ok("rm -f b6")?;
+    cluster.ok("run -d --name=a6 busybox sleep 600")?;
     // Unmanaged containers count too, also when a stopped container starts again.
-    pool.ok("stop -t 0 a1")?;
-    let node = pool.node_of("a1")?;
+    cluster.ok("stop -t 0 a1")?;
+    let node = cluster.node_of("a1")?;
     let host = lab.host_named(&node)?;
     host.docker(&[
         "run",
@@ -599,16 +612,16 @@ fn reserved(lab: &Lab) -> Result<()> {
         "sleep",
         "600",
     ])?;
-    let started = || Ok(pool.run("start a1")?.code != 0);
+    let started = || Ok(cluster.run("start a1")?.code != 0);
     integration::wait::until_true(
         "the unmanaged container is counted",
         crate::WAIT_TIMEOUT,
         || {
-            pool.ok("stop -t 0 a1")?;
+            cluster.ok("stop -t 0 a1")?;
             started()
         },
     )?;
-    pool.assert_error(
+    cluster.assert_error(
         "start a1",
         &format!("node {node} lacks memory (need 140MiB, 60MiB free of 300MiB)"),
     )?;
@@ -622,32 +635,32 @@ fn reserved(lab: &Lab) -> Result<()> {
 
 /// A cluster with capacity for one container, and a client that creates the next one as soon as the last one has ended.
 fn beyond_the_machine(lab: &Lab) -> Result<()> {
-    let pool = Pool::of(&lab.endpoints(), &["--overcommit", "1"])?;
-    let memory = pool.call("GET", "/info", b"")?.json()?["MemTotal"].as_u64();
+    let cluster = Cluster::of(&lab.endpoints(), &["--overcommit", "1"])?;
+    let memory = cluster.call("GET", "/info", b"")?.json()?["MemTotal"].as_u64();
     let machine = memory.unwrap_or_default() / 3;
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "run -d --name=it -m {} --memory-swap -1 busybox sleep 600",
         machine - (1 << 20)
     ))?;
     let larger = machine + (1 << 20);
-    pool.assert_error(
+    cluster.assert_error(
         &format!("run -d -m {larger} busybox true"),
         "no node fits: host1, host2, host3 lack memory",
     )?;
-    pool.assert_error(
+    cluster.assert_error(
         &format!("update -m {larger} --memory-swap -1 it"),
         "lacks memory for container it to claim ",
     )?;
-    pool.ok(&format!("update -m {machine} --memory-swap -1 it"))?;
+    cluster.ok(&format!("update -m {machine} --memory-swap -1 it"))?;
     // The same when it acquires its resources again.
-    pool.ok("stop -t 0 it")?;
-    pool.ok(&format!("update -m {larger} --memory-swap -1 it"))?;
-    pool.assert_error("start it", " lacks memory (need ")
+    cluster.ok("stop -t 0 it")?;
+    cluster.ok(&format!("update -m {larger} --memory-swap -1 it"))?;
+    cluster.assert_error("start it", " lacks memory (need ")
 }
 
 fn one_by_one(lab: &Lab) -> Result<()> {
-    let pool = Pool::of(&[lab.host(0).tcp()], &[])?;
-    let memory = pool.call("GET", "/info", b"")?.json()?["MemTotal"].as_u64();
+    let cluster = Cluster::of(&[lab.host(0).tcp()], &[])?;
+    let memory = cluster.call("GET", "/info", b"")?.json()?["MemTotal"].as_u64();
     let more_than_half = memory.context("no memory")? / 100 * 60;
     for round in 0..harness::number("ENDS", ENDS)? {
         let (end, seconds) = if round % 2 == 0 {
@@ -658,11 +671,11 @@ fn one_by_one(lab: &Lab) -> Result<()> {
         let body = serde_json::json!({
             "Image": "busybox", "Cmd": ["sleep", seconds], "HostConfig": { "Memory": more_than_half },
         });
-        let created = pool.call("POST", "/containers/create", body.to_string().as_bytes())?;
+        let created = cluster.call("POST", "/containers/create", body.to_string().as_bytes())?;
         ensure!(created.status == 201, "round {round}: {}", created.text());
         let id = created.json()?["Id"].as_str().context("no id")?.to_owned();
         for change in ["start", end] {
-            let response = pool.call("POST", &format!("/containers/{id}/{change}"), b"")?;
+            let response = cluster.call("POST", &format!("/containers/{id}/{change}"), b"")?;
             ensure!(response.status < 300, "round {round}: {}", response.text());
         }
     }
@@ -671,8 +684,8 @@ fn one_by_one(lab: &Lab) -> Result<()> {
 
 fn survivable(lab: &Lab) -> Result<()> {
     let memory = {
-        let pool = Pool::over(lab)?;
-        pool.call("GET", "/info", b"")?.json()?["MemTotal"].as_u64()
+        let cluster = Cluster::over(lab)?;
+        cluster.call("GET", "/info", b"")?.json()?["MemTotal"].as_u64()
     };
     // Each node has 200 MiB for containers. If one node may be lost, two nodes' worth can be used.
     let keep = (memory.unwrap_or_default() / 3)
@@ -682,32 +695,32 @@ fn survivable(lab: &Lab) -> Result<()> {
         |word| ["--reserve-memory", &keep, "--survive-node-loss", word].map(str::to_owned);
     let begin = |word| {
         let settings = settings(word);
-        Pool::of(&lab.endpoints(), &settings.each_ref().map(String::as_str))
+        Cluster::of(&lab.endpoints(), &settings.each_ref().map(String::as_str))
     };
     {
-        let pool = begin("refuse")?;
-        let text = pool.flotilla("plan --count 6 --memory 100m")?.ok()?;
+        let cluster = begin("refuse")?;
+        let text = cluster.flotilla("plan --count 6 --memory 100m")?.ok()?;
         contains(&text, "4 of 6 would fit")?;
         contains(&text, "The next one would not: with this container on host")?;
         for name in ["a1", "a2", "a3", "a4"] {
-            pool.ok(&format!(
+            cluster.ok(&format!(
                 "run -d --restart=always --name={name} -m 100m busybox sleep 600"
             ))?;
         }
-        let error_text = pool.error_text("run -d -m 100m busybox true")?;
+        let error_text = cluster.error_text("run -d -m 100m busybox true")?;
         contains(
             &error_text,
             "would not fit elsewhere if that node was lost (on host",
         )?;
         contains(&error_text, "this container")?;
         contains(&error_text, "survive-node-loss=refuse forbids that")?;
-        let text = pool.flotilla("plan --memory 100m")?.ok()?;
+        let text = cluster.flotilla("plan --memory 100m")?.ok()?;
         contains(&text, "0 of 1 would fit\nThe next one would not: ")?;
         contains(&text, "survive-node-loss=refuse forbids that")?;
-        pool.ok("run -d --restart=always --name=b1 busybox sleep 600")?;
+        cluster.ok("run -d --restart=always --name=b1 busybox sleep 600")?;
         // Updates and starts are checked too. Here a container is alone on its node, which has capacity.
         let homes = ["a1", "a2", "a3", "a4"].into_iter();
-        let homes = homes.map(|name| Ok((name, pool.node_of(name)?)));
+        let homes = homes.map(|name| Ok((name, cluster.node_of(name)?)));
         let homes: Vec<(&str, String)> = homes.collect::<Result<_>>()?;
         let alone = homes.iter().find(|(_, home)| {
             let here = homes.iter().filter(|(_, other)| other == home);
@@ -716,70 +729,70 @@ fn survivable(lab: &Lab) -> Result<()> {
         let (alone, home) = alone.context("no container is alone")?;
         let update = |amount: &str| format!("update -m {amount} --memory-swap {amount} {alone}");
         let no_capacity = "would not fit elsewhere if that node was lost";
-        pool.assert_error(&update("150m"), no_capacity)?;
-        pool.ok(&update("90m"))?;
-        pool.ok(&update("100m"))?;
-        pool.ok(&format!("stop -t 0 {alone}"))?;
-        pool.ok(&format!(
+        cluster.assert_error(&update("150m"), no_capacity)?;
+        cluster.ok(&update("90m"))?;
+        cluster.ok(&update("100m"))?;
+        cluster.ok(&format!("stop -t 0 {alone}"))?;
+        cluster.ok(&format!(
             "run -d --name=a5 -m 100m -e constraint:node=={home} busybox sleep 600"
         ))?;
-        pool.assert_error(&format!("start {alone}"), no_capacity)?;
-        pool.ok("rm -f a5")?;
-        pool.ok(&format!("start {alone}"))?;
-        let text = pool.flotilla("plan --lose host1")?.ok()?;
+        cluster.assert_error(&format!("start {alone}"), no_capacity)?;
+        cluster.ok("rm -f a5")?;
+        cluster.ok(&format!("start {alone}"))?;
+        let text = cluster.flotilla("plan --lose host1")?.ok()?;
         ensure!(!text.contains("could no longer run"), "{text}");
-        pool.ok("rm -f a1 a2 a3 a4 b1")?;
+        cluster.ok("rm -f a1 a2 a3 a4 b1")?;
         // On the empty node, the third container would leave no capacity for the second one. Next to the first one it
         // does.
         for (name, claim) in [("s1", 100), ("s2", 110), ("s3", 100)] {
-            pool.ok(&format!(
+            cluster.ok(&format!(
                 "run -d --name={name} -m {claim}m busybox sleep 600"
             ))?;
         }
-        ensure!(pool.node_of("s3")? == pool.node_of("s1")?);
-        pool.assert_error(
+        ensure!(cluster.node_of("s3")? == cluster.node_of("s1")?);
+        cluster.assert_error(
             "run -d --name=s4 -m 100m busybox true",
             "would not fit elsewhere",
         )?;
         contains(
-            &pool.flotilla("explain s4")?.ok()?,
+            &cluster.flotilla("explain s4")?.ok()?,
             "would not fit elsewhere",
         )?;
-        pool.ok("rm -f s1 s2 s3")?;
+        cluster.ok("rm -f s1 s2 s3")?;
         // GPUs count like CPU and memory: the second of two is kept for the loss of the first.
         for name in ["host1", "host2"] {
             let line = format!("node update {name} --label-add com.flotilla.resource.gpu=1");
-            pool.flotilla(&line)?.ok()?;
+            cluster.flotilla(&line)?.ok()?;
         }
         let gpu = "-l com.flotilla.resource.gpu=1 busybox sleep 600";
-        pool.ok(&format!("run -d --name=g1 {gpu}"))?;
-        pool.assert_error(
+        cluster.ok(&format!("run -d --name=g1 {gpu}"))?;
+        cluster.assert_error(
             &format!("run -d {gpu}"),
             "would not fit elsewhere if that node was lost",
         )?;
-        pool.ok("rm -f g1")?;
+        cluster.ok("rm -f g1")?;
         // A container with a volume on its node cannot move, so it needs no capacity elsewhere.
         for name in ["v1", "v2", "v3"] {
-            pool.ok(&format!(
+            cluster.ok(&format!(
                 "run -d --name={name} -m 150m -v /data busybox sleep 600"
             ))?;
         }
-        pool.ok("run -d --name=v4 -m 40m busybox sleep 600")?;
-        let text = pool.flotilla("plan --lose host1")?.ok()?;
+        cluster.ok("run -d --name=v4 -m 40m busybox sleep 600")?;
+        let text = cluster.flotilla("plan --lose host1")?.ok()?;
         contains(&text, "an anonymous volume is on that node only")?;
-        pool.ok("rm -f v1 v2 v3 v4")?;
+        cluster.ok("rm -f v1 v2 v3 v4")?;
     }
-    let pool = begin("warn")?;
+    let cluster = begin("warn")?;
     for name in ["a1", "a2", "a3", "a4"] {
-        let output = pool.run(&format!("run -d --name={name} -m 100m busybox sleep 600"))?;
+        let output = cluster.run(&format!("run -d --name={name} -m 100m busybox sleep 600"))?;
         ensure!(
             output.code == 0 && !output.stderr.contains("WARNING"),
             "{output:?}"
         );
     }
-    let text = pool.flotilla("plan --memory 100m")?.ok()?;
+    let text = cluster.flotilla("plan --memory 100m")?.ok()?;
     contains(&text, "\nWith a warning: with this container on host")?;
-    let output = pool.run("run -d --name=a5 -m 100m busybox sleep 600")?;
+    let output = cluster.run("run -d --name=a5 -m 100m busybox sleep 600")?;
     ensure!(output.code == 0, "{output:?}");
     contains(
         &output.stderr,
@@ -788,8 +801,8 @@ fn survivable(lab: &Lab) -> Result<()> {
 }
 
 fn never_overbooked(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let memory = pool.call("GET", "/info", b"")?.json()?["MemTotal"].as_u64();
+    let cluster = Cluster::over(lab)?;
+    let memory = cluster.call("GET", "/info", b"")?.json()?["MemTotal"].as_u64();
     let creates = usize::try_from(harness::number("CREATES", CREATES)?)?.next_multiple_of(CLIENTS);
     // Two thirds of them fit.
     let each = memory.unwrap_or_default() / u64::try_from(creates * 2 / 3)?;
@@ -799,7 +812,7 @@ fn never_overbooked(lab: &Lab) -> Result<()> {
     let statuses = std::thread::scope(|scope| {
         let client = || {
             let requests = (0..creates / CLIENTS)
-                .map(|_| pool.call("POST", "/containers/create", body.as_bytes()));
+                .map(|_| cluster.call("POST", "/containers/create", body.as_bytes()));
             let responses = requests.collect::<Result<Vec<_>>>()?;
             Ok(responses
                 .iter()
@@ -816,7 +829,7 @@ fn never_overbooked(lab: &Lab) -> Result<()> {
     let created = statuses.iter().filter(|status| **status == 201).count();
     let refused = statuses.iter().filter(|status| **status == 409).count();
     ensure!(created + refused == creates && refused > 0, "{statuses:?}");
-    let nodes = pool.call("GET", "/flotilla/v1/nodes", b"")?.json()?;
+    let nodes = cluster.call("GET", "/flotilla/v1/nodes", b"")?.json()?;
     let mut reserved = 0;
     for node in nodes.as_array().into_iter().flatten() {
         let reservations = node["Reserved"]["MemoryBytes"].as_u64().unwrap_or(u64::MAX);

@@ -1,9 +1,9 @@
 //! Input, output and terminals: bytes arrive complete and in order, and streams end when they should.
 
 use anyhow::{Result, ensure};
+use integration::cluster::Cluster;
 use integration::harness::{Case, case};
 use integration::lab::Lab;
-use integration::pool::Pool;
 
 use crate::{WAIT_TIMEOUT, contains, noise};
 
@@ -24,12 +24,12 @@ pub(crate) fn cases() -> Vec<Case> {
 }
 
 fn shell(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let mut shell = pool.on_terminal("run -it --rm --name=it busybox sh")?;
+    let cluster = Cluster::over(lab)?;
+    let mut shell = cluster.on_terminal("run -it --rm --name=it busybox sh")?;
     shell.expect("/ # ", WAIT_TIMEOUT)?;
     shell.send("echo $((6*7))\n")?;
     shell.expect("42", WAIT_TIMEOUT)?;
-    let mut inner = pool.on_terminal("exec -it it sh")?;
+    let mut inner = cluster.on_terminal("exec -it it sh")?;
     inner.expect("/ # ", WAIT_TIMEOUT)?;
     inner.send("exit 4\n")?;
     ensure!(
@@ -39,7 +39,7 @@ fn shell(lab: &Lab) -> Result<()> {
     // Ctrl-C goes to the command, not to the CLI.
     shell.send("sleep 600\n")?;
     integration::wait::until_true("the sleep", WAIT_TIMEOUT, || {
-        Ok(pool.ok("top it")?.contains("sleep 600"))
+        Ok(cluster.ok("top it")?.contains("sleep 600"))
     })?;
     shell.send("\x03")?;
     shell.send("exit 3\n")?;
@@ -51,10 +51,10 @@ fn shell(lab: &Lab) -> Result<()> {
 }
 
 fn resize(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for line in ["run -it --rm --name=it busybox sh", "exec -it other sh"] {
-        pool.ok("run -d --name=other busybox sleep 600")?;
-        let mut shell = pool.on_terminal(line)?;
+        cluster.ok("run -d --name=other busybox sleep 600")?;
+        let mut shell = cluster.on_terminal(line)?;
         shell.expect("/ # ", WAIT_TIMEOUT)?;
         shell.send("stty size\n")?;
         shell.expect("40 120", WAIT_TIMEOUT)?;
@@ -68,25 +68,25 @@ fn resize(lab: &Lab) -> Result<()> {
         })?;
         shell.send("exit\n")?;
         shell.finish(WAIT_TIMEOUT)?;
-        pool.ok("rm -f other")?;
+        cluster.ok("rm -f other")?;
     }
     Ok(())
 }
 
 fn through_run(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    same(&pool, "run -i --rm busybox cat")
+    let cluster = Cluster::over(lab)?;
+    same(&cluster, "run -i --rm busybox cat")
 }
 
 fn through_exec(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("run -d --name=it busybox sleep 600")?;
-    same(&pool, "exec -i it cat")
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("run -d --name=it busybox sleep 600")?;
+    same(&cluster, "exec -i it cat")
 }
 
-fn same(pool: &Pool, line: &str) -> Result<()> {
+fn same(cluster: &Cluster, line: &str) -> Result<()> {
     let bytes = noise(PAYLOAD_BYTES);
-    let output = pool.run_with(line, &bytes)?;
+    let output = cluster.run_with(line, &bytes)?;
     ensure!(
         output.code == 0,
         "it ended with {}: {}",
@@ -109,8 +109,8 @@ fn same(pool: &Pool, line: &str) -> Result<()> {
 }
 
 fn input_ends(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let counted = pool.run_with(
+    let cluster = Cluster::over(lab)?;
+    let counted = cluster.run_with(
         "run -i --rm busybox sh -c 'wc -c; echo after; exit 6'",
         &[b'x'; 100_000],
     )?;
@@ -118,19 +118,21 @@ fn input_ends(lab: &Lab) -> Result<()> {
         (counted.code, counted.stdout.as_str()) == (6, "100000\nafter\n"),
         "{counted:?}"
     );
-    let none = pool.run("run -i --rm busybox wc -c")?;
+    let none = cluster.run("run -i --rm busybox wc -c")?;
     ensure!(none.stdout == "0\n", "{none:?}");
     // A command that does not read its input still ends.
-    let deaf = pool.run_with("run -i --rm busybox sh -c 'exit 9'", &noise(1 << 20))?;
+    let deaf = cluster.run_with("run -i --rm busybox sh -c 'exit 9'", &noise(1 << 20))?;
     ensure!(deaf.code == 9, "{deaf:?}");
     Ok(())
 }
 
 fn attach(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("create -i --name=it busybox sh -c 'read line; echo got $line; echo bad >&2; exit 3'")?;
-    pool.ok("start it")?;
-    let attached = pool.run_with("attach it", b"hello\n")?;
+    let cluster = Cluster::over(lab)?;
+    cluster.ok(
+        "create -i --name=it busybox sh -c 'read line; echo got $line; echo bad >&2; exit 3'",
+    )?;
+    cluster.ok("start it")?;
+    let attached = cluster.run_with("attach it", b"hello\n")?;
     ensure!(
         (
             attached.code,
@@ -139,43 +141,43 @@ fn attach(lab: &Lab) -> Result<()> {
         ) == (3, "got hello\n", "bad\n"),
         "{attached:?}"
     );
-    pool.assert_error("attach it", "cannot attach to a stopped container")?;
-    pool.ok("create -i --name=ready busybox sh -c 'read line; echo got $line'")?;
-    let started = pool.run_with("start -ai ready", b"more\n")?;
+    cluster.assert_error("attach it", "cannot attach to a stopped container")?;
+    cluster.ok("create -i --name=ready busybox sh -c 'read line; echo got $line'")?;
+    let started = cluster.run_with("start -ai ready", b"more\n")?;
     ensure!(started.stdout == "got more\n", "{started:?}");
     // The CLI forwards a signal to the container.
-    pool.ok("run -d --name=trap busybox sh -c 'trap \"exit 8\" INT; while :; do echo tick; sleep 0.1; done'")?;
-    let mut watching = pool.on_terminal("attach --no-stdin trap")?;
+    cluster.ok("run -d --name=trap busybox sh -c 'trap \"exit 8\" INT; while :; do echo tick; sleep 0.1; done'")?;
+    let mut watching = cluster.on_terminal("attach --no-stdin trap")?;
     watching.expect("tick", WAIT_TIMEOUT)?;
     watching.send("\x03")?;
     ensure!(
         watching.finish(WAIT_TIMEOUT)?.code == 8,
         "another exit code"
     );
-    pool.assert_output("wait trap", "8")
+    cluster.assert_output("wait trap", "8")
 }
 
 fn detach(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let mut shell = pool.on_terminal("run -it --name=it busybox sh")?;
+    let cluster = Cluster::over(lab)?;
+    let mut shell = cluster.on_terminal("run -it --name=it busybox sh")?;
     shell.expect("/ # ", WAIT_TIMEOUT)?;
     shell.send("\x10\x11")?;
     shell.finish(WAIT_TIMEOUT)?;
-    pool.assert_output("ps --format '{{.Names}} {{.State}}'", "it running")?;
-    let mut again = pool.on_terminal("attach --detach-keys=ctrl-x,y it")?;
+    cluster.assert_output("ps --format '{{.Names}} {{.State}}'", "it running")?;
+    let mut again = cluster.on_terminal("attach --detach-keys=ctrl-x,y it")?;
     again.send("echo $((6*7))\n")?;
     again.expect("42", WAIT_TIMEOUT)?;
     again.send("\x18y")?;
     let output = again.finish(WAIT_TIMEOUT)?.stdout;
     contains(&output, "read escape sequence")?;
-    pool.assert_output("ps --format '{{.Names}} {{.State}}'", "it running")
+    cluster.assert_output("ps --format '{{.Names}} {{.State}}'", "it running")
 }
 
 fn short_runs(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     for round in 0..12 {
         let line = format!("run --rm busybox sh -c 'echo {round}; exit {round}'");
-        let output = pool.run(&line)?;
+        let output = cluster.run(&line)?;
         ensure!(
             (output.code, output.stdout.trim()) == (round, round.to_string().as_str()),
             "turn {round}: {output:?}"

@@ -19,11 +19,11 @@ use anyhow::{Context, Result, bail, ensure};
 use fake_engine::checker::{Action, Contents, Operation, Outcome, PlacementRecord, check};
 use flotilla_peers::storage::data_dir::Data;
 use flotilla_state::audit;
+use integration::cluster::Cluster;
 use integration::counter::{Counter, Moment, Watcher};
 use integration::flotilla::Flotilla;
 use integration::harness::{self, Case, case};
 use integration::lab::{Lab, Spec};
-use integration::pool::Pool;
 use integration::small_disk::SmallDisk;
 use integration::{contents, http, wait};
 use raft_store::sim::SeededRng;
@@ -122,24 +122,24 @@ fn killed(lab: &Lab) -> Result<()> {
         .map(|host| Counter::watched(&host.tcp(), Arc::clone(&watcher)));
     let counters = counters.collect::<Result<Vec<_>>>()?;
     let endpoints: Vec<_> = counters.iter().map(Counter::endpoint).collect();
-    let mut pool = Pool::of(&endpoints, &[])?;
+    let mut cluster = Cluster::of(&endpoints, &[])?;
     let order = Arc::new(Order::default());
     let mut done = Vec::new();
     let mut sprung = 0;
     for (seed, step) in (first..first + kills).zip(STEPS.into_iter().cycle()) {
         let mut rng = SeededRng::new(seed);
-        let load = Load::begin(&pool.manager.unix(), seed, &order);
-        let pid = pool.manager.pid().context("the manager does not run")?;
+        let load = Load::begin(&cluster.manager.unix(), seed, &order);
+        let pid = cluster.manager.pid().context("the manager does not run")?;
         sprung += u64::from(kill_at(&trap, step, pid, &mut rng));
         done.extend(load.end()?);
-        pool.manager.kill()?;
-        pool.manager.start_again()?;
-        pool.wait_until_ready(HOSTS)?;
-        wait_until_consistent(&mut pool, lab, &done)
+        cluster.manager.kill()?;
+        cluster.manager.start_again()?;
+        cluster.wait_until_ready(HOSTS)?;
+        wait_until_consistent(&mut cluster, lab, &done)
             .with_context(|| format!("killed at {step:?}; again with SEED={seed} KILLS=1"))?;
-        done.extend(clear(&pool, &order)?);
+        done.extend(clear(&cluster, &order)?);
     }
-    wait_until_consistent(&mut pool, lab, &done)?;
+    wait_until_consistent(&mut cluster, lab, &done)?;
     let count = |is: fn(&Outcome) -> bool| done.iter().filter(|done| is(&done.outcome)).count();
     println!(
         "{kills} kills, {sprung} of them at their very step; of {} requests {} were done, {} refused, and {} never answered",
@@ -179,14 +179,14 @@ fn kill_at(trap: &Mutex<Trap>, step: Step, pid: u32, rng: &mut SeededRng) -> boo
 
 /// Waits until the clients' responses, the reservations and the engines agree. This may take a while, because engines
 /// finish the requests of a dead manager.
-fn wait_until_consistent(pool: &mut Pool, lab: &Lab, done: &[Operation]) -> Result<()> {
+fn wait_until_consistent(cluster: &mut Cluster, lab: &Lab, done: &[Operation]) -> Result<()> {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        pool.manager.stop()?;
-        let reservations = reservations(&pool.manager.data())?;
+        cluster.manager.stop()?;
+        let reservations = reservations(&cluster.manager.data())?;
         let there = there(lab)?;
-        pool.manager.start_again()?;
-        pool.wait_until_ready(HOSTS)?;
+        cluster.manager.start_again()?;
+        cluster.wait_until_ready(HOSTS)?;
         let wrong = check(done, &reservations, &there);
         if wrong.is_empty() {
             return Ok(());
@@ -207,19 +207,19 @@ fn wait_until_consistent(pool: &mut Pool, lab: &Lab, done: &[Operation]) -> Resu
 /// Reads the reservations from the log of a stopped manager, and audits the log.
 fn reservations(data: &std::path::Path) -> Result<Vec<PlacementRecord>> {
     let data = Data::open(data)?;
-    let cluster = data.store.view();
-    let broken: Vec<_> = audit(&cluster).iter().map(ToString::to_string).collect();
+    let state = data.store.view();
+    let broken: Vec<_> = audit(&state).iter().map(ToString::to_string).collect();
     ensure!(
         broken.is_empty(),
         "the state is broken: {}",
         broken.join("; ")
     );
     let name = |id| {
-        cluster
+        state
             .node(id)
             .map_or_else(String::new, |node| node.name.to_string())
     };
-    let reservations = cluster
+    let reservations = state
         .placements()
         .map(|placement| PlacementRecord {
             request: placement.request.to_string(),
@@ -243,14 +243,19 @@ fn there(lab: &Lab) -> Result<Vec<Contents>> {
 }
 
 /// Removes all containers through the manager, which shows that none of their names is stuck.
-fn clear(pool: &Pool, order: &Order) -> Result<Vec<Operation>> {
-    let list = http::get(&pool.manager.unix(), "/containers/json?all=1", WAIT_TIMEOUT)?.json()?;
+fn clear(cluster: &Cluster, order: &Order) -> Result<Vec<Operation>> {
+    let list = http::get(
+        &cluster.manager.unix(),
+        "/containers/json?all=1",
+        WAIT_TIMEOUT,
+    )?
+    .json()?;
     let mut done = Vec::new();
     for item in list.as_array().context("no list of containers")? {
         let id = item["Id"].as_str().context("no id")?.to_owned();
         let path = format!("/containers/{id}?force=1");
         let begun = order.next();
-        let reply = http::request(&pool.manager.unix(), "DELETE", &path, b"", WAIT_TIMEOUT)?;
+        let reply = http::request(&cluster.manager.unix(), "DELETE", &path, b"", WAIT_TIMEOUT)?;
         ensure!(
             reply.status == 204,
             "{id} cannot be removed: {}",
@@ -269,8 +274,8 @@ fn clear(pool: &Pool, order: &Order) -> Result<Vec<Operation>> {
 /// Exactly one of many creates with the same name succeeds. The others get the engine's conflict message, which names
 /// the owner.
 fn one_name(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let endpoint = pool.manager.unix();
+    let cluster = Cluster::over(lab)?;
+    let endpoint = cluster.manager.unix();
     let creates: Vec<_> = (0..50)
         .map(|_| {
             let endpoint = endpoint.clone();
@@ -314,7 +319,7 @@ fn one_name(lab: &Lab) -> Result<()> {
         "{refusals:?}"
     );
     wait::until_true("the winner to be listed", WAIT_TIMEOUT, || {
-        Ok(pool
+        Ok(cluster
             .run("ps -aq --no-trunc --filter name=one")?
             .ok()?
             .trim()
@@ -390,12 +395,13 @@ fn full_disk(lab: &Lab) -> Result<()> {
 /// The manager refuses to start on a truncated or altered log, and explains what to do. It starts again when the log is
 /// restored, or moved away as the message says.
 fn damaged_log(lab: &Lab) -> Result<()> {
-    let mut pool = Pool::over(lab)?;
-    pool.run("network create front")?.ok()?;
-    pool.run("create --name kept --network front busybox sleep 600")?
+    let mut cluster = Cluster::over(lab)?;
+    cluster.run("network create front")?.ok()?;
+    cluster
+        .run("create --name kept --network front busybox sleep 600")?
         .ok()?;
-    pool.manager.kill()?;
-    let log = pool.manager.data().join("log.redb");
+    cluster.manager.kill()?;
+    let log = cluster.manager.data().join("log.redb");
     let whole = std::fs::read(&log)?;
     let mut flipped = whole.clone();
     // Damage every copy of the reservation, because old copies are no longer read.
@@ -409,7 +415,7 @@ fn damaged_log(lab: &Lab) -> Result<()> {
     let mut advice = String::new();
     for damaged in [&whole[..whole.len() / 2], &flipped] {
         std::fs::write(&log, damaged)?;
-        let output = match pool.manager.start_again() {
+        let output = match cluster.manager.start_again() {
             Ok(()) => bail!("the manager started on a damaged log"),
             Err(error) => format!("{error:#}"),
         };
@@ -424,28 +430,28 @@ fn damaged_log(lab: &Lab) -> Result<()> {
         advice = output;
     }
     std::fs::write(&log, &whole)?;
-    pool.manager.start_again()?;
-    pool.wait_until_ready(HOSTS)?;
-    let listed = pool.run("ps -a --format {{.Names}}")?.ok()?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(HOSTS)?;
+    let listed = cluster.run("ps -a --format {{.Names}}")?.ok()?;
     ensure!(listed.trim() == "kept", "{listed}");
     // Continue without a backup.
-    pool.manager.stop()?;
+    cluster.manager.stop()?;
     let command = advice.split('`').find(|words| words.starts_with("mv "));
     let done = std::process::Command::new("sh")
         .args(["-c", command.context("no command is given")?])
         .status()?;
     ensure!(done.success() && !log.exists(), "{advice}");
-    pool.manager.start_again()?;
-    pool.wait_until_ready(HOSTS)?;
-    let node = pool.node_of("kept")?;
-    let refused = pool.flotilla(&format!("node rm {node}"))?.error_text()?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(HOSTS)?;
+    let node = cluster.node_of("kept")?;
+    let refused = cluster.flotilla(&format!("node rm {node}"))?.error_text()?;
     ensure!(
         refused.contains("has 1 container of the cluster"),
         "{refused}"
     );
     // Its network also exists, even for a new container.
-    pool.run("start kept")?.ok()?;
-    pool.run("run --rm --network front busybox true")?.ok()?;
+    cluster.run("start kept")?.ok()?;
+    cluster.run("run --rm --network front busybox true")?.ok()?;
     Ok(())
 }
 

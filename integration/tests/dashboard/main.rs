@@ -9,9 +9,9 @@ use std::path::Path;
 use std::process::{Child, Command, ExitCode, Stdio};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use integration::cluster::Cluster;
 use integration::harness::{self, case};
 use integration::lab::{HostSpec, Lab, Spec};
-use integration::pool::Pool;
 use integration::{flotilla, install};
 use serde_json::json;
 
@@ -66,7 +66,7 @@ fn free_address(ip: &str) -> Result<String> {
 /// Runs a program against a manager with these settings.
 fn run(lab: &Lab, settings: &[&str], program: &str, arguments: &[&str]) -> Result<()> {
     let (modules, temporary) = (install::browser()?, tempfile::tempdir()?);
-    let mut pool = Pool::of(&lab.endpoints(), settings)?;
+    let mut cluster = Cluster::of(&lab.endpoints(), settings)?;
     let mut node = Command::new("node")
         .arg(
             Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -77,11 +77,11 @@ fn run(lab: &Lab, settings: &[&str], program: &str, arguments: &[&str]) -> Resul
         .current_dir(modules)
         .env("TMPDIR", temporary.path())
         .env("FLOTILLA_BIN", flotilla::binary()?)
-        .env("FLOTILLA_HOST", pool.manager.unix())
+        .env("FLOTILLA_HOST", cluster.manager.unix())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()?;
-    let served = serve(&mut node, lab, &mut pool);
+    let served = serve(&mut node, lab, &mut cluster);
     ensure!(
         node.wait()?.success(),
         "{program} has failed, and said why above"
@@ -90,22 +90,22 @@ fn run(lab: &Lab, settings: &[&str], program: &str, arguments: &[&str]) -> Resul
 }
 
 /// Executes the program's lab requests until it exits. The program enforces its own timeout.
-fn serve(node: &mut Child, lab: &Lab, pool: &mut Pool) -> Result<()> {
+fn serve(node: &mut Child, lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let mut responses = node.stdin.take().context("no input")?;
     for line in BufReader::new(node.stdout.take().context("no output")?).lines() {
-        let outcome = perform(&line?, lab, pool).map_err(|error| format!("{error:#}"));
+        let outcome = perform(&line?, lab, cluster).map_err(|error| format!("{error:#}"));
         writeln!(responses, "{}", json!(outcome))?;
     }
     Ok(())
 }
 
-fn perform(line: &str, lab: &Lab, pool: &mut Pool) -> Result<String> {
+fn perform(line: &str, lab: &Lab, cluster: &mut Cluster) -> Result<String> {
     match line.split_once(' ').unwrap_or((line, "")) {
-        ("docker", rest) => return pool.ok(rest),
-        ("flotilla", rest) => return pool.flotilla(rest)?.ok(),
+        ("docker", rest) => return cluster.ok(rest),
+        ("flotilla", rest) => return cluster.flotilla(rest)?.ok(),
         ("power-off", host) => lab.host_named(host)?.power_off()?,
-        ("kill-manager", _) => pool.manager.kill()?,
-        ("start-manager", _) => pool.manager.start_again()?,
+        ("kill-manager", _) => cluster.manager.kill()?,
+        ("start-manager", _) => cluster.manager.start_again()?,
         _ => bail!("the lab cannot `{line}`"),
     }
     Ok(String::new())

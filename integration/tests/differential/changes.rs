@@ -11,7 +11,7 @@ use crate::reads::encode;
 
 /// The names of the two containers. Everything created for them begins with the same name.
 const AT_THE_ENGINE: &str = "pair-a";
-const THROUGH_THE_POOL: &str = "pair-b";
+const THROUGH_THE_CLUSTER: &str = "pair-b";
 
 /// The state of the container `{c}` (its ID: `{id}`), and the request.
 const CHANGES: &[(&str, &str)] = &[
@@ -541,7 +541,7 @@ struct Side<'a> {
 
 pub(crate) fn agree(lab: &Lab) -> Result<()> {
     let engine = lab.host(0).tcp();
-    let pool = first_host(lab)?;
+    let cluster = first_host(lab)?;
     lab.host(0)
         .docker(&["create", "--name=other", "busybox", "true"])?;
     let mut verdict = Verdict::default();
@@ -549,7 +549,7 @@ pub(crate) fn agree(lab: &Lab) -> Result<()> {
         let mut responses = Vec::new();
         for (name, endpoint) in [
             (AT_THE_ENGINE, engine.clone()),
-            (THROUGH_THE_POOL, pool.manager.tcp()),
+            (THROUGH_THE_CLUSTER, cluster.manager.tcp()),
         ] {
             let side = prepare(name, endpoint, &engine, state)
                 .with_context(|| format!("{state}: {line}"))?;
@@ -754,7 +754,7 @@ const STREAMS: &[(&str, &str)] = &[
 
 pub(crate) fn streams_agree(lab: &Lab) -> Result<()> {
     let engine = lab.host(0).tcp();
-    let pool = first_host(lab)?;
+    let cluster = first_host(lab)?;
     let mut verdict = Verdict::default();
     let upgrade = [("Connection", "Upgrade"), ("Upgrade", "tcp")];
     for (state, line) in STREAMS {
@@ -762,7 +762,7 @@ pub(crate) fn streams_agree(lab: &Lab) -> Result<()> {
             let mut responses = Vec::new();
             for (name, endpoint) in [
                 (AT_THE_ENGINE, engine.clone()),
-                (THROUGH_THE_POOL, pool.manager.tcp()),
+                (THROUGH_THE_CLUSTER, cluster.manager.tcp()),
             ] {
                 let container = if state.starts_with("exec") {
                     "running"

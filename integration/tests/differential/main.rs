@@ -16,9 +16,9 @@ mod transcript;
 use std::process::ExitCode;
 
 use anyhow::Result;
+use integration::cluster::Cluster;
 use integration::harness::{self, case};
 use integration::lab::{Lab, Spec};
-use integration::pool::Pool;
 
 fn main() -> ExitCode {
     harness::main(
@@ -33,6 +33,6 @@ fn main() -> ExitCode {
 }
 
 /// Returns a cluster of the lab's first host.
-fn first_host(lab: &Lab) -> Result<Pool> {
-    Pool::of(&lab.endpoints()[..1], &[])
+fn first_host(lab: &Lab) -> Result<Cluster> {
+    Cluster::of(&lab.endpoints()[..1], &[])
 }

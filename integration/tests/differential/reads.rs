@@ -306,7 +306,7 @@ pub(crate) fn agree(lab: &Lab) -> Result<()> {
         .code
             == 3
     );
-    let pool = first_host(lab)?;
+    let cluster = first_host(lab)?;
     let inspect = |path: &str| wire::call(&engine, "GET", path, b"")?.json();
     let exec = wire::call(
         &engine,
@@ -344,8 +344,8 @@ pub(crate) fn agree(lab: &Lab) -> Result<()> {
     ];
     // The manager learns of the containers through events, a moment later.
     let lists = |endpoint: &str| wire::call(endpoint, "GET", "/containers/json?all=1", b"")?.json();
-    integration::wait::until_true("the pool to know all containers", wire::TIMEOUT, || {
-        let (actual, reference) = (lists(&pool.manager.tcp())?, lists(&engine)?);
+    integration::wait::until_true("the cluster to know all containers", wire::TIMEOUT, || {
+        let (actual, reference) = (lists(&cluster.manager.tcp())?, lists(&engine)?);
         Ok(actual.as_array().map(Vec::len) == reference.as_array().map(Vec::len))
     })?;
     let mut verdict = Verdict::default();
@@ -362,7 +362,13 @@ pub(crate) fn agree(lab: &Lab) -> Result<()> {
         let call = |endpoint: &str| -> Result<RawResponse> {
             wire::call(endpoint, &test_request.method, &target, b"")
         };
-        let sample = || anyhow::Ok([call(&engine)?, call(&pool.manager.tcp())?, call(&engine)?]);
+        let sample = || {
+            anyhow::Ok([
+                call(&engine)?,
+                call(&cluster.manager.tcp())?,
+                call(&engine)?,
+            ])
+        };
         // Each container's age ticks at its own moment. The engine's responses are a reference only if at most one did.
         let mut responses = sample()?;
         for _ in 0..SAMPLES {
@@ -395,7 +401,7 @@ pub(crate) fn agree(lab: &Lab) -> Result<()> {
 }
 
 fn direct(docker: &integration::client::Docker, line: &str) -> Result<integration::client::Output> {
-    let words = integration::pool::words(line);
+    let words = integration::cluster::words(line);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     docker.run(&words)
 }

@@ -167,15 +167,15 @@ const STACKS: &[Step] = &[
 
 pub(crate) fn agrees(lab: &Lab) -> Result<()> {
     let steps = [UPDATES, SPECS, NETWORKS, STACKS].concat();
-    let pool = first_host(lab)?;
-    pool.ok("swarm init")?;
+    let cluster = first_host(lab)?;
+    cluster.ok("swarm init")?;
     let engine = lab.host(1).client();
     engine
         .run(&["swarm", "init", "--advertise-addr", "127.0.0.1"])?
         .ok()?;
     let (actual, reference) = thread::scope(|scope| {
         let reference = scope.spawn(|| Side::record(engine, &steps));
-        (Side::record(pool.docker(), &steps), reference.join())
+        (Side::record(cluster.docker(), &steps), reference.join())
     });
     engine.run(&["swarm", "leave", "--force"])?.ok()?;
     let reference = reference.map_err(|_| anyhow!("the script panicked"))?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use integration::client::{Docker, Output};
-use integration::pool::words;
+use integration::cluster::words;
 use integration::{http, wait};
 use serde_json::{Value, json};
 

@@ -4,11 +4,11 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use integration::cluster::Cluster;
 use integration::flotilla::Flotilla;
 use integration::harness::{Case, case};
 use integration::lab::{Host, Lab, Machine, Traffic};
 use integration::outage::Snapshot;
-use integration::pool::Pool;
 use integration::wait;
 
 use super::SETTLE_TIMEOUT;
@@ -25,18 +25,18 @@ pub(super) fn cases() -> Vec<Case> {
 
 fn peers(lab: &Lab) -> Result<()> {
     let (machine, host) = (lab.add_machine()?, lab.host(2));
-    let pool = start(lab, &machine, &lab.endpoints())?;
-    pool.ok("network create -d overlay shared")?;
-    run(&pool, "witness", lab.host(0), "--network shared")?;
-    run(&pool, "worker", host, "--network shared")?;
+    let cluster = start(lab, &machine, &lab.endpoints())?;
+    cluster.ok("network create -d overlay shared")?;
+    run(&cluster, "witness", lab.host(0), "--network shared")?;
+    run(&cluster, "worker", host, "--network shared")?;
     wait::until(
         "the switches to know both containers",
         SETTLE_TIMEOUT,
-        || pool.ok("exec witness ping -c 1 -W 2 worker").map(Some),
+        || cluster.ok("exec witness ping -c 1 -W 2 worker").map(Some),
     )?;
     let cut = lab.block(&Traffic::between(&[machine.ip()], &[host.ip()]))?;
-    stays_until_the_power_is_lost(lab, &pool, host, || {
-        pool.ok("exec witness ping -c 1 -w 10 worker").map(drop)
+    stays_until_the_power_is_lost(lab, &cluster, host, || {
+        cluster.ok("exec witness ping -c 1 -w 10 worker").map(drop)
     })?;
     cut.end()
 }
@@ -50,25 +50,25 @@ fn jump_host(lab: &Lab) -> Result<()> {
     ))?;
     let cut = lab.block(&Traffic::between(&[machine.ip()], &[host.ip()]))?;
     let engines = [gate.ssh(), "ssh://behind-the-gate".to_owned()];
-    let pool = start(lab, &machine, &engines)?;
-    run(&pool, "worker", host, "")?;
+    let cluster = start(lab, &machine, &engines)?;
+    run(&cluster, "worker", host, "")?;
     host.hang()?;
-    stays_until_the_power_is_lost(lab, &pool, host, || Ok(()))?;
+    stays_until_the_power_is_lost(lab, &cluster, host, || Ok(()))?;
     drop(cut);
     Ok(())
 }
 
-fn start(lab: &Lab, machine: &Machine, engines: &[String]) -> Result<Pool> {
+fn start(lab: &Lab, machine: &Machine, engines: &[String]) -> Result<Cluster> {
     let mut manager = Flotilla::prepared(engines, &[])?;
     manager.move_to(machine);
     let path = format!("PATH={}", lab.ssh()?.path().display());
     manager.run_under(vec!["/usr/bin/env".to_owned(), path]);
     manager.start_again()?;
-    Pool::behind(manager, engines.len())
+    Cluster::behind(manager, engines.len())
 }
 
-fn run(pool: &Pool, name: &str, host: &Host, options: &str) -> Result<String> {
-    pool.ok(&format!(
+fn run(cluster: &Cluster, name: &str, host: &Host, options: &str) -> Result<String> {
+    cluster.ok(&format!(
         "run -d --name {name} --restart always --stop-signal KILL -e constraint:node==~{} {options} busybox sleep 86400",
         host.name()
     ))
@@ -78,14 +78,14 @@ fn run(pool: &Pool, name: &str, host: &Host, options: &str) -> Result<String> {
 /// fails.
 fn stays_until_the_power_is_lost(
     lab: &Lab,
-    pool: &Pool,
+    cluster: &Cluster,
     host: &Host,
     check: impl FnOnce() -> Result<()>,
 ) -> Result<()> {
     let others = &lab.hosts()[..2];
     let is_rescheduled = || Ok(Snapshot::of(others)?.named("worker").is_some());
     wait::until_true("the host to be reported as running", SETTLE_TIMEOUT, || {
-        let nodes = pool.flotilla("node ls")?.ok()?;
+        let nodes = cluster.flotilla("node ls")?.ok()?;
         ensure!(nodes.contains("its host is still running"), "{nodes}");
         Ok(true)
     })?;

@@ -1,8 +1,8 @@
 //! Loss of a host with many kinds of containers: which are rescheduled, which are blocked, and what unblocks them.
 
 use anyhow::{Context, Result, ensure};
+use integration::cluster::Cluster;
 use integration::lab::{Host, Lab};
-use integration::pool::Pool;
 use integration::wait;
 
 use super::{
@@ -12,8 +12,8 @@ use super::{
 const SLEEPS: &str = "busybox sleep 6000";
 
 pub(super) fn moved(lab: &Lab) -> Result<()> {
-    let (pool, host) = (Pool::over(lab)?, lab.host(0));
-    only_on(lab, &pool, host)?;
+    let (cluster, host) = (Cluster::over(lab)?, lab.host(0));
+    only_on(lab, &cluster, host)?;
     let kinds = [
         ("classic", "-e reschedule:on-node-failure"),
         (
@@ -27,27 +27,27 @@ pub(super) fn moved(lab: &Lab) -> Result<()> {
         ("borrower", "--restart always --volumes-from clock"),
     ];
     for (name, options) in kinds {
-        pool.ok(&format!("run -d --name {name} {options} {SLEEPS}"))?;
+        cluster.ok(&format!("run -d --name {name} {options} {SLEEPS}"))?;
     }
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "run -d --name draft --hostname web --restart always -p 80 {HOSTNAME_SERVER}"
     ))?;
-    pool.ok("rename draft web")?;
-    pool.ok("exec labelled touch /cache/old")?;
-    let port = port_of(&pool, "web")?;
-    undrain_all(lab, &pool)?;
+    cluster.ok("rename draft web")?;
+    cluster.ok("exec labelled touch /cache/old")?;
+    let port = port_of(&cluster, "web")?;
+    undrain_all(lab, &cluster)?;
     host.power_off()?;
     for name in kinds.map(|(name, _)| name).into_iter().chain(["web"]) {
-        runs_elsewhere(&pool, name, host)?;
+        runs_elsewhere(&cluster, name, host)?;
     }
-    ensure!(port_of(&pool, "web")? == port, "it has another port");
+    ensure!(port_of(&cluster, "web")? == port, "it has another port");
     answers(port, "web")?;
-    pool.error_text("inspect draft")?;
-    ensure!(pool.node_of("borrower")? == pool.node_of("clock")?);
-    pool.ok("exec borrower ls /etc/localtime")?;
-    pool.assert_output("exec labelled ls /cache", "")?;
+    cluster.error_text("inspect draft")?;
+    ensure!(cluster.node_of("borrower")? == cluster.node_of("clock")?);
+    cluster.ok("exec borrower ls /etc/localtime")?;
+    cluster.assert_output("exec labelled ls /cache", "")?;
     host.power_on()?;
-    pool.wait_until_ready(3)?;
+    cluster.wait_until_ready(3)?;
     wait::until_true(
         "the old containers to be stopped and renamed",
         MOVE_TIMEOUT,
@@ -58,8 +58,8 @@ pub(super) fn moved(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-fn port_of(pool: &Pool, container: &str) -> Result<u16> {
-    let output = pool.ok(&format!("port {container} 80"))?;
+fn port_of(cluster: &Cluster, container: &str) -> Result<u16> {
+    let output = cluster.ok(&format!("port {container} 80"))?;
     Ok(output.rsplit(':').next().context("no port")?.parse()?)
 }
 
@@ -70,9 +70,9 @@ pub(super) fn held(lab: &Lab) -> Result<()> {
     let saved = tempfile::tempdir()?;
     let saved = saved.path().join("single.tar").display().to_string();
     host.docker(&["save", "-o", &saved, "single"])?;
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let run = |name: &str, rest: &str| {
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run -d --name {name} --restart always -e constraint:node==~{} {rest}",
             host.name()
         ))
@@ -87,28 +87,28 @@ pub(super) fn held(lab: &Lab) -> Result<()> {
     let large = format!("--memory {} {SLEEPS}", memory / 3 * 2);
     run("large", &large)?;
     for name in ["blocker1", "blocker2"] {
-        pool.ok(&format!("run -d --name {name} {large}"))?;
+        cluster.ok(&format!("run -d --name {name} {large}"))?;
     }
     run("bound", &format!("-v /srv:/srv {SLEEPS}"))?;
     run("anonymous", &format!("-v /data {SLEEPS}"))?;
     // Drained nodes get no copies of images.
-    only_on(lab, &pool, host)?;
+    only_on(lab, &cluster, host)?;
     run("single", "single sleep 6000")?;
     host.power_off()?;
-    undrain_all(lab, &pool)?;
-    runs_elsewhere(&pool, "copied", host)?;
-    waits(&pool, "single", "its image single is on that node only")?;
-    waits(&pool, "large", "lack memory")?;
-    pool.ok("rm -f blocker1")?;
-    runs_elsewhere(&pool, "large", host)?;
-    pool.ok(&format!("load -i {saved}"))?;
-    runs_elsewhere(&pool, "single", host)?;
-    waits(&pool, "bound", "/srv")?;
-    waits(&pool, "anonymous", "volume")?;
+    undrain_all(lab, &cluster)?;
+    runs_elsewhere(&cluster, "copied", host)?;
+    waits(&cluster, "single", "its image single is on that node only")?;
+    waits(&cluster, "large", "lack memory")?;
+    cluster.ok("rm -f blocker1")?;
+    runs_elsewhere(&cluster, "large", host)?;
+    cluster.ok(&format!("load -i {saved}"))?;
+    runs_elsewhere(&cluster, "single", host)?;
+    waits(&cluster, "bound", "/srv")?;
+    waits(&cluster, "anonymous", "volume")?;
     host.power_on()?;
     for name in ["bound", "anonymous"] {
         let line = format!("inspect -f '{{{{.State.Running}}}} {{{{.Node.Name}}}}' {name}");
-        pool.wait_for_output(&line, &format!("true {}", host.name()), MOVE_TIMEOUT)?;
+        cluster.wait_for_output(&line, &format!("true {}", host.name()), MOVE_TIMEOUT)?;
     }
     Ok(())
 }
@@ -120,12 +120,12 @@ fn own_image(host: &Host, name: &str) -> Result<()> {
     host.docker(&["rm", name]).map(drop)
 }
 
-fn waits(pool: &Pool, container: &str, why: &str) -> Result<()> {
+fn waits(cluster: &Cluster, container: &str, why: &str) -> Result<()> {
     wait::until_true(
         &format!("{container} to say why it waits"),
         MOVE_TIMEOUT,
         || {
-            let status = pool.ok(&format!(
+            let status = cluster.ok(&format!(
                 "ps -a --filter name={container} --format {{{{.Status}}}}"
             ))?;
             ensure!(

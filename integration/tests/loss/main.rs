@@ -17,11 +17,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use fake_engine::checker::EngineContainer;
+use integration::cluster::Cluster;
 use integration::compose::Project;
 use integration::harness::{self, Case, case};
 use integration::lab::{Host, Lab};
 use integration::outage::lab_spec;
-use integration::pool::Pool;
 use integration::{http, wait};
 
 /// Timeout for rescheduling the containers of an unreachable host. Debug builds on a busy machine exceed the
@@ -123,21 +123,21 @@ fn answers(port: u16, expected: &str) -> Result<()> {
 const HOSTNAME_SERVER: &str =
     "busybox sh -c 'hostname >/tmp/index.html; exec httpd -f -p 80 -h /tmp'";
 
-fn host_of<'lab>(lab: &'lab Lab, pool: &Pool, container: &str) -> Result<&'lab Host> {
-    let node = pool.node_of(container)?;
+fn host_of<'lab>(lab: &'lab Lab, cluster: &Cluster, container: &str) -> Result<&'lab Host> {
+    let node = cluster.node_of(container)?;
     let host = lab.hosts().iter().find(|host| host.name() == node);
     host.with_context(|| format!("no host {node}"))
 }
 
 /// Waits until a container runs on another host than `lost`.
-fn runs_elsewhere(pool: &Pool, container: &str, lost: &Host) -> Result<()> {
+fn runs_elsewhere(cluster: &Cluster, container: &str, lost: &Host) -> Result<()> {
     wait::until_true(
         &format!("{container} to run elsewhere"),
         MOVE_TIMEOUT,
         || {
             let line =
                 format!("inspect -f '{{{{.State.Running}}}} {{{{.Node.Name}}}}' {container}");
-            let output = pool.run(&line)?;
+            let output = cluster.run(&line)?;
             Ok(output.stdout.starts_with("true ") && !output.stdout.contains(lost.name()))
         },
     )
@@ -181,62 +181,64 @@ fn is_retired(container: &EngineContainer) -> bool {
 }
 
 /// Drains all other hosts, so that new containers go to this one without a constraint.
-fn only_on(lab: &Lab, pool: &Pool, host: &Host) -> Result<()> {
+fn only_on(lab: &Lab, cluster: &Cluster, host: &Host) -> Result<()> {
     for other in lab.hosts().iter().filter(|one| one.name() != host.name()) {
-        pool.flotilla(&format!("node drain {}", other.name()))?
+        cluster
+            .flotilla(&format!("node drain {}", other.name()))?
             .ok()?;
     }
     Ok(())
 }
 
-fn undrain_all(lab: &Lab, pool: &Pool) -> Result<()> {
+fn undrain_all(lab: &Lab, cluster: &Cluster) -> Result<()> {
     for host in lab.hosts() {
-        pool.flotilla(&format!("node undrain {}", host.name()))?
+        cluster
+            .flotilla(&format!("node undrain {}", host.name()))?
             .ok()?;
     }
     Ok(())
 }
 
 fn power_loss(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let port = free_port()?;
-    pool.ok("network create front")?;
-    let old = pool.ok(&format!(
+    cluster.ok("network create front")?;
+    let old = cluster.ok(&format!(
         "run -d --name web --hostname web --restart always --network front --network-alias www -l tier=one -p {port}:80 {HOSTNAME_SERVER}"
     ))?;
-    let host = host_of(lab, &pool, "web")?;
+    let host = host_of(lab, &cluster, "web")?;
     let there = format!("-e constraint:node=={}", host.name());
-    pool.ok(&format!("run -d --name job {there} busybox sleep 600"))?;
-    pool.ok(&format!(
+    cluster.ok(&format!("run -d --name job {there} busybox sleep 600"))?;
+    cluster.ok(&format!(
         "run -d --name db --restart always -v data:/data {there} busybox sleep 600"
     ))?;
     answers(port, "web")?;
     host.power_off()?;
-    runs_elsewhere(&pool, "web", host)?;
+    runs_elsewhere(&cluster, "web", host)?;
     answers(port, "web")?;
-    let new = pool.ok("inspect -f {{.Id}} web")?;
+    let new = cluster.ok("inspect -f {{.Id}} web")?;
     ensure!(new != old, "it has its old id");
-    pool.assert_output(&format!("inspect -f {{{{.Name}}}} {old}"), "/web")?;
-    pool.assert_output(
+    cluster.assert_output(&format!("inspect -f {{{{.Name}}}} {old}"), "/web")?;
+    cluster.assert_output(
         &format!("ps --no-trunc --filter id={old} --format {{{{.ID}}}}"),
         &new,
     )?;
     let story =
         format!("events --since 10m --until 0s --filter container={old} --format {{{{.Action}}}}");
     // The CLI requests events up to the last whole second.
-    pool.wait_for_output(
+    cluster.wait_for_output(
         &story,
         "create\nstart\ndie\ndestroy\ncreate\nstart",
         SETTLE_TIMEOUT,
     )?;
-    pool.assert_output("ps --filter label=tier=one --format {{.Names}}", "web")?;
-    pool.assert_output("run --rm --network front busybox wget -qO- www", "web")?;
+    cluster.assert_output("ps --filter label=tier=one --format {{.Names}}", "web")?;
+    cluster.assert_output("run --rm --network front busybox wget -qO- www", "web")?;
     // Containers without a restart policy, or with local data, are not rescheduled.
     for (name, why) in [
         ("job", "it has no restart policy"),
         ("db", "volume data is on that node only"),
     ] {
-        let status = pool.ok(&format!(
+        let status = cluster.ok(&format!(
             "ps -a --filter name={name} --format {{{{.Status}}}}"
         ))?;
         let waits = format!("waits for its host: {why}");
@@ -244,12 +246,12 @@ fn power_loss(lab: &Lab) -> Result<()> {
             status.starts_with("Host Down") && status.contains(&waits),
             "{status}"
         );
-        let error = pool.ok(&format!("inspect -f {{{{.State.Error}}}} {name}"))?;
+        let error = cluster.ok(&format!("inspect -f {{{{.State.Error}}}} {name}"))?;
         ensure!(error.contains(why), "{error}");
-        let explained = pool.flotilla(&format!("explain {name}"))?.ok()?;
+        let explained = cluster.flotilla(&format!("explain {name}"))?.ok()?;
         ensure!(explained.contains(why), "{explained}");
     }
-    let warnings = pool.run("info")?.stderr;
+    let warnings = cluster.run("info")?.stderr;
     ensure!(
         warnings.contains("containers wait for node")
             && warnings.contains("db (volume data is on that node only")
@@ -258,9 +260,9 @@ fn power_loss(lab: &Lab) -> Result<()> {
     );
     host.power_on()?;
     is_kept(host, &old, "web")?;
-    pool.wait_until_ready(3)?;
-    pool.assert_output("ps --filter name=web --format {{.Names}}", "web")?;
-    pool.wait_for_output(
+    cluster.wait_until_ready(3)?;
+    cluster.assert_output("ps --filter name=web --format {{.Names}}", "web")?;
+    cluster.wait_for_output(
         "ps --filter name=db --format {{.Names}}",
         "db",
         SETTLE_TIMEOUT,
@@ -269,7 +271,7 @@ fn power_loss(lab: &Lab) -> Result<()> {
 }
 
 fn project(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let port = free_port()?;
     let file = format!(
         r##"
@@ -286,7 +288,7 @@ services:
     ports: ["{port}:80"]
 "##
     );
-    let shop = Project::new(&pool, "shop", &file)?;
+    let shop = Project::new(&cluster, "shop", &file)?;
     shop.ok("up -d")?;
     let data_port = free_port()?;
     let file = format!(
@@ -302,27 +304,27 @@ volumes:
   data:
 "##
     );
-    let notes = Project::new(&pool, "notes", &file)?;
+    let notes = Project::new(&cluster, "notes", &file)?;
     notes.ok("up -d")?;
     for host in lab.hosts() {
-        let has = |container| Ok::<_, anyhow::Error>(pool.node_of(container)? == host.name());
+        let has = |container| Ok::<_, anyhow::Error>(cluster.node_of(container)? == host.name());
         let (has_shop, has_data) = (has("shop-web-1")?, has("notes-db-1")?);
         host.power_off()?;
         if has_shop {
-            runs_elsewhere(&pool, "shop-web-1", host)?;
-            runs_elsewhere(&pool, "shop-db-1", host)?;
+            runs_elsewhere(&cluster, "shop-web-1", host)?;
+            runs_elsewhere(&cluster, "shop-db-1", host)?;
         }
         answers(port, "data")?;
         shop.is_up_to_date()?;
         if has_data {
             let waits = "waits for its host: volume notes_data is on that node only";
             wait::until_true("notes-db-1 to say why it waits", SETTLE_TIMEOUT, || {
-                let status = pool.ok("ps -a --filter name=notes-db-1 --format {{.Status}}")?;
+                let status = cluster.ok("ps -a --filter name=notes-db-1 --format {{.Status}}")?;
                 Ok(status.contains(waits))
             })?;
         }
         host.power_on()?;
-        pool.wait_until_ready(3)?;
+        cluster.wait_until_ready(3)?;
         answers(data_port, "kept")?;
         shop.is_up_to_date()?;
         notes.is_up_to_date()?;
@@ -331,18 +333,18 @@ volumes:
 }
 
 fn drained(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let port = free_port()?;
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "run -d --name web --hostname web --restart always -p {port}:80 {HOSTNAME_SERVER}"
     ))?;
-    let host = host_of(lab, &pool, "web")?;
+    let host = host_of(lab, &cluster, "web")?;
     let there = format!("-e constraint:node=={}", host.name());
-    pool.ok(&format!("run -d --name job --rm {there} busybox sleep 600"))?;
-    pool.ok(&format!(
+    cluster.ok(&format!("run -d --name job --rm {there} busybox sleep 600"))?;
+    cluster.ok(&format!(
         "run -d --name db --restart always -v data:/data {there} busybox sleep 600"
     ))?;
-    let plan = pool
+    let plan = cluster
         .flotilla(&format!("node drain --dry-run {}", host.name()))?
         .ok()?;
     ensure!(
@@ -350,186 +352,188 @@ fn drained(lab: &Lab) -> Result<()> {
         "{plan}"
     );
     let drain = format!("node drain --force {}", host.name());
-    let stays = pool.flotilla(&drain)?.error_text()?;
+    let stays = cluster.flotilla(&drain)?.error_text()?;
     ensure!(stays.contains("db: volume data"), "{stays}");
     answers(port, "web")?;
-    ensure!(pool.node_of("web")? != host.name(), "it has not left");
-    pool.assert_output("ps --filter name=job --format {{.Names}}", "")?;
-    ensure!(pool.node_of("db")? == host.name(), "data has moved");
-    pool.flotilla(&format!("node undrain {}", host.name()))?
+    ensure!(cluster.node_of("web")? != host.name(), "it has not left");
+    cluster.assert_output("ps --filter name=job --format {{.Names}}", "")?;
+    ensure!(cluster.node_of("db")? == host.name(), "data has moved");
+    cluster
+        .flotilla(&format!("node undrain {}", host.name()))?
         .ok()?;
-    pool.ok(&format!("run --rm {there} busybox true"))?;
+    cluster.ok(&format!("run --rm {there} busybox true"))?;
     Ok(())
 }
 
 fn restarted_engine(lab: &Lab) -> Result<()> {
-    let pool = Pool::of(&lab.endpoints(), &["--engine-grace", "15s"])?;
+    let cluster = Cluster::of(&lab.endpoints(), &["--engine-grace", "15s"])?;
     let port = free_port()?;
-    let old = pool.ok(&format!(
+    let old = cluster.ok(&format!(
         "run -d --name web --hostname web --restart always -p {port}:80 {HOSTNAME_SERVER}"
     ))?;
     answers(port, "web")?;
-    let host = host_of(lab, &pool, "web")?;
+    let host = host_of(lab, &cluster, "web")?;
     host.kill_engine()?;
     let is_down = || {
-        let status = pool.ok("ps -a --filter name=web --format {{.Status}}")?;
+        let status = cluster.ok("ps -a --filter name=web --format {{.Status}}")?;
         Ok(status.starts_with("Host Down"))
     };
     wait::until_true("the engine to be missed", SETTLE_TIMEOUT, is_down)?;
     ensure!(page(port)? == "web", "its port is not served meanwhile");
     host.start_engine()?;
-    pool.wait_until_ready(3)?;
+    cluster.wait_until_ready(3)?;
     ensure!(
-        pool.inspect("web")?["Id"] == old.as_str(),
+        cluster.inspect("web")?["Id"] == old.as_str(),
         "it was replaced"
     );
     // Without a published port nothing shows that a container still runs.
     let there = format!("-e constraint:node==~{}", host.name());
-    let worker = pool.ok(&format!(
+    let worker = cluster.ok(&format!(
         "run -d --name worker --restart always --stop-timeout 0 {there} busybox sleep 600"
     ))?;
-    ensure!(pool.node_of("worker")? == host.name(), "it is elsewhere");
+    ensure!(cluster.node_of("worker")? == host.name(), "it is elsewhere");
     host.kill_engine()?;
-    runs_elsewhere(&pool, "worker", host)?;
+    runs_elsewhere(&cluster, "worker", host)?;
     host.start_engine()?;
     is_kept(host, &worker, "worker")
 }
 
 fn changed_since(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("network create front")?;
-    pool.ok("network create back")?;
-    pool.ok("tag busybox app")?;
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("network create front")?;
+    cluster.ok("network create back")?;
+    cluster.ok("tag busybox app")?;
     let who = HOSTNAME_SERVER.replacen("busybox", "app", 1);
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "run -d --name web --hostname web --restart always --network front {who}"
     ))?;
-    let host = host_of(lab, &pool, "web")?;
-    pool.ok("run -d --name job --restart always -e affinity:container==~web busybox sleep 600")?;
-    ensure!(pool.node_of("job")? == host.name(), "job is elsewhere");
-    pool.ok("run -d --name other -e affinity:container!=web busybox sleep 600")?;
-    pool.ok("network connect --alias api back web")?;
-    pool.ok("update --memory 64m --memory-swap 96m web")?;
-    pool.ok("update --restart no job")?;
-    let image = pool.ok("inspect -f {{.Image}} web")?;
-    pool.ok("commit other app")?;
+    let host = host_of(lab, &cluster, "web")?;
+    cluster
+        .ok("run -d --name job --restart always -e affinity:container==~web busybox sleep 600")?;
+    ensure!(cluster.node_of("job")? == host.name(), "job is elsewhere");
+    cluster.ok("run -d --name other -e affinity:container!=web busybox sleep 600")?;
+    cluster.ok("network connect --alias api back web")?;
+    cluster.ok("update --memory 64m --memory-swap 96m web")?;
+    cluster.ok("update --restart no job")?;
+    let image = cluster.ok("inspect -f {{.Image}} web")?;
+    cluster.ok("commit other app")?;
     host.power_off()?;
-    runs_elsewhere(&pool, "web", host)?;
+    runs_elsewhere(&cluster, "web", host)?;
     for (network, name) in [("back", "api"), ("front", "web")] {
         let call = format!("run --rm --network {network} busybox wget -qO- {name}");
-        pool.wait_for_output(&call, "web", SETTLE_TIMEOUT)?;
+        cluster.wait_for_output(&call, "web", SETTLE_TIMEOUT)?;
     }
-    pool.assert_output("inspect -f {{.HostConfig.Memory}} web", "67108864")?;
-    pool.assert_output("inspect -f {{.Image}} web", &image)?;
-    let status = pool.ok("ps -a --filter name=job --format {{.Status}}")?;
+    cluster.assert_output("inspect -f {{.HostConfig.Memory}} web", "67108864")?;
+    cluster.assert_output("inspect -f {{.Image}} web", &image)?;
+    let status = cluster.ok("ps -a --filter name=job --format {{.Status}}")?;
     ensure!(status.starts_with("Host Down"), "{status}");
     host.power_on()?;
-    pool.wait_until_ready(3)
+    cluster.wait_until_ready(3)
 }
 
 /// The log is lost, so the cluster has to discover its containers from the engines.
 fn found(lab: &Lab) -> Result<()> {
-    let mut pool = Pool::over(lab)?;
-    pool.ok("network create front")?;
-    pool.ok(&format!(
+    let mut cluster = Cluster::over(lab)?;
+    cluster.ok("network create front")?;
+    cluster.ok(&format!(
         "run -d --name web --restart always --network front --network-alias www -e TIER=one {HOSTNAME_SERVER}"
     ))?;
-    let host = host_of(lab, &pool, "web")?;
-    pool.manager.stop()?;
-    std::fs::remove_file(pool.manager.data().join("log.redb"))?;
-    pool.manager.start_again()?;
-    pool.wait_until_ready(3)?;
+    let host = host_of(lab, &cluster, "web")?;
+    cluster.manager.stop()?;
+    std::fs::remove_file(cluster.manager.data().join("log.redb"))?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(3)?;
     let plan = format!("plan --lose {}", host.name());
     wait::until_true("the plan to move it", SETTLE_TIMEOUT, || {
-        Ok(pool.flotilla(&plan)?.ok()?.contains("  web on "))
+        Ok(cluster.flotilla(&plan)?.ok()?.contains("  web on "))
     })?;
     host.power_off()?;
-    runs_elsewhere(&pool, "web", host)?;
-    let id = pool.ok("inspect -f {{.Id}} web")?;
+    runs_elsewhere(&cluster, "web", host)?;
+    let id = cluster.ok("inspect -f {{.Id}} web")?;
     let call = "run --rm --network front busybox wget -qO- www";
-    pool.wait_for_output(call, &id[..12], SETTLE_TIMEOUT)?;
-    let environment = pool.ok("inspect -f {{.Config.Env}} web")?;
+    cluster.wait_for_output(call, &id[..12], SETTLE_TIMEOUT)?;
+    let environment = cluster.ok("inspect -f {{.Config.Env}} web")?;
     ensure!(environment.contains("TIER=one"), "{environment}");
     host.power_on()?;
-    pool.wait_until_ready(3)
+    cluster.wait_until_ready(3)
 }
 
 fn twice(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    let web = pool.ok(&format!(
+    let cluster = Cluster::over(lab)?;
+    let web = cluster.ok(&format!(
         "run -d --name web --hostname web --restart always {HOSTNAME_SERVER}"
     ))?;
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "run -d --name side --restart always --network container:{web} busybox sleep 600"
     ))?;
     for _ in 0..2 {
-        let host = host_of(lab, &pool, "web")?;
+        let host = host_of(lab, &cluster, "web")?;
         host.power_off()?;
-        runs_elsewhere(&pool, "web", host)?;
-        runs_elsewhere(&pool, "side", host)?;
-        pool.wait_for_output("exec side wget -qO- localhost", "web", SETTLE_TIMEOUT)?;
+        runs_elsewhere(&cluster, "web", host)?;
+        runs_elsewhere(&cluster, "side", host)?;
+        cluster.wait_for_output("exec side wget -qO- localhost", "web", SETTLE_TIMEOUT)?;
         host.power_on()?;
-        pool.wait_until_ready(3)?;
+        cluster.wait_until_ready(3)?;
     }
     Ok(())
 }
 
 /// Returns the restart policy of a container, for a client of the cluster and on its engine.
-fn restart_policies(lab: &Lab, pool: &Pool, container: &str) -> Result<(String, String)> {
+fn restart_policies(lab: &Lab, cluster: &Cluster, container: &str) -> Result<(String, String)> {
     let format =
         "{{.HostConfig.RestartPolicy.Name}}:{{.HostConfig.RestartPolicy.MaximumRetryCount}}";
-    let shown = pool.ok(&format!("inspect -f {format} {container}"))?;
-    let host = host_of(lab, pool, container)?;
+    let shown = cluster.ok(&format!("inspect -f {format} {container}"))?;
+    let host = host_of(lab, cluster, container)?;
     let own = host.docker(&["inspect", "-f", format, container])?;
     Ok((shown, own.trim().to_owned()))
 }
 
-fn is_restarted_after(pool: &Pool, what: &str, act: impl Fn() -> Result<()>) -> Result<()> {
+fn is_restarted_after(cluster: &Cluster, what: &str, act: impl Fn() -> Result<()>) -> Result<()> {
     let started = "inspect -f {{.State.StartedAt}} writer";
-    let before = pool.ok(started)?;
+    let before = cluster.ok(started)?;
     act()?;
     wait::until_true(
         &format!("writer to run again after {what}"),
         SETTLE_TIMEOUT,
         || {
-            let runs = pool.run("inspect -f {{.State.Running}} writer")?;
-            Ok(runs.stdout.trim() == "true" && pool.ok(started)? != before)
+            let runs = cluster.run("inspect -f {{.State.Running}} writer")?;
+            Ok(runs.stdout.trim() == "true" && cluster.ok(started)? != before)
         },
     )
 }
 
 fn exclusive(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let policies = |shown: &str| {
-        let found = restart_policies(lab, &pool, "writer")?;
+        let found = restart_policies(lab, &cluster, "writer")?;
         ensure!(found == (shown.to_owned(), "no:0".to_owned()), "{found:?}");
         Ok(())
     };
-    pool.ok(
+    cluster.ok(
         "run -d --name writer --restart always -l com.flotilla.exclusive=true busybox sleep 600",
     )?;
     policies("always:0")?;
-    let host = host_of(lab, &pool, "writer")?;
-    is_restarted_after(&pool, "its end", || {
+    let host = host_of(lab, &cluster, "writer")?;
+    is_restarted_after(&cluster, "its end", || {
         host.docker(&["kill", "writer"]).map(drop)
     })?;
-    is_restarted_after(&pool, "a restart of its engine", || {
+    is_restarted_after(&cluster, "a restart of its engine", || {
         host.kill_engine()?;
         host.start_engine()
     })?;
-    pool.wait_until_ready(3)?;
-    pool.ok("update --restart on-failure:3 writer")?;
+    cluster.wait_until_ready(3)?;
+    cluster.ok("update --restart on-failure:3 writer")?;
     policies("on-failure:3")?;
-    pool.ok("stop -t 0 writer")?;
+    cluster.ok("stop -t 0 writer")?;
     let there = format!("-e constraint:node==~{}", host.name());
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "run -d --name web --restart always {there} {HOSTNAME_SERVER}"
     ))?;
-    pool.assert_output("inspect -f {{.State.Running}} writer", "false")?;
-    pool.ok("start writer")?;
+    cluster.assert_output("inspect -f {{.State.Running}} writer", "false")?;
+    cluster.ok("start writer")?;
     // The host is partitioned but still running.
     host.cut()?;
-    runs_elsewhere(&pool, "web", host)?;
+    runs_elsewhere(&cluster, "web", host)?;
     let why = format!(
         "it must not run twice, and node {} may still run it",
         host.name()
@@ -538,36 +542,37 @@ fn exclusive(lab: &Lab) -> Result<()> {
         "ps -a --filter name=writer --format {{.Status}}",
         "inspect -f {{.State.Error}} writer",
     ] {
-        let output = pool.ok(line)?;
+        let output = cluster.ok(line)?;
         ensure!(output.contains(&why), "{line}: {output}");
     }
-    let explained = pool.flotilla("explain writer")?.ok()?;
+    let explained = cluster.flotilla("explain writer")?.ok()?;
     ensure!(explained.contains(&why), "{explained}");
-    let warnings = pool.run("info")?.stderr;
+    let warnings = cluster.run("info")?.stderr;
     ensure!(warnings.contains("writer"), "{warnings}");
-    pool.assert_error("rm -f writer", "must not run twice")?;
+    cluster.assert_error("rm -f writer", "must not run twice")?;
     let up = lab.hosts().iter().find(|one| one.name() != host.name());
     let up = up.context("another host")?.name();
-    let refused = pool
+    let refused = cluster
         .flotilla(&format!("node confirm-lost {up}"))?
         .error_text()?;
     ensure!(refused.contains("responds, so it is not lost"), "{refused}");
     host.power_off()?;
     let confirm = format!("node confirm-lost {}", host.name());
-    pool.flotilla(&confirm)?.ok()?;
-    runs_elsewhere(&pool, "writer", host)?;
+    cluster.flotilla(&confirm)?.ok()?;
+    runs_elsewhere(&cluster, "writer", host)?;
     policies("on-failure:3")?;
     host.power_on()?;
-    pool.wait_until_ready(3)?;
+    cluster.wait_until_ready(3)?;
     let left = host.docker(&["ps", "-a", "--format", "{{.Names}}"])?;
     ensure!(!left.contains("writer"), "{left}");
     // The old one is gone before the new one starts.
-    let from = host_of(lab, &pool, "writer")?;
+    let from = host_of(lab, &cluster, "writer")?;
     let drain = format!("node drain --wait {}", from.name());
-    pool.flotilla(&drain)?.ok()?;
-    runs_elsewhere(&pool, "writer", from)?;
+    cluster.flotilla(&drain)?.ok()?;
+    runs_elsewhere(&cluster, "writer", from)?;
     policies("on-failure:3")?;
-    pool.flotilla(&format!("node undrain {}", from.name()))?
+    cluster
+        .flotilla(&format!("node undrain {}", from.name()))?
         .ok()?;
     Ok(())
 }

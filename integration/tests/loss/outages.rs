@@ -11,7 +11,7 @@ use integration::outage::Fault::{
     self, CutFromHosts, CutToHosts, HungEngine, Isolation, IsolationWithStaggeredReturn, Latency,
     LeaderIsolation, PacketLoss,
 };
-use integration::outage::{CONTAINERS, Cluster, Setup, Snapshot, Transport};
+use integration::outage::{CONTAINERS, Setup, Snapshot, Transport, Workload};
 use integration::wait;
 
 use super::MOVE_TIMEOUT;
@@ -91,16 +91,16 @@ pub(super) fn cases() -> Vec<Case> {
 }
 
 fn only_a_power_loss_moves_work(lab: &Lab, setup: Setup, faults: Faults) -> Result<()> {
-    let cluster = Cluster::start(lab, setup, &[])?;
+    let workload = Workload::start(lab, setup, &[])?;
     for &(fault, seconds) in faults {
-        let damage = cluster.run_fault(fault, seconds)?;
+        let damage = workload.run_fault(fault, seconds)?;
         let result = format!("{setup}, {fault} for {seconds} s: {damage}");
         ensure!(damage.is_none(), "{result}");
         println!("{result}");
     }
     let survivors = &lab.hosts()[..2];
     let before = Snapshot::of(survivors)?;
-    let took = cluster.lose_power()?;
+    let took = workload.lose_power()?;
     let result = format!("{setup}, power loss: rescheduled after {took:.1?}");
     ensure!(took < RESCHEDULE_TIMEOUT, "{result}");
     println!("{result}");
@@ -112,9 +112,9 @@ fn only_a_power_loss_moves_work(lab: &Lab, setup: Setup, faults: Faults) -> Resu
 /// The second host has `web2` and two replicas, which still serve, `job2`, which cannot be checked, and `victim`, which dies.
 fn hung_engine(lab: &Lab, setup: Setup) -> Result<()> {
     const GRACE: Duration = Duration::from_secs(6);
-    let cluster = Cluster::start(lab, setup, &[&format!("--engine-grace={GRACE:?}")])?;
+    let workload = Workload::start(lab, setup, &[&format!("--engine-grace={GRACE:?}")])?;
     let (hung, others) = (lab.host(1), [lab.host(0), lab.host(2)]);
-    cluster.run_server("victim", hung, 8100)?;
+    workload.run_server("victim", hung, 8100)?;
     let pid = hung.docker(&["inspect", "-f", "{{.State.Pid}}", "victim"])?;
     let before = Snapshot::of(lab.hosts())?;
     let started = Instant::now();
@@ -129,8 +129,8 @@ fn hung_engine(lab: &Lab, setup: Setup) -> Result<()> {
         ensure!(took >= grace, "{name} moved after only {took:?}");
     }
     hung.resume()?;
-    cluster.wait_until_ready()?;
-    cluster.wait_until_serving()?;
+    workload.wait_until_ready()?;
+    workload.wait_until_serving()?;
     wait::until_true("the replaced containers to stop", MOVE_TIMEOUT, || {
         Ok(Snapshot::of(lab.hosts())?.running.len() == CONTAINERS + 1)
     })?;
@@ -155,31 +155,34 @@ fn power_off_together(lab: &Lab, hosts: &[Host]) -> Result<()> {
 
 fn outage_grace(lab: &Lab, setup: Setup) -> Result<()> {
     const GRACE: Duration = Duration::from_secs(12);
-    let cluster = Cluster::start(lab, setup, &[&format!("--outage-grace={GRACE:?}")])?;
+    let workload = Workload::start(lab, setup, &[&format!("--outage-grace={GRACE:?}")])?;
     let (survivor, lost) = lab.hosts().split_first().context("no hosts")?;
     let before = Snapshot::of([survivor])?;
     let started = Instant::now();
     power_off_together(lab, lost)?;
-    cluster.wait_until_paused()?;
+    workload.wait_until_paused()?;
     wait::until_true("the first replacement", GRACE + MOVE_TIMEOUT, || {
         Ok(!before.damage([survivor])?.created.is_empty())
     })?;
     let took = started.elapsed();
     ensure!(took >= GRACE, "work moved after only {took:?}");
-    wait_until_all_runs_on(survivor, &cluster, &before)
+    wait_until_all_runs_on(survivor, &workload, &before)
 }
 
 /// Two hosts lose power. An operator confirms one loss, and then shortens the wait for the other.
 fn confirm_lost(lab: &Lab, setup: Setup) -> Result<()> {
-    let cluster = Cluster::start(lab, setup, &[])?;
+    let workload = Workload::start(lab, setup, &[])?;
     let (survivor, lost) = lab.hosts().split_first().context("no hosts")?;
     let before = Snapshot::of([survivor])?;
     power_off_together(lab, lost)?;
-    cluster.wait_until_paused()?;
+    workload.wait_until_paused()?;
     let damage = before.damage([survivor])?;
     ensure!(damage.is_none(), "{damage}");
-    cluster.wait_until_down(lab.host(1))?;
-    cluster.pool().flotilla("node confirm-lost host2")?.ok()?;
+    workload.wait_until_down(lab.host(1))?;
+    workload
+        .cluster()
+        .flotilla("node confirm-lost host2")?
+        .ok()?;
     wait::until_true("the work of host2 to move", MOVE_TIMEOUT, || {
         Ok(Snapshot::of([survivor])?.running.len() >= CONTAINERS * 2 / 3)
     })?;
@@ -190,18 +193,25 @@ fn confirm_lost(lab: &Lab, setup: Setup) -> Result<()> {
             .all(|it| !["web3", "job3"].contains(&&*it.name)),
         "the work of host3 has moved too: {running:?}"
     );
-    cluster.pool().flotilla("settings outage-grace=1s")?.ok()?;
-    wait_until_all_runs_on(survivor, &cluster, &before)
+    workload
+        .cluster()
+        .flotilla("settings outage-grace=1s")?
+        .ok()?;
+    wait_until_all_runs_on(survivor, &workload, &before)
 }
 
 /// Waits until one host runs the whole workload. Fails if that has restarted one of its own containers.
-fn wait_until_all_runs_on(survivor: &Host, cluster: &Cluster<'_>, before: &Snapshot) -> Result<()> {
+fn wait_until_all_runs_on(
+    survivor: &Host,
+    workload: &Workload<'_>,
+    before: &Snapshot,
+) -> Result<()> {
     wait::until_true("all work to run on the last host", MOVE_TIMEOUT, || {
         let running = Snapshot::of([survivor])?.running;
         ensure!(running.len() == CONTAINERS, "{running:?}");
         Ok(true)
     })?;
-    cluster.wait_until_serving()?;
+    workload.wait_until_serving()?;
     let damage = before.damage([survivor])?;
     ensure!(damage.restarted.is_empty(), "{damage}");
     Ok(())
@@ -214,9 +224,9 @@ fn staggered_boot(lab: &Lab, setup: Setup) -> Result<()> {
         let plain = running.filter(|it| !it.name.starts_with("shop."));
         Ok(plain.map(|it| (it.host, it.name, it.id)).collect())
     };
-    let mut cluster = Cluster::start(lab, setup, &[])?;
+    let mut workload = Workload::start(lab, setup, &[])?;
     let before = plain()?;
-    cluster.cold_boot([10, 120, 30].map(Duration::from_secs))?;
+    workload.cold_boot([10, 120, 30].map(Duration::from_secs))?;
     let after = plain()?;
     ensure!(after == before, "{before:?} became {after:?}");
     wait::until_true("each replica to run once", MOVE_TIMEOUT, || {

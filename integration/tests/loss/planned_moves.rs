@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use integration::clock::Clock;
+use integration::cluster::Cluster;
 use integration::compose::Project;
 use integration::flotilla::{self, Flotilla};
 use integration::lab::{Host, Lab};
-use integration::pool::Pool;
 use integration::wait;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -22,44 +22,45 @@ use super::{
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Runs a server that prefers this host.
-fn run_on(pool: &Pool, host: &Host, name: &str) -> Result<String> {
+fn run_on(cluster: &Cluster, host: &Host, name: &str) -> Result<String> {
     let node = host.name();
-    let id = pool.ok(&format!(
+    let id = cluster.ok(&format!(
         "run -d --name {name} --restart always --stop-timeout 0 -e constraint:node==~{node} {HOSTNAME_SERVER}"
     ))?;
-    ensure!(pool.node_of(name)? == node, "{name} is elsewhere");
+    ensure!(cluster.node_of(name)? == node, "{name} is elsewhere");
     Ok(id)
 }
 
 pub(super) fn maintenance(lab: &Lab) -> Result<()> {
     // Two of the three hosts are off together.
-    let pool = Pool::of(&lab.endpoints(), &["--outage-grace=1s"])?;
+    let cluster = Cluster::of(&lab.endpoints(), &["--outage-grace=1s"])?;
     let (announced, other) = (lab.host(0), lab.host(1));
-    let id = run_on(&pool, announced, "web")?;
-    run_on(&pool, other, "witness")?;
+    let id = run_on(&cluster, announced, "web")?;
+    run_on(&cluster, other, "witness")?;
     let announce = |time| {
-        pool.flotilla(&format!(
-            "node maintenance {} --for {time}",
-            announced.name()
-        ))?
-        .ok()
+        cluster
+            .flotilla(&format!(
+                "node maintenance {} --for {time}",
+                announced.name()
+            ))?
+            .ok()
     };
     announce("10m")?;
     announced.power_off()?;
-    pool.wait_until_ready(2)?;
+    cluster.wait_until_ready(2)?;
     other.power_off()?;
     // It was lost later, so the first one would have moved by now.
     wait::until_true("the witness to move", MOVE_TIMEOUT, || {
-        Ok(pool.node_of("witness")? == lab.host(2).name())
+        Ok(cluster.node_of("witness")? == lab.host(2).name())
     })?;
-    runs_elsewhere(&pool, "witness", other)?;
-    pool.assert_output("inspect -f {{.Id}} web", &id)?;
+    runs_elsewhere(&cluster, "witness", other)?;
+    cluster.assert_output("inspect -f {{.Id}} web", &id)?;
     announce("1s")?;
-    runs_elsewhere(&pool, "web", announced)
+    runs_elsewhere(&cluster, "web", announced)
 }
 
 pub(super) fn replicas(lab: &Lab) -> Result<()> {
-    let (pool, host) = (Pool::over(lab)?, lab.host(0));
+    let (cluster, host) = (Cluster::over(lab)?, lab.host(0));
     let port = free_port()?;
     // A new `web` runs before the old one stops. A `writer` has to stop first.
     let file = format!(
@@ -83,20 +84,22 @@ networks:
     driver: overlay
 "#
     );
-    let shop = Project::new(&pool, "shop", &file)?;
-    only_on(lab, &pool, host)?;
+    let shop = Project::new(&cluster, "shop", &file)?;
+    only_on(lab, &cluster, host)?;
     shop.ok("up -d --scale web=2 --scale writer=2")?;
-    undrain_all(lab, &pool)?;
+    undrain_all(lab, &cluster)?;
     answers(port, "web")?;
     let drain = || {
-        pool.flotilla(&format!("node drain {}", host.name()))?
+        cluster
+            .flotilla(&format!("node drain {}", host.name()))?
             .ok()?;
         wait::until_true("web to leave", MOVE_TIMEOUT, || {
             Ok(running(host, "shop-web")? == 0)
         })?;
         ensure!(running(host, "shop-writer")? == 2, "a writer has left");
         shop.ok("up -d --no-recreate --scale web=2 --scale writer=3")?;
-        pool.flotilla(&format!("node drain --wait {}", host.name()))?
+        cluster
+            .flotilla(&format!("node drain --wait {}", host.name()))?
             .ok()
             .map(drop)
     };
@@ -130,33 +133,33 @@ fn holds_during(
 }
 
 pub(super) fn interrupted_and_removed(lab: &Lab) -> Result<()> {
-    let (pool, host) = (Pool::over(lab)?, lab.host(0));
+    let (cluster, host) = (Cluster::over(lab)?, lab.host(0));
     let node = host.name();
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "run -d --name job -e constraint:node=={node} busybox sleep 600"
     ))?;
     interrupt(
-        &pool,
+        &cluster,
         &["node", "drain", "--wait", node],
         "waiting for job to exit",
     )?;
-    pool.assert_output("inspect -f {{.State.Running}} job", "true")?;
-    pool.ok("rm -f job")?;
-    run_on(&pool, host, "web")?;
-    pool.flotilla(&format!("node rm {node}"))?.ok()?;
-    pool.assert_output("inspect -f {{.State.Running}} web", "true")?;
+    cluster.assert_output("inspect -f {{.State.Running}} job", "true")?;
+    cluster.ok("rm -f job")?;
+    run_on(&cluster, host, "web")?;
+    cluster.flotilla(&format!("node rm {node}"))?.ok()?;
+    cluster.assert_output("inspect -f {{.State.Running}} web", "true")?;
     let left = not_kept(host)?;
     ensure!(left.is_empty(), "{left:?} stays");
-    pool.wait_until_ready(2)
+    cluster.wait_until_ready(2)
 }
 
 /// Runs `flotilla` and sends Ctrl-C once it has printed `after`.
-fn interrupt(pool: &Pool, arguments: &[&str], after: &str) -> Result<()> {
+fn interrupt(cluster: &Cluster, arguments: &[&str], after: &str) -> Result<()> {
     let output = tempfile::NamedTempFile::new()?;
     let mut command = Command::new(flotilla::binary()?);
     command
         .args(arguments)
-        .env("FLOTILLA_HOST", pool.manager.unix());
+        .env("FLOTILLA_HOST", cluster.manager.unix());
     let mut child = command.stdout(output.reopen()?).spawn()?;
     let text = wait::until_true(after, MOVE_TIMEOUT, || {
         Ok(std::fs::read_to_string(output.path())?.contains(after))
@@ -173,18 +176,18 @@ pub(super) fn rebalanced(lab: &Lab) -> Result<()> {
     let mut manager = Flotilla::prepared(&lab.endpoints(), &[])?;
     manager.follow(clock.clone());
     manager.start_again()?;
-    let (pool, full) = (Pool::behind(manager, 3)?, lab.host(0));
-    only_on(lab, &pool, full)?;
+    let (cluster, full) = (Cluster::behind(manager, 3)?, lab.host(0));
+    only_on(lab, &cluster, full)?;
     let run = "run -d --restart always --stop-timeout 0";
-    let db = pool.ok(&format!(
+    let db = cluster.ok(&format!(
         "{run} --name app-db -v data:/data {HOSTNAME_SERVER}"
     ))?;
     for number in 1..=5 {
-        pool.ok(&format!("{run} --name app{number} {HOSTNAME_SERVER}"))?;
+        cluster.ok(&format!("{run} --name app{number} {HOSTNAME_SERVER}"))?;
     }
-    undrain_all(lab, &pool)?;
+    undrain_all(lab, &cluster)?;
     let assert_output = |line: &str, expected: &str, on_full: usize| {
-        let output = pool.flotilla(line)?.ok()?;
+        let output = cluster.flotilla(line)?.ok()?;
         ensure!(output.contains(expected), "{line}: {output}");
         let count = running(full, "app")?;
         ensure!(count == on_full, "{count} are left after {line}: {output}");
@@ -202,5 +205,5 @@ pub(super) fn rebalanced(lab: &Lab) -> Result<()> {
     for host in lab.hosts() {
         ensure!(running(host, "app")? == 2, "{}", host.name());
     }
-    pool.assert_output("inspect -f {{.Id}} app-db", &db)
+    cluster.assert_output("inspect -f {{.Id}} app-db", &db)
 }

@@ -1,9 +1,9 @@
 //! The lifecycle of a replaced container on its former host.
 
 use anyhow::{Result, ensure};
+use integration::cluster::Cluster;
 use integration::compose::Project;
 use integration::lab::Lab;
-use integration::pool::Pool;
 
 use super::{
     HOSTNAME_SERVER, MOVE_TIMEOUT, SETTLE_TIMEOUT, answers, free_port, host_of, running,
@@ -21,33 +21,33 @@ services:
 
 pub(super) fn kept(lab: &Lab) -> Result<()> {
     let (web, kept) = ("shop-web-1", "shop-web-1.superseded");
-    let pool = Pool::over(lab)?;
-    let shop = Project::new(&pool, "shop", PROJECT)?;
+    let cluster = Cluster::over(lab)?;
+    let shop = Project::new(&cluster, "shop", PROJECT)?;
     shop.ok("up -d")?;
-    let host = host_of(lab, &pool, web)?;
-    let note = pool.ok(&format!("exec {web} cat /note"))?;
-    let old = pool.ok(&format!("inspect -f {{{{.Id}}}} {web}"))?;
+    let host = host_of(lab, &cluster, web)?;
+    let note = cluster.ok(&format!("exec {web} cat /note"))?;
+    let old = cluster.ok(&format!("inspect -f {{{{.Id}}}} {web}"))?;
     host.cut()?;
-    runs_elsewhere(&pool, web, host)?;
+    runs_elsewhere(&cluster, web, host)?;
     host.heal()?;
     let all = "ps -a --filter label=com.flotilla.superseded --format '{{.Names}} {{.State}}'";
-    pool.wait_for_output(all, &format!("{kept} exited"), MOVE_TIMEOUT)?;
-    pool.wait_until_ready(3)?;
+    cluster.wait_for_output(all, &format!("{kept} exited"), MOVE_TIMEOUT)?;
+    cluster.wait_until_ready(3)?;
     shop.is_up_to_date()?;
 
     // A program that holds the old ID reaches the replacement. The kept container is listed under another ID.
-    let alias = pool.ok("ps -aq --filter label=com.flotilla.superseded")?;
+    let alias = cluster.ok("ps -aq --filter label=com.flotilla.superseded")?;
     for (id, name) in [(&old, web), (&alias, kept)] {
-        pool.assert_output(
+        cluster.assert_output(
             &format!("inspect -f {{{{.Name}}}} {id}"),
             &format!("/{name}"),
         )?;
-        pool.assert_output(
+        cluster.assert_output(
             &format!("ps -a --filter id={id} --format {{{{.Names}}}}"),
             name,
         )?;
     }
-    let inspected = pool.ok(&format!("inspect -f {{{{.Id}}}} {kept}"))?;
+    let inspected = cluster.ok(&format!("inspect -f {{{{.Id}}}} {kept}"))?;
     ensure!(
         inspected.starts_with(&alias),
         "{inspected} is listed as {alias}"
@@ -57,45 +57,46 @@ pub(super) fn kept(lab: &Lab) -> Result<()> {
     host.stop_engine()?;
     host.start_engine()?;
     ensure!(running(host, web)? == 0, "it has started by itself");
-    pool.wait_until_ready(3)?;
+    cluster.wait_until_ready(3)?;
 
     // A drain keeps the next one, under another name.
-    let second = host_of(lab, &pool, web)?.name();
-    pool.flotilla(&format!("node drain --wait {second}"))?
+    let second = host_of(lab, &cluster, web)?.name();
+    cluster
+        .flotilla(&format!("node drain --wait {second}"))?
         .ok()?;
-    pool.wait_for_output(
+    cluster.wait_for_output(
         all,
         &format!("{kept}-2 exited\n{kept} exited"),
         SETTLE_TIMEOUT,
     )?;
     shop.ok("down")?;
-    pool.assert_output("network ls -q --filter name=shop", "")?;
+    cluster.assert_output("network ls -q --filter name=shop", "")?;
 
-    pool.assert_output(&format!("logs {kept}"), &note)?;
+    cluster.assert_output(&format!("logs {kept}"), &note)?;
     let directory = tempfile::tempdir()?;
     let copy = directory.path().join("note");
-    pool.ok(&format!("cp {kept}:/note {}", copy.display()))?;
+    cluster.ok(&format!("cp {kept}:/note {}", copy.display()))?;
     ensure!(std::fs::read_to_string(&copy)?.trim() == note);
 
     // A container that a user has started does not expire.
-    pool.ok(&format!("start {kept}-2"))?;
-    pool.flotilla("settings keep-replaced=1s")?.ok()?;
-    pool.wait_for_output(all, &format!("{kept}-2 running"), SETTLE_TIMEOUT)?;
-    pool.ok(&format!("rm -f {kept}-2"))?;
-    pool.assert_output("ps -aq", "")
+    cluster.ok(&format!("start {kept}-2"))?;
+    cluster.flotilla("settings keep-replaced=1s")?.ok()?;
+    cluster.wait_for_output(all, &format!("{kept}-2 running"), SETTLE_TIMEOUT)?;
+    cluster.ok(&format!("rm -f {kept}-2"))?;
+    cluster.assert_output("ps -aq", "")
 }
 
 pub(super) fn cancelled(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let port = free_port()?;
-    pool.ok("network create front")?;
-    let id = pool.ok(&format!(
+    cluster.ok("network create front")?;
+    let id = cluster.ok(&format!(
         "run -d --name web --hostname web --restart always --network front -p {port}:80 {HOSTNAME_SERVER}"
     ))?;
-    let host = host_of(lab, &pool, "web")?;
+    let host = host_of(lab, &cluster, "web")?;
     let facts =
         format!("inspect -f '{{{{.Id}}}} {{{{.State.StartedAt}}}} {{{{.State.Running}}}}' {id}");
-    let before = pool.ok(&facts)?;
+    let before = cluster.ok(&facts)?;
     // The other engines refuse to create the replacement as long as its name is taken there.
     let others = || lab.hosts().iter().filter(|one| one.name() != host.name());
     for other in others() {
@@ -103,14 +104,14 @@ pub(super) fn cancelled(lab: &Lab) -> Result<()> {
     }
     host.cut()?;
     let state = format!("ps -a --filter id={id} --format {{{{.State}}}}");
-    pool.wait_for_output(&state, "restarting", MOVE_TIMEOUT)?;
+    cluster.wait_for_output(&state, "restarting", MOVE_TIMEOUT)?;
     host.heal()?;
-    pool.wait_until_ready(3)?;
+    cluster.wait_until_ready(3)?;
     for other in others() {
         other.docker(&["rm", "web"])?;
     }
-    pool.wait_for_output("ps -aq --no-trunc", &id, SETTLE_TIMEOUT)?;
-    pool.assert_output(&facts, &before)?;
+    cluster.wait_for_output("ps -aq --no-trunc", &id, SETTLE_TIMEOUT)?;
+    cluster.assert_output(&facts, &before)?;
     answers(port, "web")?;
-    pool.assert_output("run --rm --network front busybox wget -qO- web", "web")
+    cluster.assert_output("run --rm --network front busybox wget -qO- web", "web")
 }

@@ -1,8 +1,8 @@
 //! Moving volumes to other hosts together with the containers that mount them.
 
 use anyhow::{Result, ensure};
+use integration::cluster::Cluster;
 use integration::lab::Lab;
-use integration::pool::Pool;
 use integration::wait;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
@@ -24,8 +24,8 @@ const CAPABILITY: &str = "security.capability";
 /// Its value for `cap_net_bind_service=ep`.
 const MAY_BIND: [u8; 20] = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
-fn shell(pool: &Pool, container: &str, script: &str) -> Result<String> {
-    let mut command = pool.docker().command()?;
+fn shell(cluster: &Cluster, container: &str, script: &str) -> Result<String> {
+    let mut command = cluster.docker().command()?;
     let done = command
         .args(["exec", container, "sh", "-c", script])
         .output()?;
@@ -44,14 +44,15 @@ fn other(lab: &Lab, than: &str) -> String {
 }
 
 pub(super) fn moved(lab: &Lab) -> Result<()> {
-    let mut pool = Pool::over(lab)?;
-    pool.ok("network create back")?;
-    pool.ok("volume create --label tier=one data")?;
-    pool.ok("run -d --name db --restart always --network back -v data:/data busybox sleep 6000")?;
-    pool.ok("run -d --name web --network back -v log:/log busybox sleep 6000")?;
-    shell(&pool, "db", FILL)?;
-    let before = shell(&pool, "db", DESCRIBE_FILES)?;
-    let from = pool.node_of("db")?;
+    let mut cluster = Cluster::over(lab)?;
+    cluster.ok("network create back")?;
+    cluster.ok("volume create --label tier=one data")?;
+    cluster
+        .ok("run -d --name db --restart always --network back -v data:/data busybox sleep 6000")?;
+    cluster.ok("run -d --name web --network back -v log:/log busybox sleep 6000")?;
+    shell(&cluster, "db", FILL)?;
+    let before = shell(&cluster, "db", DESCRIBE_FILES)?;
+    let from = cluster.node_of("db")?;
     let to = other(lab, &from);
     let file = |node| {
         anyhow::Ok(
@@ -61,7 +62,7 @@ pub(super) fn moved(lab: &Lab) -> Result<()> {
         )
     };
     setxattr(file(&from)?, CAPABILITY, &MAY_BIND, XattrFlags::empty())?;
-    let planned = pool
+    let planned = cluster
         .flotilla(&format!("volume move data {to} --dry-run"))?
         .ok()?;
     ensure!(
@@ -70,18 +71,18 @@ pub(super) fn moved(lab: &Lab) -> Result<()> {
             && planned.contains("web"),
         "{planned}"
     );
-    let moved = pool.flotilla(&format!("volume move data {to}"))?.ok()?;
+    let moved = cluster.flotilla(&format!("volume move data {to}"))?.ok()?;
     ensure!(moved.contains("moved: data, log is on"), "{moved}");
     for name in ["db", "web"] {
-        ensure!(pool.node_of(name)? == to, "{name} is elsewhere");
+        ensure!(cluster.node_of(name)? == to, "{name} is elsewhere");
     }
-    let after = shell(&pool, "db", DESCRIBE_FILES)?;
+    let after = shell(&cluster, "db", DESCRIBE_FILES)?;
     ensure!(before == after, "before:\n{before}\nafter:\n{after}");
     let mut capability = [0_u8; MAY_BIND.len()];
     getxattr(file(&to)?, CAPABILITY, &mut capability)?;
     ensure!(capability == MAY_BIND, "{capability:?}");
-    pool.assert_output("volume inspect -f {{.Labels.tier}} data", "one")?;
-    pool.assert_output("ps -a --format {{.Names}} --filter name=db", "db")?;
+    cluster.assert_output("volume inspect -f {{.Labels.tier}} data", "one")?;
+    cluster.assert_output("ps -a --format {{.Names}} --filter name=db", "db")?;
     let helpers = |host: &integration::lab::Host| {
         host.docker(&["ps", "-aq", "--filter", "label=com.flotilla.helper"])
     };
@@ -97,36 +98,38 @@ pub(super) fn moved(lab: &Lab) -> Result<()> {
     let third = lab.hosts().iter().map(|host| host.name());
     let third = third.filter(|name| *name != from && *name != to);
     let third = third.last().unwrap_or_default().to_owned();
-    pool.flotilla(&format!("volume move data {third} --detach"))?
+    cluster
+        .flotilla(&format!("volume move data {third} --detach"))?
         .ok()?;
     wait::until_true("db to stop", SETTLE_TIMEOUT, || {
         let line = "inspect -f {{.State.Running}} db";
-        Ok(pool.run(line)?.stdout.trim() != "true")
+        Ok(cluster.run(line)?.stdout.trim() != "true")
     })?;
-    pool.manager.kill()?;
-    pool.manager.start_again()?;
-    pool.wait_until_ready(3)?;
+    cluster.manager.kill()?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(3)?;
     wait::until_true("db to run on the third host", MOVE_TIMEOUT, || {
         let line = "inspect -f '{{.State.Running}} {{.Node.Name}}' db";
-        Ok(pool.run(line)?.stdout.trim() == format!("true {third}"))
+        Ok(cluster.run(line)?.stdout.trim() == format!("true {third}"))
     })?;
-    let after = shell(&pool, "db", DESCRIBE_FILES)?;
+    let after = shell(&cluster, "db", DESCRIBE_FILES)?;
     ensure!(before == after, "before:\n{before}\nafter:\n{after}");
     Ok(())
 }
 
 pub(super) fn drained(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.ok("run -d --name db --restart always -v data:/data busybox sleep 6000")?;
-    shell(&pool, "db", "echo kept > /data/it")?;
-    let from = host_of(lab, &pool, "db")?.name().to_owned();
-    let planned = pool.flotilla(&format!("node drain {from} --dry-run --with-volumes"))?;
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("run -d --name db --restart always -v data:/data busybox sleep 6000")?;
+    shell(&cluster, "db", "echo kept > /data/it")?;
+    let from = host_of(lab, &cluster, "db")?.name().to_owned();
+    let planned = cluster.flotilla(&format!("node drain {from} --dry-run --with-volumes"))?;
     let planned = planned.ok()?;
     ensure!(planned.contains(", with volume data"), "{planned}");
-    pool.flotilla(&format!("node drain {from} --with-volumes --wait"))?
+    cluster
+        .flotilla(&format!("node drain {from} --with-volumes --wait"))?
         .ok()?;
-    ensure!(pool.node_of("db")? != from, "it is still there");
-    ensure!(shell(&pool, "db", "cat /data/it")?.trim() == "kept");
-    pool.flotilla(&format!("node undrain {from}"))?.ok()?;
+    ensure!(cluster.node_of("db")? != from, "it is still there");
+    ensure!(shell(&cluster, "db", "cat /data/it")?.trim() == "kept");
+    cluster.flotilla(&format!("node undrain {from}"))?.ok()?;
     Ok(())
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
+use integration::cluster::Cluster;
 use integration::flotilla::Flotilla;
 use integration::lab::Lab;
 use integration::managers::{Managers, SETTLE_TIMEOUT};
-use integration::pool::Pool;
 use integration::{releases, wait};
 
 use crate::{ALL, MANAGERS};
@@ -22,53 +22,55 @@ pub(crate) fn from_format_1(lab: &Lab) -> Result<()> {
     let mut manager = Flotilla::prepared(&engines, &[])?;
     manager.use_program(Some(releases::program("3f221b0")?));
     manager.start_again()?;
-    let mut pool = Pool::behind(manager, engines.len())?;
+    let mut cluster = Cluster::behind(manager, engines.len())?;
     let [first, second, third] = ALL.map(|index| lab.host(index).name());
-    pool.ok("network create front")?;
+    cluster.ok("network create front")?;
     for (name, node, options) in [
         ("db", first, "--network front -v data:/data -p 80 -m 32m"),
         ("drained", second, "--restart always"),
         ("movable", third, "--restart always"),
     ] {
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run -d --name {name} -e constraint:node==~{node} {options} {SLEEP}"
         ))?;
     }
-    pool.ok("exec db touch /data/kept")?;
-    pool.flotilla(&format!("node update {first} --label-add zone=a"))?
+    cluster.ok("exec db touch /data/kept")?;
+    cluster
+        .flotilla(&format!("node update {first} --label-add zone=a"))?
         .ok()?;
-    pool.flotilla(&format!("node update {second} --availability drain"))?
+    cluster
+        .flotilla(&format!("node update {second} --availability drain"))?
         .ok()?;
     let inspect = "inspect -f '{{.Id}} {{.State.StartedAt}}' db drained";
-    let (before, port) = (pool.ok(inspect)?, pool.ok("port db")?);
+    let (before, port) = (cluster.ok(inspect)?, cluster.ok("port db")?);
     let port = port.lines().next().and_then(|line| line.rsplit(':').next());
 
-    pool.manager.kill()?;
-    pool.manager.use_program(None);
-    pool.manager.start_again()?;
-    pool.wait_until_ready(engines.len())?;
+    cluster.manager.kill()?;
+    cluster.manager.use_program(None);
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(engines.len())?;
 
-    pool.assert_error("create --name db busybox", "already in use")?;
-    pool.ok("run --rm -e constraint:zone==a --network front -v data:/data busybox sh -c 'ping -c 1 db && ls /data/kept'")?;
+    cluster.assert_error("create --name db busybox", "already in use")?;
+    cluster.ok("run --rm -e constraint:zone==a --network front -v data:/data busybox sh -c 'ping -c 1 db && ls /data/kept'")?;
     // What the old release stored is enough to reschedule a container.
-    pool.flotilla(&format!("node drain {third}"))?.ok()?;
+    cluster.flotilla(&format!("node drain {third}"))?.ok()?;
     wait::until_true("movable to be rescheduled", SETTLE_TIMEOUT, || {
-        Ok(pool.node_of("movable")? == first)
+        Ok(cluster.node_of("movable")? == first)
     })?;
-    pool.assert_output(inspect, &before)?;
-    pool.ok("update --restart always drained")?;
+    cluster.assert_output(inspect, &before)?;
+    cluster.ok("update --restart always drained")?;
     wait::until_true("drained to be rescheduled", SETTLE_TIMEOUT, || {
-        Ok(pool.node_of("drained")? == first)
+        Ok(cluster.node_of("drained")? == first)
     })?;
-    pool.ok("restart db")?;
-    let kept = pool.ok("port db")?;
+    cluster.ok("restart db")?;
+    let kept = cluster.ok("port db")?;
     ensure!(
         port.is_some_and(|port| kept.contains(port)),
         "{port:?} became {kept}"
     );
-    pool.ok("rm -f db drained movable")?;
-    pool.ok("volume rm data")?;
-    pool.ok("network rm front").map(drop)
+    cluster.ok("rm -f db drained movable")?;
+    cluster.ok("volume rm data")?;
+    cluster.ok("network rm front").map(drop)
 }
 
 /// Three managers are upgraded one by one. The cluster works at each stage, whichever version leads, and no container restarts.

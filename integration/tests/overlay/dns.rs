@@ -4,8 +4,8 @@ use std::net::Ipv4Addr;
 use std::thread;
 
 use anyhow::{Result, anyhow, ensure};
+use integration::cluster::Cluster;
 use integration::lab::{DOMAIN, Host, Lab};
-use integration::pool::Pool;
 use integration::wait;
 use simple_dns::TYPE::{A, AAAA, PTR};
 
@@ -18,18 +18,18 @@ use crate::options::{answer, name_server, outside};
 const PRINTER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 99);
 
 /// Starts a web server on a host.
-fn run(pool: &Pool, host: &Host, name: &str, options: &str) -> Result<Inside> {
+fn run(cluster: &Cluster, host: &Host, name: &str, options: &str) -> Result<Inside> {
     let node = host.name();
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "run -d --name {name} --stop-signal KILL -e constraint:node=={node} {options} {HOSTNAME_SERVER}"
     ))?;
     Inside::of(host, name)
 }
 
 /// Returns the sorted addresses of containers in a network.
-fn addresses(pool: &Pool, containers: &str, network: &str) -> Result<String> {
+fn addresses(cluster: &Cluster, containers: &str, network: &str) -> Result<String> {
     let format = format!("{{{{.NetworkSettings.Networks.{network}.IPAddress}}}}");
-    let found = pool.ok(&format!("inspect -f {format} {containers}"))?;
+    let found = cluster.ok(&format!("inspect -f {format} {containers}"))?;
     let mut found: Vec<_> = found.lines().collect();
     found.sort_unstable();
     Ok(found.join(" "))
@@ -48,36 +48,36 @@ fn eventually(inside: &Inside, name: &str, expected: &str) -> Result<()> {
 }
 
 pub(crate) fn all_networks(lab: &Lab) -> Result<()> {
-    let (pool, libraries) = (Pool::over(lab)?, Libraries::build()?);
+    let (cluster, libraries) = (Cluster::over(lab)?, Libraries::build()?);
     lab.name_server().add("printer", PRINTER);
-    pool.ok("swarm init")?;
+    cluster.ok("swarm init")?;
     for network in ["a", "b", "c", "--internal d"] {
-        pool.ok(&format!("network create -d overlay --attachable {network}"))?;
+        cluster.ok(&format!("network create -d overlay --attachable {network}"))?;
     }
     let create = format!(
         "service create --no-resolve-image --stop-signal KILL --constraint node.hostname=={}",
         lab.host(2).name()
     );
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "{create} --name left --network name=c,alias=left.internal {HOSTNAME_SERVER}"
     ))?;
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "{create} --name right --network name=d,alias=right.internal --endpoint-mode dnsrr \
          --hostname member-{{{{.Task.Slot}}}} {HOSTNAME_SERVER}"
     ))?;
-    let task = |service: &str| pool.ok(&format!("ps --format {{{{.Names}}}} -f name={service}"));
-    let left = addresses(&pool, &task("left")?, "c")?;
-    let right = addresses(&pool, &task("right")?, "d")?;
-    let vip = pool.ok("service inspect -f '{{(index .Endpoint.VirtualIPs 0).Addr}}' left")?;
+    let task = |service: &str| cluster.ok(&format!("ps --format {{{{.Names}}}} -f name={service}"));
+    let left = addresses(&cluster, &task("left")?, "c")?;
+    let right = addresses(&cluster, &task("right")?, "d")?;
+    let vip = cluster.ok("service inspect -f '{{(index .Endpoint.VirtualIPs 0).Addr}}' left")?;
     let vip = vip.split('/').next().unwrap_or_default();
     let networks = "--network a --network b --network c --network d";
 
     // Even a container's first query is resolved in all its networks.
     let node = lab.host(0).name();
     let first = format!("run --rm -e constraint:node=={node} {networks} busybox");
-    pool.assert_output(&format!("{first} wget -qO- tasks.right"), "member-1")?;
+    cluster.assert_output(&format!("{first} wget -qO- tasks.right"), "member-1")?;
 
-    let inside = run(&pool, lab.host(0), "all", networks)?;
+    let inside = run(&cluster, lab.host(0), "all", networks)?;
     for (name, kind, expected) in [
         ("left", A, vip),
         ("LEFT.Internal", A, vip),
@@ -106,10 +106,10 @@ pub(crate) fn all_networks(lab: &Lab) -> Result<()> {
     ensure!(leaked.is_empty(), "{leaked:?} went upstream");
 
     // The same switch serves a container that is in fewer networks.
-    let inside = run(&pool, lab.host(0), "few", "--network a")?;
+    let inside = run(&cluster, lab.host(0), "few", "--network a")?;
     inside.expect("tasks.left", A, "NameError")?;
     inside.expect(&reversed(&left), PTR, "NameError")?;
-    let inside = run(&pool, lab.host(0), "closed", "--network d")?;
+    let inside = run(&cluster, lab.host(0), "closed", "--network d")?;
     inside.expect("right", A, &right)?;
     inside.expect("secret.example", A, "ServerFailure")?;
     let queries = lab.name_server().queries();
@@ -145,15 +145,15 @@ impl Drop for HostOption<'_> {
 
 pub(crate) fn options(lab: &Lab) -> Result<()> {
     let _option = HostOption::add(lab.host(2), "ndots:3")?;
-    let (pool, libraries) = (Pool::over(lab)?, Libraries::build()?);
-    pool.ok("network create -d overlay ov")?;
+    let (cluster, libraries) = (Cluster::over(lab)?, Libraries::build()?);
+    cluster.ok("network create -d overlay ov")?;
     run(
-        &pool,
+        &cluster,
         lab.host(0),
         "target",
         "--network ov --network-alias api",
     )?;
-    let target = addresses(&pool, "target", "ov")?;
+    let target = addresses(&cluster, "target", "ov")?;
     for name in [format!("nas.{DOMAIN}"), "nas.office.test".to_owned()] {
         lab.name_server().add(&name, target.parse()?);
     }
@@ -164,7 +164,7 @@ pub(crate) fn options(lab: &Lab) -> Result<()> {
         (2, "inherited", ""),
     ] {
         let options = format!("--network ov {options}");
-        let inside = run(&pool, lab.host(index), name, &options)?;
+        let inside = run(&cluster, lab.host(index), name, &options)?;
         inside.expect("nas", A, "NoError")?;
         inside.expect("api", A, &target)?;
         libraries.expect(&inside, "api", &target)?;
@@ -173,11 +173,11 @@ pub(crate) fn options(lab: &Lab) -> Result<()> {
         }
     }
     let inspect = "inspect -f {{.HostConfig.DnsOptions}}";
-    pool.assert_output(&format!("{inspect} own inherited"), "[ndots:2]\n[]")?;
+    cluster.assert_output(&format!("{inspect} own inherited"), "[ndots:2]\n[]")?;
 
     let server = name_server(lab.host(1))?;
     thread::scope(|scope| {
-        let asking = scope.spawn(|| own_servers(lab, &pool));
+        let asking = scope.spawn(|| own_servers(lab, &cluster));
         while !asking.is_finished() {
             drop(answer(&server, 1));
         }
@@ -186,12 +186,12 @@ pub(crate) fn options(lab: &Lab) -> Result<()> {
 }
 
 /// Only the second host has a name server. The others refuse the connection.
-fn own_servers(lab: &Lab, pool: &Pool) -> Result<()> {
+fn own_servers(lab: &Lab, cluster: &Cluster) -> Result<()> {
     let node = lab.host(0).name();
     for servers in [&[1][..], &[0, 2, 1]] {
         let servers = servers.iter().map(|index| lab.host(*index).address());
         let servers: Vec<_> = servers.map(|server| format!("--dns {server}")).collect();
-        let output = pool.ok(&format!(
+        let output = cluster.ok(&format!(
             "run --rm -e constraint:node=={node} --network ov {} busybox \
              sh -c 'nslookup -type=a first.example && wget -qO- api'",
             servers.join(" ")
@@ -204,19 +204,19 @@ fn own_servers(lab: &Lab, pool: &Pool) -> Result<()> {
 }
 
 pub(crate) fn connect_and_disconnect(lab: &Lab) -> Result<()> {
-    let (pool, libraries) = (Pool::over(lab)?, Libraries::build()?);
+    let (cluster, libraries) = (Cluster::over(lab)?, Libraries::build()?);
     lab.name_server().add("printer.example", PRINTER);
     let printer = PRINTER.to_string();
-    pool.ok("network create -d overlay a")?;
-    pool.ok("network create -d overlay b")?;
-    run(&pool, lab.host(2), "in-a", "--network a")?;
-    run(&pool, lab.host(2), "in-b", "--network b")?;
+    cluster.ok("network create -d overlay a")?;
+    cluster.ok("network create -d overlay b")?;
+    run(&cluster, lab.host(2), "in-a", "--network a")?;
+    run(&cluster, lab.host(2), "in-b", "--network b")?;
     let (in_a, in_b) = (
-        addresses(&pool, "in-a", "a")?,
-        addresses(&pool, "in-b", "b")?,
+        addresses(&cluster, "in-a", "a")?,
+        addresses(&cluster, "in-b", "b")?,
     );
     let after = |host: &Host, container: &str, change: &str, expected: [&str; 2]| {
-        pool.ok(&format!("network {change} {container}"))?;
+        cluster.ok(&format!("network {change} {container}"))?;
         let inside = Inside::of(host, container)?;
         inside.expect("in-a.a", A, expected[0])?;
         inside.expect("in-b", A, expected[1])?;
@@ -225,7 +225,7 @@ pub(crate) fn connect_and_disconnect(lab: &Lab) -> Result<()> {
     };
 
     let host = lab.host(0);
-    run(&pool, host, "moved", "--network a")?;
+    run(&cluster, host, "moved", "--network a")?;
     after(host, "moved", "connect b", [&in_a, &in_b])?;
     after(host, "moved", "disconnect b", [&in_a, "NameError"])?;
     after(host, "moved", "connect b", [&in_a, &in_b])?;
@@ -234,10 +234,10 @@ pub(crate) fn connect_and_disconnect(lab: &Lab) -> Result<()> {
 
     // This one was created in no overlay, so its engine knows no switch.
     let host = lab.host(1);
-    run(&pool, host, "late", "--hostname late-host")?;
+    run(&cluster, host, "late", "--hostname late-host")?;
     after(host, "late", "connect b", ["NameError", &in_b])?;
-    eventually(&inside, "late-host", &addresses(&pool, "late", "b")?)?;
-    pool.ok("restart late")?;
+    eventually(&inside, "late-host", &addresses(&cluster, "late", "b")?)?;
+    cluster.ok("restart late")?;
     wait::until_true("names after a restart", PROPAGATION_TIMEOUT, || {
         Inside::of(host, "late")?.expect("in-b", A, &in_b)?;
         Ok(true)
@@ -246,28 +246,28 @@ pub(crate) fn connect_and_disconnect(lab: &Lab) -> Result<()> {
 
     // The engine still resolves names in a single-host network.
     let host = lab.host(0);
-    pool.ok("network create local")?;
+    cluster.ok("network create local")?;
     run(
-        &pool,
+        &cluster,
         host,
         "mixed",
         "--network local --network-alias db.local",
     )?;
-    pool.ok("network connect b mixed")?;
+    cluster.ok("network connect b mixed")?;
     let inside = Inside::of(host, "mixed")?;
     for (name, expected) in [
         ("in-b", in_b.clone()),
-        ("db.local", addresses(&pool, "mixed", "local")?),
+        ("db.local", addresses(&cluster, "mixed", "local")?),
         ("printer.example", printer.clone()),
     ] {
         let found = libraries.resolve(&inside, "glibc", name)?;
         ensure!(found == [expected], "{name} is {found:?}");
     }
 
-    let listed = pool.ok("ps -a --format {{.Names}}")?;
+    let listed = cluster.ok("ps -a --format {{.Names}}")?;
     ensure!(listed.lines().count() == 5, "{listed}");
-    pool.ok("rm -f in-a in-b moved late mixed")?;
-    pool.ok("network rm a b local")?;
+    cluster.ok("rm -f in-a in-b moved late mixed")?;
+    cluster.ok("network rm a b local")?;
     assert_no_leftovers(lab)
 }
 

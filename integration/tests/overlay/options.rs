@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use flotilla_planner::overlay::protocol::Subnet;
+use integration::cluster::Cluster;
 use integration::lab::{Host, Lab};
-use integration::pool::Pool;
 use integration::wait;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::cluster::{PROPAGATION_TIMEOUT, address, assert_no_leftovers, reaches, run};
 
 pub(crate) fn of_networks(lab: &Lab) -> Result<()> {
-    let pool = Pool::of(&lab.endpoints(), &["--overlay-pool", "172.29.0.0/16"])?;
-    pool.assert_error(
+    let cluster = Cluster::of(&lab.endpoints(), &["--overlay-pool", "172.29.0.0/16"])?;
+    cluster.assert_error(
         "network create -d overlay --subnet 172.28.0.0/27 ov",
         "too few addresses",
     )?;
@@ -34,34 +34,34 @@ pub(crate) fn of_networks(lab: &Lab) -> Result<()> {
         ),
         ("--subnet 172.28.0.0/26 --internal", "172.28.0.0/26", 1450),
     ] {
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "network create -d overlay --label tier=one {options} ov"
         ))?;
         let range: Subnet = range.parse().map_err(|_| anyhow!("no subnet"))?;
         let is_internal = options.contains("--internal");
         let names = ["c0", "c1", "c2"];
         for (index, name) in names.iter().enumerate() {
-            run(lab, &pool, index, name, "")?;
+            run(lab, &cluster, index, name, "")?;
         }
         for (from, to) in names.iter().zip(["c1", "c2", "c0"]) {
-            let address = address(&pool, from)?;
+            let address = address(&cluster, from)?;
             ensure!(range.contains(address), "{options}: {address}");
-            reaches(&pool, from, to, to)?;
-            pool.assert_output(
+            reaches(&cluster, from, to, to)?;
+            cluster.assert_output(
                 &format!("exec {from} cat /sys/class/net/eth0/mtu"),
                 &mtu.to_string(),
             )?;
-            pool.ok(&format!("exec {from} ping -c 1 -s {} {to}", mtu - 28))?;
-            let outside = pool.run(&format!("exec {from} ping -c 1 -W 2 {}", lab.gateway()))?;
+            cluster.ok(&format!("exec {from} ping -c 1 -s {} {to}", mtu - 28))?;
+            let outside = cluster.run(&format!("exec {from} ping -c 1 -W 2 {}", lab.gateway()))?;
             ensure!((outside.code != 0) == is_internal, "{options}: {outside:?}");
         }
-        pool.assert_output("network ls -f label=tier=one --format {{.Name}}", "ov")?;
-        pool.assert_output(
+        cluster.assert_output("network ls -f label=tier=one --format {{.Name}}", "ov")?;
+        cluster.assert_output(
             "network inspect -f '{{.Labels}} {{.Internal}}' ov",
             &format!("map[tier:one] {is_internal}"),
         )?;
-        pool.ok("rm -f c0 c1 c2")?;
-        pool.ok("network rm ov")?;
+        cluster.ok("rm -f c0 c1 c2")?;
+        cluster.ok("network rm ov")?;
     }
     assert_no_leftovers(lab)
 }
@@ -82,10 +82,10 @@ pub(crate) fn of_names(lab: &Lab) -> Result<()> {
 
 fn with_own_name_servers(lab: &Lab) -> Result<()> {
     let servers: Vec<_> = lab.hosts().iter().map(name_server).collect::<Result<_>>()?;
-    let pool = Pool::over(lab)?;
-    pool.ok("network create -d overlay ov")?;
+    let cluster = Cluster::over(lab)?;
+    cluster.ok("network create -d overlay ov")?;
     thread::scope(|scope| {
-        let asking = scope.spawn(|| outside_names(lab, &pool));
+        let asking = scope.spawn(|| outside_names(lab, &cluster));
         while !asking.is_finished() {
             servers
                 .iter()
@@ -94,19 +94,19 @@ fn with_own_name_servers(lab: &Lab) -> Result<()> {
         }
         asking.join().map_err(|_| anyhow!("api1 thread panicked"))?
     })?;
-    healthy_first(lab, &pool)
+    healthy_first(lab, &cluster)
 }
 
-fn outside_names(lab: &Lab, pool: &Pool) -> Result<()> {
+fn outside_names(lab: &Lab, cluster: &Cluster) -> Result<()> {
     for (index, next) in [(0_u8, 1_u8), (1, 2), (2, 0)] {
         let (usual, own) = (format!("usual{index}"), format!("own{index}"));
         let server = lab.host(next.into()).address();
-        run(lab, pool, index.into(), &usual, "")?;
-        run(lab, pool, index.into(), &own, &format!("--dns {server}"))?;
-        finds(pool, &usual, "outside.example", &[outside(index)])?;
-        finds(pool, &own, "outside.example", &[outside(next)])?;
-        reaches(pool, &own, "usual0", "usual0")?;
-        pool.assert_output(
+        run(lab, cluster, index.into(), &usual, "")?;
+        run(lab, cluster, index.into(), &own, &format!("--dns {server}"))?;
+        finds(cluster, &usual, "outside.example", &[outside(index)])?;
+        finds(cluster, &own, "outside.example", &[outside(next)])?;
+        reaches(cluster, &own, "usual0", "usual0")?;
+        cluster.assert_output(
             &format!("inspect -f {{{{.HostConfig.Dns}}}} {own}"),
             &format!("[{server}]"),
         )?;
@@ -114,30 +114,30 @@ fn outside_names(lab: &Lab, pool: &Pool) -> Result<()> {
     Ok(())
 }
 
-fn healthy_first(lab: &Lab, pool: &Pool) -> Result<()> {
+fn healthy_first(lab: &Lab, cluster: &Cluster) -> Result<()> {
     let options = "--network-alias api --health-cmd 'test -e /tmp/well' --health-interval 1s --health-retries 1";
-    run(lab, pool, 1, "api1", options)?;
-    run(lab, pool, 2, "api2", options)?;
-    let (a, b) = (address(pool, "api1")?, address(pool, "api2")?);
+    run(lab, cluster, 1, "api1", options)?;
+    run(lab, cluster, 2, "api2", options)?;
+    let (a, b) = (address(cluster, "api1")?, address(cluster, "api2")?);
     for (change, expected) in [
         ("api1 true", &[a, b][..]),
         ("api1 touch /tmp/well", &[a]),
         ("api2 touch /tmp/well", &[a, b]),
         ("api1 rm /tmp/well", &[b]),
     ] {
-        pool.ok(&format!("exec {change}"))?;
-        finds(pool, "usual0", "api", expected)?;
+        cluster.ok(&format!("exec {change}"))?;
+        finds(cluster, "usual0", "api", expected)?;
     }
     Ok(())
 }
 
 /// Waits until a container resolves a name to exactly these addresses.
-fn finds(pool: &Pool, container: &str, name: &str, expected: &[Ipv4Addr]) -> Result<()> {
+fn finds(cluster: &Cluster, container: &str, name: &str, expected: &[Ipv4Addr]) -> Result<()> {
     wait::until_true(
         &format!("{container} to find {name} at {expected:?}"),
         PROPAGATION_TIMEOUT,
         || {
-            let output = pool.ok(&format!("exec {container} nslookup -type=a {name}."))?;
+            let output = cluster.ok(&format!("exec {container} nslookup -type=a {name}."))?;
             let lines = output
                 .lines()
                 .filter_map(|line| line.strip_prefix("Address: "));

@@ -1,53 +1,53 @@
 //! Clients see a single network: per-host bridges and switches appear in no event, count or prune.
 
 use anyhow::{Result, ensure};
+use integration::cluster::Cluster;
 use integration::lab::{Host, Lab};
-use integration::pool::Pool;
 use integration::wait;
 
 use crate::cluster::{PROPAGATION_TIMEOUT, assert_no_leftovers, reaches, run};
 
 pub(crate) fn one_network(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    let cluster = Cluster::over(lab)?;
     let counts = "info -f '{{.Containers}} {{.ContainersRunning}} {{.Images}}'";
     // A host may need a copy of busybox, which has another ID in containerd's store.
     for host in lab.hosts() {
-        let created = pool.ok(&format!(
+        let created = cluster.ok(&format!(
             "create -e constraint:node=={} busybox",
             host.name()
         ))?;
-        pool.ok(&format!("rm {created}"))?;
+        cluster.ok(&format!("rm {created}"))?;
     }
-    let images = pool.ok("info -f {{.Images}}")?;
+    let images = cluster.ok("info -f {{.Images}}")?;
     #[expect(
         clippy::disallowed_methods,
         reason = "real engines go by the real clock"
     )]
     let since = jiff::Timestamp::now();
-    let id = pool.ok("network create -d overlay ov")?;
+    let id = cluster.ok("network create -d overlay ov")?;
     for index in 0..3 {
-        run(lab, &pool, index, &format!("c{index}"), "")?;
+        run(lab, &cluster, index, &format!("c{index}"), "")?;
     }
-    pool.assert_output(counts, &format!("3 3 {images}"))?;
-    let usage = pool.ok("system df -v")?;
+    cluster.assert_output(counts, &format!("3 3 {images}"))?;
+    let usage = cluster.ok("system df -v")?;
     ensure!(!usage.contains("switch"), "{usage}");
-    let squatter = keep_switch_stopped(&pool, lab.host(2))?;
-    let ended = pool.ok("create -e constraint:node==host3 busybox")?;
-    let pruned = pool.call("POST", "/containers/prune", b"")?.json()?;
+    let squatter = keep_switch_stopped(&cluster, lab.host(2))?;
+    let ended = cluster.ok("create -e constraint:node==host3 busybox")?;
+    let pruned = cluster.call("POST", "/containers/prune", b"")?.json()?;
     ensure!(
         pruned["ContainersDeleted"] == serde_json::json!([ended]),
         "{pruned}"
     );
     lab.host(2).docker(&["rm", "-f", &squatter])?;
-    reaches(&pool, "c0", "c2", "c2")?;
-    pool.assert_output(
+    reaches(&cluster, "c0", "c2", "c2")?;
+    cluster.assert_output(
         "system prune -af --filter label=com.flotilla.switch",
         "Total reclaimed space: 0B",
     )?;
-    reaches(&pool, "c1", "c2", "c2")?;
-    pool.ok("rm -f c0 c1 c2")?;
+    reaches(&cluster, "c1", "c2", "c2")?;
+    cluster.ok("rm -f c0 c1 c2")?;
     assert_no_leftovers(lab)?;
-    pool.assert_output("network prune -f", "Deleted Networks:\nov")?;
+    cluster.assert_output("network prune -f", "Deleted Networks:\nov")?;
     let events = format!(
         "events --since {since} --until 0s -f type=network -f network=ov --format '{{{{.Action}}}} {{{{.Actor.Attributes.type}}}} {{{{.Actor.ID}}}}'"
     );
@@ -58,11 +58,11 @@ pub(crate) fn one_network(lab: &Lab) -> Result<()> {
         ("destroy", 1),
     ];
     let story = story.map(|(action, count)| format!("{action} overlay {id}\n").repeat(count));
-    pool.wait_for_output(&events, story.concat().trim(), PROPAGATION_TIMEOUT)
+    cluster.wait_for_output(&events, story.concat().trim(), PROPAGATION_TIMEOUT)
 }
 
 /// Stops a host's switch, and gives its address to a container so that it cannot start. Returns that container.
-fn keep_switch_stopped(pool: &Pool, host: &Host) -> Result<String> {
+fn keep_switch_stopped(cluster: &Cluster, host: &Host) -> Result<String> {
     let switch = || host.docker(&["ps", "-aq", "-f", "label=com.flotilla.switch"]);
     let first = switch()?;
     let address = host.docker(&[
@@ -81,14 +81,14 @@ fn keep_switch_stopped(pool: &Pool, host: &Host) -> Result<String> {
         "sleep",
         "600",
     ])?;
-    pool.manager.hang()?;
+    cluster.manager.hang()?;
     host.docker(&["stop", &first])?;
     host.docker(&["start", &squatter])?;
-    pool.manager.resume()?;
+    cluster.manager.resume()?;
     wait::until_true("a new switch", PROPAGATION_TIMEOUT, || {
         let now = switch()?;
         Ok(!now.is_empty() && now != first)
     })?;
-    pool.wait_until_ready(3)?;
+    cluster.wait_until_ready(3)?;
     Ok(squatter)
 }

@@ -9,11 +9,11 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use integration::cluster::Cluster;
 use integration::flotilla::{self, Flotilla};
 use integration::harness::{self, Case, case};
 use integration::images::noise;
 use integration::lab::{Authority, Host, HostSpec, Lab, Spec};
-use integration::pool::Pool;
 use integration::wait;
 use tempfile::TempDir;
 
@@ -86,21 +86,21 @@ fn manager(lab: &Lab, engines: &[String]) -> Result<Flotilla> {
     Flotilla::start_with_path(Some(&lab.ssh()?.path()), engines, &[])
 }
 
-fn pool(lab: &Lab) -> Result<Pool> {
+fn cluster(lab: &Lab) -> Result<Cluster> {
     let engines = engines(lab);
-    Pool::behind(manager(lab, &engines)?, engines.len())
+    Cluster::behind(manager(lab, &engines)?, engines.len())
 }
 
 /// Starts one container on each node. Returns their names in the order of the hosts.
-fn one_each(lab: &Lab, pool: &Pool) -> Result<Vec<String>> {
+fn one_each(lab: &Lab, cluster: &Cluster) -> Result<Vec<String>> {
     for number in 0..lab.hosts().len() {
-        pool.ok(&format!(
+        cluster.ok(&format!(
             "run -d --stop-signal=KILL --name=on-{number} busybox sh -c 'echo begun; exec sleep 600'"
         ))?;
     }
     let on = |host: &Host| {
         let filter = format!("ps --filter node={} --format {{{{.Names}}}}", host.name());
-        let name = pool.ok(&filter)?;
+        let name = cluster.ok(&filter)?;
         ensure!(name.lines().count() == 1, "{} has {name:?}", host.name());
         Ok(name)
     };
@@ -113,54 +113,54 @@ fn contains(text: &str, expected: &str) -> Result<()> {
 }
 
 fn all_of_it(lab: &Lab) -> Result<()> {
-    let mut pool = pool(lab)?;
-    let info = pool.ok("info")?;
+    let mut cluster = cluster(lab)?;
+    let info = cluster.ok("info")?;
     contains(&info, &format!("host2: {}\n", lab.host(TLS).tcp()))?;
     contains(&info, &format!("host3: {}\n", lab.host(SSH).ssh()))?;
-    let table = pool.flotilla("node ls")?.ok()?;
+    let table = cluster.flotilla("node ls")?.ok()?;
     contains(&table, &lab.host(TLS).tcp())?;
     ensure!(
         !info.contains("?tls=") && !table.contains("?tls="),
         "{table}{info}"
     );
-    let events = pool.on_terminal("events --filter event=die")?;
-    let names = one_each(lab, &pool)?;
+    let events = cluster.on_terminal("events --filter event=die")?;
+    let names = one_each(lab, &cluster)?;
     let bytes = noise(PAYLOAD_BYTES);
     let files = TempDir::new()?;
     let (there, back) = (files.path().join("there"), files.path().join("back"));
     fs::write(&there, &bytes)?;
     for name in &names {
-        pool.assert_output(&format!("exec {name} echo hi"), "hi")?;
-        pool.ends_with(&format!("exec {name} sh -c 'exit 7'"), 7)?;
-        let logs = pool.on_terminal(&format!("logs -f {name}"))?;
+        cluster.assert_output(&format!("exec {name} echo hi"), "hi")?;
+        cluster.ends_with(&format!("exec {name} sh -c 'exit 7'"), 7)?;
+        let logs = cluster.on_terminal(&format!("logs -f {name}"))?;
         logs.expect("begun", WAIT_TIMEOUT)?;
         assert_echoes(
-            &pool,
+            &cluster,
             &format!("exec -i {name} sh -c 'cat; echo end'"),
             &bytes,
         )?;
         let beside = format!("run -i --rm --volumes-from {name} busybox sh -c 'cat; echo end'");
-        assert_echoes(&pool, &beside, &bytes)?;
-        pool.ok(&format!("cp {} {name}:/it", there.display()))?;
-        pool.ok(&format!("cp {name}:/it {}", back.display()))?;
+        assert_echoes(&cluster, &beside, &bytes)?;
+        cluster.ok(&format!("cp {} {name}:/it", there.display()))?;
+        cluster.ok(&format!("cp {name}:/it {}", back.display()))?;
         ensure!(fs::read(&back)? == bytes, "{name} has another file");
-        let mut shell = pool.on_terminal(&format!("exec -it {name} sh"))?;
+        let mut shell = cluster.on_terminal(&format!("exec -it {name} sh"))?;
         shell.expect("/ # ", WAIT_TIMEOUT)?;
         shell.send("echo $((6*7)); exit 3\n")?;
         shell.expect("42", WAIT_TIMEOUT)?;
         ensure!(shell.finish(WAIT_TIMEOUT)?.code == 3, "another exit code");
-        pool.ok(&format!("kill {name}"))?;
+        cluster.ok(&format!("kill {name}"))?;
         events.expect(&format!("name={name}"), WAIT_TIMEOUT)?;
         logs.finish(WAIT_TIMEOUT)?;
     }
     ensure!(!events.screen().contains("?tls="), "{}", events.screen());
-    pool.manager.stop()?;
+    cluster.manager.stop()?;
     ends(lab)
 }
 
 /// Fails unless the command returns its input, followed by its own last line.
-fn assert_echoes(pool: &Pool, line: &str, bytes: &[u8]) -> Result<()> {
-    let output = pool.run_with(line, bytes)?;
+fn assert_echoes(cluster: &Cluster, line: &str, bytes: &[u8]) -> Result<()> {
+    let output = cluster.run_with(line, bytes)?;
     let received = output.stdout.as_bytes();
     ensure!(
         received.strip_prefix(bytes) == Some(b"end\n".as_slice()),
@@ -179,11 +179,11 @@ fn ends(lab: &Lab) -> Result<()> {
 }
 
 /// Runs `count` commands in a container at the same time, each for `seconds`.
-fn exec_at_once(pool: &Pool, name: &str, count: usize, seconds: u32) -> Result<()> {
+fn exec_at_once(cluster: &Cluster, name: &str, count: usize, seconds: u32) -> Result<()> {
     let line = format!("exec {name} sh -c 'sleep {seconds}; echo hi'");
     std::thread::scope(|scope| {
         let all: Vec<_> = (0..count)
-            .map(|_| scope.spawn(|| pool.assert_output(&line, "hi")))
+            .map(|_| scope.spawn(|| cluster.assert_output(&line, "hi")))
             .collect();
         all.into_iter()
             .try_for_each(|one| one.join().expect("no panic"))
@@ -192,26 +192,29 @@ fn exec_at_once(pool: &Pool, name: &str, count: usize, seconds: u32) -> Result<(
 
 fn many_at_once(lab: &Lab) -> Result<()> {
     const MANY: usize = 24;
-    let mut pool = pool(lab)?;
-    let names = one_each(lab, &pool)?;
-    exec_at_once(&pool, &names[SSH], MANY, 1)?;
+    let mut cluster = cluster(lab)?;
+    let names = one_each(lab, &cluster)?;
+    exec_at_once(&cluster, &names[SSH], MANY, 1)?;
     // Idle connections stay open for a while, so there are more of them than commands.
     let logins = lab.ssh()?.count_logins();
     ensure!(logins <= MANY / 2, "{logins} logins");
-    ensure!(pool.manager.zombies() == 0, "ended ssh was not waited for");
-    pool.manager.stop()?;
+    ensure!(
+        cluster.manager.zombies() == 0,
+        "ended ssh was not waited for"
+    );
+    cluster.manager.stop()?;
     ends(lab)
 }
 
 fn slow_login(lab: &Lab) -> Result<()> {
     let (address, ssh) = (lab.host(SSH).address(), lab.ssh()?);
     ssh.put_settings(&format!("Host slow\n  HostName {address}"))?;
-    let pool = Pool::behind(manager(lab, &["ssh://slow".to_owned()])?, 1)?;
-    pool.ok("run -d --stop-signal=KILL --name=web busybox sleep 600")?;
+    let cluster = Cluster::behind(manager(lab, &["ssh://slow".to_owned()])?, 1)?;
+    cluster.ok("run -d --stop-signal=KILL --name=web busybox sleep 600")?;
     // `ssh` runs this command at least once for each new login, and never for a connection that shares one.
     ssh.put_settings("Host slow\n  KnownHostsCommand /bin/sleep 5")?;
     // These exceed the session limit of the first login.
-    exec_at_once(&pool, "web", 9, 4)?;
+    exec_at_once(&cluster, "web", 9, 4)?;
     ensure!(ssh.count_logins() > 1, "no additional login was needed");
     Ok(())
 }
@@ -219,83 +222,86 @@ fn slow_login(lab: &Lab) -> Result<()> {
 fn slow_connections(lab: &Lab) -> Result<()> {
     let (host, ssh) = (lab.host(SSH), lab.ssh()?);
     ssh.put_settings(&format!("Host busy\n  HostName {}", host.address()))?;
-    let pool = Pool::behind(manager(lab, &["ssh://busy".to_owned()])?, 1)?;
+    let cluster = Cluster::behind(manager(lab, &["ssh://busy".to_owned()])?, 1)?;
     host.kill_engine()?;
     wait::until_true("the node to be down", DETECTION_TIMEOUT, || {
-        Ok(pool.ok("info")?.contains("└ Status: Down ("))
+        Ok(cluster.ok("info")?.contains("└ Status: Down ("))
     })?;
     // `ssh` runs this command for every connection, which then takes longer than the interval of the probes.
     ssh.put_settings("Match originalhost busy exec \"/bin/sleep 1.1\"")?;
     host.start_engine()?;
-    pool.wait_until_ready(1)?;
-    pool.assert_output("run --rm busybox echo back", "back")
+    cluster.wait_until_ready(1)?;
+    cluster.assert_output("run --rm busybox echo back", "back")
 }
 
 fn restarts(lab: &Lab) -> Result<()> {
-    let pool = pool(lab)?;
-    let names = one_each(lab, &pool)?;
+    let cluster = cluster(lab)?;
+    let names = one_each(lab, &cluster)?;
     for (place, reason) in [
         (TLS, "connection refused by"),
         (SSH, "nothing listens at the socket"),
     ] {
         let (host, name) = (lab.host(place), &names[place]);
-        let logs = pool.on_terminal(&format!("logs -f {name}"))?;
+        let logs = cluster.on_terminal(&format!("logs -f {name}"))?;
         logs.expect("begun", WAIT_TIMEOUT)?;
         host.kill_engine()?;
         let down = format!("WARNING: node {} is down: {reason}", host.name());
         wait::until_true(&down, DETECTION_TIMEOUT, || {
-            let info = pool.run("info")?;
+            let info = cluster.run("info")?;
             Ok(format!("{}{}", info.stdout, info.stderr).contains(&down))
         })?;
         logs.finish(WAIT_TIMEOUT)?;
         host.start_engine()?;
-        pool.wait_until_ready(3)?;
-        pool.ok(&format!("start {name}"))?;
-        pool.assert_output(&format!("exec {name} echo back"), "back")?;
+        cluster.wait_until_ready(3)?;
+        cluster.ok(&format!("start {name}"))?;
+        cluster.assert_output(&format!("exec {name} echo back"), "back")?;
     }
-    ensure!(pool.manager.zombies() == 0, "ended ssh was not waited for");
+    ensure!(
+        cluster.manager.zombies() == 0,
+        "ended ssh was not waited for"
+    );
     Ok(())
 }
 
 fn login_killed(lab: &Lab) -> Result<()> {
-    let pool = pool(lab)?;
-    let name = &one_each(lab, &pool)?[SSH];
-    let logs = pool.on_terminal(&format!("logs -f {name}"))?;
+    let cluster = cluster(lab)?;
+    let name = &one_each(lab, &cluster)?[SSH];
+    let logs = cluster.on_terminal(&format!("logs -f {name}"))?;
     logs.expect("begun", WAIT_TIMEOUT)?;
     lab.ssh()?.kill_logins()?;
     logs.finish(WAIT_TIMEOUT)
         .context("a stream whose login ended")?;
     wait::until_true("an answer", WAIT_TIMEOUT, || {
-        pool.assert_output(&format!("exec {name} echo back"), "back")?;
+        cluster.assert_output(&format!("exec {name} echo back"), "back")?;
         Ok(true)
     })?;
-    pool.wait_until_ready(3)?;
+    cluster.wait_until_ready(3)?;
     wait::until_true("one login, and no zombies", WAIT_TIMEOUT, || {
-        Ok(lab.ssh()?.count_logins() == 1 && pool.manager.zombies() == 0)
+        Ok(lab.ssh()?.count_logins() == 1 && cluster.manager.zombies() == 0)
     })
 }
 
 fn login_hangs(lab: &Lab) -> Result<()> {
-    let mut pool = pool(lab)?;
-    let name = &one_each(lab, &pool)?[SSH];
+    let mut cluster = cluster(lab)?;
+    let name = &one_each(lab, &cluster)?[SSH];
     lab.ssh()?.hang_logins()?;
     wait::until_true("the loss to be noticed", DETECTION_TIMEOUT, || {
-        Ok(pool.ok("info")?.contains("└ Status: Down ("))
+        Ok(cluster.ok("info")?.contains("└ Status: Down ("))
     })?;
     // The login stays suspended, so the manager must open another.
-    pool.wait_until_ready(3)?;
-    pool.assert_output(&format!("exec {name} echo back"), "back")?;
-    pool.manager.stop()?;
+    cluster.wait_until_ready(3)?;
+    cluster.assert_output(&format!("exec {name} echo back"), "back")?;
+    cluster.manager.stop()?;
     ends(lab)
 }
 
 fn manager_killed(lab: &Lab) -> Result<()> {
-    let mut pool = pool(lab)?;
-    let name = &one_each(lab, &pool)?[SSH];
-    let logs = pool.on_terminal(&format!("logs -f {name}"))?;
+    let mut cluster = cluster(lab)?;
+    let name = &one_each(lab, &cluster)?[SSH];
+    let logs = cluster.on_terminal(&format!("logs -f {name}"))?;
     logs.expect("begun", WAIT_TIMEOUT)?;
     ensure!(lab.ssh()?.count() > 1, "there is no ssh");
-    pool.manager.kill()?;
+    cluster.manager.kill()?;
     ends(lab)
 }
 
@@ -319,9 +325,9 @@ fn by_context(lab: &Lab) -> Result<()> {
     let engines = [format!("{}/var/run/docker.sock", host.ssh())];
     let programs = lab.ssh()?.path();
     let manager = Flotilla::start_with_path(Some(&programs), &engines, &[&listen])?;
-    let pool = Pool::behind(manager, 1)?;
+    let cluster = Cluster::behind(manager, 1)?;
     let run = |mut command: Command, line: &str| {
-        let configured = pool.docker().command()?;
+        let configured = cluster.docker().command()?;
         for (name, value) in configured.get_envs() {
             match value {
                 Some(value) => command.env(name, value),
@@ -331,17 +337,23 @@ fn by_context(lab: &Lab) -> Result<()> {
         let path = std::env::var("PATH")?;
         let path = format!("{}:{path}", programs.display());
         command.env("PATH", path).env_remove("DOCKER_HOST");
-        pool.docker()
+        cluster
+            .docker()
             .finish(command.args(line.split_whitespace()), b"")
     };
-    let docker = |line: &str| run(Command::new(pool.docker().command()?.get_program()), line);
+    let docker = |line: &str| {
+        run(
+            Command::new(cluster.docker().command()?.get_program()),
+            line,
+        )
+    };
     let flotilla = |line: &str| run(Command::new(flotilla::binary()?), line);
     // The path of the directory as the host sees it.
     let address = format!("{}/run/lab/host/pool.sock", host.ssh());
     docker(&format!("context create pool --docker host={address}"))?.ok()?;
     let names = "info --format {{.Name}}";
     let name = docker(&format!("--context pool {names}"))?.ok()?;
-    ensure!(name == pool.ok(names)?, "{name}");
+    ensure!(name == cluster.ok(names)?, "{name}");
     contains(&flotilla("node ls -c pool")?.ok()?, &engines[0])?;
     docker("context use pool")?.ok()?;
     ensure!(flotilla("node ls -q")?.ok()? == host.name());
@@ -350,7 +362,7 @@ fn by_context(lab: &Lab) -> Result<()> {
         &flotilla(&nowhere)?.error_text()?,
         "nothing listens at the socket",
     )?;
-    drop(pool);
+    drop(cluster);
     ends(lab)
 }
 
@@ -467,29 +479,29 @@ fn known_by_name(lab: &Lab) -> Result<()> {
     let (host, ssh) = (lab.host(SSH), lab.ssh()?);
     let address = host.address();
     ssh.put_settings(&format!("Host an-alias\n  HostName {address}"))?;
-    let pool = Pool::behind(manager(lab, &["ssh://an-alias".to_owned()])?, 1)?;
-    pool.ok("run -d --stop-signal=KILL --name=web -p 8080:80 busybox sleep 600")?;
-    pool.assert_output("port web 80", &format!("{address}:8080"))?;
-    pool.assert_output("ps --format {{.Ports}}", &format!("{address}:8080->80/tcp"))?;
-    pool.assert_output("inspect --format {{.Node.IP}} web", address)
+    let cluster = Cluster::behind(manager(lab, &["ssh://an-alias".to_owned()])?, 1)?;
+    cluster.ok("run -d --stop-signal=KILL --name=web -p 8080:80 busybox sleep 600")?;
+    cluster.assert_output("port web 80", &format!("{address}:8080"))?;
+    cluster.assert_output("ps --format {{.Ports}}", &format!("{address}:8080->80/tcp"))?;
+    cluster.assert_output("inspect --format {{.Node.IP}} web", address)
 }
 
 fn without_dns_record(lab: &Lab) -> Result<()> {
     let host = lab.host(PLAIN);
     let (name, address) = (host.dns_name(), host.address());
-    let mut pool = Pool::of(&[format!("tcp://{name}:2375")], &[])?;
-    pool.ok("run -d --stop-signal=KILL --name=web -p 8080:80 busybox sleep 600")?;
+    let mut cluster = Cluster::of(&[format!("tcp://{name}:2375")], &[])?;
+    cluster.ok("run -d --stop-signal=KILL --name=web -p 8080:80 busybox sleep 600")?;
     let published = format!("{address}:8080");
     lab.name_server().remove(&name);
     // An exec needs a new connection to the engine.
-    pool.assert_output("exec web echo hi", "hi")?;
-    pool.assert_output("port web 80", &published)?;
+    cluster.assert_output("exec web echo hi", "hi")?;
+    cluster.assert_output("port web 80", &published)?;
     // A manager that starts now has no address for the node until the name resolves again.
-    pool.manager.stop()?;
-    pool.manager.start_again()?;
-    pool.assert_output("inspect --format '[{{.Node.IP}}]' web", "[]")?;
+    cluster.manager.stop()?;
+    cluster.manager.start_again()?;
+    cluster.assert_output("inspect --format '[{{.Node.IP}}]' web", "[]")?;
     lab.name_server().add(&name, address.parse()?);
-    pool.wait_for_output("port web 80", &published, WAIT_TIMEOUT)
+    cluster.wait_for_output("port web 80", &published, WAIT_TIMEOUT)
 }
 
 fn another_name(lab: &Lab) -> Result<()> {
@@ -505,7 +517,7 @@ fn another_name(lab: &Lab) -> Result<()> {
     host.kill_engine()?;
     host.start_engine()?;
     outcome?;
-    Pool::behind(manager, 1).map(drop)
+    Cluster::behind(manager, 1).map(drop)
 }
 
 fn renewed_files(lab: &Lab) -> Result<()> {
@@ -519,7 +531,7 @@ fn renewed_files(lab: &Lab) -> Result<()> {
         &["the server's certificate is not signed by the CA in"],
     )?;
     lab.authority().write_client(dir.path())?;
-    Pool::behind(manager, 1).map(drop)
+    Cluster::behind(manager, 1).map(drop)
 }
 
 fn bad_files(lab: &Lab) -> Result<()> {
@@ -589,6 +601,6 @@ fn one_has_the_files(lab: &Lab) -> Result<()> {
     first.stop()?;
     let restore = ["restore", &backup, "--data", &data.display().to_string()];
     flotilla(&first, &restore)?;
-    let restored = Pool::behind(Flotilla::start_on(&data, &[])?, 1)?;
+    let restored = Cluster::behind(Flotilla::start_on(&data, &[])?, 1)?;
     works(&restored.manager, "restored").map(drop)
 }

@@ -1,6 +1,6 @@
 // What programs do with dockerode, against whatever DOCKER_HOST names. It is run in the folder that has dockerode installed.
 //
-// Each check makes what it needs and removes it. None knows whether an engine answers or a pool of them.
+// Each check creates what it needs and removes it. The checks are the same for an engine and a cluster.
 
 import assert from "node:assert/strict";
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
@@ -304,8 +304,8 @@ const checks = {
     const network = await docker.createNetwork({ Name: "js-net", Driver: "bridge", Labels: MARK });
     const first = await sleeper({ HostConfig: { NetworkMode: "js-net" } });
     const joined = await sleeper({ NetworkingConfig: { EndpointsConfig: { "js-net": { Aliases: ["nick"] } } } });
-    const [code, , trouble] = await inside(first, "ping", "-c1", "-W5", "nick");
-    assert.equal(code, 0, trouble);
+    const [code, , errors] = await inside(first, "ping", "-c1", "-W5", "nick");
+    assert.equal(code, 0, errors);
     assert.deepEqual(Object.keys((await network.inspect()).Containers).sort(), [first.id, joined.id].sort());
     await network.disconnect({ Container: joined.id });
     await network.connect({ Container: joined.id, EndpointConfig: { Aliases: ["again"] } });

@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use integration::client::Docker;
+use integration::cluster::Cluster;
 use integration::harness::{self, case};
 use integration::lab::{Host, HostSpec, Lab, Spec};
-use integration::pool::Pool;
 use integration::{install, wire};
 
 /// Timeout for a program. It takes half a minute on an idle machine.
@@ -41,7 +41,7 @@ const CLIENTS: [Client; 9] = [
 
 fn main() -> ExitCode {
     let cases = CLIENTS.into_iter().map(|(name, run)| {
-        case(&format!("{name}_works_with_a_pool_as_with_an_engine"), {
+        case(&format!("{name}_works_with_a_cluster_as_with_an_engine"), {
             move |lab| with_both(lab, run)
         })
     });
@@ -63,17 +63,20 @@ fn with_both(lab: &Lab, run: fn(&Docker) -> Result<()>) -> Result<()> {
     let (engine, pooled) = lab.hosts().split_last().context("a lab without hosts")?;
     let endpoints: Vec<String> = pooled.iter().map(Host::endpoint).collect();
     let old = wire::call(&endpoints[0], "GET", "/v1.43/info", b"")?;
-    ensure!(old.status == 400, "the pool's engines speak old versions");
-    let pool = Pool::of(&endpoints, &[])?;
+    ensure!(
+        old.status == 400,
+        "the cluster's engines speak old versions"
+    );
+    let cluster = Cluster::of(&endpoints, &[])?;
     let (alone, together) = thread::scope(|scope| {
         let alone = scope.spawn(|| run(engine.client()));
-        let together = run(pool.docker());
+        let together = run(cluster.docker());
         (alone.join(), together)
     });
     alone
         .unwrap_or_else(|_| Err(anyhow!("it panicked")))
         .context("with an engine")?;
-    together.context("with a pool")
+    together.context("with a cluster")
 }
 
 fn docker_py(docker: &Docker) -> Result<()> {

@@ -1,7 +1,7 @@
 // What tests do with testcontainers for Node, against whatever DOCKER_HOST names. It is run in the folder that has it
 // installed.
 //
-// Each check makes what it needs and removes it. None knows whether an engine answers or a pool of them.
+// Each check creates what it needs and removes it. The checks are the same for an engine and a cluster.
 
 import assert from "node:assert/strict";
 import { mkdtemp, rm, writeFile } from "node:fs/promises";

@@ -8,8 +8,8 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
+use integration::cluster::Cluster;
 use integration::lab::{ClientNetwork, Host, Lab};
-use integration::pool::Pool;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -29,14 +29,14 @@ pub(crate) struct Backend<'lab> {
 
 impl<'lab> Backend<'lab> {
     /// Waits for the only task of a service.
-    pub(crate) fn of_service(lab: &'lab Lab, pool: &Pool, service: &str) -> Result<Self> {
-        runs(pool, service, "1/1")?;
-        Self::of_container(lab, pool, &container_of(pool, service)?)
+    pub(crate) fn of_service(lab: &'lab Lab, cluster: &Cluster, service: &str) -> Result<Self> {
+        runs(cluster, service, "1/1")?;
+        Self::of_container(lab, cluster, &container_of(cluster, service)?)
     }
 
-    pub(crate) fn of_container(lab: &'lab Lab, pool: &Pool, container: &str) -> Result<Self> {
+    pub(crate) fn of_container(lab: &'lab Lab, cluster: &Cluster, container: &str) -> Result<Self> {
         Ok(Self {
-            host: lab.host_named(&pool.node_of(container)?)?,
+            host: lab.host_named(&cluster.node_of(container)?)?,
             container: container.to_owned(),
             runtime: Runtime::new()?,
         })

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use integration::cluster::Cluster;
 use integration::lab::Lab;
-use integration::pool::Pool;
 use integration::wait;
 
 use crate::{SETTLE_TIMEOUT, runs, swarm};
@@ -14,27 +14,27 @@ use crate::{SETTLE_TIMEOUT, runs, swarm};
 const SECRET: &str = "hunter2-0815-4711";
 
 /// Creates a secret or a config.
-fn create(pool: &Pool, kind: &str, name: &str, data: &str, options: &str) -> Result<()> {
+fn create(cluster: &Cluster, kind: &str, name: &str, data: &str, options: &str) -> Result<()> {
     let line = format!("{kind} create {options} {name} -");
-    pool.run_with(&line, data.as_bytes())?.ok()?;
+    cluster.run_with(&line, data.as_bytes())?.ok()?;
     Ok(())
 }
 
 /// Runs a command in the first container of a service. Empty while there is none.
-fn inside(pool: &Pool, service: &str, command: &str) -> Result<String> {
-    let container = pool.ok(&format!("ps -q --filter name={service}."))?;
+fn inside(cluster: &Cluster, service: &str, command: &str) -> Result<String> {
+    let container = cluster.ok(&format!("ps -q --filter name={service}."))?;
     match container.lines().next() {
         Some(container) => {
-            let output = pool.run(&format!("exec {container} {command}"))?;
+            let output = cluster.run(&format!("exec {container} {command}"))?;
             Ok(output.stdout.trim().to_owned())
         }
         None => Ok(String::new()),
     }
 }
 
-fn wait_until_has(pool: &Pool, service: &str, file: &str, data: &str) -> Result<()> {
+fn wait_until_has(cluster: &Cluster, service: &str, file: &str, data: &str) -> Result<()> {
     wait::until_true(&format!("{file} to have {data}"), SETTLE_TIMEOUT, || {
-        Ok(inside(pool, service, &format!("cat {file}"))? == data)
+        Ok(inside(cluster, service, &format!("cat {file}"))? == data)
     })
 }
 
@@ -47,20 +47,24 @@ pub(crate) fn has(dir: &Path, text: &str) -> Result<bool> {
 }
 
 pub(crate) fn full_lifecycle(lab: &Lab) -> Result<()> {
-    let pool = swarm(lab)?;
-    create(&pool, "secret", "key", SECRET, "--label a=b")?;
-    create(&pool, "config", "conf", "port=80", "")?;
+    let cluster = swarm(lab)?;
+    create(&cluster, "secret", "key", SECRET, "--label a=b")?;
+    create(&cluster, "config", "conf", "port=80", "")?;
     let line = "service create --no-resolve-image --name web --replicas 3 --read-only --user 1000 \
         --secret key --secret source=key,target=/etc/own/key,uid=1000,gid=1001,mode=0400 \
         --config conf --config source=conf,target=/etc/app.conf \
         busybox sh -c 'cat /run/secrets/key /etc/own/key /conf /etc/app.conf | wc -c && exec sleep 600'";
-    pool.ok(line)?;
-    runs(&pool, "web", "3/3")?;
+    cluster.ok(line)?;
+    runs(&cluster, "web", "3/3")?;
     // The files existed when the process started. It must not print them, because logs are written to disk.
     let size = (2 * SECRET.len() + 2 * "port=80".len()).to_string();
-    let logs = pool.ok("service logs --raw web")?;
+    let logs = cluster.ok("service logs --raw web")?;
     ensure!(logs.lines().eq([&*size; 3]), "{logs}");
-    let listed = inside(&pool, "web", "ls -lnL /run/secrets/key /etc/own/key /conf")?;
+    let listed = inside(
+        &cluster,
+        "web",
+        "ls -lnL /run/secrets/key /etc/own/key /conf",
+    )?;
     let owners: Vec<_> = listed
         .lines()
         .map(|line| {
@@ -74,31 +78,31 @@ pub(crate) fn full_lifecycle(lab: &Lab) -> Result<()> {
         "-r--r--r-- 0 0 /run/secrets/key",
     ];
     ensure!(owners == expected, "{listed}");
-    let mounts = inside(&pool, "web", "grep /run/secrets /proc/mounts")?;
+    let mounts = inside(&cluster, "web", "grep /run/secrets /proc/mounts")?;
     ensure!(
         mounts.starts_with("tmpfs /run/secrets tmpfs ro,"),
         "{mounts}"
     );
-    pool.assert_output("volume ls -q", "")?;
+    cluster.assert_output("volume ls -q", "")?;
     for host in lab.hosts() {
         ensure!(!has(host.dir(), SECRET)?, "{} has it", host.name());
     }
     // A power loss erases the files. The host's next tasks receive them again.
     let host = lab.host(1);
-    pool.ok("service update --no-resolve-image --detach --replicas 1 --constraint-add node.hostname==host2 web")?;
-    runs(&pool, "web", "1/1")?;
+    cluster.ok("service update --no-resolve-image --detach --replicas 1 --constraint-add node.hostname==host2 web")?;
+    runs(&cluster, "web", "1/1")?;
     ensure!(host.name() == "host2", "the constraint is for another one");
     host.power_off()?;
     host.power_on()?;
-    pool.wait_until_ready(3)?;
-    wait_until_has(&pool, "web", "/run/secrets/key", SECRET)?;
-    pool.assert_error(
+    cluster.wait_until_ready(3)?;
+    wait_until_has(&cluster, "web", "/run/secrets/key", SECRET)?;
+    cluster.assert_error(
         "secret rm key",
         "secret 'key' is in use by the following service: web",
     )?;
-    pool.ok("service rm web")?;
-    pool.ok("secret rm key")?;
-    pool.ok("config rm conf")?;
+    cluster.ok("service rm web")?;
+    cluster.ok("secret rm key")?;
+    cluster.ok("config rm conf")?;
     wait::until_true("the volumes to be gone", SETTLE_TIMEOUT, || {
         let left = lab
             .hosts()
@@ -140,15 +144,15 @@ const LAYOUTS: [(&str, &str); 6] = [
 ];
 
 pub(crate) fn among_mounts(lab: &Lab) -> Result<()> {
-    let pool = swarm(lab)?;
+    let cluster = swarm(lab)?;
     let script = "#!/bin/sh\ncat /run/secrets/key\n";
-    create(&pool, "secret", "key", "ok\n", "")?;
-    create(&pool, "secret", "program", script, "")?;
-    create(&pool, "config", "script", script, "")?;
+    create(&cluster, "secret", "key", "ok\n", "")?;
+    create(&cluster, "secret", "program", script, "")?;
+    create(&cluster, "config", "script", script, "")?;
     for (index, (options, command)) in LAYOUTS.iter().enumerate() {
         let once = "--restart-condition none --secret key";
         crate::create(
-            &pool,
+            &cluster,
             &format!("--name s{index} {once} {options} busybox {command}"),
         )?;
     }
@@ -159,34 +163,34 @@ pub(crate) fn among_mounts(lab: &Lab) -> Result<()> {
             &format!("a task with {options} to complete"),
             SETTLE_TIMEOUT,
             || {
-                let state = pool.ok(&state)?;
+                let state = cluster.ok(&state)?;
                 ensure!(state.starts_with("Complete"), "{state}");
                 Ok(true)
             },
         )?;
-        pool.assert_output(&format!("service logs --raw s{index}"), "ok")?;
+        cluster.assert_output(&format!("service logs --raw s{index}"), "ok")?;
     }
     Ok(())
 }
 
 pub(crate) fn rotation(lab: &Lab) -> Result<()> {
-    let pool = swarm(lab)?;
-    create(&pool, "secret", "key1", "old", "")?;
-    create(&pool, "secret", "key2", "new", "")?;
-    pool.ok("service create --no-resolve-image --name web --secret source=key1,target=key busybox sleep 600")?;
-    wait_until_has(&pool, "web", "/run/secrets/key", "old")?;
-    pool.ok("service update --no-resolve-image --secret-rm key1 --secret-add source=key2,target=key web")?;
-    wait_until_has(&pool, "web", "/run/secrets/key", "new")?;
-    pool.ok("secret rm key1")?;
-    pool.assert_error("service rollback web", "not found")?;
+    let cluster = swarm(lab)?;
+    create(&cluster, "secret", "key1", "old", "")?;
+    create(&cluster, "secret", "key2", "new", "")?;
+    cluster.ok("service create --no-resolve-image --name web --secret source=key1,target=key busybox sleep 600")?;
+    wait_until_has(&cluster, "web", "/run/secrets/key", "old")?;
+    cluster.ok("service update --no-resolve-image --secret-rm key1 --secret-add source=key2,target=key web")?;
+    wait_until_has(&cluster, "web", "/run/secrets/key", "new")?;
+    cluster.ok("secret rm key1")?;
+    cluster.assert_error("service rollback web", "not found")?;
     // The replacement of a killed task gets the files too.
-    let before = pool.ok("ps -q --filter name=web.")?;
-    pool.ok(&format!("kill {before}"))?;
+    let before = cluster.ok("ps -q --filter name=web.")?;
+    cluster.ok(&format!("kill {before}"))?;
     wait::until_true("another task", SETTLE_TIMEOUT, || {
-        let now = pool.ok("ps -q --filter name=web.")?;
+        let now = cluster.ok("ps -q --filter name=web.")?;
         Ok(!now.is_empty() && now != before)
     })?;
-    wait_until_has(&pool, "web", "/run/secrets/key", "new")
+    wait_until_has(&cluster, "web", "/run/secrets/key", "new")
 }
 
 const STACK: &str = "services:
@@ -217,8 +221,8 @@ configs:
 ";
 
 pub(crate) fn stack(lab: &Lab) -> Result<()> {
-    let pool = swarm(lab)?;
-    create(&pool, "secret", "given.v1", "from outside", "")?;
+    let cluster = swarm(lab)?;
+    create(&cluster, "secret", "given.v1", "from outside", "")?;
     let dir = tempfile::tempdir().context("no directory for temporary files")?;
     let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text);
     write("key", "from a file")?;
@@ -232,23 +236,23 @@ pub(crate) fn stack(lab: &Lab) -> Result<()> {
         "stack deploy --detach=true --resolve-image never -c {} shop",
         file.display()
     );
-    pool.ok(&deploy)?;
-    wait_until_has(&pool, "shop_web", "/run/secrets/key", "from a file")?;
-    wait_until_has(&pool, "shop_web", "/etc/given", "from outside")?;
+    cluster.ok(&deploy)?;
+    wait_until_has(&cluster, "shop_web", "/run/secrets/key", "from a file")?;
+    wait_until_has(&cluster, "shop_web", "/etc/given", "from outside")?;
     wait_until_has(
-        &pool,
+        &cluster,
         "shop_web",
         "/etc/app.conf",
         "shop_web one from a file",
     )?;
     // Redeploying the same data succeeds; different data needs a new name.
-    pool.ok(&deploy)?;
+    cluster.ok(&deploy)?;
     write("conf", "plain")?;
-    pool.assert_error(&deploy, "only updates to Labels are allowed")?;
+    cluster.assert_error(&deploy, "only updates to Labels are allowed")?;
     write("stack.yaml", &STACK.replace("conf.v1", "conf.v2"))?;
-    pool.ok(&deploy)?;
-    wait_until_has(&pool, "shop_web", "/etc/app.conf", "plain")?;
-    pool.ok("stack rm shop")?;
-    pool.assert_output("secret ls --format {{.Name}}", "given.v1")?;
-    pool.assert_output("config ls -q", "")
+    cluster.ok(&deploy)?;
+    wait_until_has(&cluster, "shop_web", "/etc/app.conf", "plain")?;
+    cluster.ok("stack rm shop")?;
+    cluster.assert_output("secret ls --format {{.Name}}", "given.v1")?;
+    cluster.assert_output("config ls -q", "")
 }

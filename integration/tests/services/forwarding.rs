@@ -6,9 +6,9 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use integration::cluster::Cluster;
 use integration::flotilla::Flotilla;
 use integration::lab::{Host, Lab};
-use integration::pool::Pool;
 use integration::wait;
 
 use crate::backend::{self, Backend, IDLE, on_host};
@@ -38,9 +38,9 @@ fn udp_client(from: &str, to: &str) -> Result<UdpSocket> {
 pub(crate) fn udp_flows(lab: &Lab) -> Result<()> {
     /// More than a manager keeps flows for.
     const CLIENTS: u32 = 17_000;
-    let (pool, port) = (swarm(lab)?, free_port()?);
-    create(&pool, &format!("--name udp -p {port}:7/udp {IDLE}"))?;
-    let old = Backend::of_service(lab, &pool, "udp")?;
+    let (cluster, port) = (swarm(lab)?, free_port()?);
+    create(&cluster, &format!("--name udp -p {port}:7/udp {IDLE}"))?;
+    let old = Backend::of_service(lab, &cluster, "udp")?;
     old.udp("old")?;
     let address = format!("127.0.0.1:{port}");
     let steady = udp_client("127.0.0.1", &address)?;
@@ -74,9 +74,9 @@ pub(crate) fn udp_flows(lab: &Lab) -> Result<()> {
         on_host(old.host, || Ok(UdpSocket::bind(("0.0.0.0", on_node)).ok()))
     })?;
     wait::until_true("another task", SETTLE_TIMEOUT, || {
-        Ok(container_of(&pool, "udp")? != old.container)
+        Ok(container_of(&cluster, "udp")? != old.container)
     })?;
-    let new = Backend::of_service(lab, &pool, "udp")?;
+    let new = Backend::of_service(lab, &cluster, "udp")?;
     new.udp("new")?;
     reply_of("new", &steady).map(drop)
 }
@@ -112,11 +112,11 @@ pub(crate) fn several_addresses(lab: &Lab) -> Result<()> {
     let (here, there) = (lab.host(0), lab.host(2));
     let unusual = UnusualHost(here);
     unusual.set("1", "add")?;
-    let pool = Pool::behind(Flotilla::start_beside(here, &[there.tcp()])?, 1)?;
-    pool.ok(&format!(
+    let cluster = Cluster::behind(Flotilla::start_beside(here, &[there.tcp()])?, 1)?;
+    cluster.ok(&format!(
         "run -d --name udp --stop-signal KILL -p 7007:7/udp {IDLE}"
     ))?;
-    let backend = Backend::of_container(lab, &pool, "udp")?;
+    let backend = Backend::of_container(lab, &cluster, "udp")?;
     backend.udp("udp")?;
     // A connected socket drops replies from any other address.
     for (from, to) in [("127.0.0.1", "127.0.0.2:7007"), ("::1", "[fd00:5::2]:7007")] {
@@ -126,12 +126,12 @@ pub(crate) fn several_addresses(lab: &Lab) -> Result<()> {
 }
 
 pub(crate) fn lost_node(lab: &Lab) -> Result<()> {
-    let (pool, http, raw) = (swarm(lab)?, free_port()?, free_port()?);
+    let (cluster, http, raw) = (swarm(lab)?, free_port()?, free_port()?);
     create(
-        &pool,
+        &cluster,
         &format!("--name web -p {http}:80 -p {raw}:80 -l com.flotilla.http={http} {IDLE}"),
     )?;
-    let backend = Backend::of_service(lab, &pool, "web")?;
+    let backend = Backend::of_service(lab, &cluster, "web")?;
     backend.tcp(80, backend::http1)?;
     gets(&format!("127.0.0.1:{http}"), "received 0")?;
     let mut connections = Vec::new();
@@ -166,14 +166,14 @@ pub(crate) fn lost_node(lab: &Lab) -> Result<()> {
 }
 
 pub(crate) fn internal_network(lab: &Lab) -> Result<()> {
-    let (pool, port) = (swarm(lab)?, free_port()?);
-    pool.ok("network create -d overlay --internal back")?;
+    let (cluster, port) = (swarm(lab)?, free_port()?);
+    cluster.ok("network create -d overlay --internal back")?;
     let server = "busybox sh -c 'echo here >/tmp/index.html; exec httpd -f -p 80 -h /tmp'";
     create(
-        &pool,
+        &cluster,
         &format!("--name web --network back -p {port}:80 {server}"),
     )?;
-    let closed = pool.run(&format!(
+    let closed = cluster.run(&format!(
         "service create -d --no-resolve-image --stop-signal KILL --name closed --network back \
          -p mode=host,target=80 {IDLE}"
     ))?;
@@ -185,14 +185,14 @@ pub(crate) fn internal_network(lab: &Lab) -> Result<()> {
     );
     gets(&format!("127.0.0.1:{port}"), "here")?;
     // A task without an ingress port reaches the service, and still has no route out.
-    runs(&pool, "closed", "1/1")?;
-    let closed = container_of(&pool, "closed")?;
-    pool.wait_for_output(
+    runs(&cluster, "closed", "1/1")?;
+    let closed = container_of(&cluster, "closed")?;
+    cluster.wait_for_output(
         &format!("exec {closed} wget -q -O - tasks.web"),
         "here",
         SETTLE_TIMEOUT,
     )?;
-    let routes = pool.ok(&format!("exec {closed} ip route"))?;
+    let routes = cluster.ok(&format!("exec {closed} ip route"))?;
     ensure!(!routes.contains("default"), "{routes}");
     Ok(())
 }

@@ -16,7 +16,7 @@ use crate::{SETTLE_TIMEOUT, swarm};
 
 pub(crate) fn from_a_secret(lab: &Lab) -> Result<()> {
     lab.each(images::nginx)?;
-    let (pool, port, dir) = (swarm(lab)?, free_port()?, tempfile::tempdir()?);
+    let (cluster, port, dir) = (swarm(lab)?, free_port()?, tempfile::tempdir()?);
     let (dir, shown) = (dir.path(), dir.path().display());
     let certify = |host: &str| -> Result<()> {
         lab.authority().write_server(dir, &[host])?;
@@ -26,13 +26,13 @@ pub(crate) fn from_a_secret(lab: &Lab) -> Result<()> {
         ];
         Ok(fs::write(dir.join("both.pem"), both.concat())?)
     };
-    let created = pool.run(&format!("service create -d --no-resolve-image --stop-signal KILL -p {port}:80 -l com.flotilla.tls=secret:site nginx"))?;
+    let created = cluster.run(&format!("service create -d --no-resolve-image --stop-signal KILL -p {port}:80 -l com.flotilla.tls=secret:site nginx"))?;
     ensure!(
         created.code == 0 && created.stderr.contains("it does not exist"),
         "{created:?}"
     );
     certify("a.test")?;
-    pool.ok(&format!("secret create site {shown}/both.pem"))?;
+    cluster.ok(&format!("secret create site {shown}/both.pem"))?;
     let at = format!("--connect-to ::127.0.0.1:{port} --cacert {shown}/ca.pem");
     gets(
         &format!("{at} -w +%{{http_version}} -H Cookie:a=1 -H Cookie:b=2 https://a.test/seen"),
@@ -46,11 +46,12 @@ pub(crate) fn from_a_secret(lab: &Lab) -> Result<()> {
     // A certificate without its key does not replace one that works.
     certify("b.test")?;
     for (file, host) in [("cert.pem", "a.test"), ("both.pem", "b.test")] {
-        pool.flotilla(&format!("secret rotate site {shown}/{file}"))?
+        cluster
+            .flotilla(&format!("secret rotate site {shown}/{file}"))?
             .ok()?;
         gets(&format!("{at} https://{host}"), "here")?;
     }
-    pool.assert_error("secret rm site", "is in use by the following service")
+    cluster.assert_error("secret rm site", "is in use by the following service")
 }
 
 pub(crate) fn by_acme(lab: &Lab) -> Result<()> {

@@ -4,8 +4,8 @@ use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use integration::cluster::Cluster;
 use integration::lab::{Host, Lab};
-use integration::pool::Pool;
 use integration::registry::{PASSWORD, Registry, USER};
 use integration::wait;
 
@@ -17,14 +17,14 @@ use crate::{
 const AS_SENT: &str = "eyJ1c2VybmFtZSI6ImtlZXBlciIs";
 
 /// Pushes an image with this text in `/it`, and leaves it on no node. Returns its digest.
-fn publish(pool: &Pool, name: &str, text: &str) -> Result<String> {
-    pool.ok(&format!(
+fn publish(cluster: &Cluster, name: &str, text: &str) -> Result<String> {
+    cluster.ok(&format!(
         "run --name draft busybox sh -c 'echo {text} >/it'"
     ))?;
-    pool.ok(&format!("commit draft {name}"))?;
-    pool.ok("rm draft")?;
-    let output = pool.ok(&format!("push {name}"))?;
-    pool.ok(&format!("rmi {name}"))?;
+    cluster.ok(&format!("commit draft {name}"))?;
+    cluster.ok("rm draft")?;
+    let output = cluster.ok(&format!("push {name}"))?;
+    cluster.ok(&format!("rmi {name}"))?;
     let digest = output
         .split_whitespace()
         .find(|word| word.starts_with("sha256:"));
@@ -33,60 +33,60 @@ fn publish(pool: &Pool, name: &str, text: &str) -> Result<String> {
 
 pub(crate) fn private(lab: &Lab) -> Result<()> {
     let registry = Registry::private(lab)?;
-    let mut pool = swarm(lab)?;
+    let mut cluster = swarm(lab)?;
     let name = format!("{}/some/it:1", registry.address());
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "login -u {USER} -p {PASSWORD} {}",
         registry.address()
     ))?;
-    let pinned = format!("{name}@{}", publish(&pool, &name, "first")?);
-    pool.ok(&format!(
+    let pinned = format!("{name}@{}", publish(&cluster, &name, "first")?);
+    cluster.ok(&format!(
         "service create -d --restart-condition none --name denied {name}"
     ))?;
-    wait_for_task_error(&pool, "denied", "no basic auth credentials")?;
-    pool.ok("service rm denied")?;
-    pool.ok(&format!(
+    wait_for_task_error(&cluster, "denied", "no basic auth credentials")?;
+    cluster.ok("service rm denied")?;
+    cluster.ok(&format!(
         "service create -d --with-registry-auth --replicas 0 --name web {name} sleep 600"
     ))?;
-    pool.assert_output(
+    cluster.assert_output(
         "service inspect -f {{.Spec.TaskTemplate.ContainerSpec.Image}} web",
         &pinned,
     )?;
 
     // The tag moves on, and only the data directory still has the password.
-    publish(&pool, &name, "second")?;
-    pool.ok(&format!("logout {}", registry.address()))?;
-    pool.manager.kill()?;
-    pool.manager.start_again()?;
-    pool.wait_until_ready(3)?;
-    pool.ok("service scale -d web=1")?;
-    runs(&pool, "web", "1/1")?;
-    let data = pool.manager.data();
+    publish(&cluster, &name, "second")?;
+    cluster.ok(&format!("logout {}", registry.address()))?;
+    cluster.manager.kill()?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(3)?;
+    cluster.ok("service scale -d web=1")?;
+    runs(&cluster, "web", "1/1")?;
+    let data = cluster.manager.data();
     ensure!(files::has(&data, &pinned)?, "the search finds nothing");
     for secret in [PASSWORD, AS_SENT] {
         ensure!(!files::has(&data, secret)?, "{secret} is on the disk");
         ensure!(
-            !pool.manager.log().contains(secret),
+            !cluster.manager.log().contains(secret),
             "{secret} is in the log"
         );
     }
 
     drop(registry);
-    pool.ok("service scale -d web=3")?;
-    runs(&pool, "web", "3/3")?;
-    outlives_the_node_that_pulled(lab, &pool, &pinned)
+    cluster.ok("service scale -d web=3")?;
+    runs(&cluster, "web", "3/3")?;
+    outlives_the_node_that_pulled(lab, &cluster, &pinned)
 }
 
-fn outlives_the_node_that_pulled(lab: &Lab, pool: &Pool, pinned: &str) -> Result<()> {
+fn outlives_the_node_that_pulled(lab: &Lab, cluster: &Cluster, pinned: &str) -> Result<()> {
     let knows_digest = |host: &&Host| host.docker(&["image", "inspect", pinned]).is_ok();
     let pulled: Vec<_> = lab.hosts().iter().filter(knows_digest).collect();
     ensure!(pulled.len() == 1, "{} nodes know the digest", pulled.len());
     let lost = pulled[0].name();
     pulled[0].cut()?;
     let there = format!("service ps -q -f desired-state=running -f node={lost} web");
-    pool.wait_for_output(&there, "", SETTLE_TIMEOUT)?;
-    runs(pool, "web", "3/3")?;
-    for node in nodes_of(pool, "web")? {
+    cluster.wait_for_output(&there, "", SETTLE_TIMEOUT)?;
+    runs(cluster, "web", "3/3")?;
+    for node in nodes_of(cluster, "web")? {
         let host = lab.host_named(&node)?;
         for container in host.docker(&["ps", "-q"])?.lines() {
             ensure!(host.docker(&["exec", container, "cat", "/it"])? == "first");
@@ -104,11 +104,11 @@ fn publish_from(host: &Host, name: &str, text: &str) -> Result<()> {
 }
 
 /// Waits until the tasks of the service `web` are not those in `before`, and have these texts in `/it`.
-fn replaced(pool: &Pool, before: &str, texts: &[&str]) -> Result<()> {
+fn replaced(cluster: &Cluster, before: &str, texts: &[&str]) -> Result<()> {
     wait::until_true(&format!("new tasks with {texts:?}"), SETTLE_TIMEOUT, || {
-        let running = pool.ok("ps -q -f name=web.")?;
+        let running = cluster.ok("ps -q -f name=web.")?;
         let new = running.lines().filter(|id| !before.contains(id));
-        let found = new.map(|id| pool.ok(&format!("exec {id} cat /it")));
+        let found = new.map(|id| cluster.ok(&format!("exec {id} cat /it")));
         let found = found.collect::<Result<Vec<_>>>()?;
         ensure!(found == texts, "they have {found:?}");
         Ok(true)
@@ -117,28 +117,28 @@ fn replaced(pool: &Pool, before: &str, texts: &[&str]) -> Result<()> {
 
 pub(crate) fn unpinned(lab: &Lab) -> Result<()> {
     let registry = Registry::start(lab)?;
-    let pool = Pool::of(&lab.endpoints()[..2], &[])?;
-    pool.ok("swarm init")?;
+    let cluster = Cluster::of(&lab.endpoints()[..2], &[])?;
+    cluster.ok("swarm init")?;
     let name = format!("{}/some/it:1", registry.address());
-    let tasks = || pool.ok("ps -q -f name=web.");
+    let tasks = || cluster.ok("ps -q -f name=web.");
     let force = |texts: &[&str]| {
         let before = tasks()?;
-        update(&pool, "--force web")?;
-        replaced(&pool, &before, texts)
+        update(&cluster, "--force web")?;
+        replaced(&cluster, &before, texts)
     };
     // The registry has never had the tag.
-    pool.ok("run --name draft busybox sh -c 'echo local >/it'")?;
-    pool.ok(&format!("commit draft {name}"))?;
+    cluster.ok("run --name draft busybox sh -c 'echo local >/it'")?;
+    cluster.ok(&format!("commit draft {name}"))?;
     let options = "--replicas 2 --update-parallelism 0";
-    create(&pool, &format!("--name web {options} {name} sleep 600"))?;
-    replaced(&pool, "", &["local"; 2])?;
+    create(&cluster, &format!("--name web {options} {name} sleep 600"))?;
+    replaced(&cluster, "", &["local"; 2])?;
 
     publish_from(lab.host(2), &name, "first")?;
     force(&["first"; 2])?;
     publish_from(lab.host(2), &name, "second")?;
     let before = tasks()?;
-    pool.ok("service scale -d web=3")?;
-    replaced(&pool, &before, &["second"])?;
+    cluster.ok("service scale -d web=3")?;
+    replaced(&cluster, &before, &["second"])?;
 
     // The registry accepts connections and never responds.
     let address = registry.address().to_owned();
@@ -148,10 +148,10 @@ pub(crate) fn unpinned(lab: &Lab) -> Result<()> {
         silent = Some(TcpListener::bind(&address)?);
         Ok(true)
     })?;
-    let (before, victim) = (tasks()?, container_of(&pool, "web")?);
-    pool.ok(&format!("kill {victim}"))?;
+    let (before, victim) = (tasks()?, container_of(&cluster, "web")?);
+    cluster.ok(&format!("kill {victim}"))?;
     let killed = Instant::now();
-    replaced(&pool, &before, &["second"])?;
+    replaced(&cluster, &before, &["second"])?;
     let took = killed.elapsed();
     ensure!(took < Duration::from_secs(10), "a restart took {took:?}");
     force(&["second"; 3])?;

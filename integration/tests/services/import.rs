@@ -4,8 +4,8 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use integration::client::Docker;
+use integration::cluster::{Cluster, words};
 use integration::lab::Lab;
-use integration::pool::{Pool, words};
 use integration::wait;
 
 use crate::{SETTLE_TIMEOUT, runs, swarm};
@@ -69,30 +69,30 @@ fn wait_until_running(old: &Docker, tasks: usize) -> Result<()> {
     )
 }
 
-fn migrate(pool: &Pool, old: &Docker) -> Result<()> {
-    let report = import(pool, old)?;
-    pool.assert_output("service ps -q web agent job idle", "")?;
-    pool.assert_output("secret inspect -f {{.Spec.Labels.a}} key", "b")?;
-    pool.assert_output("network inspect -f {{.Attachable}} back-imported", "true")?;
+fn migrate(cluster: &Cluster, old: &Docker) -> Result<()> {
+    let report = import(cluster, old)?;
+    cluster.assert_output("service ps -q web agent job idle", "")?;
+    cluster.assert_output("secret inspect -f {{.Spec.Labels.a}} key", "b")?;
+    cluster.assert_output("network inspect -f {{.Attachable}} back-imported", "true")?;
     let lines = report
         .lines()
         .skip_while(|line| !line.starts_with("To switch"));
     for line in lines.skip(1) {
-        in_shell(pool, &line.replace("# runs the job:", ""))?;
+        in_shell(cluster, &line.replace("# runs the job:", ""))?;
     }
     wait_until_running(old, 0)?;
-    runs(pool, "agent", "3/3")?;
-    runs(pool, "job", "0/1 (2/2 completed)")?;
+    runs(cluster, "agent", "3/3")?;
+    runs(cluster, "job", "0/1 (2/2 completed)")?;
     let read = ["00ff0d0a00ff0d0a"; 2].join("\n");
-    pool.wait_for_output("service logs --raw web", &read, SETTLE_TIMEOUT)?;
-    pool.ok("service scale -d idle=1")?;
-    runs(pool, "idle", "1/1")
+    cluster.wait_for_output("service logs --raw web", &read, SETTLE_TIMEOUT)?;
+    cluster.ok("service scale -d idle=1")?;
+    runs(cluster, "idle", "1/1")
 }
 
 /// Imports twice, and creates a secret manually in between.
-fn import(pool: &Pool, old: &Docker) -> Result<String> {
+fn import(cluster: &Cluster, old: &Docker) -> Result<String> {
     let line = format!("import-swarm {}", old.endpoint());
-    let first = pool.flotilla(&line)?;
+    let first = cluster.flotilla(&line)?;
     let output = format!("{}{}", first.stdout, first.stderr);
     for words in [
         "network back-imported: created",
@@ -106,12 +106,12 @@ fn import(pool: &Pool, old: &Docker) -> Result<String> {
             "{words}: {output}"
         );
     }
-    run(pool.docker(), "secret create unread -")?;
-    pool.flotilla(&line)?.ok()
+    run(cluster.docker(), "secret create unread -")?;
+    cluster.flotilla(&line)?.ok()
 }
 
-fn in_shell(pool: &Pool, line: &str) -> Result<String> {
-    let docker = pool.docker();
+fn in_shell(cluster: &Cluster, line: &str) -> Result<String> {
+    let docker = cluster.docker();
     let mut shell = Command::new("sh");
     docker.point(&mut shell)?;
     shell

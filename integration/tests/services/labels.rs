@@ -1,8 +1,8 @@
 //! Labels for features that swarm mode lacks: additional `HostConfig` fields, and schedules.
 
 use anyhow::{Result, ensure};
+use integration::cluster::Cluster;
 use integration::lab::Lab;
-use integration::pool::Pool;
 use integration::wait;
 
 use crate::{SETTLE_TIMEOUT, container_of, create, runs, swarm, wait_for_task_error};
@@ -11,63 +11,64 @@ const DEVICE: &str = r#"{"ShmSize":1048576,"Devices":[{"PathOnHost":"/dev/zero",
 const GPUS: &str = r#"{"DeviceRequests":[{"Count":2,"Capabilities":[["gpu"]]}]}"#;
 
 pub(crate) fn host_options(lab: &Lab) -> Result<()> {
-    let pool = swarm(lab)?;
+    let cluster = swarm(lab)?;
     let service = |name: &str, options: &str| {
         format!("--name {name} --label 'com.flotilla.hostconfig={options}' busybox sleep 600")
     };
-    create(&pool, &service("own", DEVICE))?;
-    runs(&pool, "own", "1/1")?;
-    let task = container_of(&pool, "own")?;
-    pool.ok(&format!(
+    create(&cluster, &service("own", DEVICE))?;
+    runs(&cluster, "own", "1/1")?;
+    let task = container_of(&cluster, "own")?;
+    cluster.ok(&format!(
         "exec {task} sh -c 'test -c /dev/own && grep /dev/shm.*size=1024k /proc/mounts'"
     ))?;
-    pool.flotilla("settings service-hostconfig=resources")?
+    cluster
+        .flotilla("settings service-hostconfig=resources")?
         .ok()?;
     let other = service("other", DEVICE);
-    pool.assert_error(
+    cluster.assert_error(
         &format!("service create -d --no-resolve-image {other}"),
         "sets Devices, which",
     )?;
-    pool.assert_error("service update -d --args sh own", "sets Devices, which")?;
-    pool.ok("service scale -d own=3")?;
-    runs(&pool, "own", "3/3")?;
+    cluster.assert_error("service update -d --args sh own", "sets Devices, which")?;
+    cluster.ok("service scale -d own=3")?;
+    runs(&cluster, "own", "3/3")?;
     let host = lab.host(1).name();
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "node update --label-add com.flotilla.resource.gpu=1 {host}"
     ))?;
-    create(&pool, &service("train", GPUS))?;
-    wait_for_task_error(&pool, "train", "lacks gpu (need 2, 1 free of 1)")
+    create(&cluster, &service("train", GPUS))?;
+    wait_for_task_error(&cluster, "train", "lacks gpu (need 2, 1 free of 1)")
 }
 
 pub(crate) fn schedules(lab: &Lab) -> Result<()> {
-    let pool = swarm(lab)?;
+    let cluster = swarm(lab)?;
     let often = "--label 'com.flotilla.schedule=* * * * * Europe/Berlin' busybox true";
     let rarely = "--label 'com.flotilla.schedule=0 0 29 2 *' busybox true";
-    pool.assert_error(
+    cluster.assert_error(
         &format!("service create -d --no-resolve-image {often}"),
         "is for jobs",
     )?;
-    create(&pool, &format!("--name leap --mode global-job {rarely}"))?;
-    pool.ok("service update -d --env-add A=1 leap")?;
-    create(&pool, &format!("--name each --mode global-job {often}"))?;
+    create(&cluster, &format!("--name leap --mode global-job {rarely}"))?;
+    cluster.ok("service update -d --env-add A=1 leap")?;
+    create(&cluster, &format!("--name each --mode global-job {often}"))?;
     create(
-        &pool,
+        &cluster,
         &format!("--name some --mode replicated-job --replicas 2 --max-concurrent 1 {often}"),
     )?;
     // Two runs of each.
-    completes(&pool, "each", 6)?;
-    completes(&pool, "some", 4)?;
-    pool.assert_output("service ps -q leap", "")?;
-    let output = pool.ok("service update --force leap")?;
+    completes(&cluster, "each", 6)?;
+    completes(&cluster, "some", 4)?;
+    cluster.assert_output("service ps -q leap", "")?;
+    let output = cluster.ok("service update --force leap")?;
     ensure!(output.contains("job complete"), "{output}");
-    completes(&pool, "leap", 3)
+    completes(&cluster, "leap", 3)
 }
 
-fn completes(pool: &Pool, job: &str, tasks: usize) -> Result<()> {
+fn completes(cluster: &Cluster, job: &str, tasks: usize) -> Result<()> {
     let line = format!("service ps --format {{{{.CurrentState}}}} {job}");
     wait::until_true(
         &format!("{tasks} tasks of {job}"),
         SETTLE_TIMEOUT * 4,
-        || Ok(pool.ok(&line)?.matches("Complete").count() >= tasks),
+        || Ok(cluster.ok(&line)?.matches("Complete").count() >= tasks),
     )
 }

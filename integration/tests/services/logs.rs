@@ -13,12 +13,12 @@ use crate::{SETTLE_TIMEOUT, create, runs, swarm};
 const LINES: usize = 20_000;
 
 pub(crate) fn with_a_quiet_replica(lab: &Lab) -> Result<()> {
-    let pool = swarm(lab)?;
+    let cluster = swarm(lab)?;
     let script = format!("test $SLOT = 1 && seq {LINES}; sleep 600");
     let options = "--name web --replicas 2 --env SLOT={{.Task.Slot}}";
-    create(&pool, &format!("{options} busybox sh -c '{script}'"))?;
-    runs(&pool, "web", "2/2")?;
-    let mut command = pool.docker().command()?;
+    create(&cluster, &format!("{options} busybox sh -c '{script}'"))?;
+    runs(&cluster, "web", "2/2")?;
+    let mut command = cluster.docker().command()?;
     command.args(["service", "logs", "--follow", "--raw", "web"]);
     let mut client = command.stdout(Stdio::piped()).spawn()?;
     let output = BufReader::new(client.stdout.take().context("no output")?);

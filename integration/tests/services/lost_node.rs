@@ -1,8 +1,8 @@
 //! Volumes and logs of services while a node is lost, and when it is back.
 
 use anyhow::{Result, ensure};
+use integration::cluster::Cluster;
 use integration::lab::Lab;
-use integration::pool::Pool;
 use integration::wait;
 
 use crate::{
@@ -14,13 +14,13 @@ const WRITER: &str =
     "-e NODE={{.Node.Hostname}} busybox sh -c 'echo $NODE >>/data/starts; exec sleep 600'";
 
 /// Waits until the volume of a service's task has seen starts on these nodes.
-fn has_started_on(pool: &Pool, service: &str, nodes: &[&str]) -> Result<()> {
+fn has_started_on(cluster: &Cluster, service: &str, nodes: &[&str]) -> Result<()> {
     wait::until_true(
         &format!("starts of {service} on {nodes:?}"),
         SETTLE_TIMEOUT,
         || {
-            let container = container_of(pool, service)?;
-            pool.assert_output(
+            let container = container_of(cluster, service)?;
+            cluster.assert_output(
                 &format!("exec {container} cat /data/starts"),
                 &nodes.join("\n"),
             )?;
@@ -30,51 +30,51 @@ fn has_started_on(pool: &Pool, service: &str, nodes: &[&str]) -> Result<()> {
 }
 
 pub(crate) fn volumes(lab: &Lab) -> Result<()> {
-    let pool = swarm(lab)?;
+    let cluster = swarm(lab)?;
     let [_, other, home] = [0, 1, 2].map(|at| lab.host(at).name());
-    let allow = |node: &str| pool.ok(&format!("node update --label-add disk=yes {node}"));
+    let allow = |node: &str| cluster.ok(&format!("node update --label-add disk=yes {node}"));
     allow(home)?;
     let mount = "--constraint node.labels.disk==yes --mount target=/data";
-    create(&pool, &format!("--name db {mount},source=db {WRITER}"))?;
+    create(&cluster, &format!("--name db {mount},source=db {WRITER}"))?;
     let own = "volume-label=com.flotilla.volume=per-node";
     create(
-        &pool,
+        &cluster,
         &format!("--name cache {mount},source=cache,{own} {WRITER}"),
     )?;
-    has_started_on(&pool, "db", &[home])?;
-    has_started_on(&pool, "cache", &[home])?;
+    has_started_on(&cluster, "db", &[home])?;
+    has_started_on(&cluster, "cache", &[home])?;
 
     // An empty node would be preferred, were it not for the volume.
     allow(other)?;
-    update(&pool, "--force db")?;
-    has_started_on(&pool, "db", &[home, home])?;
+    update(&cluster, "--force db")?;
+    has_started_on(&cluster, "db", &[home, home])?;
 
     lab.host(2).power_off()?;
-    has_started_on(&pool, "cache", &[other])?;
-    wait_for_task_error(&pool, "db", &format!("node {home} is down"))?;
-    runs(&pool, "db", "0/1")?;
-    ensure!(nodes_of(&pool, "db")? == [home]);
+    has_started_on(&cluster, "cache", &[other])?;
+    wait_for_task_error(&cluster, "db", &format!("node {home} is down"))?;
+    runs(&cluster, "db", "0/1")?;
+    ensure!(nodes_of(&cluster, "db")? == [home]);
 
     lab.host(2).power_on()?;
-    has_started_on(&pool, "db", &[home, home, home])?;
-    ensure!(nodes_of(&pool, "cache")? == [other]);
+    has_started_on(&cluster, "db", &[home, home, home])?;
+    ensure!(nodes_of(&cluster, "cache")? == [other]);
     Ok(())
 }
 
 pub(crate) fn logs(lab: &Lab) -> Result<()> {
-    let pool = swarm(lab)?;
+    let cluster = swarm(lab)?;
     let program = "busybox sh -c 'echo I am $TASK; exec sleep 600'";
     create(
-        &pool,
+        &cluster,
         &format!("--name web --replicas 3 -e TASK={{{{.Task.ID}}}} {program}"),
     )?;
-    runs(&pool, "web", "3/3")?;
+    runs(&cluster, "web", "3/3")?;
     let live = "service ps -q --no-trunc -f desired-state=running web";
-    let first = pool.ok(live)?;
-    let following = pool.on_terminal("service logs -f web")?;
+    let first = cluster.ok(live)?;
+    let following = cluster.on_terminal("service logs -f web")?;
     for task in first.lines() {
         following.expect(&format!("I am {task}"), SETTLE_TIMEOUT)?;
-        pool.assert_output(
+        cluster.assert_output(
             &format!("service logs --raw {task}"),
             &format!("I am {task}"),
         )?;
@@ -84,20 +84,20 @@ pub(crate) fn logs(lab: &Lab) -> Result<()> {
     lab.host(1).cut()?;
     following.expect(&format!("[{lost}] log stream lost"), SETTLE_TIMEOUT)?;
     let next = wait::until("another task", SETTLE_TIMEOUT, || {
-        let now = pool.ok(live)?;
+        let now = cluster.ok(live)?;
         Ok(now
             .lines()
             .find(|task| !first.contains(task))
             .map(str::to_owned))
     })?;
     following.expect(&format!("I am {next}"), SETTLE_TIMEOUT)?;
-    let so_far = pool.ok("service logs --raw web")?;
+    let so_far = cluster.ok("service logs --raw web")?;
     ensure!(so_far.contains(&next), "{so_far}");
 
     lab.host(1).heal()?;
-    pool.wait_until_ready(3)?;
+    cluster.wait_until_ready(3)?;
     let stayed = lab.host(0).docker(&["ps", "-ql"])?;
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "exec {stayed} sh -c 'echo still here >/proc/1/fd/1'"
     ))?;
     following.expect("still here", SETTLE_TIMEOUT)?;

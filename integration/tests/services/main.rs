@@ -34,9 +34,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use integration::cluster::Cluster;
 use integration::harness::{self, Case, case};
 use integration::lab::{Lab, Spec};
-use integration::pool::Pool;
 use integration::wait;
 
 /// Timeout for a service's tasks to converge to its spec.
@@ -197,61 +197,61 @@ fn cases() -> Vec<Case> {
 }
 
 /// Starts a cluster with services enabled.
-fn swarm(lab: &Lab) -> Result<Pool> {
-    let pool = Pool::over(lab)?;
-    let output = pool.ok("swarm init")?;
+fn swarm(lab: &Lab) -> Result<Cluster> {
+    let cluster = Cluster::over(lab)?;
+    let output = cluster.ok("swarm init")?;
     ensure!(output.contains("is now a manager"), "{output}");
-    Ok(pool)
+    Ok(cluster)
 }
 
 /// Waits until `docker service ls` shows this many tasks of a service as running.
-fn runs(pool: &Pool, service: &str, tasks: &str) -> Result<()> {
+fn runs(cluster: &Cluster, service: &str, tasks: &str) -> Result<()> {
     let line = format!("service ls --filter name={service} --format {{{{.Replicas}}}}");
-    pool.wait_for_output(&line, tasks, SETTLE_TIMEOUT)
+    cluster.wait_for_output(&line, tasks, SETTLE_TIMEOUT)
 }
 
 /// Returns the sorted nodes of a service's tasks whose desired state is running.
-fn nodes_of(pool: &Pool, service: &str) -> Result<Vec<String>> {
+fn nodes_of(cluster: &Cluster, service: &str) -> Result<Vec<String>> {
     let line =
         format!("service ps --filter desired-state=running --format {{{{.Node}}}} {service}");
-    let mut nodes: Vec<_> = pool.ok(&line)?.lines().map(str::to_owned).collect();
+    let mut nodes: Vec<_> = cluster.ok(&line)?.lines().map(str::to_owned).collect();
     nodes.sort();
     Ok(nodes)
 }
 
 /// Creates a service whose tasks stop and restart quickly, and does not wait for them.
-fn create(pool: &Pool, rest: &str) -> Result<String> {
+fn create(cluster: &Cluster, rest: &str) -> Result<String> {
     let quick = "--stop-signal KILL --restart-delay 1s";
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "service create -d --no-resolve-image {quick} {rest}"
     ))
 }
 
 /// Changes a service, and does not wait for its tasks.
-fn update(pool: &Pool, rest: &str) -> Result<String> {
-    pool.ok(&format!("service update -d --no-resolve-image {rest}"))
+fn update(cluster: &Cluster, rest: &str) -> Result<String> {
+    cluster.ok(&format!("service update -d --no-resolve-image {rest}"))
 }
 
 /// Returns the newest running container of a service.
-fn container_of(pool: &Pool, service: &str) -> Result<String> {
-    let all = pool.ok(&format!(
+fn container_of(cluster: &Cluster, service: &str) -> Result<String> {
+    let all = cluster.ok(&format!(
         "ps -q -f label=com.docker.swarm.service.name={service}"
     ))?;
     Ok(all.lines().next().context("no task runs")?.to_owned())
 }
 
 /// Waits until `docker service ps` shows this text as the error of a task.
-fn wait_for_task_error(pool: &Pool, service: &str, words: &str) -> Result<()> {
+fn wait_for_task_error(cluster: &Cluster, service: &str, words: &str) -> Result<()> {
     let line = format!("service ps --no-trunc --format {{{{.Error}}}} {service}");
-    wait_for_mention(pool, &line, words)
+    wait_for_mention(cluster, &line, words)
 }
 
-fn wait_for_mention(pool: &Pool, line: &str, words: &str) -> Result<()> {
+fn wait_for_mention(cluster: &Cluster, line: &str, words: &str) -> Result<()> {
     wait::until_true(
         &format!("`docker {line}` to mention {words:?}"),
         SETTLE_TIMEOUT,
         || {
-            let output = pool.ok(line)?;
+            let output = cluster.ok(line)?;
             ensure!(output.contains(words), "it said {output:?}");
             Ok(true)
         },
@@ -259,146 +259,146 @@ fn wait_for_mention(pool: &Pool, line: &str, words: &str) -> Result<()> {
 }
 
 fn full_lifecycle(lab: &Lab) -> Result<()> {
-    let pool = swarm(lab)?;
+    let cluster = swarm(lab)?;
     let create = "service create --no-resolve-image --name web --replicas 3 busybox sleep 600";
-    let output = pool.ok(create)?;
+    let output = cluster.ok(create)?;
     ensure!(output.contains("converged"), "{output}");
-    runs(&pool, "web", "3/3")?;
-    let nodes = nodes_of(&pool, "web")?;
+    runs(&cluster, "web", "3/3")?;
+    let nodes = nodes_of(&cluster, "web")?;
     ensure!(nodes.len() == 3 && nodes[0] != nodes[2], "{nodes:?}");
-    pool.assert_output(
+    cluster.assert_output(
         "service inspect -f '{{.Spec.Name}} {{.Spec.Mode.Replicated.Replicas}}' web",
         "web 3",
     )?;
-    let pretty = pool.ok("service inspect --pretty web")?;
+    let pretty = cluster.ok("service inspect --pretty web")?;
     ensure!(pretty.contains("Replicated"), "{pretty}");
-    pool.assert_error(
+    cluster.assert_error(
         "service create --no-resolve-image --name web busybox",
         "already exists",
     )?;
-    pool.assert_error("service ps nosuch", "nosuch")?;
-    pool.ok("service scale web=5")?;
-    runs(&pool, "web", "5/5")?;
-    pool.ok("service scale web=1")?;
-    runs(&pool, "web", "1/1")?;
-    pool.ok("tag busybox other")?;
-    pool.ok("service update --no-resolve-image --image other web")?;
-    pool.wait_for_output("ps --format {{.Image}}", "other:latest", SETTLE_TIMEOUT)?;
+    cluster.assert_error("service ps nosuch", "nosuch")?;
+    cluster.ok("service scale web=5")?;
+    runs(&cluster, "web", "5/5")?;
+    cluster.ok("service scale web=1")?;
+    runs(&cluster, "web", "1/1")?;
+    cluster.ok("tag busybox other")?;
+    cluster.ok("service update --no-resolve-image --image other web")?;
+    cluster.wait_for_output("ps --format {{.Image}}", "other:latest", SETTLE_TIMEOUT)?;
     let state = "service inspect -f {{.UpdateStatus.State}} web";
-    pool.wait_for_output(state, "completed", SETTLE_TIMEOUT)?;
-    pool.ok("service rollback web")?;
-    pool.wait_for_output("ps --format {{.Image}}", "busybox:latest", SETTLE_TIMEOUT)?;
-    let history = pool.ok("service ps --format {{.Image}} web")?;
+    cluster.wait_for_output(state, "completed", SETTLE_TIMEOUT)?;
+    cluster.ok("service rollback web")?;
+    cluster.wait_for_output("ps --format {{.Image}}", "busybox:latest", SETTLE_TIMEOUT)?;
+    let history = cluster.ok("service ps --format {{.Image}} web")?;
     ensure!(history.lines().count() >= 3, "{history}");
-    pool.assert_output("service rm web", "web")?;
-    pool.assert_output("service ls -q", "")?;
-    pool.wait_for_output("ps -aq", "", SETTLE_TIMEOUT)
+    cluster.assert_output("service rm web", "web")?;
+    cluster.assert_output("service ls -q", "")?;
+    cluster.wait_for_output("ps -aq", "", SETTLE_TIMEOUT)
 }
 
 fn jobs(lab: &Lab) -> Result<()> {
-    let pool = swarm(lab)?;
+    let cluster = swarm(lab)?;
     for mode in ["replicated-job --replicas 3", "global-job"] {
         let create =
             format!("service create --no-resolve-image --name job --mode {mode} busybox true");
-        let output = pool.ok(&create)?;
+        let output = cluster.ok(&create)?;
         ensure!(output.contains("job complete"), "{output}");
-        let output = pool.ok("service update --no-resolve-image --force job")?;
+        let output = cluster.ok("service update --no-resolve-image --force job")?;
         ensure!(output.contains("job complete"), "{output}");
-        pool.ok("service rm job")?;
+        cluster.ok("service rm job")?;
     }
     Ok(())
 }
 
 fn off(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
-    pool.assert_error("service ls", "This node is not a swarm manager")?;
-    pool.assert_error(
+    let cluster = Cluster::over(lab)?;
+    cluster.assert_error("service ls", "This node is not a swarm manager")?;
+    cluster.assert_error(
         "swarm init --default-addr-pool 10.0.0.0/30",
         "must be a subnet from /8",
     )?;
-    pool.ok("swarm init --default-addr-pool 10.192.0.0/12")?;
-    pool.ok("network create -d overlay wide")?;
-    pool.assert_output(
+    cluster.ok("swarm init --default-addr-pool 10.192.0.0/12")?;
+    cluster.ok("network create -d overlay wide")?;
+    cluster.assert_output(
         "network inspect -f '{{(index .IPAM.Config 0).Subnet}}' wide",
         "10.192.0.0/18",
     )?;
-    pool.ok("network rm wide")?;
-    pool.assert_output(
+    cluster.ok("network rm wide")?;
+    cluster.assert_output(
         "info -f '{{.Swarm.LocalNodeState}} {{.Swarm.ControlAvailable}}'",
         "active true",
     )?;
-    pool.assert_error("swarm init", "already part of a swarm")?;
-    pool.assert_output("service ls -q", "")?;
-    pool.ok("service create --no-resolve-image --detach --name web busybox sleep 600")?;
-    runs(&pool, "web", "1/1")?;
-    pool.assert_error("swarm leave", "--force")?;
-    pool.ok("swarm leave --force")?;
-    pool.assert_error("service ls", "This node is not a swarm manager")?;
-    pool.wait_for_output("ps -aq", "", SETTLE_TIMEOUT)
+    cluster.assert_error("swarm init", "already part of a swarm")?;
+    cluster.assert_output("service ls -q", "")?;
+    cluster.ok("service create --no-resolve-image --detach --name web busybox sleep 600")?;
+    runs(&cluster, "web", "1/1")?;
+    cluster.assert_error("swarm leave", "--force")?;
+    cluster.ok("swarm leave --force")?;
+    cluster.assert_error("service ls", "This node is not a swarm manager")?;
+    cluster.wait_for_output("ps -aq", "", SETTLE_TIMEOUT)
 }
 
 fn for_good(lab: &Lab) -> Result<()> {
-    let pool = Pool::of(&lab.endpoints(), &["--services=on"])?;
-    pool.wait_for_output(
+    let cluster = Cluster::of(&lab.endpoints(), &["--services=on"])?;
+    cluster.wait_for_output(
         "info -f {{.Swarm.LocalNodeState}}",
         "active",
         SETTLE_TIMEOUT,
     )?;
-    pool.assert_error("swarm init", "already part of a swarm")?;
-    pool.assert_error("swarm leave --force", "--services=on")?;
+    cluster.assert_error("swarm init", "already part of a swarm")?;
+    cluster.assert_error("swarm leave --force", "--services=on")?;
     let events = |kind: &str| format!("events --since 10m --until 0s -f type={kind}");
     for kind in ["secret", "config"] {
-        let id = pool
+        let id = cluster
             .run_with(&format!("{kind} create it -"), b"data")?
             .ok()?;
         wait_for_mention(
-            &pool,
+            &cluster,
             &events(kind),
             &format!("{kind} create {id} (name=it)"),
         )?;
-        pool.ok(&format!("{kind} rm it"))?;
+        cluster.ok(&format!("{kind} rm it"))?;
         wait_for_mention(
-            &pool,
+            &cluster,
             &events(kind),
             &format!("{kind} remove {id} (name=it)"),
         )?;
     }
     let node = lab.host(1).name();
-    pool.ok(&format!("node update --availability pause {node}"))?;
+    cluster.ok(&format!("node update --availability pause {node}"))?;
     let change = format!("availability.new=pause, availability.old=active, name={node}");
-    wait_for_mention(&pool, &events("node"), &change)
+    wait_for_mention(&cluster, &events("node"), &change)
 }
 
 fn nodes(lab: &Lab) -> Result<()> {
-    let pool = swarm(lab)?;
+    let cluster = swarm(lab)?;
     for host in lab.hosts() {
         let line = format!("node inspect -f {{{{.Status.State}}}} {}", host.name());
-        pool.assert_output(&line, "ready")?;
+        cluster.assert_output(&line, "ready")?;
     }
-    let own = pool.ok("node inspect -f {{.ManagerStatus.Leader}} self")?;
+    let own = cluster.ok("node inspect -f {{.ManagerStatus.Leader}} self")?;
     ensure!(own == "true", "{own}");
-    pool.ok(
+    cluster.ok(
         "service create --no-resolve-image --detach --name all --mode global busybox sleep 600",
     )?;
-    runs(&pool, "all", "3/3")?;
+    runs(&cluster, "all", "3/3")?;
     let host = lab.host(1).name();
-    pool.ok(&format!("node update --label-add tier=one {host}"))?;
-    pool.assert_output(
+    cluster.ok(&format!("node update --label-add tier=one {host}"))?;
+    cluster.assert_output(
         &format!("node inspect -f {{{{.Spec.Labels.tier}}}} {host}"),
         "one",
     )?;
-    pool.ok(&format!("node update --availability drain {host}"))?;
-    runs(&pool, "all", "2/2")?;
-    pool.ok(&format!("node update --availability active {host}"))?;
-    runs(&pool, "all", "3/3")?;
-    let of_node = pool.ok(&format!("node ps --format {{{{.Name}}}} {host}"))?;
+    cluster.ok(&format!("node update --availability drain {host}"))?;
+    runs(&cluster, "all", "2/2")?;
+    cluster.ok(&format!("node update --availability active {host}"))?;
+    runs(&cluster, "all", "3/3")?;
+    let of_node = cluster.ok(&format!("node ps --format {{{{.Name}}}} {host}"))?;
     ensure!(of_node.contains("all."), "{of_node}");
     let constraint = "--constraint node.labels.tier==one";
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "service create --no-resolve-image --detach --name one --replicas 2 {constraint} busybox sleep 600"
     ))?;
-    runs(&pool, "one", "2/2")?;
-    let nodes = nodes_of(&pool, "one")?;
+    runs(&cluster, "one", "2/2")?;
+    let nodes = nodes_of(&cluster, "one")?;
     ensure!(nodes == [host, host], "{nodes:?}");
     Ok(())
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use integration::cluster::Cluster;
 use integration::lab::{Host, HostSpec, Lab, Spec};
-use integration::pool::Pool;
 use integration::{http, wait};
 
 use crate::connectivity::free_port;
@@ -15,8 +15,8 @@ const CREATE: &str = "service create -d --no-resolve-image";
 const GRACEFUL: &str = r#"busybox sh -c 'trap "exit 0" TERM; sleep 600 & wait'"#;
 
 /// Returns the states of a service's tasks, sorted.
-fn states(pool: &Pool, service: &str) -> Result<Vec<String>> {
-    let listed = pool.ok(&format!(
+fn states(cluster: &Cluster, service: &str) -> Result<Vec<String>> {
+    let listed = cluster.ok(&format!(
         "service ps --format {{{{.CurrentState}}}} {service}"
     ))?;
     let states = listed.lines().filter_map(|line| line.split(' ').next());
@@ -25,12 +25,12 @@ fn states(pool: &Pool, service: &str) -> Result<Vec<String>> {
     Ok(states)
 }
 
-fn until_states(pool: &Pool, service: &str, expected: &[&str]) -> Result<()> {
+fn until_states(cluster: &Cluster, service: &str, expected: &[&str]) -> Result<()> {
     wait::until_true(
         &format!("{service} to be {expected:?}"),
         SETTLE_TIMEOUT,
         || {
-            let states = states(pool, service)?;
+            let states = states(cluster, service)?;
             ensure!(states == expected, "its tasks are {states:?}");
             Ok(true)
         },
@@ -38,77 +38,77 @@ fn until_states(pool: &Pool, service: &str, expected: &[&str]) -> Result<()> {
 }
 
 pub(crate) fn engine_restart(lab: &Lab) -> Result<()> {
-    let (mut pool, host) = (swarm(lab)?, lab.host(0));
+    let (mut cluster, host) = (swarm(lab)?, lab.host(0));
     let here = format!("--constraint node.hostname=={}", host.name());
     let create = format!("{CREATE} {here} --restart-condition on-failure");
-    pool.ok(&format!("{create} --name web {GRACEFUL}"))?;
-    pool.ok(&format!("{create} --name agent --mode global {GRACEFUL}"))?;
-    pool.ok(&format!(
+    cluster.ok(&format!("{create} --name web {GRACEFUL}"))?;
+    cluster.ok(&format!("{create} --name agent --mode global {GRACEFUL}"))?;
+    cluster.ok(&format!(
         "{create} --name job --mode replicated-job {GRACEFUL}"
     ))?;
-    pool.ok(&format!("{create} --name done busybox true"))?;
-    let all_are = |pool: &Pool, expected: &[&str]| {
+    cluster.ok(&format!("{create} --name done busybox true"))?;
+    let all_are = |cluster: &Cluster, expected: &[&str]| {
         for service in ["web", "agent", "job"] {
-            until_states(pool, service, expected)?;
+            until_states(cluster, service, expected)?;
             // Its program has to handle the signal before the engine sends it.
-            let top = format!("top {}", container_of(pool, service)?);
+            let top = format!("top {}", container_of(cluster, service)?);
             wait::until_true("the signal handler", SETTLE_TIMEOUT, || {
-                Ok(pool.ok(&top)?.lines().count() > 2)
+                Ok(cluster.ok(&top)?.lines().count() > 2)
             })?;
         }
-        until_states(pool, "done", &["Complete"])
+        until_states(cluster, "done", &["Complete"])
     };
     // The cluster restarts the exclusive container, and must match how the engine treats the other.
     let plain = format!(
         "run -d --restart on-failure -e constraint:node=={}",
         host.name()
     );
-    pool.ok(&format!("{plain} --name plain {GRACEFUL}"))?;
-    pool.ok(&format!(
+    cluster.ok(&format!("{plain} --name plain {GRACEFUL}"))?;
+    cluster.ok(&format!(
         "{plain} --name only -l com.flotilla.exclusive=true {GRACEFUL}"
     ))?;
-    all_are(&pool, &["Running"])?;
+    all_are(&cluster, &["Running"])?;
 
     host.stop_engine()?;
     host.start_engine()?;
-    all_are(&pool, &["Running", "Shutdown"])?;
-    wait_for_task_error(&pool, "web", "was restarted")?;
+    all_are(&cluster, &["Running", "Shutdown"])?;
+    wait_for_task_error(&cluster, "web", "was restarted")?;
     let ends = "inspect -f '{{.State.Status}} {{.State.ExitCode}}' plain only";
-    pool.assert_output(ends, "exited 0\nexited 0")?;
+    cluster.assert_output(ends, "exited 0\nexited 0")?;
 
-    pool.manager.stop()?;
+    cluster.manager.stop()?;
     host.stop_engine()?;
     host.start_engine()?;
-    pool.manager.start_again()?;
-    all_are(&pool, &["Running", "Shutdown", "Shutdown"])
+    cluster.manager.start_again()?;
+    all_are(&cluster, &["Running", "Shutdown", "Shutdown"])
 }
 
 /// Docker 20.10 keeps serving open connections while it stops its containers.
 pub(crate) fn old_engine_restart(_: &Lab) -> Result<()> {
     let lab = Lab::start(&Spec::default().and(HostSpec::old()))?;
-    let pool = swarm(&lab)?;
-    pool.ok(&format!(
+    let cluster = swarm(&lab)?;
+    cluster.ok(&format!(
         "{CREATE} --restart-condition on-failure --name web {GRACEFUL}"
     ))?;
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "{CREATE} --restart-condition on-failure --name done busybox true"
     ))?;
     // This one ignores SIGTERM, so the shutdown takes a while.
-    pool.ok("run -d --stop-timeout 3 busybox sleep 600")?;
-    until_states(&pool, "web", &["Running"])?;
-    until_states(&pool, "done", &["Complete"])?;
+    cluster.ok("run -d --stop-timeout 3 busybox sleep 600")?;
+    until_states(&cluster, "web", &["Running"])?;
+    until_states(&cluster, "done", &["Complete"])?;
     lab.host(0).stop_engine()?;
     lab.host(0).start_engine()?;
-    until_states(&pool, "web", &["Running", "Shutdown"])?;
-    until_states(&pool, "done", &["Complete"])
+    until_states(&cluster, "web", &["Running", "Shutdown"])?;
+    until_states(&cluster, "done", &["Complete"])
 }
 
 pub(crate) fn added_again(lab: &Lab) -> Result<()> {
-    let (pool, host) = (swarm(lab)?, lab.host(1));
+    let (cluster, host) = (swarm(lab)?, lab.host(1));
     let name = host.name();
-    pool.ok("network create -d overlay back")?;
+    cluster.ok("network create -d overlay back")?;
     let writer = r#"busybox sh -c 'trap "sleep 1; echo stop >>/data/log; exit" TERM; echo start >>/data/log; sleep 600 & wait'"#;
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "{CREATE} --name db --network back --constraint node.hostname=={name} --mount source=db,target=/data {writer}"
     ))?;
     let has_logged = |expected: &str| {
@@ -116,17 +116,19 @@ pub(crate) fn added_again(lab: &Lab) -> Result<()> {
             &format!("the log to be {expected:?}"),
             SETTLE_TIMEOUT,
             || {
-                let read = format!("exec {} cat /data/log", container_of(&pool, "db")?);
-                pool.assert_output(&read, expected).map(|()| true)
+                let read = format!("exec {} cat /data/log", container_of(&cluster, "db")?);
+                cluster.assert_output(&read, expected).map(|()| true)
             },
         )
     };
     has_logged("start")?;
-    pool.flotilla(&format!("node rm --force {name}"))?.ok()?;
-    wait_for_task_error(&pool, "db", "no node fits")?;
-    pool.flotilla(&format!("node add {}", host.tcp()))?.ok()?;
+    cluster.flotilla(&format!("node rm --force {name}"))?.ok()?;
+    wait_for_task_error(&cluster, "db", "no node fits")?;
+    cluster
+        .flotilla(&format!("node add {}", host.tcp()))?
+        .ok()?;
     has_logged("start\nstop\nstart")?;
-    runs(&pool, "db", "1/1")
+    runs(&cluster, "db", "1/1")
 }
 
 /// Replaces a host's IP address until it is dropped.
@@ -161,50 +163,50 @@ impl Drop for Renumbered<'_> {
 }
 
 pub(crate) fn new_endpoint(lab: &Lab) -> Result<()> {
-    let (mut pool, host) = (swarm(lab)?, lab.host(1));
+    let (mut cluster, host) = (swarm(lab)?, lab.host(1));
     let name = host.name();
-    pool.ok("network create -d overlay --attachable back")?;
+    cluster.ok("network create -d overlay --attachable back")?;
     let port = free_port()?;
     let server = "busybox sh -c 'echo hello >/data/index.html; exec httpd -f -p 80 -h /data'";
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "{CREATE} --stop-signal KILL --name web --network back -p {port}:80 --constraint node.hostname=={name} \
          --mount source=web,target=/data {server}"
     ))?;
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "run -d --stop-signal KILL --name client --network back -e constraint:node=={} busybox sleep 600",
         lab.host(0).name()
     ))?;
-    runs(&pool, "web", "1/1")?;
-    let task = container_of(&pool, "web")?;
-    let identity = |pool: &Pool| {
-        let node = pool.ok(&format!("node inspect -f {{{{.ID}}}} {name}"))?;
-        let started = pool.ok(&format!("inspect -f {{{{.State.StartedAt}}}} {task}"))?;
+    runs(&cluster, "web", "1/1")?;
+    let task = container_of(&cluster, "web")?;
+    let identity = |cluster: &Cluster| {
+        let node = cluster.ok(&format!("node inspect -f {{{{.ID}}}} {name}"))?;
+        let started = cluster.ok(&format!("inspect -f {{{{.State.StartedAt}}}} {task}"))?;
         Ok::<_, anyhow::Error>((node, started))
     };
-    let before = identity(&pool)?;
+    let before = identity(&cluster)?;
 
     let update = format!("node update {name} --endpoint");
-    let error_text = pool
+    let error_text = cluster
         .flotilla(&format!("{update} {}", lab.host(2).tcp()))?
         .error_text()?;
     ensure!(error_text.contains("it is another engine"), "{error_text}");
     let moved = Renumbered::new(host)?;
     let endpoint = host.tcp().replace(host.address(), &moved.address);
-    let error_text = pool
+    let error_text = cluster
         .flotilla(&format!("node add {endpoint}"))?
         .error_text()?;
     ensure!(
         error_text.contains(&format!("{update} {endpoint}")),
         "{error_text}"
     );
-    pool.flotilla(&format!("{update} {endpoint}"))?.ok()?;
+    cluster.flotilla(&format!("{update} {endpoint}"))?.ok()?;
 
-    let has_followed = |pool: &Pool| {
-        pool.assert_output(
+    let has_followed = |cluster: &Cluster| {
+        cluster.assert_output(
             &format!("node inspect -f {{{{.Status.Addr}}}} {name}"),
             &moved.address,
         )?;
-        pool.wait_for_output(
+        cluster.wait_for_output(
             "exec client timeout 2 wget -qO- web",
             "hello",
             SETTLE_TIMEOUT,
@@ -218,20 +220,20 @@ pub(crate) fn new_endpoint(lab: &Lab) -> Result<()> {
             Ok(reply.text().trim() == "hello")
         })?;
         ensure!(
-            identity(pool)? == before,
+            identity(cluster)? == before,
             "the node or its task was replaced"
         );
-        until_states(pool, "web", &["Running"])
+        until_states(cluster, "web", &["Running"])
     };
-    has_followed(&pool)?;
+    has_followed(&cluster)?;
     // Its `--engine` flags still name the former endpoint.
-    pool.manager.stop()?;
-    pool.manager.start_again()?;
-    pool.wait_until_ready(3)?;
-    let nodes = pool.flotilla("node ls")?.ok()?;
+    cluster.manager.stop()?;
+    cluster.manager.start_again()?;
+    cluster.wait_until_ready(3)?;
+    let nodes = cluster.flotilla("node ls")?.ok()?;
     ensure!(
         nodes.lines().count() == 4 && !nodes.contains("joining"),
         "{nodes}"
     );
-    has_followed(&pool)
+    has_followed(&cluster)
 }

@@ -32,15 +32,15 @@ fn exchange(port: u16, request: &str) -> Result<String> {
 }
 
 pub(crate) fn http1(lab: &Lab) -> Result<()> {
-    let (pool, port, raw) = (swarm(lab)?, free_port()?, free_port()?);
+    let (cluster, port, raw) = (swarm(lab)?, free_port()?, free_port()?);
     create(
-        &pool,
+        &cluster,
         &format!(
             "--name web -p {port}:80 -p {raw}:80 -l com.flotilla.http={port} \
              -l 'com.flotilla.route=Bücher.test., /' -l com.flotilla.trusted-proxies=127.0.0.8/30 {IDLE}"
         ),
     )?;
-    let backend = Backend::of_service(lab, &pool, "web")?;
+    let backend = Backend::of_service(lab, &cluster, "web")?;
     backend.tcp(80, backend::http1)?;
     gets(&format!("127.0.0.1:{port}"), "received 0")?;
     let many: String = (0..500).map(|it| format!("X-{it}: 1\r\n")).collect();
@@ -104,7 +104,7 @@ pub(crate) fn http1(lab: &Lab) -> Result<()> {
     }
     // Only the international name is left. A trusted proxy that has terminated TLS is not redirected.
     update(
-        &pool,
+        &cluster,
         "--label-add com.flotilla.route=Bücher.test. --label-add com.flotilla.tls=secret:none web",
     )?;
     let site = format!("-i -H Host:xn--bcher-kva.test 127.0.0.1:{port}");
@@ -165,12 +165,12 @@ async fn call_grpc(port: u16) -> Result<()> {
 }
 
 pub(crate) fn http2(lab: &Lab) -> Result<()> {
-    let (pool, port) = (swarm(lab)?, free_port()?);
+    let (cluster, port) = (swarm(lab)?, free_port()?);
     create(
-        &pool,
+        &cluster,
         &format!("--name rpc -p {port}:80 -l com.flotilla.http=Yes {IDLE}"),
     )?;
-    let backend = Backend::of_service(lab, &pool, "rpc")?;
+    let backend = Backend::of_service(lab, &cluster, "rpc")?;
     backend.tcp(80, echo_http2)?;
     backend
         .runtime
@@ -178,7 +178,10 @@ pub(crate) fn http2(lab: &Lab) -> Result<()> {
     // Other requests use HTTP/2 only with the label.
     let post = format!("-i -d hello 127.0.0.1:{port}/x");
     gets(&post, "502 Bad Gateway")?;
-    update(&pool, "--label-add com.flotilla.backend-protocol=H2C rpc")?;
+    update(
+        &cluster,
+        "--label-add com.flotilla.backend-protocol=H2C rpc",
+    )?;
     gets(&post, "\r\n\r\nhello")?;
     gets(
         &format!("-i 127.0.0.1:{port}/x"),
@@ -188,12 +191,12 @@ pub(crate) fn http2(lab: &Lab) -> Result<()> {
 
 /// Takes two minutes, since it must outlast every timeout for idle clients.
 pub(crate) fn slow_download(lab: &Lab) -> Result<()> {
-    let (pool, port) = (swarm(lab)?, free_port()?);
+    let (cluster, port) = (swarm(lab)?, free_port()?);
     create(
-        &pool,
+        &cluster,
         &format!("--name web -p {port}:80 -l com.flotilla.http=true {IDLE}"),
     )?;
-    let backend = Backend::of_service(lab, &pool, "web")?;
+    let backend = Backend::of_service(lab, &cluster, "web")?;
     backend.tcp(80, backend::http1)?;
     gets(&format!("127.0.0.1:{port}"), "received 0")?;
     let options = "--http2-prior-knowledge --limit-rate 100k --max-time 300";

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use integration::client::Docker;
+use integration::cluster::words;
 use integration::lab::{Host, Lab};
 use integration::managers::Managers;
-use integration::pool::words;
 use integration::wait;
 
 use crate::SETTLE_TIMEOUT;

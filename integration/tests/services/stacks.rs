@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use integration::cluster::Cluster;
 use integration::lab::Lab;
-use integration::pool::Pool;
 use integration::wait;
 
 use crate::{SETTLE_TIMEOUT, container_of, runs, swarm, wait_for_task_error};
@@ -47,61 +47,64 @@ const NEEDED: &str = "  migrate:
 ";
 
 /// Deploys this file as the stack `shop`.
-fn deploy(pool: &Pool, file: &str) -> Result<String> {
+fn deploy(cluster: &Cluster, file: &str) -> Result<String> {
     let dir = tempfile::tempdir().context("no directory for temporary files")?;
     let path = dir.path().join("stack.yaml");
     std::fs::write(&path, file)?;
     let path = path.display();
-    pool.ok(&format!(
+    cluster.ok(&format!(
         "stack deploy --prune --detach=true --resolve-image never -c {path} shop"
     ))
 }
 
 /// Returns the containers of the stack, sorted.
-fn containers(pool: &Pool) -> Result<Vec<String>> {
-    let all = pool.ok("ps -q --filter label=com.docker.stack.namespace=shop")?;
+fn containers(cluster: &Cluster) -> Result<Vec<String>> {
+    let all = cluster.ok("ps -q --filter label=com.docker.stack.namespace=shop")?;
     let mut all: Vec<_> = all.lines().map(str::to_owned).collect();
     all.sort();
     Ok(all)
 }
 
 pub(crate) fn full_lifecycle(lab: &Lab) -> Result<()> {
-    let pool = swarm(lab)?;
-    deploy(&pool, FILE)?;
-    runs(&pool, "shop_web", "2/2")?;
-    runs(&pool, "shop_db", "1/1")?;
-    pool.assert_output("stack ls --format '{{.Name}} {{.Services}}'", "shop 2")?;
-    let services = pool.ok("stack services --format {{.Name}} shop")?;
+    let cluster = swarm(lab)?;
+    deploy(&cluster, FILE)?;
+    runs(&cluster, "shop_web", "2/2")?;
+    runs(&cluster, "shop_db", "1/1")?;
+    cluster.assert_output("stack ls --format '{{.Name}} {{.Services}}'", "shop 2")?;
+    let services = cluster.ok("stack services --format {{.Name}} shop")?;
     ensure!(services.contains("shop_db"), "{services}");
-    let tasks = pool.ok("stack ps --format {{.Name}} shop")?;
+    let tasks = cluster.ok("stack ps --format {{.Name}} shop")?;
     ensure!(tasks.lines().count() == 3, "{tasks}");
-    let web = containers(&pool)?;
+    let web = containers(&cluster)?;
     wait::until_true("web to have read from db", SETTLE_TIMEOUT, || {
-        let first = pool.ok("ps -q --filter name=shop_web.1")?;
-        let output = pool.run(&format!("exec {first} wget -qO- localhost"))?;
+        let first = cluster.ok("ps -q --filter name=shop_web.1")?;
+        let output = cluster.run(&format!("exec {first} wget -qO- localhost"))?;
         Ok(output.stdout.trim() == "data")
     })?;
     // Unchanged services are not restarted.
-    deploy(&pool, FILE)?;
+    deploy(&cluster, FILE)?;
     std::thread::sleep(Duration::from_secs(3));
-    ensure!(containers(&pool)? == web, "an unchanged stack was replaced");
-    deploy(&pool, &FILE.replace("TIER: one", "TIER: two"))?;
+    ensure!(
+        containers(&cluster)? == web,
+        "an unchanged stack was replaced"
+    );
+    deploy(&cluster, &FILE.replace("TIER: one", "TIER: two"))?;
     wait::until_true("only db to be replaced", SETTLE_TIMEOUT, || {
-        let now = containers(&pool)?;
+        let now = containers(&cluster)?;
         let same = now.iter().filter(|id| web.contains(id)).count();
         Ok(now.len() == 3 && same == 2)
     })?;
     // Remove the stack and redeploy it immediately.
-    pool.ok("stack rm --detach=true shop")?;
-    deploy(&pool, FILE)?;
-    runs(&pool, "shop_web", "2/2")?;
-    pool.ok("stack rm shop")?;
-    pool.wait_for_output("network ls -q --filter name=shop", "", SETTLE_TIMEOUT)?;
-    pool.wait_for_output("ps -aq", "", SETTLE_TIMEOUT)
+    cluster.ok("stack rm --detach=true shop")?;
+    deploy(&cluster, FILE)?;
+    runs(&cluster, "shop_web", "2/2")?;
+    cluster.ok("stack rm shop")?;
+    cluster.wait_for_output("network ls -q --filter name=shop", "", SETTLE_TIMEOUT)?;
+    cluster.wait_for_output("ps -aq", "", SETTLE_TIMEOUT)
 }
 
 pub(crate) fn in_order(lab: &Lab) -> Result<()> {
-    let pool = swarm(lab)?;
+    let cluster = swarm(lab)?;
     let label = "com.flotilla.depends-on";
     for (option, why) in [
         (format!("--label {label}=db:well"), "must be a list"),
@@ -109,33 +112,37 @@ pub(crate) fn in_order(lab: &Lab) -> Result<()> {
         (format!("--label {label}=it"), "the service itself"),
         (format!("--container-label {label}=db"), "deploy.labels"),
     ] {
-        pool.assert_error(
+        cluster.assert_error(
             &format!("service create -d --no-resolve-image --name it {option} busybox"),
             why,
         )?;
     }
-    deploy(&pool, ORDERED)?;
-    wait_for_task_error(&pool, "shop_web", "waits for service shop_db to be created")?;
-    deploy(&pool, &format!("{ORDERED}{NEEDED}"))?;
+    deploy(&cluster, ORDERED)?;
+    wait_for_task_error(
+        &cluster,
+        "shop_web",
+        "waits for service shop_db to be created",
+    )?;
+    deploy(&cluster, &format!("{ORDERED}{NEEDED}"))?;
     for (needed, waiting, state) in [
         ("shop_db", "shop_migrate", "be healthy"),
         ("shop_migrate", "shop_web", "complete"),
     ] {
         let container = wait::until(needed, SETTLE_TIMEOUT, || {
-            container_of(&pool, needed).map(Some)
+            container_of(&cluster, needed).map(Some)
         })?;
-        wait_for_task_error(&pool, waiting, &format!("{needed} to {state}"))?;
-        pool.assert_output(&format!("ps -aq -f name={waiting}"), "")?;
-        pool.ok(&format!("exec -d {container} touch /go"))?;
+        wait_for_task_error(&cluster, waiting, &format!("{needed} to {state}"))?;
+        cluster.assert_output(&format!("ps -aq -f name={waiting}"), "")?;
+        cluster.ok(&format!("exec -d {container} touch /go"))?;
     }
-    runs(&pool, "shop_web", "1/1")?;
-    let web = container_of(&pool, "shop_web")?;
-    deploy(&pool, ORDERED)?;
-    pool.assert_output("stack services --format {{.Name}} shop", "shop_web")?;
-    pool.wait_for_output("ps -aq", &web, SETTLE_TIMEOUT)?;
+    runs(&cluster, "shop_web", "1/1")?;
+    let web = container_of(&cluster, "shop_web")?;
+    deploy(&cluster, ORDERED)?;
+    cluster.assert_output("stack services --format {{.Name}} shop", "shop_web")?;
+    cluster.wait_for_output("ps -aq", &web, SETTLE_TIMEOUT)?;
     // A restart does not wait for dependencies.
-    pool.ok(&format!("kill {web}"))?;
+    cluster.ok(&format!("kill {web}"))?;
     wait::until_true("another task", SETTLE_TIMEOUT, || {
-        Ok(container_of(&pool, "shop_web")? != web)
+        Ok(container_of(&cluster, "shop_web")? != web)
     })
 }

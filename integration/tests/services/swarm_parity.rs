@@ -3,8 +3,8 @@
 
 use anyhow::{Result, ensure};
 use integration::client::{Docker, Output};
+use integration::cluster::{Cluster, words};
 use integration::lab::Lab;
-use integration::pool::{Pool, words};
 
 /// Commands with the same output on both sides, in this order.
 const SAME: &[&str] = &[
@@ -108,7 +108,7 @@ fn without_kind(text: &str) -> String {
 
 pub(crate) fn agrees(lab: &Lab) -> Result<()> {
     let engine = lab.host(2).client();
-    let actual = Pool::of(&lab.endpoints()[..1], &[])?;
+    let actual = Cluster::of(&lab.endpoints()[..1], &[])?;
     engine
         .run(&["swarm", "init", "--advertise-addr", "127.0.0.1"])?
         .ok()?;
@@ -119,7 +119,7 @@ pub(crate) fn agrees(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-fn compare(actual: &Pool, engine: &Docker) -> Result<Vec<String>> {
+fn compare(actual: &Cluster, engine: &Docker) -> Result<Vec<String>> {
     actual.ok("swarm init")?;
     let mut differences = Vec::new();
     for line in SAME {

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use integration::cluster::words;
 use integration::lab::Lab;
 use integration::managers::Managers;
-use integration::pool::words;
 use integration::wait;
 
 use crate::SETTLE_TIMEOUT;

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use anyhow::{Context, Result, anyhow, ensure};
+use integration::cluster::{Cluster, words};
 use integration::lab::Lab;
 use integration::managers::Managers;
-use integration::pool::{Pool, words};
 use integration::{http, images, install, wait};
 
 use crate::clients::{Clients, Pace};
@@ -49,33 +49,33 @@ pub(crate) fn gets(line: &str, expected: &str) -> Result<()> {
 
 pub(crate) fn routes(lab: &Lab) -> Result<()> {
     lab.each(images::nginx)?;
-    let (pool, port) = (swarm(lab)?, free_port()?);
+    let (cluster, port) = (swarm(lab)?, free_port()?);
     let routed = |route: &str| format!("-p {port}:80 -l com.flotilla.route={route}");
     let at = |rest: &str| format!("--connect-to ::127.0.0.1:{port} {rest}");
     create(
-        &pool,
+        &cluster,
         &format!(
             "--name web --replicas 3 --hostname web{{{{.Task.Slot}}}} {} nginx",
             routed("a.test")
         ),
     )?;
     create(
-        &pool,
+        &cluster,
         &format!(
             "--name api --hostname api {} nginx",
             routed("a.test/api,*.b.test")
         ),
     )?;
     create(
-        &pool,
+        &cluster,
         &format!(
             "--name echo {} -e 'ECHO={ECHO}' busybox sh -c 'echo \"$ECHO\" >/echo; exec nc -ll -p 80 -e sh /echo'",
             routed("echo")
         ),
     )?;
     let other = |rest: &str| format!("service create -d --no-resolve-image {rest} nginx");
-    pool.assert_error(&other(&routed("A.test/api/")), "in use by service api")?;
-    pool.assert_error(&other(&format!("-p {port}:80")), "is already in use")?;
+    cluster.assert_error(&other(&routed("A.test/api/")), "in use by service api")?;
+    cluster.assert_error(&other(&format!("-p {port}:80")), "is already in use")?;
     wait::until_true(
         "one connection to lead to all tasks",
         SETTLE_TIMEOUT,
@@ -94,10 +94,10 @@ pub(crate) fn routes(lab: &Lab) -> Result<()> {
         "a.test /seen?x 127.0.0.1 http ",
     )?;
     carries_files(&at("-H Transfer-Encoding:chunked"), &at(""), "x.b.test")?;
-    streams_pass_and_are_counted(&pool, port)?;
-    pool.ok("service scale -d api=0")?;
+    streams_pass_and_are_counted(&cluster, port)?;
+    cluster.ok("service scale -d api=0")?;
     gets(&at("-i a.test/api"), "503 Service Unavailable")?;
-    pool.ok("service rm api")?;
+    cluster.ok("service rm api")?;
     gets(&at("a.test/api"), "here\nweb")?;
     // A request sent to an unreachable host over an existing connection is retried on another task.
     let to_all = at("-f --fail-early a.test/[1-6]");
@@ -125,8 +125,8 @@ pub(crate) fn carries_files(up: &str, down: &str, site: &str) -> Result<()> {
     Ok(())
 }
 
-fn streams_pass_and_are_counted(pool: &Pool, port: u16) -> Result<()> {
-    runs(pool, "echo", "1/1")?;
+fn streams_pass_and_are_counted(cluster: &Cluster, port: u16) -> Result<()> {
+    runs(cluster, "echo", "1/1")?;
     let address = format!("127.0.0.1:{port}");
     let (mut socket, mut stream) = (connect(&address)?, connect(&address)?);
     let upgrade =
@@ -142,7 +142,7 @@ fn streams_pass_and_are_counted(pool: &Pool, port: u16) -> Result<()> {
         let line = format!("flotilla_service_{name}{{service=\"echo\"}} {count}");
         wait::until_true(&line, SETTLE_TIMEOUT, || {
             Ok(
-                http::get(&pool.manager.unix(), "/metrics?usage=0", SETTLE_TIMEOUT)?
+                http::get(&cluster.manager.unix(), "/metrics?usage=0", SETTLE_TIMEOUT)?
                     .text()
                     .contains(&line),
             )
@@ -240,7 +240,7 @@ pub(crate) fn stay(addresses: &[String], pause: Duration, is_over: &AtomicBool) 
 
 pub(crate) fn proxy_protocol(lab: &Lab) -> Result<()> {
     lab.each(images::nginx)?;
-    let (pool, port) = (swarm(lab)?, free_port()?);
+    let (cluster, port) = (swarm(lab)?, free_port()?);
     let is_seen_at = |server: &str| {
         gets(
             &format!("--interface 127.0.0.9 {server}:{port}"),
@@ -249,27 +249,27 @@ pub(crate) fn proxy_protocol(lab: &Lab) -> Result<()> {
     };
     let has_v6 = std::net::TcpListener::bind("[::1]:0").is_ok();
     for version in ["v1", "v2"] {
-        pool.run("service rm v1")?;
+        cluster.run("service rm v1")?;
         create(
-            &pool,
+            &cluster,
             &format!(
                 "--name {version} -p {port}:81 -l com.flotilla.proxy-protocol={version} nginx"
             ),
         )?;
-        runs(&pool, version, "1/1")?;
+        runs(&cluster, version, "1/1")?;
         is_seen_at("127.0.0.1")?;
         if has_v6 {
             gets(&format!("-g [::1]:{port}"), &format!("::1 ::1 {port}"))?;
         }
     }
-    let task = container_of(&pool, "v2")?;
-    let host = lab.host_named(&pool.node_of(&task)?)?;
+    let task = container_of(&cluster, "v2")?;
+    let host = lab.host_named(&cluster.node_of(&task)?)?;
     let bound = host.docker(&["port", &task, "81"])?;
     ensure!(
         bound.starts_with(host.address()) && bound.lines().count() == 1,
         "{bound}"
     );
-    update(&pool, "--label-add com.flotilla.listen=127.0.0.2 v2")?;
+    update(&cluster, "--label-add com.flotilla.listen=127.0.0.2 v2")?;
     wait::until_true("other addresses to be closed", SETTLE_TIMEOUT, || {
         Ok(TcpStream::connect(("127.0.0.1", port)).is_err())
     })?;

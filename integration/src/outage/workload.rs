@@ -8,10 +8,10 @@ use anyhow::{Context, Result, anyhow, ensure};
 use flotilla_model::admin_api::{self, Manager, ManagerRole, Node, State};
 
 use super::Snapshot;
+use crate::cluster::Cluster;
 use crate::flotilla::Flotilla;
 use crate::lab::{Host, HostSpec, Lab, Machine, Spec};
 use crate::managers::{PORT, SETTLE_TIMEOUT, call, invitation};
-use crate::pool::Pool;
 use crate::{http, wait};
 
 const HOSTS: usize = 3;
@@ -24,7 +24,7 @@ const SERVICE_PORT: usize = 8000;
 const SERVER: &str = "busybox sh -c 'echo ok >/tmp/index.html; exec httpd -f -p 80 -h /tmp'";
 const PAUSED: &str = "rescheduling is paused";
 
-/// Returns the lab that a [`Cluster`] needs.
+/// Returns the lab that a [`Workload`] needs.
 #[must_use]
 pub fn lab_spec() -> Spec {
     Spec {
@@ -69,26 +69,26 @@ impl fmt::Display for Setup {
 
 /// A cluster that runs the workload.
 #[derive(Debug)]
-pub struct Cluster<'lab> {
+pub struct Workload<'lab> {
     pub(super) lab: &'lab Lab,
-    pools: Vec<Pool>,
+    clusters: Vec<Cluster>,
     machines: Vec<Machine>,
 }
 
-impl<'lab> Cluster<'lab> {
+impl<'lab> Workload<'lab> {
     /// Starts the managers and the workload. The first manager, which creates the cluster, also gets `flags`.
     pub fn start(lab: &'lab Lab, setup: Setup, flags: &[&str]) -> Result<Self> {
-        let mut cluster = Self {
+        let mut workload = Self {
             lab,
-            pools: Vec::new(),
+            clusters: Vec::new(),
             machines: Vec::new(),
         };
         for _ in 0..setup.0 {
-            cluster.add_manager(setup, flags)?;
+            workload.add_manager(setup, flags)?;
         }
-        cluster.wait_until_ready()?;
-        cluster.deploy()?;
-        Ok(cluster)
+        workload.wait_until_ready()?;
+        workload.deploy()?;
+        Ok(workload)
     }
 
     fn add_manager(&mut self, Setup(managers, transport): Setup, flags: &[&str]) -> Result<()> {
@@ -98,7 +98,7 @@ impl<'lab> Cluster<'lab> {
             arguments.push(format!("--listen=tcp://0.0.0.0:{PORT}"));
             arguments.push(format!("--advertise={}:{PORT}", machine.ip()));
         }
-        if let Some(first) = self.pools.first() {
+        if let Some(first) = self.clusters.first() {
             arguments.extend(invitation(&first.manager.unix())?);
         } else {
             arguments.extend(flags.iter().map(|&flag| flag.to_owned()));
@@ -113,21 +113,21 @@ impl<'lab> Cluster<'lab> {
         let path = format!("PATH={}", self.lab.ssh()?.path().display());
         manager.run_under(vec!["/usr/bin/env".to_owned(), path]);
         manager.start_again()?;
-        self.pools.push(Pool::behind(manager, HOSTS)?);
+        self.clusters.push(Cluster::behind(manager, HOSTS)?);
         self.machines.push(machine);
         Ok(())
     }
 
     fn deploy(&self) -> Result<()> {
-        let pool = self.pool();
-        pool.ok("swarm init")?;
-        pool.ok(&format!(
+        let cluster = self.cluster();
+        cluster.ok("swarm init")?;
+        cluster.ok(&format!(
             "service create -d --no-resolve-image --name shop --replicas {REPLICAS} --stop-signal KILL -p {SERVICE_PORT}:80 {SERVER}"
         ))?;
         self.wait_for_replicas()?;
         for (number, host) in (1..).zip(self.lab.hosts()) {
             self.run_server(&format!("web{number}"), host, SERVICE_PORT + number)?;
-            pool.ok(&format!(
+            cluster.ok(&format!(
                 "run -d --name job{number} --restart unless-stopped --stop-signal KILL -e constraint:node==~{} busybox sleep 86400",
                 host.name()
             ))?;
@@ -144,7 +144,7 @@ impl<'lab> Cluster<'lab> {
 
     /// Runs a web server with a published port, which starts on this host and may be rescheduled.
     pub fn run_server(&self, name: &str, host: &Host, port: usize) -> Result<String> {
-        self.pool().ok(&format!(
+        self.cluster().ok(&format!(
             "run -d --name {name} --restart always --stop-signal KILL -e constraint:node==~{} -p {port}:80 {SERVER}",
             host.name()
         ))
@@ -152,8 +152,8 @@ impl<'lab> Cluster<'lab> {
 
     /// Returns the first manager, with the stock CLI for it.
     #[must_use]
-    pub fn pool(&self) -> &Pool {
-        &self.pools[0]
+    pub fn cluster(&self) -> &Cluster {
+        &self.clusters[0]
     }
 
     /// Returns the addresses of the managers' machines.
@@ -166,7 +166,7 @@ impl<'lab> Cluster<'lab> {
         if let [only] = &self.machines[..] {
             return Ok(only.ip());
         }
-        let managers: Vec<Manager> = call(&self.pool().manager.unix(), admin_api::MANAGERS)?;
+        let managers: Vec<Manager> = call(&self.cluster().manager.unix(), admin_api::MANAGERS)?;
         let leader = managers.iter().find(|it| it.role == ManagerRole::Leader);
         let address = leader.and_then(|leader| leader.address.as_deref()?.split(':').next());
         Ok(address.context("there is no leader")?.parse()?)
@@ -175,15 +175,15 @@ impl<'lab> Cluster<'lab> {
     /// Waits until all managers vote, have a leader, and see all nodes ready.
     pub fn wait_until_ready(&self) -> Result<()> {
         wait::until_true("all managers and nodes to be ready", SETTLE_TIMEOUT, || {
-            for pool in &self.pools {
-                let managers: Vec<Manager> = call(&pool.manager.unix(), admin_api::MANAGERS)?;
+            for cluster in &self.clusters {
+                let managers: Vec<Manager> = call(&cluster.manager.unix(), admin_api::MANAGERS)?;
                 let voters = managers.iter().filter(|it| it.role != ManagerRole::Learner);
                 let has_leader = managers.iter().any(|it| it.role == ManagerRole::Leader);
                 ensure!(
-                    has_leader && voters.count() == self.pools.len(),
+                    has_leader && voters.count() == self.clusters.len(),
                     "{managers:?}"
                 );
-                let nodes: Vec<Node> = call(&pool.manager.unix(), admin_api::NODES)?;
+                let nodes: Vec<Node> = call(&cluster.manager.unix(), admin_api::NODES)?;
                 let is_ready = |node: &&Node| node.status.state == State::Ready && node.counted;
                 ensure!(nodes.iter().filter(is_ready).count() == HOSTS, "{nodes:?}");
             }
@@ -198,7 +198,7 @@ impl<'lab> Cluster<'lab> {
             &format!("{} to be down", host.name()),
             SETTLE_TIMEOUT,
             || {
-                let node: Node = call(&self.pool().manager.unix(), &path)?;
+                let node: Node = call(&self.cluster().manager.unix(), &path)?;
                 Ok(node.status.state == State::Down)
             },
         )
@@ -209,11 +209,11 @@ impl<'lab> Cluster<'lab> {
     pub fn wait_until_paused(&self) -> Result<()> {
         // This is much cheaper to poll than the two programs.
         self.wait_until_down(self.lab.host(HOSTS - 1))?;
-        for pool in &self.pools {
+        for cluster in &self.clusters {
             wait::until_true(&format!("`{PAUSED}`"), SETTLE_TIMEOUT, || {
-                let nodes = pool.flotilla("node ls")?.ok()?;
+                let nodes = cluster.flotilla("node ls")?.ok()?;
                 ensure!(nodes.contains(PAUSED), "node ls: {nodes}");
-                let warnings = pool.run("info")?.stderr;
+                let warnings = cluster.run("info")?.stderr;
                 ensure!(warnings.contains(PAUSED), "docker info: {warnings}");
                 Ok(true)
             })?;
@@ -225,20 +225,20 @@ impl<'lab> Cluster<'lab> {
     pub fn wait_for_replicas(&self) -> Result<()> {
         let all = format!("{REPLICAS}/{REPLICAS}");
         let line = "service ls --format {{.Replicas}}";
-        self.pool().wait_for_output(line, &all, SETTLE_TIMEOUT)
+        self.cluster().wait_for_output(line, &all, SETTLE_TIMEOUT)
     }
 
     /// Waits until every manager serves every published port, and none reports a pause.
     pub fn wait_until_serving(&self) -> Result<()> {
         self.wait_for_replicas()?;
         wait::until_true("all published ports to respond", SETTLE_TIMEOUT, || {
-            for (pool, machine) in self.pools.iter().zip(&self.machines) {
+            for (cluster, machine) in self.clusters.iter().zip(&self.machines) {
                 for port in SERVICE_PORT..=SERVICE_PORT + HOSTS {
                     let endpoint = format!("tcp://{}:{port}", machine.ip());
                     let page = http::get(&endpoint, "/", Duration::from_secs(5))?.text();
                     ensure!(page.trim() == "ok", "{endpoint}: {page}");
                 }
-                let warnings = pool.run("info")?.stderr;
+                let warnings = cluster.run("info")?.stderr;
                 ensure!(!warnings.contains(PAUSED), "docker info: {warnings}");
             }
             Ok(true)
@@ -265,14 +265,14 @@ impl<'lab> Cluster<'lab> {
 
     /// Powers off all managers and hosts. Then the managers boot, and each host after its delay.
     pub fn cold_boot(&mut self, delays: [Duration; HOSTS]) -> Result<()> {
-        for pool in &mut self.pools {
-            pool.manager.kill()?;
+        for cluster in &mut self.clusters {
+            cluster.manager.kill()?;
         }
         self.lab.each(Host::power_off)?;
         // No manager responds until there is a quorum.
         thread::scope(|scope| {
-            let pools = self.pools.iter_mut();
-            let starts = pools.map(|pool| scope.spawn(move || pool.manager.start_again()));
+            let clusters = self.clusters.iter_mut();
+            let starts = clusters.map(|cluster| scope.spawn(move || cluster.manager.start_again()));
             let starts: Vec<_> = starts.collect();
             let mut ended = starts.into_iter().map(|start| start.join());
             ended.try_for_each(|outcome| outcome.map_err(|_| anyhow!("a thread panicked"))?)

@@ -17,14 +17,14 @@ const START: Duration = Duration::from_secs(20);
 
 /// A manager with its engines, and the stock CLI for it.
 #[derive(Debug)]
-pub struct Pool {
+pub struct Cluster {
     /// The manager.
     pub manager: Flotilla,
     docker: Docker,
     size: usize,
 }
 
-impl Pool {
+impl Cluster {
     /// Starts a manager for all hosts of a lab.
     pub fn over(lab: &Lab) -> Result<Self> {
         Self::of(&lab.endpoints(), &[])
@@ -37,9 +37,9 @@ impl Pool {
 
     /// Waits until this manager has `size` ready engines.
     pub fn behind(manager: Flotilla, size: usize) -> Result<Self> {
-        let pool = Self::over_manager(manager, size)?;
-        pool.wait_until_ready(pool.size)?;
-        Ok(pool)
+        let cluster = Self::over_manager(manager, size)?;
+        cluster.wait_until_ready(cluster.size)?;
+        Ok(cluster)
     }
 
     /// Starts a manager without waiting for its engines. Some may never join.
