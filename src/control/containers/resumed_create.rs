@@ -10,6 +10,7 @@ use flotilla_engine::EngineReply;
 use flotilla_model::{ContainerId, Placement, Realm, RequestId};
 use flotilla_planner::scheduler::CreateInput;
 use flotilla_runtime::clock;
+use flotilla_runtime::wait::poll_until;
 use http::{HeaderMap, StatusCode};
 use raft_store::ProposeError;
 
@@ -20,8 +21,8 @@ use crate::{Error, Leader};
 
 /// How long a retried request waits for the outcome of the original. Its node may have to resync first.
 pub(crate) const OUTCOME_TIMEOUT: Duration = Duration::from_secs(30);
-/// The delay before a create is retried while a late container of its own holds the name.
-const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// The polling interval for the state.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns the ID for the attempt with this number.
 pub(crate) fn id_of_attempt(request: RequestId, number: u8) -> RequestId {
@@ -60,8 +61,12 @@ impl Containers {
         for number in 0..=u8::MAX {
             let request = id_of_attempt(input.request, number);
             // Reconciliation either finds the container or releases the reservation.
-            let timeout = deadline.saturating_duration_since(clock::instant());
-            let _ = self.until_bound(request, timeout).await;
+            let decided = poll_until(POLL_INTERVAL, || {
+                let cluster = self.core.cluster();
+                let placement = cluster.placement(request);
+                placement.is_none_or(|placement| placement.container.is_some())
+            });
+            let _ = tokio::time::timeout_at(deadline.into(), decided).await;
             let cluster = self.core.cluster();
             if let Some(placement) = cluster.placement(request) {
                 return self.created_before(placement).ok_or(number.wrapping_add(1));
@@ -93,7 +98,7 @@ impl Containers {
         let is_leaving = is_own && self.core.cluster().placement_of(holder).is_none();
         let is_late = is_leaving && clock::instant() < deadline;
         if is_late {
-            tokio::time::sleep(RETRY_DELAY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         is_late
     }

@@ -27,12 +27,10 @@ use flotilla_planner::scheduler::{Random, Scheduler};
 use flotilla_planner::view::{Image, Settings, TagCache, View};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Tasks;
-use flotilla_runtime::wait::wait_until;
 use flotilla_state::{Change, Cluster, Command, DeferredJob};
 use flotilla_transport::PeerDialer;
 use parking_lot::Mutex;
 use raft_store::{ProposeError, Store, watch};
-use tokio::sync::Notify;
 
 use crate::Error;
 use crate::job_error::JobError;
@@ -73,7 +71,6 @@ pub struct Core {
     pub(crate) seal: Arc<Seal>,
     pub(crate) settings: Settings,
     term: ArcSwap<Term>,
-    new_term: Notify,
     tags: Mutex<TagCache>,
     history: Mutex<History>,
     /// Host ports that the scheduler must not allocate. See [`Self::avoid_ports`].
@@ -96,7 +93,6 @@ impl Core {
         let metrics = Arc::new(Metrics::new(&fleet.metrics));
         let core = Self {
             term: ArcSwap::from_pointee(Term::new(log.store.clone(), None, &metrics)),
-            new_term: Notify::new(),
             metrics,
             store: log.store,
             fleet,
@@ -140,17 +136,7 @@ impl Core {
         let term = Term::new(self.store.clone(), raft_term, &self.metrics);
         let term = Arc::new(term);
         self.term.swap(Arc::clone(&term)).end();
-        self.new_term.notify_waiters();
         term
-    }
-
-    /// Waits until a term has begun after this one. Nothing can be committed in between.
-    pub(crate) async fn until_next_term(&self, before: &Arc<Term>) {
-        wait_until(
-            || self.new_term.notified(),
-            || !Arc::ptr_eq(before, &self.term()),
-        )
-        .await;
     }
 
     pub(crate) fn term(&self) -> Arc<Term> {

@@ -145,8 +145,7 @@ impl Manager {
                     .await;
             if self.core.is_alone() {
                 let _ =
-                    tokio::time::timeout(FIRST_SYNC_TIMEOUT, self.core.until_next_term(&before))
-                        .await;
+                    tokio::time::timeout(FIRST_SYNC_TIMEOUT, self.until_next_term(&before)).await;
             }
         })
     }

@@ -16,12 +16,13 @@ use api_compat::protocol::filters::Filters;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_engine::{EngineReply, Host, StartOutcome};
 use flotilla_model::inventory::{Container, tag_name};
-use flotilla_model::{BlobId, ContainerId, Key, NetworkId, Placement, RequestId};
+use flotilla_model::{BlobId, ContainerId, NetworkId, Placement, RequestId};
 use flotilla_planner::reconcile::{Job, unchecked_replacement};
 use flotilla_planner::requests::containers::create::uses_exposed_ports;
 use flotilla_planner::scheduler::{Choice, CreateInput, retained_port_numbers};
-use flotilla_planner::view::{Joins, OriginalImage, View, images, moves, networks, overlay};
+use flotilla_planner::view::{Joins, OriginalImage, images, moves, networks, overlay};
 use flotilla_runtime::clock;
+use flotilla_runtime::wait::poll_until;
 use flotilla_state::{Command, RestartStep};
 
 use super::Rescheduler;
@@ -37,6 +38,8 @@ use crate::leader::term::Term;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long requests and dependent containers wait for a container that is being recreated.
 const RECREATE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The polling interval for such a container.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Rescheduler {
     /// Recreates a container on its reserved node.
@@ -405,13 +408,9 @@ impl Rescheduler {
 
     /// Waits until a container that is being recreated exists.
     pub async fn until_recreated(&self, reference: &str) {
-        let observed = |view: &View<'_>| {
-            let container = view.find_rescheduled(reference).and_then(|it| it.container);
-            Vec::from_iter(container.map(Key::Container))
-        };
-        let exists = self.core.until_view(observed, |view| {
-            let is_seen = |id| view.inventory.get(&id).is_some();
-            let placement = view.find_rescheduled(reference);
+        let is_seen = |id| self.core.fleet.inventory.get(&id).is_some();
+        let exists = poll_until(POLL_INTERVAL, || {
+            let placement = self.find_rescheduled(reference);
             placement.is_none_or(|placement| placement.container.is_some_and(is_seen))
         });
         let _ = tokio::time::timeout(RECREATE_TIMEOUT, exists).await;
