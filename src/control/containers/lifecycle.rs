@@ -72,6 +72,16 @@ impl Containers {
         })
     }
 
+    /// Like [`Self::changing`], for a stop or kill. Waits while the cluster starts the container for the first time: the
+    /// engine would report that it is stopped already, and then start it.
+    pub async fn stopping(&self, container: &Arc<Container>) -> Result<Changing, Error> {
+        let changing = self.changing(container)?;
+        if let Some(request) = &container.request {
+            self.core.term().first_starts.until_unmarked(request).await;
+        }
+        Ok(changing)
+    }
+
     /// Fails if the container has been rescheduled in this state.
     fn expect_not_moved(&self, cluster: &Arc<Cluster>, container: &Container) -> Result<(), Error> {
         self.core

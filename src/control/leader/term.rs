@@ -47,6 +47,8 @@ pub(crate) struct Term {
     pub(crate) busy: InProgress<RequestId>,
     /// Containers that are being started. The networks that they join are in use.
     pub(crate) starting: InProgress<RequestId>,
+    /// Containers that a job is starting for the first time. A client's stop waits for that.
+    pub(crate) first_starts: InProgress<RequestId>,
     /// Networks whose removal failed to commit, for example on a full disk. It may take effect later.
     pub(crate) pending_network_removals: Mutex<BTreeSet<NetworkId>>,
     /// Request IDs that must not be used for another create, because an engine may still carry out an earlier one:
@@ -92,6 +94,7 @@ impl Term {
             scheduler: Arc::default(),
             busy: InProgress::default(),
             starting: InProgress::default(),
+            first_starts: InProgress::default(),
             pending_network_removals: Mutex::default(),
             queue: WorkQueue::default(),
             spec_refreshes: Semaphore::new(spec_refresh::MAX_CONCURRENCY),

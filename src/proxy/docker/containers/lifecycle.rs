@@ -120,7 +120,10 @@ async fn stop(
     container: Arc<Container>,
 ) -> Outcome {
     let containers = &proxy.manager.containers;
-    let changing = containers.changing(&container).map_err(from_manager)?;
+    let changing = containers
+        .stopping(&container)
+        .await
+        .map_err(from_manager)?;
     let is_kill = exchange.route.operation == Operation::ContainerKill;
     let (at, stopped) = (Arc::clone(&host), Arc::clone(&container));
     // The event `stop` may come before `die`, and only `die` changes the container's state.
