@@ -32,7 +32,7 @@ pub async fn wait_until<F: Future>(
     }
 }
 
-/// Checks `condition` after each `interval`. Use it only where no signal exists.
+/// Checks `condition` after each `interval`. Prefer [`wait_until`].
 pub fn poll_until(interval: Duration, condition: impl FnMut() -> bool) -> impl Future<Output = ()> {
     wait_until(move || tokio::time::sleep(interval), condition)
 }
