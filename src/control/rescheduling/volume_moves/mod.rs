@@ -278,7 +278,12 @@ impl Rescheduler {
             self.volume_moves.0.insert(id, Arc::clone(&progress));
             let carried = self.run_move(term, &moving, host, &progress).await;
             self.volume_moves.0.remove(&id);
-            if let Err(why) = carried {
+            // The state decides: the commit that completes a move also cancels the wait for that commit.
+            let phase = known(&self.core.cluster()).map(|one| one.phase.clone());
+            if phase == Some(VolumeMovePhase::Moved) {
+                let to = self.core.view(|view| view.node_name(moving.to));
+                tracing::info!(volumes = ?moving.volumes, from = %host.info.name, %to, "volumes were moved");
+            } else if let Err(why) = carried {
                 // The next leader copies again.
                 if term.log.is_over() {
                     return Err(JobError::Pending("the term has ended"));
@@ -306,7 +311,7 @@ impl Rescheduler {
     ) -> Result<(), String> {
         tokio::select! {
             biased;
-            () = self.until_not_copying(id) => Err("the move was given up".to_owned()),
+            () = self.until_not_copying(id) => Err("the move was aborted".to_owned()),
             done = part => done,
         }
     }
@@ -379,9 +384,7 @@ impl Rescheduler {
             ));
         }
         let switched = self.switch_over(term, moving).await;
-        switched.map_err(|error| error.to_string())?;
-        tracing::info!(volumes = ?moving.volumes, from = %from.info.name, to = %to.info.name, "volumes were moved");
-        Ok(())
+        switched.map_err(|error| error.to_string())
     }
 
     /// Stops the containers of a move. Returns the users of its volumes, none of which runs.
