@@ -205,17 +205,21 @@ impl Docker {
 
     /// Runs the CLI on a pseudo-terminal that is 120 columns wide.
     pub fn on_terminal(&self, arguments: &[&str]) -> Result<Terminal> {
+        self.start_on_terminal(self.command()?.args(arguments))
+    }
+
+    /// Like [`Self::on_terminal`], for any program. It gets only the variables that are set on `program`.
+    pub fn start_on_terminal(&self, program: &Command) -> Result<Terminal> {
         let mut line = "stty rows 40 cols 120; exec ".to_owned();
-        let docker = self.command()?;
-        let words = std::iter::once(docker.get_program().to_string_lossy().into_owned());
-        for word in words.chain(arguments.iter().map(|&word| word.to_owned())) {
+        for word in std::iter::once(program.get_program()).chain(program.get_args()) {
+            let word = word.to_string_lossy();
             write!(line, "'{}' ", word.replace('\'', r"'\''")).context("cannot quote")?;
         }
         let mut command = Command::new("script");
         command
             .args(["-q", "-e", "-f", "-c", &line, "/dev/null"])
             .env_clear();
-        for (name, value) in docker.get_envs() {
+        for (name, value) in program.get_envs() {
             if let Some(value) = value {
                 command.env(name, value);
             }
@@ -224,7 +228,7 @@ impl Docker {
             .env("TERM", "xterm")
             .env("SHELL", "/bin/sh")
             .env("HOME", self.config.path());
-        Terminal::start(&mut command, format!("docker {}", arguments.join(" ")))
+        Terminal::start(&mut command, process::describe(program))
     }
 }
 

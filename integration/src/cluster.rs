@@ -98,12 +98,21 @@ impl Cluster {
 
     /// Runs `flotilla <line>` as a client of the manager.
     pub fn flotilla(&self, line: &str) -> Result<Output> {
+        self.docker.finish(&mut self.flotilla_command(line)?, b"")
+    }
+
+    /// Runs `flotilla <line>` on a pseudo-terminal.
+    pub fn flotilla_on_terminal(&self, line: &str) -> Result<Terminal> {
+        self.docker.start_on_terminal(&self.flotilla_command(line)?)
+    }
+
+    fn flotilla_command(&self, line: &str) -> Result<Command> {
         let mut command = Command::new(flotilla::binary()?);
         command
             .args(words(line))
             .env("FLOTILLA_HOST", self.manager.unix())
             .env("DOCKER_HOST", "unix:///nobody/looks/here");
-        self.docker.finish(&mut command, b"")
+        Ok(command)
     }
 
     /// Returns the standard output of `docker <line>`. Fails if the command fails.

@@ -70,6 +70,7 @@ fn cases() -> Vec<Case> {
         case("exclusive_containers_wait_for_an_operator", exclusive),
         case("a_volume_moves_with_its_containers", volumes::moved),
         case("volumes_move_off_a_drained_node", volumes::drained),
+        case("long_commands_show_progress", volumes::progress),
         case("containers_of_all_kinds_move", kinds::moved),
         case("blocked_containers_move_once_unblocked", kinds::held).long(),
         case(

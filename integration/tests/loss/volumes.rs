@@ -73,6 +73,9 @@ pub(super) fn moved(lab: &Lab) -> Result<()> {
     );
     let moved = cluster.flotilla(&format!("volume move data {to}"))?.ok()?;
     ensure!(moved.contains("moved: data, log is on"), "{moved}");
+    wait::until_true("the move to be logged", SETTLE_TIMEOUT, || {
+        Ok(cluster.manager.log().contains("volumes were moved"))
+    })?;
     for name in ["db", "web"] {
         ensure!(cluster.node_of(name)? == to, "{name} is elsewhere");
     }
@@ -132,4 +135,34 @@ pub(super) fn drained(lab: &Lab) -> Result<()> {
     ensure!(shell(&cluster, "db", "cat /data/it")?.trim() == "kept");
     cluster.flotilla(&format!("node undrain {from}"))?.ok()?;
     Ok(())
+}
+
+/// Each long command draws a status line on a terminal, and erases it at the end.
+pub(super) fn progress(lab: &Lab) -> Result<()> {
+    const ERASE_LINE: &str = "\x1b[2K";
+    let cluster = Cluster::over(lab)?;
+    cluster.ok(
+        "run -d --name db --restart always --stop-signal KILL -v data:/data busybox sleep 6000",
+    )?;
+    let to = other(lab, &cluster.node_of("db")?);
+    let directory = tempfile::tempdir()?;
+    let backup = directory.path().join("backup");
+    for (line, title) in [
+        (format!("volume move data {to}"), "Moving volume ["),
+        (
+            format!("node drain {to} --with-volumes --wait"),
+            "Draining ",
+        ),
+        (format!("backup {}", backup.display()), "Backing up ["),
+    ] {
+        let terminal = cluster.flotilla_on_terminal(&line)?;
+        let screen = terminal.finish(MOVE_TIMEOUT)?.ok()?;
+        let rest = screen.rsplit_once(title).map(|(_, rest)| rest);
+        let is_erased = rest.is_some_and(|rest| rest.contains(ERASE_LINE));
+        ensure!(is_erased, "`{line}` showed {screen:?}");
+    }
+    // A rebalance waits while the nodes are new. Its message must not share a line with the status.
+    let rebalance = cluster.flotilla_on_terminal("rebalance")?;
+    rebalance.expect(&format!("{ERASE_LINE}waiting: "), MOVE_TIMEOUT)?;
+    rebalance.expect("moves started: 0", MOVE_TIMEOUT)
 }
