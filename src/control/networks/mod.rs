@@ -44,7 +44,7 @@ use std::time::Duration;
 
 use flotilla_engine::Host;
 use flotilla_model::inventory::Container;
-use flotilla_model::{Caller, Key, Network, NetworkId, NodeId, RequestId};
+use flotilla_model::{Caller, Key, Network, NetworkId, NodeId, Placement, RequestId};
 use flotilla_planner::requests::networks::new_network::NewNetwork;
 use flotilla_planner::view::networks;
 use flotilla_runtime::{KeyGuard, KeyedLock, clock};
@@ -206,11 +206,15 @@ impl Networks {
             let silent = self.refresh_members(id).await;
             loop {
                 self.expect_none_running(id).await?;
+                // Read before the decision, because a placement that causes a refusal may end right after it.
+                let members = self
+                    .core
+                    .view(|view| networks::placements_in_network(view, id));
                 match self.forget_network(id, &silent, &inspected, caller).await {
                     Ok(_) => break,
                     Err(Error::Refused(refusal @ Refusal::NetworkInUse { .. })) => {
                         // An engine may have removed the containers a moment ago, and the manager does not know it yet.
-                        let forgotten = self.release_one_missing(id).await;
+                        let forgotten = self.release_one_missing(&members).await;
                         if !matches!(forgotten, Ok(true)) {
                             self.core.log_failure(forgotten);
                             return Err(self.in_use_error(id, &silent, refusal));
@@ -288,25 +292,21 @@ impl Networks {
         }
     }
 
-    /// Asks engines about the placements in the network. Ends the first one whose container is gone, and returns true
-    /// if there was one.
-    async fn release_one_missing(&self, id: NetworkId) -> Result<bool, Error> {
-        for placement in self
-            .core
-            .view(|view| networks::placements_in_network(view, id))
-        {
+    /// Ends the first of these placements whose container is gone. Returns true if there was one, or if one has ended
+    /// already.
+    async fn release_one_missing(&self, placements: &[Arc<Placement>]) -> Result<bool, Error> {
+        for placement in placements {
             if let Some(container) = placement.container
                 && !self.cleanup.confirm_exists(placement.node, container).await
             {
                 let request = placement.request;
-                return self
-                    .core
-                    .commit(Command::Remove { request })
-                    .await
-                    .map(|_| true);
+                self.core.commit(Command::Remove { request }).await?;
+                return Ok(true);
             }
         }
-        Ok(false)
+        let cluster = self.core.cluster();
+        let has_ended = |placement: &Arc<Placement>| cluster.placement(placement.request).is_none();
+        Ok(placements.iter().any(has_ended))
     }
 
     /// Adds the names of the containers in the network to a refusal, if any of them exist.
