@@ -153,6 +153,9 @@ impl Containers {
             command,
             blobs: vec![blob],
         };
-        term.log.commit(proposal).await.map(drop)
+        match term.log.commit(proposal).await {
+            Ok(_) | Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 }
