@@ -346,6 +346,10 @@ impl Terminal {
 impl Drop for Terminal {
     fn drop(&mut self) {
         if let Ok(None) = self.child.try_wait() {
+            // `script` runs the command in a session of its own, and some commands survive the hangup.
+            for (command, _) in process::children(self.child.id().cast_signed()) {
+                process::signal_group(command.pid.cast_unsigned(), Signal::KILL);
+            }
             process::signal_group(self.child.id(), Signal::KILL);
             drop(self.child.wait());
         }
