@@ -1,8 +1,10 @@
 //! Builds the switch (`src/switch`) for `switch_image.rs` to embed.
 //!
 //! The switch runs in an otherwise empty container, so it is linked statically and optimised for size. That takes a
-//! separate profile and an explicit `--target`, because static linking flags would break procedural macros. The target
-//! is that of the outer build, so no extra toolchain is needed.
+//! separate profile and an explicit `--target`, because static linking flags would break procedural macros.
+//!
+//! The target of the outer build is always embedded, so no extra toolchain is needed. Release builds add the other
+//! [`ARCHITECTURES`] whose Rust target is installed.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,6 +12,7 @@ use std::{env, fs};
 
 const PACKAGE: &str = "flotilla-switch";
 const PROFILE: &str = "switch";
+const ARCHITECTURES: [&str; 2] = ["x86_64", "aarch64"];
 
 fn main() {
     for path in [
@@ -18,38 +21,97 @@ fn main() {
         "../../Cargo.toml",
         "../../Cargo.lock",
     ] {
-        println!("cargo::rerun-if-changed={path}");
+        rerun_if_changed(Path::new(path));
     }
     let out = PathBuf::from(variable("OUT_DIR"));
+    let own = build(&variable("TARGET"), None).expect(
+        "the switch cannot be built: see above. If libraries are missing, install the static C library \
+         (Debian: libc6-dev, Fedora: glibc-static)",
+    );
+    write(&out.join(PACKAGE), &own);
+    for architecture in ARCHITECTURES {
+        // `PROFILE` is also `release` for profiles that inherit from it.
+        let is_wanted =
+            variable("PROFILE") == "release" && variable("CARGO_CFG_TARGET_ARCH") != architecture;
+        let program = is_wanted.then(|| cross_build(architecture)).flatten();
+        write(
+            &out.join(format!("{PACKAGE}-{architecture}")),
+            &program.unwrap_or_default(),
+        );
+    }
+}
+
+/// Builds the switch for another architecture. An incomplete toolchain must not prevent an installation, so it only
+/// causes a warning.
+fn cross_build(architecture: &str) -> Option<Vec<u8>> {
+    let target = format!("{architecture}-unknown-linux-gnu");
+    if !is_installed(&target) {
+        return None;
+    }
+    let setting = format!(
+        "CARGO_TARGET_{}_LINKER",
+        target.to_uppercase().replace('-', "_")
+    );
+    println!("cargo::rerun-if-env-changed={setting}");
+    let gcc = format!("{architecture}-linux-gnu-gcc");
+    let use_gcc =
+        env::var_os(&setting).is_none() && Command::new(&gcc).arg("--version").output().is_ok();
+    let program = build(&target, use_gcc.then_some((&setting, &gcc)));
+    if program.is_none() {
+        println!(
+            "cargo::warning=the switch for {architecture} is not embedded: install {gcc} and its static C library, or set {setting}"
+        );
+        // A missing file makes cargo try again in the next build.
+        rerun_if_changed(&Path::new(&variable("OUT_DIR")).join("retry"));
+    }
+    program
+}
+
+fn is_installed(target: &str) -> bool {
+    let mut rustc = Command::new(variable("RUSTC"));
+    let output = rustc
+        .args(["--print", "sysroot"])
+        .output()
+        .expect("rustc starts");
+    let targets = Path::new(String::from_utf8_lossy(&output.stdout).trim()).join("lib/rustlib");
+    // `rustup target add` changes this file.
+    let components = targets.join("components");
+    if components.exists() {
+        rerun_if_changed(&components);
+    }
+    fs::read_dir(targets.join(target).join("lib")).is_ok_and(|mut files| files.next().is_some())
+}
+
+/// Returns the program, or `None` if cargo fails. `linker` is a variable for cargo and its value.
+fn build(target: &str, linker: Option<(&str, &str)>) -> Option<Vec<u8>> {
     // `target/PROFILE/build/PACKAGE/out`: all profiles share one copy.
-    let target_dir = out
+    let target_dir = Path::new(&variable("OUT_DIR"))
         .ancestors()
         .nth(4)
         .expect("a target directory")
         .join("switch");
-    let target = variable("TARGET");
     let mut cargo = Command::new(variable("CARGO"));
     cargo
         .args(["build", "--quiet", "--package", PACKAGE, "--bin", PACKAGE])
-        .args(["--profile", PROFILE, "--target", &target, "--target-dir"])
+        .args(["--profile", PROFILE, "--target", target, "--target-dir"])
         .arg(&target_dir)
+        .envs(linker)
         .env("CARGO_ENCODED_RUSTFLAGS", "-Ctarget-feature=+crt-static")
         // Clippy's wrapper would only check the switch, not build it.
         .env_remove("RUSTC_WORKSPACE_WRAPPER");
-    let status = cargo.status().expect("cargo starts");
-    assert!(
-        status.success(),
-        "the switch cannot be built: see above. If libraries are missing, install the static C library \
-         (Debian: libc6-dev, Fedora: glibc-static)"
-    );
     let built = target_dir.join(target).join(PROFILE).join(PACKAGE);
-    copy(&built, &out.join(PACKAGE));
+    let read = || fs::read(&built).unwrap_or_else(|error| panic!("{}: {error}", built.display()));
+    cargo.status().expect("cargo starts").success().then(read)
+}
+
+fn rerun_if_changed(path: &Path) {
+    println!("cargo::rerun-if-changed={}", path.display());
 }
 
 fn variable(name: &str) -> String {
     env::var(name).unwrap_or_else(|_| panic!("cargo sets {name}"))
 }
 
-fn copy(from: &Path, to: &Path) {
-    fs::copy(from, to).unwrap_or_else(|error| panic!("{}: {error}", from.display()));
+fn write(path: &Path, content: &[u8]) {
+    fs::write(path, content).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
 }

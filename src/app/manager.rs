@@ -101,7 +101,7 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
     let mut switch_images = config
         .read_switch_images()
         .map_err(|error| Error::Setting(error.to_string()))?;
-    switch_images.push(crate::built_in_switch_image());
+    switch_images.extend(crate::switch_image::built_in_switch_images());
     let settings = view::Settings {
         cluster: data.cluster,
         cluster_name: cluster_name.clone(),
@@ -292,7 +292,7 @@ async fn wait_for_shutdown(managers: &Managers) -> Result<(), Error> {
 }
 
 /// Returns the configured engines.
-fn members(config: &Config, is_new: bool) -> Vec<Member> {
+pub(crate) fn members(config: &Config, is_new: bool) -> Vec<Member> {
     config
         .engines
         .iter()

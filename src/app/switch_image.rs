@@ -5,9 +5,23 @@ use flotilla_planner::overlay::SwitchImage;
 /// The statically linked switch for the manager's target.
 const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/flotilla-switch"));
 
+/// The switches for other architectures. Those that were not built are empty.
+const OTHER_PROGRAMS: [&[u8]; 2] = [
+    include_bytes!(concat!(env!("OUT_DIR"), "/flotilla-switch-x86_64")),
+    include_bytes!(concat!(env!("OUT_DIR"), "/flotilla-switch-aarch64")),
+];
+
 /// Returns the switch image for the manager's own architecture.
 pub fn built_in_switch_image() -> SwitchImage {
     SwitchImage::new(PROGRAM.into()).expect("the switch is an ELF program")
+}
+
+/// Returns all embedded images. The manager's own is last, which makes it the default for an unknown architecture.
+pub(crate) fn built_in_switch_images() -> impl Iterator<Item = SwitchImage> {
+    let built = OTHER_PROGRAMS.into_iter().filter(|it| !it.is_empty());
+    built
+        .map(|it| SwitchImage::new(it.into()).expect("the switch is an ELF program"))
+        .chain([built_in_switch_image()])
 }
 
 #[cfg(test)]
