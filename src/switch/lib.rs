@@ -23,6 +23,7 @@
 //! | [`forwarder`] | Forwards UDP queries to upstream servers |
 //! | [`resolv_conf`] | Replaces the name servers in a container's `resolv.conf` |
 //! | [`prober`] | Probes the peers |
+//! | [`port_probe`] | Tests the hosts' ports for `flotilla doctor` |
 //! | [`daemon`] | The event loop |
 //!
 //! The kernel forwards all frames; none passes through this process. A switch therefore needs little memory, and
@@ -37,6 +38,7 @@ pub mod forwarder;
 pub mod names;
 pub mod netlink;
 pub mod path_monitor;
+pub mod port_probe;
 pub mod prober;
 pub mod query;
 pub mod resolv_conf;
@@ -48,5 +50,6 @@ pub mod services;
 
 pub use flotilla_switch_protocol::{
     Client, Configuration, Device, Member, Mode, Peer, Problem, Report, Resolution, SingleLabels,
-    Subnet, SwitchRequest, Upstream, VirtualAddress, Zone, clients, configuration, subnet,
+    Subnet, SwitchRequest, Upstream, VirtualAddress, Zone, clients, configuration, port_check,
+    subnet,
 };

@@ -2,12 +2,14 @@
 
 use std::process::ExitCode;
 
-use flotilla_switch::{daemon, resolv_conf};
+use flotilla_switch::{daemon, port_check, port_probe, resolv_conf};
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
     let outcome = match arguments.next().as_deref() {
         Some(resolv_conf::COMMAND) => resolv_conf::set(arguments),
+        Some(port_check::COMMAND) => port_probe::run(&arguments.next().unwrap_or_default())
+            .map_err(|error| error.to_string()),
         _ => daemon::run(),
     };
     match outcome {

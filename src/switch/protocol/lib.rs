@@ -2,6 +2,7 @@
 
 pub mod clients;
 pub mod configuration;
+pub mod port_check;
 pub mod subnet;
 
 pub use clients::{Client, Resolution, SingleLabels, Upstream, Zone};
