@@ -7,6 +7,7 @@ use flotilla_cli::{
 };
 
 use crate::completions::Completions;
+use crate::doctor::Doctor;
 use crate::serve::Serve;
 
 /// A cluster of Docker hosts that answers as one Docker Engine
@@ -65,6 +66,8 @@ pub(crate) enum Command {
     Restore(Restore),
     /// Make a surviving manager the only manager after a permanent loss of quorum
     Recover(Recover),
+    /// Check connections, engine versions, clocks, ports and MTU of hosts, without a manager
+    Doctor(Doctor),
     /// Print the completion script for a shell
     Completions(Completions),
     /// Print the version

@@ -4,6 +4,7 @@ pub mod config;
 
 mod command_line;
 mod completions;
+mod doctor;
 mod log_filter;
 mod manager;
 #[cfg(test)]
@@ -48,6 +49,7 @@ pub fn main() -> ExitCode {
         Command::Backup(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Restore(args) => args.run(&mut io::stdout().lock()),
         Command::Recover(args) => args.run(&mut io::stdout().lock()),
+        Command::Doctor(args) => args.run(&mut io::stdout().lock()),
         Command::Completions(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Version => writeln!(io::stdout(), "{}", version()).map_err(Into::into),
     };

@@ -1,6 +1,7 @@
 //! Engines reached without encryption, by TLS and by ssh, in one cluster. All of them support everything, each error
 //! says what to do, and broken connections recover without leaving anything behind.
 
+mod doctor;
 mod quick_start;
 
 use std::fs;
@@ -59,6 +60,9 @@ fn cases() -> Vec<Case> {
         case("a_killed_manager_leaves_no_ssh", manager_killed),
         case("a_manager_elsewhere_is_reached_by_a_context", by_context),
         case("connection_errors_include_advice", failures),
+        case("doctor_passes_healthy_hosts", doctor::healthy_hosts),
+        case("doctor_finds_faults_and_fixes", doctor::faulty_hosts),
+        case("doctor_cleans_up_after_ctrl_c", doctor::interrupted),
         case("a_missing_ssh_binary_is_reported", no_ssh),
         case("a_certificate_name_mismatch_is_reported", another_name),
         case("renewed_tls_files_apply_immediately", renewed_files),

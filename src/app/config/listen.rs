@@ -14,7 +14,7 @@ use super::settings::Sources;
 use super::values::yes_or_no;
 
 /// Docker's conventional TLS port.
-const TLS_PORT: u16 = 2376;
+pub(crate) const TLS_PORT: u16 = 2376;
 
 /// An address on which a manager listens for clients.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

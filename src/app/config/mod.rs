@@ -39,6 +39,7 @@ use flotilla_cli::Environment;
 use flotilla_model::parse::{read_duration, read_size};
 
 pub use listen::Listen;
+pub(crate) use listen::TLS_PORT;
 pub use settings::{Origin, Settings};
 
 use settings::Sources;
