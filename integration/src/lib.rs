@@ -6,6 +6,7 @@
 //! * [`flotilla`]: builds, starts and stops the `flotilla` binary
 //! * [`cluster`]: a cluster of engines behind one manager, and short ways to run the CLI against it
 //! * [`managers`]: several managers over the engines of a lab, each beside one of them, and their faults
+//! * [`connect`]: runs `flotilla connect`
 //! * [`outage`]: a cluster with healthy work, and faults that must not restart it
 //! * [`mod@contents`]: an engine's actual state, for comparison with the committed state
 //! * [`small_disk`]: a disk that a test can fill
@@ -36,6 +37,7 @@ pub mod clock;
 pub mod cluster;
 pub mod companion;
 pub mod compose;
+pub mod connect;
 pub mod contents;
 pub mod corruption;
 pub mod counter;

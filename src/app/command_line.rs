@@ -2,8 +2,8 @@
 
 use clap::{Parser, Subcommand};
 use flotilla_cli::{
-    Backup, ClientCert, Dashboard, Explain, Files, ImportSwarm, Manager, Network, Node, Plan,
-    Rebalance, Recover, Restore, Settings, Volume,
+    Backup, ClientCert, Connect, Dashboard, Explain, Files, ImportSwarm, Manager, Network, Node,
+    Plan, Rebalance, Recover, Restore, Settings, Volume,
 };
 
 use crate::completions::Completions;
@@ -31,6 +31,8 @@ pub(crate) enum Command {
     /// (--node-timeout: FLOTILLA_NODE_TIMEOUT; lists are comma-separated) and a key in the --config file (node-timeout
     /// = "3s"). Flags override variables, which override the file.
     Serve(Box<Serve>),
+    /// Serve the cluster on a local socket and Docker context, with failover between managers
+    Connect(Connect),
     /// Open the dashboard in a browser, or create a sign-in link
     Dashboard(Dashboard),
     /// Manage nodes

@@ -31,6 +31,7 @@ pub use switch_image::built_in_switch_image;
 pub fn main() -> ExitCode {
     let result = match Cli::parse().command {
         Command::Serve(flags) => flags.resolve().map_err(Into::into).and_then(serve),
+        Command::Connect(args) => args.run(&mut io::stdout()),
         Command::Dashboard(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Node(node) => node.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Manager(manager) => manager.run(&mut io::stdout().lock()).map_err(Into::into),

@@ -74,6 +74,8 @@ pub enum Error {
 pub enum Origin {
     /// `--host`
     Flag,
+    /// A positional argument.
+    Argument,
     /// An environment variable.
     Variable(&'static str),
     /// A docker context.
@@ -85,6 +87,7 @@ pub enum Origin {
 impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Argument => f.write_str("MANAGER"),
             Self::Flag => f.write_str("--host"),
             Self::Variable(name) => f.write_str(name),
             Self::Context(name) => write!(f, "docker context {name}"),
@@ -106,7 +109,7 @@ impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.endpoint.shown())?;
         match &self.origin {
-            Origin::Flag | Origin::Default => Ok(()),
+            Origin::Flag | Origin::Argument | Origin::Default => Ok(()),
             origin @ (Origin::Variable(_) | Origin::Context(_)) => write!(f, " ({origin})"),
         }
     }
@@ -159,7 +162,7 @@ impl Address {
     }
 
     /// Adds the certificate directory if `DOCKER_TLS_VERIFY` is set.
-    fn with_tls(mut self, environment: &Environment) -> Self {
+    pub(super) fn with_tls(mut self, environment: &Environment) -> Self {
         let tls_verify = variable(environment, "DOCKER_TLS_VERIFY").is_some();
         if let Endpoint::Tcp {
             tls: tls @ None, ..

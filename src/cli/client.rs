@@ -240,7 +240,8 @@ impl Client {
         }
     }
 
-    async fn connect(&self) -> io::Result<Connection> {
+    /// Opens a connection.
+    pub(super) async fn connect(&self) -> io::Result<Connection> {
         match &self.address.endpoint {
             Endpoint::Unix(path) => {
                 let stream = with_timeout(CONNECT_TIMEOUT, UnixStream::connect(path)).await;
@@ -252,8 +253,9 @@ impl Client {
                 tls: None,
             } => {
                 let address = (host.as_str(), *port);
-                let stream = with_timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-                Ok(Box::new(stream?))
+                let stream = with_timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await?;
+                stream.set_nodelay(true)?;
+                Ok(Box::new(stream))
             }
             Endpoint::Tcp { tls: Some(_), .. } => self.dialler().dial().await,
             Endpoint::Ssh { .. } => {
@@ -285,7 +287,7 @@ impl Client {
 }
 
 /// Extracts the message from a Docker error body.
-fn message(body: &[u8]) -> Option<String> {
+pub(super) fn message(body: &[u8]) -> Option<String> {
     #[derive(Deserialize)]
     struct Refusal {
         message: String,
@@ -294,7 +296,7 @@ fn message(body: &[u8]) -> Option<String> {
     Some(refusal.message)
 }
 
-async fn read_body(body: Incoming) -> io::Result<Bytes> {
+pub(super) async fn read_body(body: Incoming) -> io::Result<Bytes> {
     let body = Limited::new(body, RESPONSE_MAX_BYTES).collect().await;
     Ok(body.map_err(|error| io_cause(error.as_ref()))?.to_bytes())
 }
@@ -332,7 +334,7 @@ async fn exchange<T>(
     }
 }
 
-async fn with_timeout<T>(
+pub(super) async fn with_timeout<T>(
     timeout: Duration,
     work: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {

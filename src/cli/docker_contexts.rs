@@ -1,6 +1,6 @@
 //! Resolves the manager's address, falling back to Docker contexts.
 //!
-//! **Invariant**: Docker's files are never written, and are read only if no explicit address is set.
+//! **Invariant**: Docker's files are never written here, and are read only if no explicit address is set.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::Environment;
 use crate::address::{Address, Choice, Error, Origin, Target, docker_config_dir};
 
 /// The context that always exists and has no files.
-const DEFAULT: &str = "default";
+pub(super) const DEFAULT: &str = "default";
 
 /// Finds the manager's address.
 pub(super) fn find(target: &Target, environment: &Environment) -> Result<Address, Error> {
@@ -59,9 +59,7 @@ fn of_context(name: String, environment: &Environment) -> Result<Address, Error>
         host: String,
     }
     let dir = docker_config_dir(environment).map(|dir| dir.join("contexts"));
-    // Docker names a context's files by the digest of its name.
-    let digest = digest(&SHA256, name.as_bytes());
-    let digits = hex::encode(digest);
+    let digits = directory_name(&name);
     let read = |dir: &PathBuf| {
         let path = dir.join("meta").join(&digits).join("meta.json");
         read_json::<Context>(&path).transpose()
@@ -77,8 +75,13 @@ fn of_context(name: String, environment: &Environment) -> Result<Address, Error>
     Ok(address)
 }
 
+/// Docker names a context's directories by the digest of its name.
+pub(super) fn directory_name(name: &str) -> String {
+    hex::encode(digest(&SHA256, name.as_bytes()))
+}
+
 /// Reads one of docker's files; `None` if it does not exist.
-fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
+pub(super) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
     let failed = |source| Error::File {
         path: path.to_owned(),
         source,

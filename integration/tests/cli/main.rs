@@ -11,6 +11,7 @@ mod binds;
 mod catalogue;
 mod certificates;
 mod compose;
+mod connect;
 mod containers;
 mod corrupt_responses;
 mod faults;
@@ -58,6 +59,7 @@ fn main() -> ExitCode {
         networks::cases(),
         network_faults::cases(),
         compose::cases(),
+        connect::cases(),
         aggregation::cases(),
         single_engine::cases(),
         ingress::cases(),

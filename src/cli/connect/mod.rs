@@ -1,0 +1,190 @@
+//! `flotilla connect`: a local socket and Docker context that forward to whichever manager responds.
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | `platform` | the socket and signals; no other module depends on the operating system |
+//! | `context` | the Docker context |
+//! | `server` | serves a client's connection |
+//! | `managers` | probes the managers, sends requests and fails over |
+//! | `roster` | decides which managers are known, and which is used |
+//! | `upstream` | the connections to one manager |
+//! | `splice` | joins hijacked connections |
+
+mod context;
+mod managers;
+mod platform;
+mod roster;
+mod server;
+mod splice;
+#[cfg(test)]
+mod tests;
+mod upstream;
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use flotilla_model::Endpoint;
+
+use crate::address::{self, Address, Origin, Target, docker_config_dir};
+use crate::{Base, Environment, directory, docker_contexts};
+use context::{Context, Saved};
+use managers::Managers;
+use platform::Listener;
+use roster::Endpoints;
+
+/// The arguments of `flotilla connect`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Connect {
+    /// Addresses of managers of one cluster, as for --host. Over TLS, the other managers are discovered
+    #[arg(value_name = "MANAGER", conflicts_with_all = ["host", "context"])]
+    managers: Vec<String>,
+
+    /// Name of the Docker context to create or update
+    #[arg(long, default_value = "flotilla", value_parser = context::parse_name)]
+    name: String,
+
+    /// Local socket, as PATH or unix:///PATH [default: ~/.docker/flotilla/NAME.sock]
+    #[arg(long, value_name = "SOCKET")]
+    listen: Option<String>,
+
+    #[command(flatten)]
+    target: Target,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  Connect until Ctrl-C, and use the cluster from another terminal:
+    flotilla connect ssh://alice@m1/run/flotilla.sock ssh://alice@m2/run/flotilla.sock
+    docker context use flotilla
+
+  Connect with a certificate from `flotilla client-cert`:
+    flotilla connect 'tcp://m1:2376?tls=./alice'";
+
+/// Why the command cannot start.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Address(#[from] address::Error),
+    #[error("cannot find Docker's configuration directory: set DOCKER_CONFIG")]
+    NoConfig,
+    #[error("docker context `{0}` was not created by `flotilla connect`: choose another --name")]
+    ForeignContext(String),
+    #[error(
+        "`flotilla connect` is already running for context `{0}`: stop it, or choose another --name"
+    )]
+    Running(String),
+    #[error("{0} is this command's own socket: name a manager, or choose another --listen")]
+    OwnSocket(Address),
+    #[error("invalid --listen: {0}")]
+    BadListen(String),
+    #[error("cannot listen on {}: {source} (choose another --listen)", path.display())]
+    Listen { path: PathBuf, source: io::Error },
+    #[error("cannot write {}: {source}", path.display())]
+    Write { path: PathBuf, source: io::Error },
+}
+
+impl Connect {
+    /// Runs the command until it is interrupted, and prints to `out`.
+    pub fn run(self, out: &mut dyn Write) -> anyhow::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let environment = Environment::of_this_process();
+        runtime.block_on(async {
+            tokio::select! {
+                biased;
+                interrupted = platform::interrupted() => Ok(interrupted?),
+                result = Box::pin(self.serve(&environment, out)) => result,
+            }
+        })
+    }
+
+    async fn serve(&self, environment: &Environment, out: &mut dyn Write) -> anyhow::Result<()> {
+        let name = &self.name;
+        let config = docker_config_dir(environment).ok_or(Error::NoConfig)?;
+        let path = self.socket_path(&std::path::absolute(&config)?, environment)?;
+        let socket = Endpoint::Unix(path.clone());
+        let context = Context::new(&config, name);
+        let saved = context.load()?;
+        if let Some(saved) = &saved
+            && platform::is_listening(&saved.socket).await
+        {
+            return Err(Error::Running(name.clone()).into());
+        }
+        let endpoints = without_own_socket(self.addresses(environment)?, &socket, saved.as_ref())?;
+        let managers = Managers::connect(endpoints).await?;
+        let listener = Listener::bind(&path)
+            .await
+            .map_err(|source| Error::Listen { path, source })?;
+        let saved = Saved {
+            socket,
+            managers: managers.endpoints(),
+        };
+        context.save(&saved)?;
+        writeln!(
+            out,
+            "Listening on {} until Ctrl-C. To use it: docker context use {name}",
+            saved.socket
+        )?;
+        tokio::join!(server::serve(&listener, &managers), report(&managers, out));
+        Ok(())
+    }
+
+    fn socket_path(&self, config: &Path, environment: &Environment) -> Result<PathBuf, Error> {
+        let Some(text) = &self.listen else {
+            return Ok(config.join("flotilla").join(format!("{}.sock", self.name)));
+        };
+        let path = text.strip_prefix("unix://").unwrap_or(text);
+        if path.contains("://") {
+            return Err(Error::BadListen(format!("{text} is not a local socket")));
+        }
+        let home = directory(environment, "HOME");
+        Base::working_directory(home.as_deref())
+            .path(path)
+            .map_err(Error::BadListen)
+    }
+
+    fn addresses(&self, environment: &Environment) -> Result<Vec<Address>, address::Error> {
+        if self.managers.is_empty() {
+            return Ok(vec![docker_contexts::find(&self.target, environment)?]);
+        }
+        let read = |text: &String| Ok(Address::read(Origin::Argument, text)?.with_tls(environment));
+        self.managers.iter().map(read).collect()
+    }
+}
+
+/// Replaces the command's own socket with the managers of its last run. The address resolves to that socket once the
+/// user has selected the context.
+fn without_own_socket(
+    addresses: Vec<Address>,
+    socket: &Endpoint,
+    saved: Option<&Saved>,
+) -> Result<Endpoints, Error> {
+    let mut endpoints = Endpoints::default();
+    for address in addresses {
+        match saved {
+            Some(saved) if address.endpoint == saved.socket => {
+                endpoints.named.extend_from_slice(&saved.managers.named);
+                endpoints.discovered.clone_from(&saved.managers.discovered);
+            }
+            _ if address.endpoint == *socket => return Err(Error::OwnSocket(address)),
+            _ => endpoints.named.push(address.endpoint),
+        }
+    }
+    Ok(endpoints)
+}
+
+/// Prints each change of manager, until dropped.
+async fn report(managers: &Managers, out: &mut dyn Write) {
+    loop {
+        let current = managers.current();
+        // Forwarding continues if nobody reads the output.
+        let _ = match &current {
+            Some(endpoint) => writeln!(out, "Forwarding to {}", endpoint.shown()),
+            None => writeln!(out, "Retrying: {}", managers.unreachable()),
+        };
+        managers.until(|| managers.current() != current).await;
+    }
+}

@@ -1,0 +1,71 @@
+//! The local socket and the stop signals, for any POSIX system.
+
+use std::fs::{self, DirBuilder, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+
+use flotilla_model::Endpoint;
+use flotilla_runtime::wait::either;
+use flotilla_transport::Connection;
+use tokio::net::{UnixListener, UnixSocket, UnixStream};
+use tokio::signal::unix::{SignalKind, signal};
+
+const BACKLOG: u32 = 1024;
+
+/// A socket that only its owner can use. Dropping it removes the file.
+pub(super) struct Listener {
+    listener: UnixListener,
+    path: PathBuf,
+}
+
+impl Listener {
+    /// Listens at `path`. Replaces a stale socket, but no other file.
+    pub(super) async fn bind(path: &Path) -> io::Result<Self> {
+        if let Some(parent) = path.parent() {
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(parent)?;
+        }
+        if fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket())
+            && let Err(error) = UnixStream::connect(path).await
+            && error.kind() == io::ErrorKind::ConnectionRefused
+        {
+            fs::remove_file(path)?;
+        }
+        let socket = UnixSocket::new_stream()?;
+        socket.bind(path)?;
+        // Nobody can connect before `listen`, so the umask does not matter.
+        fs::set_permissions(path, Permissions::from_mode(0o600))?;
+        Ok(Self {
+            listener: socket.listen(BACKLOG)?,
+            path: path.to_owned(),
+        })
+    }
+
+    /// Waits for the next client.
+    pub(super) async fn accept(&self) -> io::Result<Connection> {
+        Ok(Box::new(self.listener.accept().await?.0))
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        // The next run replaces a socket that is left behind.
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+/// Returns true if a process listens on this local socket.
+pub(super) async fn is_listening(socket: &Endpoint) -> bool {
+    matches!(socket, Endpoint::Unix(path) if UnixStream::connect(path).await.is_ok())
+}
+
+/// Waits for Ctrl-C or a request to terminate.
+pub(super) async fn interrupted() -> io::Result<()> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    either(interrupt.recv(), terminate.recv()).await;
+    Ok(())
+}
