@@ -118,6 +118,10 @@ impl Engine {
                 empty(204)
             }
             ["containers", id, "json"] if get => json(200, self.inspect(id)?),
+            ["containers", id, "changes"] if get => {
+                self.inspect(id)?;
+                json(200, "null\n".to_owned())
+            }
             ["containers", id, "start"] if post => empty(if self.start(id)? { 204 } else { 304 }),
             ["containers", id, "stop"] if post => empty(if self.stop(id)? { 204 } else { 304 }),
             ["containers", id, "rename"] if post => {

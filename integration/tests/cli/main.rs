@@ -27,6 +27,7 @@ mod networks;
 mod nodes;
 mod old_clients;
 mod placement;
+mod project_placement;
 mod scheduling;
 mod single_engine;
 mod streams;
@@ -49,6 +50,7 @@ fn main() -> ExitCode {
         streams::cases(),
         lookup::cases(),
         placement::cases(),
+        project_placement::cases(),
         scheduling::cases(),
         nodes::cases(),
         images::cases(),

@@ -1,6 +1,7 @@
 //! Moves containers and volumes between nodes after a node loss, for a drain, or to rebalance the cluster.
 
 mod evacuation;
+mod gathering;
 mod rebalance;
 pub(crate) mod recreation;
 pub(crate) mod volume_moves;

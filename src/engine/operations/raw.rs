@@ -22,6 +22,11 @@ impl Host {
         self.get(path(Operation::ContainerInspect, container))
     }
 
+    /// Lists the changes to a container's file system.
+    pub fn container_changes(&self, container: Name<'_>) -> Pending<'_, Bytes> {
+        self.get(path(Operation::ContainerChanges, container))
+    }
+
     /// Inspects an image.
     pub fn inspect_image(&self, image: Name<'_>) -> Pending<'_, EngineReply> {
         self.call(EngineCall::get(path(Operation::ImageInspect, image)))

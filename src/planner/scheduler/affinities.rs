@@ -17,6 +17,7 @@ use flotilla_model::inventory::{Container, Found, Node};
 use flotilla_model::{NodeId, Placement, Realm, RequestId};
 
 use crate::scheduler::AffinityMatches;
+use crate::scheduler::project_members::Role;
 use crate::view::View;
 
 /// Containers that have a node and that the inventory does not list yet.
@@ -30,7 +31,7 @@ pub struct PendingContainer {
     pub(crate) name: String,
     pub(crate) image: String,
     pub(crate) labels: Vec<(String, String)>,
-    pub(crate) is_in_host_network: bool,
+    pub(crate) role: Option<Role>,
 }
 
 impl PendingContainers {
@@ -44,13 +45,13 @@ impl PendingContainers {
         self.0.remove(&request);
     }
 
-    /// Returns the nodes of a Compose project's pending containers that are in their hosts' networks.
-    pub(crate) fn in_host_network(&self, project: &str) -> Vec<NodeId> {
-        let is_of_project =
-            |(key, value): &(String, String)| key == COMPOSE_PROJECT && value == project;
-        let all = self.0.values().filter(|one| one.is_in_host_network);
-        let all = all.filter(|one| one.labels.iter().any(is_of_project));
-        all.map(|one| one.node).collect()
+    /// Returns the pending replicas of a Compose project's services.
+    pub(super) fn of_project(&self, project: &str) -> impl Iterator<Item = (RequestId, Role)> {
+        let all = self
+            .0
+            .iter()
+            .filter(move |(_, one)| one.project() == Some(project));
+        all.filter_map(|(request, one)| Some((*request, one.role?)))
     }
 
     /// Returns the nodes of pending containers that the affinity matches.
@@ -69,11 +70,17 @@ impl PendingContainer {
             node,
             name: name.to_owned(),
             image: wanted.image.to_string(),
-            is_in_host_network: wanted.network_mode.is_the_hosts(),
+            role: Role::of(wanted),
             labels: labels
                 .map(|(key, value)| (key.to_string(), value.to_string()))
                 .collect(),
         }
+    }
+
+    /// Returns its Compose project.
+    pub(super) fn project(&self) -> Option<&str> {
+        let label = self.labels.iter().find(|(key, _)| key == COMPOSE_PROJECT);
+        label.map(|(_, project)| project.as_str())
     }
 
     /// Returns true if the affinity matches this container or its image.
@@ -204,7 +211,7 @@ mod tests {
 
     fn pending() -> PendingContainer {
         PendingContainer {
-            is_in_host_network: false,
+            role: None,
             node: NodeId::from_bytes([1; 16]),
             name: "web1".to_owned(),
             image: "localhost:5000/nginx:1.25".to_owned(),

@@ -9,24 +9,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_compat::ApiVersion;
 use api_compat::containers::create::Create;
 use api_compat::extensions::labels::COMPOSE_PROJECT;
-use api_compat::json::view as json_view;
-use flotilla_model::inventory::Container;
 use flotilla_model::{NetworkId, NodeId, Realm, VolumeLocation};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use super::project_members::{REPLICA_NUMBER, Role, anchor_nodes, companion_nodes};
 use super::{Pin, Scheduler};
-use crate::view::{Joins, View, networks};
+use crate::view::{Joins, View, networks, project_of};
 
 /// Lifetime of a lookup. Clients pull images between the lookup and the first create.
 const LOOKUP_TTL: SignedDuration = SignedDuration::from_secs(600);
 /// Maximum number of remembered lookups.
 const MAX_LOOKUPS: usize = 4096;
-/// The label with which Compose numbers the replicas of a service.
-const REPLICA_NUMBER: &str = "com.docker.compose.container-number";
 
 /// A network or volume that a project shares with others.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -123,9 +119,9 @@ fn node_of(view: &View<'_>, shared: &Shared) -> Option<NodeId> {
 }
 
 impl Scheduler {
-    /// Suggests nodes for a container that joins an unbound network, or that is in its host's network: first those of
-    /// its group's networks, then those of the group's volumes, then those of what the group shares with others, then
-    /// those of the group's containers in their hosts' networks. A later container may join several of these networks.
+    /// Suggests nodes for a container that joins an unbound network or follows its project: first those of its group's
+    /// networks, since a later container may join several of them, then those of the group's volumes, of what the group
+    /// shares with others, and of its members. Without an unbound network, an anchor that needs the container comes first.
     pub(super) fn colocation_hint(
         &self,
         view: &View<'_>,
@@ -138,15 +134,33 @@ impl Scheduler {
             .filter_map(|id| view.cluster.network(id))
             .filter(|network| network.node().is_none() && !network.is_overlay())
             .collect();
-        if unbound.is_empty() && !follows_project_from_host_network(wanted) {
+        let role = Role::of(wanted);
+        let follows = !unbound.is_empty()
+            || role.is_some_and(Role::follows_project)
+            || follows_project_from_host_network(wanted);
+        let is_bound = |id| {
+            view.cluster
+                .network(id)
+                .is_some_and(|it| it.node().is_some())
+        };
+        if (!follows && role.is_none()) || joins.ids().into_iter().any(is_bound) {
             return None;
         }
-        let named = wanted.labels.iter().find(|(key, _)| key == COMPOSE_PROJECT);
         let groups: BTreeSet<&str> = unbound
             .iter()
             .filter_map(|network| network.group.as_deref())
-            .chain(named.map(|(_, group)| &**group))
+            .chain(project_of(wanted))
             .collect();
+        let members: Vec<_> = groups
+            .iter()
+            .flat_map(|group| self.members(view, group))
+            .collect();
+        let anchors = role
+            .map(|role| anchor_nodes(&members, role))
+            .unwrap_or_default();
+        if !follows || (unbound.is_empty() && !anchors.is_empty()) {
+            return project_pin(anchors);
+        }
         let networks = groups
             .iter()
             .flat_map(|group| view.cluster.networks_of_group(group));
@@ -163,29 +177,20 @@ impl Scheduler {
             nodes.extend(shared.flatten());
         }
         if nodes.is_empty() {
-            for group in &groups {
-                let listed = view
-                    .inventory
-                    .labelled(COMPOSE_PROJECT, Some(group))
-                    .into_iter();
-                let listed = listed.filter(|container| is_in_host_network(container));
-                nodes.extend(listed.map(|container| container.host.id));
-                nodes.extend(self.pending.in_host_network(group));
-            }
+            nodes = anchors;
         }
-        (!nodes.is_empty()).then(|| Pin {
-            nodes,
-            why: "the location of its project".to_owned(),
-        })
+        if nodes.is_empty() {
+            nodes = companion_nodes(&members, role);
+        }
+        project_pin(nodes)
     }
 }
 
-fn is_in_host_network(container: &Container) -> bool {
-    let mut item = Vec::new();
-    container.render(&mut item, ApiVersion::MAX, "", "");
-    let item = json_view::View::parse(&item).ok();
-    let mode = item.and_then(|item| item.at(&["HostConfig", "NetworkMode"])?.str());
-    mode.is_some_and(|mode| mode == "host")
+fn project_pin(nodes: BTreeSet<NodeId>) -> Option<Pin> {
+    (!nodes.is_empty()).then(|| Pin {
+        nodes,
+        why: "the location of its project".to_owned(),
+    })
 }
 
 /// Returns true for the first replica of a Compose service with `network_mode: host`, which reaches the rest of its

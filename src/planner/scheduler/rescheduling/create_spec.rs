@@ -11,6 +11,7 @@ use api_compat::extensions::policies::Policies;
 use api_compat::json::view as json_view;
 use flotilla_model::inventory::Container;
 
+use crate::scheduler::project_members::Role;
 use crate::view::View;
 
 /// The parts of a create body that matter on another node.
@@ -25,6 +26,7 @@ pub(super) struct CreateSpec {
     pub(super) anonymous_volumes: bool,
     /// The first bind-mounted path that is specific to the host.
     pub(super) path: Option<String>,
+    pub(super) role: Option<Role>,
     pub(super) is_removed_at_exit: bool,
 }
 
@@ -50,6 +52,7 @@ impl CreateSpec {
                 .iter()
                 .find(|path| !is_everywhere(path))
                 .map(ToString::to_string),
+            role: Role::of(&wanted),
             is_removed_at_exit: wanted.auto_remove,
         })
     }

@@ -1,5 +1,5 @@
 //! Decides which containers of a lost node have to stay together: those that share a network or a volume of their node,
-//! those that need each other, and those with an affinity that no other node can meet.
+//! those that need each other, a project and its anchor, and those with an affinity that no other node can meet.
 //!
 //! **Invariant**: each container is in one group.
 
@@ -185,6 +185,17 @@ pub(super) fn together(workloads: Vec<Workload>) -> Vec<Vec<Workload>> {
         for needed in needed.filter_map(|name| by_name.get(name.as_str())) {
             join(&mut joined, at, *needed);
         }
+        if let Some(anchor) = workload.known_as.role.filter(|role| role.is_anchor())
+            && let Some(project) = workload.known_as.project()
+        {
+            for (other, Workload { known_as, .. }) in workloads.iter().enumerate() {
+                if known_as.project() == Some(project)
+                    && known_as.role.is_some_and(|role| anchor.needs(role))
+                {
+                    join(&mut joined, at, other);
+                }
+            }
+        }
         for affinity in workload.affinities_unmet_elsewhere() {
             let mut others = workloads.iter().enumerate();
             let matched =
@@ -238,7 +249,7 @@ mod tests {
             hints: Vec::new(),
             affinities: Vec::new(),
             known_as: PendingContainer {
-                is_in_host_network: false,
+                role: None,
                 node,
                 name: name.to_owned(),
                 image: String::new(),

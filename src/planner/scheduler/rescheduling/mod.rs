@@ -5,6 +5,7 @@
 //! | `create_spec.rs` | how a container was created |
 //! | `workload.rs` | its requirements on another node, or why it cannot move |
 //! | `groups.rs` | containers that must stay together |
+//! | `gathering.rs` | unstarted containers that follow their project |
 //! | `volumes.rs` | volumes that move with them |
 //! | `readiness.rs` | which groups leave now |
 //! | `drain.rs` | the pace of a drain |
@@ -18,6 +19,7 @@
 
 mod create_spec;
 pub(crate) mod drain;
+pub(crate) mod gathering;
 mod groups;
 pub(crate) mod image_copies;
 mod readiness;

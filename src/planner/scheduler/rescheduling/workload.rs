@@ -172,7 +172,7 @@ impl Scheduler {
             },
             hints: of_origin(PortOrigin::Exposed),
             known_as: PendingContainer {
-                is_in_host_network: false,
+                role: spec.role,
                 node,
                 name: placement.name.clone(),
                 image: known_as.image.clone(),

@@ -81,6 +81,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         ));
     }
     warnings.extend(proxy.entry.warnings(&created).await);
+    warnings.extend(proxy.manager.rescheduler.gather_project(wanted).await);
     if reply.status() == StatusCode::CREATED && !warnings.is_empty() {
         let warned = with_warnings(&created.reply.body, &warnings)?;
         reply
