@@ -3,7 +3,7 @@
 use clap::{Parser, Subcommand};
 use flotilla_cli::{
     Backup, ClientCert, Connect, Dashboard, Explain, Files, ImportSwarm, Manager, Network, Node,
-    Plan, Rebalance, Recover, Restore, Settings, Volume,
+    Plan, Rebalance, Recover, Restore, Settings, StoredFiles, Volume,
 };
 
 use crate::completions::Completions;
@@ -39,6 +39,8 @@ pub(crate) enum Command {
     Node(Node),
     /// Move volumes between nodes
     Volume(Volume),
+    /// List, download and remove the data of bind mounts
+    Files(StoredFiles),
     /// Diagnose overlay networks
     Network(Network),
     /// Rotate secrets

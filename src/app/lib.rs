@@ -18,6 +18,7 @@ use std::process::ExitCode;
 
 use clap::Parser as _;
 use flotilla_model::admin_api::{CONFIGS, SECRETS};
+use flotilla_model::files::READER_COMMAND;
 use tracing_subscriber::EnvFilter;
 
 use crate::config::{Config, Log, LogFormat};
@@ -29,7 +30,26 @@ pub use switch_image::built_in_switch_image;
 ///
 /// It is neither generic nor `async`, so that none of the program is compiled again in the binary crate.
 pub fn main() -> ExitCode {
-    let result = match Cli::parse().command {
+    // Only a manager runs this command, so it is in neither the help nor the completions.
+    let result = match std::env::args_os()
+        .nth(1)
+        .is_some_and(|it| it == READER_COMMAND)
+    {
+        true => flotilla_cli::read_for_local_client(),
+        false => run(Cli::parse().command),
+    };
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            // If standard error is closed, nobody can read the message anyway.
+            let _ = writeln!(io::stderr(), "flotilla: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(command: Command) -> anyhow::Result<()> {
+    match command {
         Command::Serve(flags) => flags.resolve().map_err(Into::into).and_then(serve),
         Command::Connect(args) => args.run(&mut io::stdout()),
         Command::Dashboard(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
@@ -37,6 +57,7 @@ pub fn main() -> ExitCode {
         Command::Manager(manager) => manager.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Settings(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Volume(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Files(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Network(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Secret(args) => args.run(SECRETS, &mut io::stdout()).map_err(Into::into),
         Command::Config(args) => args.run(CONFIGS, &mut io::stdout()).map_err(Into::into),
@@ -53,14 +74,6 @@ pub fn main() -> ExitCode {
         Command::Doctor(args) => args.run(&mut io::stdout().lock()),
         Command::Completions(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Version => writeln!(io::stdout(), "{}", version()).map_err(Into::into),
-    };
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            // If standard error is closed, nobody can read the message anyway.
-            let _ = writeln!(io::stderr(), "flotilla: {error}");
-            ExitCode::FAILURE
-        }
     }
 }
 

@@ -51,6 +51,13 @@ pub(super) fn count_bytes(title: &'static str, out: impl Write) -> impl Write {
         .wrap_write(out)
 }
 
+/// Wraps a writer to show how many of `total` bytes it has received.
+pub(super) fn transfer(title: String, total: u64, out: impl Write) -> impl Write {
+    let bar = spinner("{spinner} {prefix} [{elapsed}] {bytes} of {total_bytes} ({bytes_per_sec})");
+    bar.set_length(total);
+    bar.with_prefix(title).wrap_write(out)
+}
+
 fn spinner(template: &str) -> ProgressBar {
     let style = ProgressStyle::with_template(template).expect("the template is valid");
     ProgressBar::new_spinner()

@@ -2,6 +2,7 @@
 
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::file_spec::Kind;
+use flotilla_model::files::Challenge;
 use flotilla_model::{ContainerId, NodeName, Platform};
 use flotilla_planner::requests;
 use flotilla_planner::scheduler::Unplaceable;
@@ -84,9 +85,9 @@ pub enum Error {
     },
     /// The container binds a path that its node lacks.
     #[error(
-        "{message} (looked for on node {node}, not on the machine of the client: use a named volume or `docker cp`, in compose \
-         `develop.watch` or `configs:` with `content:` (`file:` is a bind too), or create the path on every node; with `--missing-bind=create` engines \
-         create an empty directory)"
+        "{message} (looked for on node {node}, not on the machine of the client: create the path on a node, or in compose use \
+         `develop.watch` or `configs:` with `content:`; with the setting `missing-bind=auto`, a local manager or `flotilla connect` \
+         uploads the client's files)"
     )]
     NoSuchPath {
         /// The engine's message.
@@ -94,6 +95,12 @@ pub enum Error {
         /// The node.
         node: NodeName,
     },
+    /// The request must be repeated with more information about the client's files.
+    #[error("{}", serde_json::json!(.0))]
+    NeedsClientFiles(Box<Challenge>),
+    /// A client's files could not be stored, or copied to a node.
+    #[error("failed to transfer files: {0}")]
+    FileTransferFailed(String),
     /// Engines refused to create a network that a container joins.
     #[error("network {network} cannot be created on {why}")]
     NetworkCreateFailed {

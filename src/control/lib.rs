@@ -12,6 +12,7 @@
 //! | `cleanup/` | [`Cleanup`] | removed, replaced and superseded containers |
 //! | `networks/` | [`Networks`] | networks and overlay switches |
 //! | `volumes/` | [`Volumes`] | volume creation and removal |
+//! | `files/` | [`Files`] | files that containers bind from clients |
 //! | `containers/` | [`Containers`] | container creation and lifecycle |
 //! | `services/` | [`Services`] | services, tasks, secrets and configs |
 //! | `autoscaling/` | [`Autoscaler`] | replica counts |
@@ -24,6 +25,7 @@ mod cleanup;
 mod containers;
 mod engine_calls;
 mod error;
+mod files;
 mod images;
 mod job_error;
 mod leader;
@@ -42,6 +44,7 @@ pub use crate::containers::Containers;
 pub use crate::containers::create::Created;
 pub use crate::containers::create_spec::{CreateSpec, Error as CreateSpecError};
 pub use crate::containers::ports::PORTS_PATH;
+pub use crate::files::Files;
 pub use crate::images::Images;
 pub use crate::images::moved_tags::TagMove;
 pub use crate::leader::Core;

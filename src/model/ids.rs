@@ -98,6 +98,10 @@ hex_id!(
     ContainerId, 32, "a container id of 64 hexadecimal digits"
 );
 hex_id!(
+    /// A SHA-256 hash.
+    Digest, 32, "a digest of 64 hexadecimal digits"
+);
+hex_id!(
     /// A network's ID, the cluster's or an engine's: 64 hexadecimal digits.
     NetworkId, 32, "a network id of 64 hexadecimal digits"
 );

@@ -6,6 +6,7 @@
 
 pub mod admin_api;
 pub mod encryption;
+pub mod files;
 pub mod generic;
 pub mod inventory;
 pub mod parse;
@@ -43,7 +44,7 @@ pub use certificate::{BadClientName, ClientCertificate, ClientName};
 pub use endpoint::{BadEndpoint, Endpoint, SshTarget};
 pub use host_options::HostOptions;
 pub use ids::{
-    BadId, BlobId, ClusterId, ContainerId, FileId, ManagerId, NetworkId, NodeId, NodeName,
+    BadId, BlobId, ClusterId, ContainerId, Digest, FileId, ManagerId, NetworkId, NodeId, NodeName,
     RequestId, Serial, ServiceId, TaskId,
 };
 pub use key::Key;

@@ -117,6 +117,9 @@ pub struct RescheduleInfo {
     pub was_started: bool,
     /// The container has anonymous volumes.
     pub has_anonymous_volumes: bool,
+    /// Its create spec has binds that the cluster serves, see [`FileMount`](crate::files::FileMount).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_files: bool,
     /// The requested restart policy of an exclusive container (one that must never run twice). The cluster applies it
     /// instead of the engine.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -8,6 +8,7 @@ use std::time::Duration;
 use flotilla_switch_protocol::Subnet;
 use serde::{Deserialize, Serialize};
 
+use crate::files::Limits;
 use crate::{HostOptions, Resources};
 
 /// The cluster settings. A container's own settings take precedence.
@@ -44,8 +45,10 @@ pub struct Policy {
     pub default_network_driver: NetworkDriver,
     /// Whether containers are rebalanced automatically.
     pub rebalance: Rebalance,
-    /// How a multi-node cluster handles a bind mount whose source is missing on the node.
+    /// How to handle a bind mount whose source no node has.
     pub missing_bind: MissingBind,
+    /// The limits for uploading one bound path.
+    pub upload_limits: Limits,
     /// The options that services may set by the label `com.flotilla.hostconfig`.
     pub service_hostconfig: HostOptions,
 }
@@ -69,6 +72,7 @@ impl Default for Policy {
             default_network_driver: NetworkDriver::default(),
             rebalance: Rebalance::default(),
             missing_bind: MissingBind::default(),
+            upload_limits: Limits::default(),
             service_hostconfig: HostOptions::default(),
         }
     }
@@ -183,7 +187,7 @@ pub enum Rebalance {
     Auto,
 }
 
-/// How a multi-node cluster handles a bind mount whose source is missing on the node.
+/// How to handle a bind mount whose source no node has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MissingBind {
@@ -192,9 +196,24 @@ pub enum MissingBind {
     Refuse,
     /// Leave it to the engine, which creates an empty directory for `-v` and compose.
     Create,
+    /// Upload the client's files, or create a directory if there are none. New clusters start with this.
+    Auto,
 }
 
 impl Policy {
+    /// Returns the settings of a new cluster. [`Self::default`] supplies those that an older release did not store.
+    pub fn of_new_cluster() -> Self {
+        Self {
+            missing_bind: MissingBind::Auto,
+            ..Self::default()
+        }
+    }
+
+    /// Returns true if a manager of feature level 3 would not follow these settings.
+    pub fn has_upload_settings(&self) -> bool {
+        self.missing_bind == MissingBind::Auto || self.upload_limits != Limits::default()
+    }
+
     /// Returns true if a manager of feature level 1 would not follow these settings.
     pub fn has_newer_settings(&self) -> bool {
         let Self {

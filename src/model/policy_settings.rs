@@ -19,7 +19,7 @@ use crate::{
 const NONE: &str = "none";
 
 /// The names of all settings.
-pub const KEYS: [&str; 19] = [
+pub const KEYS: [&str; 21] = [
     "strategy",
     "slots",
     "reserve-cpu",
@@ -38,6 +38,8 @@ pub const KEYS: [&str; 19] = [
     "default-network-driver",
     "rebalance",
     "missing-bind",
+    "upload-max-size",
+    "upload-max-files",
     "service-hostconfig",
 ];
 
@@ -65,6 +67,8 @@ pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), Stri
         "default-network-driver" => policy.default_network_driver = network_driver(text)?,
         "rebalance" => policy.rebalance = rebalance(text)?,
         "missing-bind" => policy.missing_bind = missing_bind(text)?,
+        "upload-max-size" => policy.upload_limits.bytes = bytes(text)?,
+        "upload-max-files" => policy.upload_limits.files = files(text)?,
         "service-hostconfig" => policy.service_hostconfig = service_hostconfig(text)?,
         _ => {
             let all = KEYS.join(", ");
@@ -120,7 +124,10 @@ pub fn format_policy(policy: &Policy) -> BTreeMap<String, String> {
         }
         .to_owned(),
         "service-hostconfig" => policy.service_hostconfig.name().to_owned(),
+        "upload-max-size" => memory(policy.upload_limits.bytes),
+        "upload-max-files" => policy.upload_limits.files.to_string(),
         "missing-bind" => match policy.missing_bind {
+            MissingBind::Auto => "auto",
             MissingBind::Refuse => "refuse",
             MissingBind::Create => "create",
         }
@@ -180,8 +187,11 @@ fn service_hostconfig(text: &str) -> Result<HostOptions, String> {
 }
 
 fn missing_bind(text: &str) -> Result<MissingBind, String> {
-    use MissingBind::{Create, Refuse};
-    keyword(text, &[("refuse", Refuse), ("create", Create)])
+    use MissingBind::{Auto, Create, Refuse};
+    keyword(
+        text,
+        &[("auto", Auto), ("refuse", Refuse), ("create", Create)],
+    )
 }
 
 /// `true` is rejected, since it could mean either `warn` or `refuse`.
@@ -216,6 +226,14 @@ fn overcommit(text: &str) -> Result<u64, String> {
 fn strategy(text: &str) -> Result<Strategy, String> {
     text.parse()
         .map_err(|error: InvalidStrategy| error.to_string())
+}
+
+fn files(text: &str) -> Result<u64, String> {
+    let count = text
+        .parse()
+        .ok()
+        .filter(|count| (1..=1_000_000).contains(count));
+    count.ok_or_else(|| format!("`{text}` must be a number of files from 1 to 1000000"))
 }
 
 fn slots(text: &str) -> Result<u32, String> {

@@ -3,6 +3,7 @@
 //! **Invariant**: nothing here awaits, reads a clock or draws a random number.
 
 pub mod autoscaling;
+pub mod files;
 pub mod history;
 pub mod overlay;
 pub mod reconcile;

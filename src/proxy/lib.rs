@@ -6,6 +6,7 @@
 //! | `failover` | forwards changes to the leader, and retries them if the leader changes |
 //! | `docker` | handlers for the Docker Engine API |
 //! | `admin` | handlers for `/flotilla/v1` and `/metrics` |
+//! | `files` | uploads, and the files of local clients |
 //! | `dashboard` | handlers for the web dashboard |
 //! | `forward` | forwards requests to engines and builds responses |
 //!
@@ -19,6 +20,7 @@ mod admin;
 mod dashboard;
 mod docker;
 mod failover;
+mod files;
 mod forward;
 mod server;
 

@@ -7,7 +7,7 @@ use crate::refusal::{Change, Refusal};
 use crate::{
     Cluster, DeferredJob, Initialisation, cancelled_moves, certificates, deferred, files, images,
     managers, moves, nodes, placements, replaced, restarts, rotation, services, stray_volumes,
-    superseded, tasks, volume_moves, volumes,
+    superseded, tasks, uploads, volume_moves, volumes,
 };
 
 impl Cluster {
@@ -302,6 +302,12 @@ impl Cluster {
                 labels,
             } => files::label_file(self, file, version, labels),
             Command::RemoveFile { file } => files::remove_file(self, file),
+            Command::StepUpload { upload, step } => uploads::step(self, upload, step),
+            Command::SetWrittenFile {
+                volume,
+                node,
+                origin,
+            } => Ok(uploads::set_written(self, volume, node, origin)),
             Command::StepTasks {
                 service,
                 tasks_created,

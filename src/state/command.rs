@@ -3,15 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api_compat::containers::restart_policy::RestartPolicy;
+use flotilla_model::files::Origin;
 use flotilla_model::generic::Counts;
 use flotilla_model::{
-    Availability, BlobId, ClientName, ClusterId, ContainerId, EngineFacts, FileId, ManagerId,
-    NetworkId, NodeId, NodeName, OnNodeLoss, Overlay, Owner, Policy, PortClaim, RequestId,
-    RescheduleInfo, Resources, Sealed, Serial, ServiceId, VolumeMove, VolumeSpec,
+    Availability, BlobId, ClientName, ClusterId, ContainerId, Digest, EngineFacts, FileId,
+    ManagerId, NetworkId, NodeId, NodeName, OnNodeLoss, Overlay, Owner, Policy, PortClaim,
+    RequestId, RescheduleInfo, Resources, Sealed, Serial, ServiceId, VolumeMove, VolumeSpec,
 };
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::UPLOADS;
+use crate::uploads::UploadStep;
 use crate::{
     Authority, DeferredJob, DesiredService, MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, RestartStep,
     SAFE_MOVES, SERVICES, ServiceChange, TLS_FILES, TaskStep,
@@ -570,6 +573,22 @@ pub enum Command {
         /// The secret or config.
         file: FileId,
     },
+    /// Changes an upload.
+    StepUpload {
+        /// The upload.
+        upload: Digest,
+        /// The change.
+        step: UploadStep,
+    },
+    /// Records that a container has written to an uploaded file, or that the file is gone.
+    SetWrittenFile {
+        /// The file's volume.
+        volume: String,
+        /// The volume's node.
+        node: NodeId,
+        /// The client's path, or `None` if the file is gone.
+        origin: Option<Origin>,
+    },
     /// Applies task transitions of a service, atomically.
     StepTasks {
         /// The service.
@@ -593,6 +612,10 @@ impl Command {
         )]
         match self {
             Self::RaiseFeatureLevel { level } => *level,
+            Self::StepUpload { .. } | Self::SetWrittenFile { .. } => UPLOADS,
+            Self::Reserve(new) if new.if_lost.has_files => UPLOADS,
+            Self::SetPolicy(policy) if policy.has_upload_settings() => UPLOADS,
+            Self::InitCluster { settings, .. } if settings.policy.has_upload_settings() => UPLOADS,
             Self::ConfirmMove { .. } | Self::CancelMove { .. } | Self::ForgetReplaced { .. } => {
                 SAFE_MOVES
             }

@@ -45,16 +45,19 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 mod tombstones;
+pub mod uploads;
 pub mod volume_moves;
 mod volumes;
 
 use std::sync::Arc;
 
+use flotilla_model::files::{Origin, Upload};
 use flotilla_model::generic::{GenericCapacity, GenericRequests, GenericUsage};
 use flotilla_model::{
-    Availability, BlobId, ClientCertificate, ClusterId, ContainerId, FileId, Name, NameHolder,
-    Network, NetworkId, Node, NodeId, NodeName, Placement, Policy, Realm, RequestId, Resources,
-    Serial, Service, ServiceFile, ServiceId, SwarmMode, Tag, Task, TaskId, Volume, VolumeMove,
+    Availability, BlobId, ClientCertificate, ClusterId, ContainerId, Digest, FileId, Name,
+    NameHolder, Network, NetworkId, Node, NodeId, NodeName, Placement, Policy, Realm, RequestId,
+    Resources, Serial, Service, ServiceFile, ServiceId, SwarmMode, Tag, Task, TaskId, Volume,
+    VolumeMove,
 };
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
@@ -69,7 +72,7 @@ pub use command::{
 pub use deferred::DeferredJob;
 pub use envelope::{
     BadEnvelope, Envelope, FEATURE_LEVEL, FORMAT, MOVES, NEWER_SETTINGS, OVERLAYS, SAFE_MOVES,
-    SERVICES, TLS_FILES,
+    SERVICES, TLS_FILES, UPLOADS,
 };
 pub use files::NewFile;
 pub use format1::Format1Replay;
@@ -139,6 +142,10 @@ pub struct Cluster {
     old_specs: OrdMap<(ServiceId, u64), Arc<String>>,
     /// Secrets and configs.
     files: OrdMap<FileId, Arc<ServiceFile>>,
+    /// Files from clients.
+    uploads: OrdMap<Digest, Arc<Upload>>,
+    /// The volumes of uploaded files that containers have written to.
+    written_files: OrdMap<(String, NodeId), Origin>,
     /// Counts the changes of services and tasks. Their versions come from it.
     changes: u64,
     /// Derived entirely from the other records.

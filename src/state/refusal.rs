@@ -3,8 +3,8 @@
 use api_compat::swarm::file_spec::Kind;
 use flotilla_model::generic::GenericShortfall;
 use flotilla_model::{
-    Availability, ClusterId, ContainerId, FileId, ManagerId, NameKind, NetworkId, NodeId, NodeName,
-    NodeStatus, PublishedPort, RequestId, Serial, ServiceId, Shortfall,
+    Availability, ClusterId, ContainerId, Digest, FileId, ManagerId, NameKind, NetworkId, NodeId,
+    NodeName, NodeStatus, PublishedPort, RequestId, Serial, ServiceId, Shortfall,
 };
 use flotilla_switch_protocol::Subnet;
 use serde::{Deserialize, Serialize};
@@ -69,6 +69,8 @@ pub enum Change {
     Service(ServiceId),
     /// The secret or config is in the requested state.
     File(FileId),
+    /// The upload is in the requested state.
+    Upload(Digest),
 }
 
 /// The reason why a command changed nothing.
@@ -79,6 +81,9 @@ pub enum Refusal {
     #[error("the cluster is not initialised")]
     #[serde(rename = "not_founded")]
     NotInitialised,
+    /// An upload was removed or begun again between two of its steps.
+    #[error("the upload was interrupted: try again")]
+    UploadInterrupted,
     /// Some managers would not understand the command.
     #[error(
         "a manager of an older version would not understand this: upgrade all managers (`flotilla manager ls` shows them)"

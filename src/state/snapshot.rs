@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_model::files::{Origin, Upload};
 use flotilla_model::{
     BlobId, ClientCertificate, FileId, Network, NetworkId, Node, NodeId, Placement, ServiceId, Tag,
     Volume, VolumeMove,
@@ -45,6 +46,10 @@ struct SnapshotRef<'a> {
     tags: Vec<&'a Tag>,
     volumes: Vec<&'a Volume>,
     volume_moves: Vec<&'a VolumeMove>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    uploads: Vec<&'a Upload>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    written_files: Vec<(&'a (String, NodeId), &'a Origin)>,
     deferred: Vec<&'a (NodeId, DeferredJob)>,
     superseded_volumes: Vec<&'a (NodeId, String)>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -77,6 +82,10 @@ struct Snapshot {
     volumes: Vec<Volume>,
     #[serde(default)]
     volume_moves: Vec<VolumeMove>,
+    #[serde(default)]
+    uploads: Vec<Upload>,
+    #[serde(default)]
+    written_files: Vec<((String, NodeId), Origin)>,
     deferred: Vec<(NodeId, DeferredJob)>,
     superseded_volumes: Vec<(NodeId, String)>,
     #[serde(default)]
@@ -109,11 +118,17 @@ impl Cluster {
         }
     }
 
-    /// Returns the blobs that the cluster needs: create specs, and the data of secrets and configs. They are stored
-    /// beside the log.
+    /// Returns the blobs that the cluster needs: create specs, uploads, and the data of secrets and configs. They are
+    /// stored beside the log.
     pub fn blobs(&self) -> impl Iterator<Item = BlobId> {
         let create_specs = self.placements.values().flat_map(|it| it.create_specs());
-        create_specs.chain(self.files().map(|file| file.data))
+        let chunks = self
+            .uploads
+            .values()
+            .flat_map(|upload| upload.chunks.iter().copied());
+        create_specs
+            .chain(self.files().map(|file| file.data))
+            .chain(chunks)
     }
 
     /// Restores the cluster from a snapshot. Refuses a snapshot of a newer binary.
@@ -187,6 +202,12 @@ impl Cluster {
             tasks: OrdMap::new(),
             old_specs: OrdMap::new(),
             files: OrdMap::new(),
+            uploads: read
+                .uploads
+                .into_iter()
+                .map(|it| (it.id, Arc::new(it)))
+                .collect(),
+            written_files: read.written_files.into_iter().collect(),
             changes: 0,
             index,
             released: Vec::new(),
@@ -215,6 +236,8 @@ pub(super) fn to_snapshot(cluster: &Cluster) -> Bytes {
         tags: cluster.tags.values().map(Arc::as_ref).collect(),
         volumes: cluster.volumes.values().map(Arc::as_ref).collect(),
         volume_moves: cluster.volume_moves.values().map(Arc::as_ref).collect(),
+        uploads: cluster.uploads.values().map(Arc::as_ref).collect(),
+        written_files: cluster.written_files.iter().collect(),
         deferred: cluster.deferred.iter().collect(),
         superseded_volumes: cluster.superseded_volumes.iter().collect(),
         replaced: cluster.replaced.values().collect(),

@@ -13,6 +13,7 @@ use crate::containers::create::needs;
 use crate::containers::list_filter::split_port;
 use crate::containers::published_ports::{Row, Rows};
 use crate::containers::resources::ResourceRequest;
+use crate::extensions::client_files;
 use crate::extensions::dns_names;
 use crate::extensions::generic_resources::GenericRequests;
 use crate::extensions::labels;
@@ -89,13 +90,18 @@ pub fn edit(inspect: &[u8], rendering: &RenderOptions<'_>) -> Result<Vec<u8>, Ma
     let mut edit = Edit::new(inspect)?;
     let root = edit.root();
     if let Some(all) = root.at(&["Config", "Labels"]) {
+        let mut has_files = false;
         edit.members(all, |name, _| {
             if labels::is_hidden(name) {
+                has_files |= name == labels::FILES;
                 Change::Drop
             } else {
                 Change::Keep
             }
         });
+        if has_files {
+            client_files::restore(&mut edit, all);
+        }
         if compose::shows_engine_in(all) {
             edit.set(
                 &["Config", "Labels", compose::ENGINE],

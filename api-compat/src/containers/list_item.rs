@@ -15,6 +15,7 @@ use std::ops::Range;
 use crate::containers::compose;
 use crate::containers::compression::{compress, decompress};
 use crate::containers::published_ports::{Row, Rows};
+use crate::extensions::client_files;
 use crate::extensions::labels;
 use crate::json::edit::{Change, Edit, quote};
 use crate::json::view::{Malformed, View, compact};
@@ -504,13 +505,18 @@ fn with_comma(object: View<'_>, key: &str) -> Option<Range<usize>> {
 
 fn edit_labels(edit: &mut Edit<'_>, node: &str) {
     if let Some(rendered) = edit.root().get("Labels") {
+        let mut has_files = false;
         edit.members(rendered, |name, _| {
             if labels::is_hidden(name) {
+                has_files |= name == labels::FILES;
                 Change::Drop
             } else {
                 Change::Keep
             }
         });
+        if has_files {
+            client_files::restore(edit, rendered);
+        }
         if compose::shows_engine_in(rendered) {
             edit.set(&["Labels", compose::ENGINE], &quote(node));
         }

@@ -18,7 +18,8 @@ pub const SWITCH_NAME_PREFIX: &str = "flotilla-switch-";
 pub const SWITCH_IMAGE_PREFIX: &str = "flotilla-switch:";
 
 /// The labels that change how a managed container is routed to, restarted or resolved. An empty value means unset.
-const RESERVED: [&str; 5] = [
+const RESERVED: [&str; 6] = [
+    labels::FILES,
     labels::INGRESS,
     labels::NAMES,
     labels::RESTART,

@@ -36,6 +36,9 @@ pub const REQUESTED: &str = "com.flotilla.requested";
 pub const INGRESS: &str = "com.flotilla.ingress";
 /// The container paths that expose the manager's socket, as a JSON array. Hidden from clients.
 pub const SOCKETS: &str = "com.flotilla.sockets";
+/// On a container, the binds that the cluster serves, see [`super::client_files`]; hidden from clients. On a volume, the
+/// client's path that it stands for.
+pub const FILES: &str = "com.flotilla.files";
 /// The ID of the service that a task belongs to, as swarm mode labels its containers.
 pub const SERVICE_ID: &str = "com.docker.swarm.service.id";
 /// The name of a task, which is also that of its container.
@@ -104,7 +107,11 @@ pub const COMPOSE_ONE_OFF: &str = "com.docker.compose.oneoff";
 /// The image of a container, as Compose knows it.
 pub const COMPOSE_IMAGE: &str = "com.docker.compose.image";
 /// The service of a container, as Compose names it.
-const COMPOSE_SERVICE: &str = "com.docker.compose.service";
+pub const COMPOSE_SERVICE: &str = "com.docker.compose.service";
+/// The project directory on the client's machine.
+pub const COMPOSE_DIRECTORY: &str = "com.docker.compose.project.working_dir";
+/// The project's Compose files on the client's machine, separated by commas.
+pub const COMPOSE_FILES: &str = "com.docker.compose.project.config_files";
 
 /// Returns a container's ingress group. The tasks of a service form a group, as do containers with the same [`ENTRY`]
 /// and the replicas of a Compose service.
@@ -153,6 +160,7 @@ pub fn is_hidden(name: &str) -> bool {
         REQUESTED,
         INGRESS,
         SOCKETS,
+        FILES,
     ];
     hidden.contains(&name)
 }

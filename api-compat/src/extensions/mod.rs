@@ -1,6 +1,7 @@
 //! Flotilla's additions to the Engine API: labels, placement rules and internal objects.
 
 pub mod affinity;
+pub mod client_files;
 pub mod constraint;
 pub mod dns_names;
 pub mod generic_resources;

@@ -1,4 +1,4 @@
-//! Bind mounts. Their paths are on the nodes, but users usually mean paths on the client's machine.
+//! Bind mounts of the nodes' paths, and explicit `missing-bind` settings.
 
 use anyhow::{Result, ensure};
 use integration::cluster::Cluster;
@@ -29,7 +29,7 @@ fn exists(host: &Host, path: &str) -> Result<bool> {
 }
 
 fn refused(lab: &Lab) -> Result<()> {
-    let cluster = Cluster::over(lab)?;
+    let cluster = Cluster::of(&lab.endpoints(), &["--missing-bind=refuse"])?;
     for bind in [
         format!("-v {NOWHERE}:/x"),
         format!("-v {NOWHERE}:/x:ro -v /etc/hosts:/y"),
@@ -139,7 +139,7 @@ services:
 "#;
 
 fn by_compose(lab: &Lab) -> Result<()> {
-    let cluster = Cluster::over(lab)?;
+    let cluster = Cluster::of(&lab.endpoints(), &["--missing-bind=refuse"])?;
     let project = Project::new(&cluster, "bound", PROJECT)?;
     project.write("source", "of this machine")?;
     let mut command = project.command()?;

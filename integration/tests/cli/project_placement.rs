@@ -43,6 +43,11 @@ networks:
   default: {driver: overlay}
 ";
 
+/// Returns [`DISCOVERY`] with a socket that only the proxy's create reveals, as if the Compose file could not be read.
+fn unannounced() -> String {
+    DISCOVERY.replace("['/var/run", "['${EMPTY}/var/run")
+}
+
 fn built_in_networks(lab: &Lab) -> Result<()> {
     let cluster = Cluster::over(lab)?;
     let project = Project::new(&cluster, "local", BUILT_IN)?;
@@ -73,9 +78,10 @@ fn built_in_networks(lab: &Lab) -> Result<()> {
 fn socket(lab: &Lab) -> Result<()> {
     let cluster = Cluster::over(lab)?;
     for file in [
-        DISCOVERY.replace("volumes:", "depends_on: [site], volumes:"),
-        DISCOVERY.replace("scale:", "depends_on: [proxy], scale:"),
-        DISCOVERY.to_owned(),
+        unannounced().replace("volumes:", "depends_on: [site], volumes:"),
+        unannounced().replace("scale:", "depends_on: [proxy], scale:"),
+        unannounced(),
+        DISCOVERY.replace("scale:", "volumes: [/data], scale:"),
     ] {
         let project = Project::new(&cluster, "web", &file)?;
         let up = project.run("up -d")?;
@@ -99,7 +105,7 @@ fn socket(lab: &Lab) -> Result<()> {
 
 fn copied_files(lab: &Lab) -> Result<()> {
     let cluster = Cluster::over(lab)?;
-    let project = Project::new(&cluster, "web", DISCOVERY)?;
+    let project = Project::new(&cluster, "web", &unannounced())?;
     project.ok("create site")?;
     project.ok("cp --all compose.yaml site:/copied")?;
     let before = project.containers()?;

@@ -32,6 +32,8 @@ const KEYS: [Key; policy_settings::KEYS.len()] = [
     }),
     ("rebalance", |from| &from.rebalance),
     ("missing-bind", |from| &from.missing_bind),
+    ("upload-max-size", |from| &from.upload_max_size),
+    ("upload-max-files", |from| &from.upload_max_files),
     ("service-hostconfig", |from| &from.service_hostconfig),
 ];
 

@@ -162,12 +162,20 @@ pub struct Settings {
     #[arg(long, value_name = "FILE")]
     #[serde(deserialize_with = "many")]
     pub switch_image: Vec<String>,
-    /// Action when a bind mount's source is missing on the node: `refuse` the container or `create` an empty directory
-    /// [default: refuse]
+    /// Action when no node has a bind mount's source: `auto` uploads the client's files, `refuse` rejects the container,
+    /// `create` mounts an empty directory [default: auto]
     ///
-    /// A single-node cluster always creates it, as Docker does.
+    /// A single-node cluster treats refuse as create, as Docker does. See docs/bind-mounts.md.
     #[arg(long, value_name = "ACTION")]
     pub missing_bind: Option<String>,
+    /// Maximum size of a file or directory that is uploaded for a bind mount [default: 1GiB]
+    #[arg(long, value_name = "SIZE")]
+    #[serde(deserialize_with = "text")]
+    pub upload_max_size: Option<String>,
+    /// Maximum number of files in a directory that is uploaded for a bind mount [default: 100000]
+    #[arg(long, value_name = "COUNT")]
+    #[serde(deserialize_with = "text")]
+    pub upload_max_files: Option<String>,
     /// Options that services may set with the com.flotilla.hostconfig label: `all`, `resources` (such as shared memory
     /// and GPUs) or `none` [default: all]
     #[arg(long, value_name = "MODE")]
@@ -327,6 +335,8 @@ impl Settings {
             default_network_driver: one("default-network-driver"),
             switch_image: many("switch-image"),
             missing_bind: one("missing-bind"),
+            upload_max_size: one("upload-max-size"),
+            upload_max_files: one("upload-max-files"),
             service_hostconfig: one("service-hostconfig"),
             services: one("services"),
             strategy: one("strategy"),

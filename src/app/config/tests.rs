@@ -142,6 +142,8 @@ fn every_flag_is_a_variable_and_a_key() {
             "entry-point-address" => "127.0.0.1",
             "random-ports" => "4000-5000",
             "missing-bind" => "create",
+            "upload-max-size" => "2GiB",
+            "upload-max-files" => "500",
             "service-hostconfig" => "none",
             "overlay-pool" => "10.64.0.0/12",
             "default-network-driver" => "overlay",

@@ -35,7 +35,7 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// A request that got no response.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
+pub(crate) enum Error {
     /// Nothing was changed.
     #[error("no manager responds: {}", .0.join("; "))]
     Unreachable(Vec<String>),
@@ -54,7 +54,7 @@ impl From<Error> for ApiError {
 
 /// The managers of one cluster. Clones share their connections.
 #[derive(Clone)]
-pub(super) struct Managers(Arc<Shared>);
+pub(crate) struct Managers(Arc<Shared>);
 
 struct Shared {
     roster: Mutex<Roster>,
@@ -78,9 +78,18 @@ impl Managers {
         Err(managers.unreachable())
     }
 
+    /// Connects to one manager.
+    pub(crate) async fn at(endpoint: Endpoint) -> Result<Self, Error> {
+        Self::connect(Endpoints {
+            named: vec![endpoint],
+            ..Endpoints::default()
+        })
+        .await
+    }
+
     /// Sends a request, whose URI is a path, and streams both bodies. If the manager accepts a client's upgrade, their
     /// connections are joined once the client has the response.
-    pub(super) async fn send(&self, request: Request<Body>) -> Result<Response<Body>, Error> {
+    pub(crate) async fn send(&self, request: Request<Body>) -> Result<Response<Body>, Error> {
         let (mut parts, mut body) = request.into_parts();
         let upgrade = parts.extensions.remove::<OnUpgrade>();
         parts.headers.remove(TRANSFER_ENCODING);

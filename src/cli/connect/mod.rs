@@ -8,6 +8,7 @@
 //! | `managers` | probes the managers, sends requests and fails over |
 //! | `roster` | decides which managers are known, and which is used |
 //! | `upstream` | the connections to one manager |
+//! | `uploads` | supplies the files of bind mounts |
 //! | `splice` | joins hijacked connections |
 
 mod context;
@@ -18,6 +19,7 @@ mod server;
 mod splice;
 #[cfg(test)]
 mod tests;
+mod uploads;
 mod upstream;
 
 use std::io::{self, Write};
@@ -29,7 +31,7 @@ use flotilla_model::Endpoint;
 use crate::address::{self, Address, Origin, Target, docker_config_dir};
 use crate::{Base, Environment, directory, docker_contexts};
 use context::{Context, Saved};
-use managers::Managers;
+pub(crate) use managers::Managers;
 use platform::Listener;
 use roster::Endpoints;
 

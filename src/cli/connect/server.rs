@@ -44,8 +44,8 @@ pub(super) async fn serve(listener: &Listener, managers: &Managers) {
 
 /// Responds to one request.
 async fn handle(request: Request<Body>, managers: &Managers) -> Response<Body> {
-    let response = managers.send(request).await;
-    response.unwrap_or_else(|error| error_response(&error.into()))
+    let response = super::uploads::send(request, managers).await;
+    response.unwrap_or_else(|error| error_response(&error))
 }
 
 /// Renders an error as an engine does.

@@ -9,16 +9,66 @@
 //! **Invariant**: this request never creates a container, since no engine has an image whose ID is all zeros.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_engine::{EngineReply, Host};
 use flotilla_model::NodeName;
+use flotilla_planner::files::sources::Survey;
+use futures_util::stream::{self, StreamExt as _};
 use http::StatusCode;
 
 use crate::Error;
 
 /// An engine's message for a missing path.
 const MISSING: &str = "bind source path does not exist";
+/// Timeout for one path in a survey.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of nodes that are asked at a time.
+const SURVEY_CONCURRENCY: usize = 64;
+
+/// Asks these nodes for each path.
+pub(super) async fn survey(hosts: Vec<Arc<Host>>, paths: &BTreeSet<String>) -> Survey {
+    let asking: Vec<_> = hosts
+        .iter()
+        .map(|host| async move { (host, paths_on(host, paths).await) })
+        .collect();
+    let mut responses = stream::iter(asking).buffered(SURVEY_CONCURRENCY);
+    let mut survey = Survey::default();
+    while let Some((host, found)) = responses.next().await {
+        let name = host.info.name.to_string();
+        survey
+            .unreachable
+            .extend(found.is_none().then(|| name.clone()));
+        for path in found.into_iter().flatten() {
+            survey
+                .holders
+                .entry(path)
+                .or_default()
+                .insert(host.info.id, name.clone());
+        }
+    }
+    survey
+}
+
+/// Returns the paths that a node has, or `None` if it does not say.
+async fn paths_on(host: &Host, paths: &BTreeSet<String>) -> Option<Vec<String>> {
+    let mut found = Vec::new();
+    for path in paths {
+        let response = host
+            .within(SURVEY_TIMEOUT, path_probe(host, &[path.into()]))
+            .await
+            .ok();
+        let response = response.filter(|it| it.status.is_client_error())?;
+        // An engine without root, or a path below a file, gives other errors than a missing path.
+        let is_unusable = response.status == StatusCode::BAD_REQUEST
+            && response.message().contains("invalid mount config");
+        found.extend((!is_unusable).then(|| path.clone()));
+    }
+    Some(found)
+}
 
 /// Probes a node for these paths. [`check_path_probe`] interprets the response.
 pub(crate) async fn path_probe(

@@ -8,6 +8,7 @@
 //! | transfer the image to the node, if it lacks it (`images`) | the same; the image stays |
 //! | create the networks that the container joins | the same; see `networks` |
 //! | create the volumes that the container mounts | see `volumes` |
+//! | put the client's files on the node | unused copies are collected; see `files` |
 //! | the engine creates the container, with the cluster's labels | the manager finds it by its labels and adopts it |
 //! | reply to the client, and commit the binding in the background (first, with several managers or a new volume) | the same |
 
@@ -20,7 +21,9 @@ use flotilla_engine::{EngineReply, Host};
 use flotilla_model::inventory::Details;
 use flotilla_model::{BlobId, Caller, ContainerId, NodeId, NodeName, PortClaim, Realm, RequestId};
 use flotilla_planner::requests::containers::retry::Step;
-use flotilla_planner::scheduler::{Choice, CreateInput, PendingContainer, Scheduler, Unplaceable};
+use flotilla_planner::scheduler::{
+    Choice, CreateInput, PendingContainer, Scheduler, Unplaceable, has_client_files,
+};
 use flotilla_planner::view::{Image, images};
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::poll_until;
@@ -198,7 +201,11 @@ impl Containers {
     }
 
     /// Checks that a node fits, without remembering the decision.
-    fn place(&self, input: &CreateInput<'_>, not_on: &BTreeSet<NodeId>) -> Result<Choice, Error> {
+    pub(super) fn place(
+        &self,
+        input: &CreateInput<'_>,
+        not_on: &BTreeSet<NodeId>,
+    ) -> Result<Choice, Error> {
         let image = self.core.image(&input.wanted.image);
         let choice = self.core.with_random(|random| {
             self.core.schedule(|scheduler, view| {
@@ -358,13 +365,20 @@ impl Containers {
             networks: &networks,
             dns_options: &dns_options,
         };
-        let call = self
+        let mut call = self
             .core
             .view(|view| engine_create::call(view, input, &prepared))?;
         let dns = call.body.as_deref().and_then(ContainerDns::of_create);
         let (_guard, refused) = self.volumes.ensure_volumes(input.wanted, host).await?;
         if let Some(refused) = refused {
             return Ok(refused);
+        }
+        if let Some(body) = call
+            .body
+            .as_mut()
+            .filter(|_| has_client_files(input.wanted))
+        {
+            *body = self.files.prepare(host, input.wanted, body).await?.into();
         }
         let creation = host.creation(request).await;
         let reply = tokio::time::timeout(CREATE_TIMEOUT, host.call(call)).await;
@@ -509,7 +523,7 @@ impl Containers {
     }
 
     /// After startup, waits for the first ready node if any are up. No free capacity is known before that.
-    async fn until_a_node_is_synced(&self) {
+    pub(super) async fn until_a_node_is_synced(&self) {
         // Polled, because the condition reads all nodes, and they all change at startup.
         let synced = poll_until(POLL_INTERVAL, || !self.is_just_starting());
         let _ = tokio::time::timeout(SYNC_TIMEOUT, synced).await;

@@ -199,11 +199,12 @@ pub(crate) fn failure(outcome: &Result<EngineReply, Error>) -> Option<Failure> {
             ..
         }) => Failure::NoAddresses,
         Err(Error::NetworkCreateFailed { status, .. }) if status.is_server_error() => Failure::Node,
-        // Another node may have the missing path or image, and may not have the orphaned network or the name's former holder.
+        Err(Error::NoSuchPath { .. }) => Failure::NoPath,
+        // Another node may get the image or files, and may not have the orphaned network or the name's former holder.
         Err(
             Error::ImageTransferFailed { .. }
             | Error::NameNotReleased { .. }
-            | Error::NoSuchPath { .. }
+            | Error::FileTransferFailed(_)
             | Error::NetworkNotGone { .. },
         ) => Failure::Node,
         Err(Error::Commit(_) | Error::Late(_)) => Failure::Store,

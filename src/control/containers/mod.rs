@@ -1,6 +1,7 @@
 //! Containers: creation, lifecycle changes, names and stored create specs.
 
 pub(crate) mod bind_paths;
+mod binds;
 pub(crate) mod create;
 pub(crate) mod create_spec;
 pub(crate) mod engine_create;
@@ -12,11 +13,13 @@ mod restarts;
 mod resumed_create;
 mod reverts;
 pub(crate) mod spec_refresh;
-mod spec_store;
+pub(crate) mod spec_store;
 
 use std::sync::{Arc, OnceLock};
 
-use crate::{Cleanup, Core, Images, Networks, Nodes, Volumes};
+use flotilla_runtime::KeyedLock;
+
+use crate::{Cleanup, Core, Files, Images, Networks, Nodes, Volumes};
 
 /// Creates containers and records changes to them.
 #[derive(Debug)]
@@ -27,6 +30,9 @@ pub struct Containers {
     cleanup: Arc<Cleanup>,
     networks: Arc<Networks>,
     volumes: Arc<Volumes>,
+    pub(crate) files: Arc<Files>,
+    /// Serialises creates by project name, then by missing path.
+    bind_locks: KeyedLock<String>,
     /// Closes ingress listeners on this machine.
     port_releaser: OnceLock<ports::PortReleaser>,
 }
@@ -39,6 +45,7 @@ impl Containers {
         cleanup: &Arc<Cleanup>,
         networks: &Arc<Networks>,
         volumes: &Arc<Volumes>,
+        files: &Arc<Files>,
     ) -> Arc<Self> {
         Arc::new(Self {
             core: Arc::clone(core),
@@ -47,6 +54,8 @@ impl Containers {
             cleanup: Arc::clone(cleanup),
             networks: Arc::clone(networks),
             volumes: Arc::clone(volumes),
+            files: Arc::clone(files),
+            bind_locks: KeyedLock::default(),
             port_releaser: OnceLock::default(),
         })
     }

@@ -3,13 +3,14 @@
 //! **Invariant**: a create spec is in memory only while it is written or read.
 
 use bytes::Bytes;
-use flotilla_model::{BlobId, RequestId};
+use flotilla_model::{Placement, RequestId};
 use flotilla_planner::scheduler::CreateInput;
 use flotilla_planner::view::Image;
 use flotilla_runtime::clock;
 use raft_store::Blob;
 
 use super::Containers;
+use crate::Core;
 use crate::containers::create_spec::{CreateSpec, Error};
 use crate::leader::log::COMMIT_TIMEOUT;
 
@@ -39,24 +40,34 @@ impl Containers {
 
     /// Returns the create spec of a placement, or `None` if it has none.
     pub async fn create_spec(&self, request: RequestId) -> Result<Option<CreateSpec>, Error> {
-        let spec = self
-            .core
-            .cluster()
-            .placement(request)
-            .and_then(|p| p.create_spec_id);
-        let Some(id) = spec else {
-            return Ok(None);
-        };
-        let deadline = clock::deadline(COMMIT_TIMEOUT);
-        let id = raft_store::BlobId(*BlobId::as_bytes(&id));
-        let Some(sealed) = self.core.store.blob(id, deadline).await? else {
-            let why = "it is not on the disk of the log".to_owned();
-            return Err(Error::InvalidResponse { request, why });
-        };
-        let plain = self.core.seal.open(request.as_bytes(), &sealed);
-        let plain = plain.map_err(|why| Error::Sealed { request, why })?;
-        CreateSpec::decode(&plain)
-            .map(Some)
-            .map_err(|why| Error::InvalidResponse { request, why })
+        let placement = self.core.cluster().placement(request).cloned();
+        match placement {
+            Some(placement) => read_create_spec(&self.core, &placement).await,
+            None => Ok(None),
+        }
     }
+}
+
+/// Reads and decrypts a placement's create spec.
+pub(crate) async fn read_create_spec(
+    core: &Core,
+    placement: &Placement,
+) -> Result<Option<CreateSpec>, Error> {
+    let Some(id) = placement.create_spec_id else {
+        return Ok(None);
+    };
+    let (request, deadline) = (placement.request, clock::deadline(COMMIT_TIMEOUT));
+    let Some(sealed) = core
+        .store
+        .blob(raft_store::BlobId(*id.as_bytes()), deadline)
+        .await?
+    else {
+        let why = "it is not on the disk of the log".to_owned();
+        return Err(Error::InvalidResponse { request, why });
+    };
+    let plain = core.seal.open(request.as_bytes(), &sealed);
+    let plain = plain.map_err(|why| Error::Sealed { request, why })?;
+    CreateSpec::decode(&plain)
+        .map(Some)
+        .map_err(|why| Error::InvalidResponse { request, why })
 }

@@ -111,7 +111,7 @@ impl Core {
             cluster: settings.cluster,
             settings: flotilla_state::Settings {
                 name: settings.cluster_name,
-                policy: Policy::default(),
+                policy: Policy::of_new_cluster(),
             },
         };
         if core.cluster().id() != Some(settings.cluster) {

@@ -16,6 +16,7 @@ use futures_util::future::BoxFuture;
 use raft_store::watch;
 use tracing::info_span;
 
+use crate::Files;
 use crate::leader::peers::Leader;
 use crate::metrics::Metrics;
 use crate::nodes::registration::FIRST_SYNC_TIMEOUT;
@@ -41,6 +42,8 @@ pub struct Manager {
     pub networks: Arc<Networks>,
     /// Creates and removes volumes.
     pub volumes: Arc<Volumes>,
+    /// Stores the files that containers bind from clients.
+    pub files: Arc<Files>,
     /// Creates containers and records changes to them.
     pub containers: Arc<Containers>,
     /// Manages services, tasks, secrets and configs.
@@ -66,7 +69,10 @@ impl Manager {
             let cleanup = Cleanup::new(&core);
             let networks = Networks::new(&core, &cleanup);
             let volumes = Volumes::new(&core, &cleanup);
-            let containers = Containers::new(&core, &nodes, &images, &cleanup, &networks, &volumes);
+            let files = Files::new(&core);
+            let containers = Containers::new(
+                &core, &nodes, &images, &cleanup, &networks, &volumes, &files,
+            );
             let services = Services::new(&core, &images, &volumes, &containers);
             let autoscaler = Autoscaler::new(&core, &services);
             let rescheduler = Rescheduler::new(
@@ -87,6 +93,7 @@ impl Manager {
                 cleanup,
                 networks,
                 volumes,
+                files,
                 containers,
                 services,
                 autoscaler,
@@ -103,6 +110,7 @@ impl Manager {
         let configuring = Arc::clone(&self.networks).update_switches(Arc::clone(&term));
         let balancing = Arc::clone(&self.rescheduler).auto_rebalance(Arc::clone(&term));
         let scaling = Arc::clone(&self.autoscaler).autoscale(Arc::clone(&term));
+        let maintaining = Box::pin(Arc::clone(&self.files).maintain());
         let mut over = term.tasks.stopping();
         self.core.tasks.spawn(info_span!("term"), async move {
             tokio::select! {
@@ -113,6 +121,7 @@ impl Manager {
                 () = configuring => {}
                 () = balancing => {}
                 () = scaling => {}
+                () = maintaining => {}
             }
         });
     }

@@ -450,6 +450,7 @@ impl Rescheduler {
             let error = Error::Conflict(reason);
             return Err(JobError::container(&placement.name, error));
         }
+        self.containers.files.before_start(host, placement).await?;
         self.containers
             .release_ports(host.info.id, &placement.ports)
             .await;

@@ -50,14 +50,19 @@ impl Host {
     /// Lists containers in any state. `label` is `key` or `key=value`.
     pub fn list_containers(&self, label: Option<&str>) -> Pending<'_, Bytes> {
         self.get(match label {
-            Some(label) => format!("/containers/json?all=1&{}", label_filter(label)),
+            Some(label) => format!("/containers/json?all=1&{}", filter("label", label)),
             None => "/containers/json?all=1".to_owned(),
         })
     }
 
+    /// Lists the running containers that mount a volume.
+    pub fn list_running_with_volume(&self, volume: &str) -> Pending<'_, Bytes> {
+        self.get(format!("/containers/json?{}", filter("volume", volume)))
+    }
+
     /// Lists the images with a label.
     pub fn list_images(&self, label: &str) -> Pending<'_, Bytes> {
-        self.get(format!("/images/json?{}", label_filter(label)))
+        self.get(format!("/images/json?{}", filter("label", label)))
     }
 
     /// Lists volumes.
@@ -183,9 +188,9 @@ fn path(operation: Operation, name: Name<'_>) -> String {
     operation.target(&[&name.to_string()])
 }
 
-fn label_filter(label: &str) -> String {
+fn filter(key: &str, value: &str) -> String {
     let mut filters = Filters::default();
-    filters.add("label", label);
+    filters.add(key, value);
     parameter("filters", &filters.to_json())
 }
 

@@ -4,6 +4,7 @@
 
 use std::time::{Duration, Instant};
 
+use api_compat::extensions::client_files::COPY_PREFIX;
 use api_compat::extensions::internal_objects::{
     SWITCH_IMAGE_PREFIX, is_switch_event, may_be_helper_event,
 };
@@ -81,9 +82,11 @@ impl Watcher {
         may_be_helper_event(event) && !event.actor.parse().is_ok_and(is_known)
     }
 
-    /// Publishes an event to clients, unless it concerns a switch or a task's secrets volume.
+    /// Publishes an event to clients, unless it concerns a switch or a hidden volume.
     fn publish_event(&mut self, event: &Event<'_>) {
-        let is_of_files = event.kind == "volume" && task_files::task_of(&event.actor).is_some();
+        let is_of_files = event.kind == "volume"
+            && (task_files::task_of(&event.actor).is_some()
+                || event.actor.starts_with(COPY_PREFIX));
         if is_of_files || self.is_of_switch(event) {
             return;
         }

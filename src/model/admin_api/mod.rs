@@ -7,6 +7,7 @@
 
 mod certificates;
 mod decisions;
+mod files;
 mod links;
 mod managers;
 mod networks;
@@ -22,6 +23,7 @@ mod volumes;
 
 pub use certificates::{Certificate, CertificateRequest, SignedCertificate};
 pub use decisions::{Decision, Standing};
+pub use files::{FILES, StoredKind, StoredPath, UPLOADS};
 pub use links::{LINKS, Link, LinkRequest};
 pub use managers::{JoinToken, JoinTokenRequest, Manager, ManagerRole};
 pub use networks::{

@@ -36,6 +36,7 @@ fn document() -> Value {
     nodes(&mut api);
     scheduling(&mut api);
     volumes(&mut api);
+    files(&mut api);
     networks(&mut api);
     rotation(&mut api);
     access(&mut api);
@@ -217,6 +218,32 @@ fn volumes(api: &mut Api) {
         .no_content("Aborted.")
         .error(404, "No move is known.")
         .error(409, "The volume is already on the destination node.");
+}
+
+fn files(api: &mut Api) {
+    let (data, name) = (
+        format!("{FILES}/{{name}}"),
+        "The name of a stored path of the kind `data`.",
+    );
+    api.operation("get", FILES, "listFiles", "List stored bind mount sources")
+        .json::<Vec<StoredPath>>(200, "The data, then the uploads.");
+    api.operation(
+        "get",
+        &format!("{data}/archive"),
+        "downloadData",
+        "Download data",
+    )
+    .path("name", name)
+    .response(
+        200,
+        "An archive whose top entry is named `content`.",
+        json!({"application/x-tar": {}}),
+    )
+    .error(503, "Its node is down.");
+    api.operation("delete", &data, "removeData", "Remove data")
+        .path("name", name)
+        .no_content("Removed.")
+        .error(409, "A container mounts it.");
 }
 
 fn networks(api: &mut Api) {

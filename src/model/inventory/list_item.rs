@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use api_compat::containers::compose;
 use api_compat::containers::list_item::{ItemFields, Mount, Network, Port};
 use api_compat::containers::published_ports::is_reached_at;
+use api_compat::extensions::client_files::COPY_PREFIX;
 use api_compat::extensions::dns_names::RequestedDns;
 use api_compat::extensions::labels;
 use api_compat::swarm::task_files;
@@ -113,10 +114,13 @@ pub(super) fn is_image(mount: &Mount<'_>) -> bool {
     mount.kind == "image"
 }
 
-/// Returns the mounted volumes, except the hidden one for secrets and configs.
+/// Returns the mounted volumes, except the hidden ones for secrets, configs and uploads.
 pub(super) fn volumes(head: &ItemFields<'_>) -> Box<[Box<str>]> {
-    let is_volume =
-        |mount: &&Mount<'_>| mount.kind == "volume" && task_files::task_of(&mount.name).is_none();
+    let is_volume = |mount: &&Mount<'_>| {
+        mount.kind == "volume"
+            && task_files::task_of(&mount.name).is_none()
+            && !mount.name.starts_with(COPY_PREFIX)
+    };
     let mounts = head.mounts.iter().filter(is_volume);
     mounts.map(|mount| Box::from(mount.name.as_ref())).collect()
 }

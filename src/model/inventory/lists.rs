@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use api_compat::extensions::client_files::COPY_PREFIX;
 use api_compat::extensions::labels;
 use api_compat::json::view::View;
 use api_compat::networks::list::is_builtin;
@@ -13,6 +14,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::ClusterNetwork;
+use crate::files::Origin;
 use crate::{ClusterId, TaskId, VolumeSpec};
 
 /// Digits in Docker's short form of an ID.
@@ -97,6 +99,8 @@ pub struct Volumes {
     /// The tasks that have a volume for secrets and configs, each with the owning cluster. These volumes are in no
     /// other list.
     pub with_files: BTreeSet<(TaskId, ClusterId)>,
+    /// The volumes with copies of clients' files, each with the owning cluster. They are in no other list either.
+    pub copies: BTreeMap<String, (ClusterId, Origin)>,
 }
 
 /// A volume as engines list it.
@@ -121,7 +125,12 @@ impl Volumes {
         let mut items = response.volumes.unwrap_or_default();
         let mut volumes = Self::default();
         items.retain(|item| {
-            let of_task = View::parse(item.get().as_bytes()).ok().and_then(files_of);
+            let item = View::parse(item.get().as_bytes()).ok();
+            if let Some((name, owner)) = item.and_then(copy_of) {
+                volumes.copies.insert(name, owner);
+                return false;
+            }
+            let of_task = item.and_then(files_of);
             volumes.with_files.extend(of_task);
             of_task.is_none()
         });
@@ -178,6 +187,17 @@ fn files_of(volume: View<'_>) -> Option<(TaskId, ClusterId)> {
     let task = task_files::task_of(&name)?.parse().ok()?;
     let cluster = volume.at(&["Labels", labels::CLUSTER])?.str()?;
     Some((task, cluster.parse().ok()?))
+}
+
+/// Returns the name, cluster and origin of a volume with a client's files.
+fn copy_of(volume: View<'_>) -> Option<(String, (ClusterId, Origin))> {
+    let name = Some(volume.text_of("Name")).filter(|name| name.starts_with(COPY_PREFIX))?;
+    let all = volume.get("Labels")?;
+    let origin = serde_json::from_str(&all.text_of(labels::FILES)).ok()?;
+    Some((
+        name.into_owned(),
+        (all.text_of(labels::CLUSTER).parse().ok()?, origin),
+    ))
 }
 
 fn views(items: &[Box<RawValue>]) -> impl Iterator<Item = View<'_>> {

@@ -24,6 +24,8 @@ pub struct CreateInput<'a> {
     pub features: Vec<Feature>,
     /// Additional node restrictions.
     pub pins: Vec<Pin>,
+    /// The nodes that are tried first.
+    pub preferred: Option<Pin>,
     /// The body for the engine. The manager's own additions are still missing.
     pub body: &'a [u8],
     /// The bind-mounted paths must already exist on the node.
@@ -55,6 +57,7 @@ impl<'a> CreateInput<'a> {
             strategy: None,
             features: Vec::new(),
             pins: Vec::new(),
+            preferred: None,
             body: &[],
             paths_must_exist: false,
             query: Query::default(),

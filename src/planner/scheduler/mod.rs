@@ -64,7 +64,7 @@ pub use nodes::usage::Usage;
 pub use pins::is_precreated;
 pub use pins::needed_on;
 pub use pins::new_volumes;
-pub use placement::{Choice, Scheduler, Unplaceable, reschedule_info_of};
+pub use placement::{Choice, Scheduler, Unplaceable, has_client_files, reschedule_info_of};
 pub use ports::host::{Number, Random, exposed_claim, retained_port_numbers};
 pub use ports::ingress::shared_ingress_ports;
 pub use pull_targets::{PullTo, Receiver, receivers};

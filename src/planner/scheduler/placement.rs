@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use api_compat::containers::create::Create;
+use api_compat::extensions::labels;
 use api_compat::extensions::policies::Policies;
 use api_compat::images::reference::ImageRef;
 use flotilla_model::inventory::Ambiguous;
@@ -113,8 +114,17 @@ pub fn reschedule_info_of(wanted: &Create<'_>, policies: &Policies) -> Reschedul
         restarts: !matches!(wanted.restart_policy.as_ref(), "" | "no"),
         own_policy: policies.moves.map(policy),
         exclusive: wanted.exclusive,
+        has_files: has_client_files(wanted),
         ..RescheduleInfo::default()
     }
+}
+
+/// Returns true if the cluster serves some of the container's binds.
+pub fn has_client_files(wanted: &Create<'_>) -> bool {
+    wanted
+        .labels
+        .iter()
+        .any(|(key, value)| key == labels::FILES && !value.is_empty())
 }
 
 /// The reason why a container cannot be placed.
@@ -173,7 +183,17 @@ impl Scheduler {
         let nodes = nodes.without(excluded_nodes);
         let mut refusal = None;
         let mut foreign = None;
-        for request in relax(request, colocation) {
+        let attempts = relax(request, colocation);
+        let preferred = input
+            .preferred
+            .as_ref()
+            .zip(attempts.first())
+            .map(|(pin, first)| {
+                let mut request = first.clone();
+                request.pins.push(pin.clone());
+                request
+            });
+        for request in preferred.into_iter().chain(attempts) {
             let outcome = nodes.choose(&request);
             if let Some((id, name)) = named {
                 let relaxed = refusal.as_ref().filter(|_| request.ports.is_empty());

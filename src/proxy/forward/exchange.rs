@@ -6,6 +6,7 @@ use api_compat::protocol::query::Query;
 use api_compat::protocol::route::Match;
 use api_compat::protocol::version::ApiVersion;
 use bytes::Bytes;
+use flotilla_model::files::Process;
 use flotilla_model::{Caller, ManagerId, Serial};
 use flotilla_transport::{Body, CollectError, collect_limited, empty, full};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
@@ -31,6 +32,8 @@ pub(crate) struct Peer {
     pub(crate) lookups: LookupHistory,
     /// The scope of the client's requests.
     pub(crate) scope: Scope,
+    /// The client's process, if it is on this machine.
+    pub(crate) process: Option<Process>,
 }
 
 impl Peer {
@@ -43,6 +46,7 @@ impl Peer {
             certificate: None,
             lookups: LookupHistory::default(),
             scope: Scope::Cluster,
+            process: None,
         }
     }
 

@@ -69,6 +69,10 @@ pub(crate) fn from_manager(error: flotilla_control::Error) -> ApiError {
         flotilla_control::Error::OtherPlatform { .. }
         | flotilla_control::Error::NetworkGone { .. } => ApiError::not_found(error.to_string()),
         flotilla_control::Error::Rejected(error) => error,
+        flotilla_control::Error::NeedsClientFiles(_) => ApiError {
+            status: StatusCode::PRECONDITION_REQUIRED,
+            message: error.to_string(),
+        },
         flotilla_control::Error::NoSuchPath { .. }
         | flotilla_control::Error::NetworkUsedByService { .. } => {
             ApiError::bad_parameter(error.to_string())
@@ -82,6 +86,7 @@ pub(crate) fn from_manager(error: flotilla_control::Error) -> ApiError {
         | flotilla_control::Error::NetworkNotGone { .. }
         | flotilla_control::Error::NetworkMayBeInUse { .. }
         | flotilla_control::Error::ImageTransferFailed { .. }
+        | flotilla_control::Error::FileTransferFailed(_)
         | flotilla_control::Error::Late(_) => ApiError::unavailable(error.to_string()),
         flotilla_control::Error::Refused(Refusal::NameTaken {
             kind: NameKind::Network,

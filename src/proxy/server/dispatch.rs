@@ -20,7 +20,9 @@ use crate::docker::{
 };
 use crate::failover::operations::{needs_container_lookup, runs_to_completion};
 use crate::failover::{attempt, leader, peer_api, precondition};
+use crate::files::{self, local_client};
 use crate::forward::exchange::{Exchange, Peer};
+use crate::forward::reply::Outcome;
 use crate::forward::reply::{self, Reply};
 use crate::server::body_drain::{BodyDrain, CutOff};
 use crate::server::cross_origin::Sender;
@@ -73,6 +75,13 @@ impl Proxy {
         if metrics::is_scrape(&request) {
             return metrics::respond(self, uri.query())
                 .unwrap_or_else(|error| reply::error(&error));
+        }
+        if files::routes::matches(uri.path()) {
+            let outcome = Box::pin(files::routes::respond(self, request, &peer)).await;
+            let mut reply =
+                outcome.unwrap_or_else(|error| reply::error(&attempt::for_client(error, false)));
+            identity.put(reply.headers_mut());
+            return reply;
         }
         if admin::is_admin_path(uri.path()) {
             let is_change = !request.method().is_safe();
@@ -165,15 +174,9 @@ impl Proxy {
         }
         lookup_history::record(self, &exchange);
         async {
-            let outcome = if runs_to_completion(operation) {
-                let proxy = Arc::clone(self);
-                let handling = async move { leader::change(&proxy, exchange).await };
-                let broken = || Err(ApiError::internal("internal error: see the manager's log"));
-                run_to_completion(handling).await.unwrap_or_else(broken)
-            } else if needs_container_lookup(operation) {
-                leader::look_up_container(self, exchange).await
-            } else {
-                leader::look_up(self, exchange).await
+            let outcome = match local_client::applies(&exchange) {
+                true => Box::pin(local_client::handle(self, exchange)).await,
+                false => self.execute(exchange).await,
             };
             match outcome {
                 Ok(reply) => {
@@ -190,6 +193,21 @@ impl Proxy {
         }
         .instrument(span)
         .await
+    }
+
+    /// Handles a request here or on the leader.
+    pub(crate) async fn execute(self: &Arc<Self>, exchange: Exchange) -> Outcome {
+        let operation = exchange.route.operation;
+        if runs_to_completion(operation) {
+            let proxy = Arc::clone(self);
+            let handling = async move { leader::change(&proxy, exchange).await };
+            let broken = || Err(ApiError::internal("internal error: see the manager's log"));
+            run_to_completion(handling).await.unwrap_or_else(broken)
+        } else if needs_container_lookup(operation) {
+            leader::look_up_container(self, exchange).await
+        } else {
+            leader::look_up(self, exchange).await
+        }
     }
 
     /// Maps each operation to its handler.

@@ -14,6 +14,7 @@ use std::{fmt, io};
 
 use api_compat::protocol::error::ApiError;
 use bytes::BytesMut;
+use flotilla_model::files::Process;
 use flotilla_model::{Caller, ManagerId};
 use flotilla_runtime::fd_budget::{exceeds_client_budget, run_unauthenticated};
 use flotilla_runtime::spawn::{Stopping, spawn_detached};
@@ -284,12 +285,18 @@ async fn accept(listener: &Listener, open: &Open) -> io::Result<(Client, bool)> 
     let (stream, address) = match listener {
         Listener::Unix(listener, _) => {
             let (stream, _) = listener.accept().await?;
-            let user = stream
-                .peer_cred()
-                .map(|peer| peer.uid())
-                .unwrap_or(u32::MAX);
-            let identity = format!("local user {user}");
-            let peer = Peer::new(Caller::local(), identity, Transport::Unix);
+            let credentials = stream.peer_cred().ok();
+            let identity = format!("local user {}", credentials.map_or(u32::MAX, |it| it.uid()));
+            let peer = Peer {
+                process: credentials.and_then(|it| {
+                    Some(Process {
+                        pid: it.pid().filter(|pid| *pid > 0)?,
+                        uid: it.uid(),
+                        gid: it.gid(),
+                    })
+                }),
+                ..Peer::new(Caller::local(), identity, Transport::Unix)
+            };
             let is_over_limit = exceeds_client_budget(&stream, open.count());
             return Ok((Client::Known(Box::new(stream), peer), is_over_limit));
         }

@@ -54,7 +54,7 @@ impl<'a> CreateRequest<'a> {
             strategy: strategy(&policies)?,
             policies,
             features: features::needed(body.edit().root(), version),
-            paths_must_exist: missing_bind == MissingBind::Refuse && !is_single_node,
+            paths_must_exist: missing_bind != MissingBind::Create && !is_single_node,
             version,
         })
     }

@@ -12,6 +12,8 @@ pub enum Failure {
     Connection,
     /// The node has no free addresses for a network.
     NoAddresses,
+    /// The node lacks a path that the container binds.
+    NoPath,
     /// Any other cause that may not apply on another node.
     Node,
     /// The store is unavailable.
@@ -38,7 +40,7 @@ impl Failure {
         match self {
             Self::NameTaken if may_own_name => Step::Retry,
             // Such an engine refuses at once, so the limit does not apply.
-            Self::NoAddresses => Step::OtherNode,
+            Self::NoAddresses | Self::NoPath => Step::OtherNode,
             Self::Connection | Self::Node if tried < ATTEMPTS => Step::OtherNode,
             _ => Step::GiveUp,
         }

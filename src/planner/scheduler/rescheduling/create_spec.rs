@@ -9,6 +9,8 @@ use api_compat::containers::create::Body;
 use api_compat::containers::list_item::ItemFields;
 use api_compat::extensions::policies::Policies;
 use api_compat::json::view as json_view;
+use flotilla_model::files::FileMount;
+use flotilla_model::files::paths::is_everywhere;
 use flotilla_model::inventory::Container;
 
 use crate::scheduler::project_members::Role;
@@ -27,6 +29,8 @@ pub(super) struct CreateSpec {
     /// The first bind-mounted path that is specific to the host.
     pub(super) path: Option<String>,
     pub(super) role: Option<Role>,
+    /// The binds that the cluster serves.
+    pub(super) files: Vec<FileMount>,
     pub(super) is_removed_at_exit: bool,
 }
 
@@ -53,6 +57,7 @@ impl CreateSpec {
                 .find(|path| !is_everywhere(path))
                 .map(ToString::to_string),
             role: Role::of(&wanted),
+            files: FileMount::all(&wanted),
             is_removed_at_exit: wanted.auto_remove,
         })
     }
@@ -85,18 +90,6 @@ pub(super) fn observed_spec(view: &View<'_>, container: &Container) -> Option<Cr
             .collect(),
         ..CreateSpec::default()
     })
-}
-
-/// Returns true if every host has this path, so that a container finds it on any node.
-fn is_everywhere(path: &str) -> bool {
-    const PORTABLE_PATHS: [&str; 3] =
-        ["/var/run/docker.sock", "/run/docker.sock", "/etc/localtime"];
-    const SYSTEM: [&str; 3] = ["/dev", "/proc", "/sys"];
-    let is_in = |directory: &&str| {
-        let rest = path.strip_prefix(*directory);
-        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-    };
-    PORTABLE_PATHS.contains(&path) || SYSTEM.iter().any(is_in)
 }
 
 #[cfg(test)]

@@ -177,7 +177,7 @@ pub(super) fn together(workloads: Vec<Workload>) -> Vec<Vec<Workload>> {
             let first = *by_network.entry(*network).or_insert(at);
             join(&mut joined, at, first);
         }
-        for volume in &workload.volumes {
+        for volume in workload.volumes.iter().chain(&workload.shared_files) {
             let first = *by_volume.entry(volume.as_str()).or_insert(at);
             join(&mut joined, at, first);
         }
@@ -247,6 +247,7 @@ mod tests {
             name: name.to_owned(),
             request: Request::default(),
             hints: Vec::new(),
+            shared_files: Vec::new(),
             affinities: Vec::new(),
             known_as: PendingContainer {
                 role: None,

@@ -7,11 +7,13 @@ use std::collections::BTreeSet;
 use api_compat::extensions::affinity::{Affinity, Subject};
 use api_compat::extensions::labels;
 use flotilla_model::admin_api::Stranded;
+use flotilla_model::files::Storage;
 use flotilla_model::generic::GenericRequests;
 use flotilla_model::{
     ContainerId, NetworkId, NodeId, OnNodeLoss, Placement, PortOrigin, PublishedPort, Realm,
     RequestId, RescheduleInfo, Resources,
 };
+use flotilla_state::uploads;
 use flotilla_state::{MoveReason, volume_moves};
 
 use super::NodeLossPlan;
@@ -43,6 +45,8 @@ pub(crate) struct Workload {
     pub(crate) networks: Vec<NetworkId>,
     /// The volumes that it takes along.
     pub(crate) volumes: BTreeSet<String>,
+    /// The volumes of its writable files, which other services of its project may share.
+    pub(crate) shared_files: Vec<String>,
     /// The names of the containers that this one depends on.
     pub(crate) needs: Vec<String>,
     /// The reason why it cannot run on another node.
@@ -105,7 +109,14 @@ impl Scheduler {
             let unseen = || is_unseen.then(|| "an anonymous volume".to_owned());
             let path = || Some(format!("the path {}", stored?.path.as_ref()?));
             let tied = volumes.as_ref().err().cloned();
-            tied.or_else(unseen).or_else(path)
+            let written = || {
+                let file = spec
+                    .files
+                    .iter()
+                    .find(|it| uploads::is_written(view.cluster, &it.volume, node))?;
+                Some(format!("the data of {}", file.origin.path))
+            };
+            tied.or_else(unseen).or_else(path).or_else(written)
         };
         let requested = placement
             .if_lost
@@ -171,6 +182,12 @@ impl Scheduler {
                 ..Request::default()
             },
             hints: of_origin(PortOrigin::Exposed),
+            shared_files: spec
+                .files
+                .iter()
+                .filter(|it| it.storage == Storage::File && !it.origin.project.is_empty())
+                .map(|it| it.volume.clone())
+                .collect(),
             known_as: PendingContainer {
                 role: spec.role,
                 node,

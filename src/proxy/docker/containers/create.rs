@@ -54,9 +54,11 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         ..request.input(exchange.peer.caller.clone(), exchange.attempt.request)
     };
     let containers = &proxy.manager.containers;
-    let created = containers.create(input).await.map_err(from_manager)?;
+    let (report, mut warnings) = (crate::files::report(exchange.headers())?, Vec::new());
+    let created = containers.create_with_binds(input, report.as_ref(), &mut warnings);
+    let created = created.await.map_err(from_manager)?;
     let mut reply = reply::pass_through(created.reply.clone());
-    let mut warnings: Vec<String> = created.warning.iter().cloned().collect();
+    warnings.extend(created.warning.clone());
     let ineffective = proxy
         .manager
         .view(|view| scheduler::untracked_labels(view, wanted));

@@ -175,7 +175,16 @@ async fn start(
     let containers = &proxy.manager.containers;
     let changing = containers.changing(&container).map_err(from_manager)?;
     let caller = exchange.peer.caller.clone();
-    let reserved = containers.reserve_for_start(&container, &caller).await;
+    let reserved = async {
+        let placement = container
+            .request
+            .and_then(|id| proxy.manager.cluster().placement(id).cloned());
+        if let Some(placement) = placement.filter(|_| host.is_up()) {
+            proxy.manager.files.before_start(&host, &placement).await?;
+        }
+        containers.reserve_for_start(&container, &caller).await
+    };
+    let reserved = reserved.await;
     let outcome = match reserved {
         Ok(_starting) => {
             // The engine is about to bind the container's ports, so the managers must release them.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use api_compat::containers::list_filter::{ListQuery, Resolved};
 use api_compat::containers::list_item::Order;
+use api_compat::extensions::labels;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::version::ApiVersion;
 use flotilla_engine::{EngineCall, Host};
@@ -19,7 +20,7 @@ use flotilla_runtime::clock;
 use http::StatusCode;
 use http::header::USER_AGENT;
 
-use super::list_item::{Size, hides_qualified_names, with_bare_name, with_image_label, with_size};
+use super::list_item::{Size, hides_qualified_names, with_bare_name, with_label, with_size};
 use super::status::ListContext;
 use crate::Proxy;
 use crate::docker::build::builders;
@@ -56,6 +57,19 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     } else {
         BTreeMap::new()
     };
+    let outdated = match project
+        .map(|_| crate::files::report(exchange.headers()))
+        .transpose()?
+        .flatten()
+    {
+        Some(report) => proxy
+            .manager
+            .files
+            .outdated(&selected, &report)
+            .await
+            .map_err(reply::from_manager)?,
+        None => BTreeSet::new(),
+    };
     let agent = exchange.headers().get(USER_AGENT);
     let agent = agent.and_then(|agent| agent.to_str().ok());
     let needs_bare_names = agent.is_some_and(hides_qualified_names);
@@ -76,7 +90,14 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         if project.is_some()
             && let Some(image) = image_of_its_node(proxy, container)
         {
-            let edited = with_image_label(&body[start..], &image);
+            // Compose would otherwise see another image than the cluster's, and recreate the container.
+            let edited = with_label(&body[start..], labels::COMPOSE_IMAGE, &image);
+            body.truncate(start);
+            body.extend_from_slice(&edited);
+        }
+        if outdated.contains(&container.id) {
+            // Compose recreates a container whose hash it does not recognise.
+            let edited = with_label(&body[start..], labels::COMPOSE_CONFIG, "files-changed");
             body.truncate(start);
             body.extend_from_slice(&edited);
         }

@@ -2,19 +2,17 @@
 //!
 //! **Invariant**: the rest of the item is unchanged.
 
-use api_compat::extensions::labels;
 use serde::Deserialize;
 
-/// Replaces the image in the item's Compose label. Compose would otherwise see a mismatch with the cluster's image and
-/// recreate containers that it would keep on their own engine.
-pub(super) fn with_image_label(item: &[u8], image: &str) -> Vec<u8> {
-    let label = format!("\"{}\":\"", labels::COMPOSE_IMAGE);
+/// Replaces the value of one of the item's Compose labels. Neither value may need escaping.
+pub(super) fn with_label(item: &[u8], label: &str, value: &str) -> Vec<u8> {
+    let label = format!("\"{label}\":\"");
     let Some(place) = memchr::memmem::find(item, label.as_bytes()) else {
         return item.to_vec();
     };
     let (before, rest) = item.split_at(place + label.len());
     let end = memchr::memchr(b'"', rest).unwrap_or_default();
-    [before, image.as_bytes(), &rest[end..]].concat()
+    [before, value.as_bytes(), &rest[end..]].concat()
 }
 
 /// Returns true for the `User-Agent` of a docker CLI that treats names with a slash as links and omits them from
@@ -67,12 +65,14 @@ pub(super) fn with_size(item: &[u8], size: &Size) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use api_compat::extensions::labels;
+
     use super::*;
 
     #[test]
     fn compose_image_label_is_replaced() {
         let check = |item: &str, expected: &str| {
-            let actual = with_image_label(item.as_bytes(), "sha256:b");
+            let actual = with_label(item.as_bytes(), labels::COMPOSE_IMAGE, "sha256:b");
             assert_eq!(String::from_utf8_lossy(&actual), expected);
         };
         check(

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use api_compat::extensions::labels;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::filters::{self, Filters};
 use api_compat::protocol::route::Operation;
@@ -71,6 +72,20 @@ struct Pruned {
     space_reclaimed: u64,
 }
 
+/// Keeps a prune from removing the data of bind mounts, as it would keep their directories.
+fn spare_bound_data(filters: &mut Filters) -> Result<(), ApiError> {
+    if !filters.contains("label!") {
+        filters.add("label!", labels::FILES);
+    } else if !filters.contains("label") {
+        // Engines spare only the volumes that match all such filters.
+        return Err(ApiError::conflict(
+            "with a label!= filter, a prune would also remove the data of bind mounts (`flotilla files ls`): select the \
+             volumes with a label= filter, or remove them by name",
+        ));
+    }
+    Ok(())
+}
+
 /// Fails while a container with volumes is being recreated, because they appear unused until it exists.
 fn check_no_recreation(proxy: &Proxy) -> Result<(), ApiError> {
     let cluster = proxy.manager.cluster();
@@ -96,6 +111,13 @@ pub(super) async fn prune_all(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
     if wanted.contains("all") {
         check_no_recreation(proxy)?;
+        if proxy
+            .manager
+            .view(flotilla_planner::files::stored::has_volumes)
+        {
+            spare_bound_data(&mut wanted)?;
+            query.set("filters", &wanted.to_json());
+        }
     }
     let (hosts, call) = prunes::prepare(proxy, "/volumes/prune", &query, &wanted, exchange.version);
     let caller = &exchange.peer.caller;

@@ -1,0 +1,173 @@
+//! Responds to a manager's requests for the client's files.
+//!
+//! **Invariant**: a manager gets the content of a path only if the client's create or its Compose file binds that path.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Result, ensure};
+use api_compat::json::view::View;
+use flotilla_model::files::{
+    Bind, Challenge, Description, Limits, MANAGER_MAX_BYTES, Need, Project, Report, Source, paths,
+};
+use tokio::task::spawn_blocking;
+
+use super::scan::{self, Scan};
+use super::{compose_file, upload};
+use crate::connect::Managers;
+
+/// Returns true if a path is the same file for this process as for the client.
+pub(crate) type Visibility = Arc<dyn Fn(&str) -> bool + Send + Sync>;
+
+/// Adds what a manager needs to the report for a request with this body. `managers` is awaited only for an upload.
+pub(crate) async fn respond(
+    challenge: Challenge,
+    body: &[u8],
+    report: &mut Report,
+    is_visible: Visibility,
+    managers: impl Future<Output = Result<Managers>>,
+) -> Result<()> {
+    let Challenge { salt, limits, need } = challenge;
+    match need {
+        Need::Description => {
+            let body = View::parse(body)?;
+            let (binds, project) = (Bind::all(body), Project::of(body));
+            report.description = Some(
+                spawn_blocking(move || describe(&binds, project.as_ref(), &*is_visible)).await?,
+            );
+        }
+        Need::Changes(mut checks) => {
+            let changed = spawn_blocking(move || {
+                checks.retain(|check| {
+                    is_visible(&check.source) && scan::has_changed(check, salt, limits)
+                });
+                checks
+            });
+            report.changed = Some(changed.await?);
+        }
+        Need::Content { upload, compare } => {
+            for path in upload.iter().map(|it| &it.source).chain(&compare) {
+                let is_bound = report
+                    .description
+                    .as_ref()
+                    .is_some_and(|it| it.sources.contains_key(path));
+                ensure!(
+                    is_bound,
+                    "the manager asked for {path}, which the container does not bind"
+                );
+            }
+            for path in compare {
+                let (root, limits) = (
+                    path.clone(),
+                    Limits {
+                        bytes: MANAGER_MAX_BYTES,
+                        ..limits
+                    },
+                );
+                let manifest = spawn_blocking(move || Scan::new(&root, limits)?.manifest()).await?;
+                report
+                    .contents
+                    .insert(path, manifest.ok().map(|it| it.contents()));
+            }
+            if upload.is_empty() {
+                return Ok(());
+            }
+            // All limits are checked before anything is sent.
+            let scanning = move || {
+                upload
+                    .into_iter()
+                    .map(|it| Ok((Scan::new(&it.source, limits)?, it)))
+                    .collect::<Result<Vec<_>>>()
+            };
+            let (scans, managers) = (spawn_blocking(scanning).await??, managers.await?);
+            for (scan, wanted) in scans {
+                let version = upload::ensure(&managers, &wanted, scan, salt).await?;
+                report.uploads.insert(wanted.source, version);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn describe(
+    binds: &[Bind],
+    project: Option<&Project>,
+    is_visible: &dyn Fn(&str) -> bool,
+) -> Description {
+    // The request was relayed from another machine, or comes from a container.
+    if project.is_some_and(|it| !Path::new(&it.directory).is_dir()) {
+        return Description::default();
+    }
+    let layout = project
+        .map(|it| compose_file::layout(it, is_visible))
+        .unwrap_or_default();
+    let own = binds.iter().map(|bind| &bind.source);
+    let related = layout
+        .writable
+        .iter()
+        .filter(|path| own.clone().any(|source| paths::overlap(source, path)));
+    let source = |path: &String| {
+        let is_inside = |it: &&Path| {
+            project.is_none_or(|project| !Path::new(&project.directory).starts_with(it))
+        };
+        let is_linked = Path::new(path)
+            .ancestors()
+            .take_while(is_inside)
+            .any(Path::is_symlink);
+        (
+            path.clone(),
+            Source {
+                kind: scan::kind(path),
+                is_linked,
+            },
+        )
+    };
+    let sources = own
+        .clone()
+        .chain(related)
+        .filter(|path| is_visible(path))
+        .map(source)
+        .collect();
+    Description { sources, layout }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_model::files::Hasher;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_manager_gets_only_bound_paths() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().to_str().unwrap();
+        let body = serde_json::json!({"HostConfig": {"Binds": [format!("{root}/conf:/conf")]}})
+            .to_string();
+        let compare = |path| Need::Content {
+            upload: Vec::new(),
+            compare: vec![format!("{root}/{path}")],
+        };
+        let mut report = Report::default();
+        for (need, is_allowed) in [
+            (compare("conf"), false),
+            (Need::Description, true),
+            (compare("conf"), true),
+            (compare("conf/.."), false),
+        ] {
+            let challenge = Challenge {
+                salt: Hasher::of(""),
+                limits: Limits::default(),
+                need,
+            };
+            let outcome = respond(
+                challenge,
+                body.as_bytes(),
+                &mut report,
+                Arc::new(|_| true),
+                std::future::pending(),
+            )
+            .await;
+            assert_eq!(outcome.is_ok(), is_allowed, "{outcome:?}");
+        }
+    }
+}

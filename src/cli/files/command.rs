@@ -1,0 +1,191 @@
+//! `flotilla files`: lists, downloads and removes the data that containers have written to bound paths.
+
+use std::fs;
+use std::io::{self, BufReader, Seek as _, Write};
+use std::path::{Path, PathBuf};
+
+use api_compat::system::info::bytes_size;
+use clap::{Args, Subcommand};
+use flotilla_model::admin_api::{FILES, StoredKind, StoredPath};
+use flotilla_model::files::paths;
+
+use crate::client::Client;
+use crate::command::with_client;
+use crate::node_table::aligned;
+use crate::progress::count_bytes;
+use crate::{Error, Target};
+
+/// The arguments of `flotilla files`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES, arg_required_else_help = true)]
+pub struct StoredFiles {
+    #[command(flatten)]
+    target: Target,
+
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// List the data that the cluster stores for bind mounts
+    #[command(visible_alias = "list")]
+    Ls {
+        /// Also list uploads, which are removed automatically
+        #[arg(short, long)]
+        all: bool,
+
+        /// Only print names
+        #[arg(short, long)]
+        quiet: bool,
+    },
+    /// Download data. For a consistent copy of a database, stop its container first
+    Pull {
+        /// Bound path, such as ./data, or a name from `flotilla files ls`
+        data: String,
+
+        /// Path to create, which must be missing or empty [default: the bound path]
+        destination: Option<PathBuf>,
+    },
+    /// Permanently remove data that no container mounts
+    #[command(visible_alias = "remove")]
+    Rm {
+        /// Bound paths, or names from `flotilla files ls`
+        #[arg(required = true)]
+        data: Vec<String>,
+    },
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  Copy what a project has written to ./data:
+    flotilla files pull ./data ./data.copy
+
+  Start again from the local ./data:
+    docker compose down && flotilla files rm ./data && docker compose up -d";
+
+impl StoredFiles {
+    /// Runs the command, and prints to `out`.
+    pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
+        with_client(&self.target, async |client| {
+            let mut stored: Vec<StoredPath> = client.get(FILES).await?;
+            stored.retain(|it| {
+                it.kind == StoredKind::Data || matches!(self.command, Command::Ls { all: true, .. })
+            });
+            match &self.command {
+                Command::Ls { quiet: true, .. } => stored
+                    .iter()
+                    .try_for_each(|it| writeln!(out, "{}", it.name))?,
+                Command::Ls { .. } => write!(out, "{}", table(&stored))?,
+                Command::Pull { data, destination } => {
+                    let found = find(&stored, data)?;
+                    // The manager does not get to choose a local path.
+                    let default = (found.name != *data).then(|| Path::new(data));
+                    let destination = destination.as_deref().or(default);
+                    let destination = destination.ok_or_else(|| {
+                        io::Error::other(format!("name a destination, such as {}", found.source))
+                    })?;
+                    pull(client, found, &std::path::absolute(destination)?).await?;
+                    writeln!(out, "{}", destination.display())?;
+                }
+                Command::Rm { data } => {
+                    for found in data
+                        .iter()
+                        .map(|it| find(&stored, it))
+                        .collect::<io::Result<Vec<_>>>()?
+                    {
+                        client
+                            .with_long_timeout()
+                            .delete(&format!("{FILES}/{}", found.name))
+                            .await?;
+                        writeln!(out, "{}", found.name)?;
+                    }
+                }
+            }
+            Ok(())
+        })
+    }
+}
+
+fn find<'a>(stored: &'a [StoredPath], reference: &str) -> io::Result<&'a StoredPath> {
+    // Compose sends paths below `$PWD`, which may lead through a link.
+    let resolved = |path: &Path| {
+        let path = PathBuf::from(paths::clean(&path.to_string_lossy()));
+        path.ancestors()
+            .find_map(|it| Some(it.canonicalize().ok()?.join(path.strip_prefix(it).ok()?)))
+            .unwrap_or_else(|| path.clone())
+    };
+    let path = resolved(&std::path::absolute(reference)?);
+    let found: Vec<_> = stored
+        .iter()
+        .filter(|it| it.name == reference || resolved(Path::new(&it.source)) == path)
+        .collect();
+    match found[..] {
+        [one] => Ok(one),
+        [] => Err(io::Error::other(format!(
+            "no data is stored for {reference}: see `flotilla files ls`"
+        ))),
+        _ => Err(io::Error::other(format!(
+            "several projects have data for {reference}: use a name from `flotilla files ls`"
+        ))),
+    }
+}
+
+/// Unpacks beside the destination, so that it appears whole or not at all.
+async fn pull(client: &Client, data: &StoredPath, destination: &Path) -> Result<(), Error> {
+    let is_free = match fs::symlink_metadata(destination) {
+        Ok(it) if it.is_dir() => fs::read_dir(destination)?.next().is_none(),
+        Ok(it) => it.is_file() && it.len() == 0,
+        Err(_) => true,
+    };
+    if !is_free {
+        return Err(io::Error::other(format!(
+            "{} is not empty: name another destination",
+            destination.display()
+        ))
+        .into());
+    }
+    let with_path = |error: io::Error| {
+        io::Error::other(format!("cannot write {}: {error}", destination.display()))
+    };
+    let parent = destination.parent().unwrap_or(destination);
+    let scratch = fs::create_dir_all(parent)
+        .and_then(|()| tempfile::tempdir_in(parent))
+        .map_err(with_path)?;
+    let mut file = tempfile::tempfile_in(parent).map_err(with_path)?;
+    client
+        .download(
+            &format!("{FILES}/{}/archive", data.name),
+            &mut count_bytes("Downloading", &mut file),
+        )
+        .await?;
+    file.rewind()?;
+    let mut archive = tar::Archive::new(BufReader::new(file));
+    archive.set_preserve_ownerships(rustix::process::geteuid().is_root());
+    archive.unpack(scratch.path()).map_err(with_path)?;
+    Ok(fs::rename(scratch.path().join("content"), destination).map_err(with_path)?)
+}
+
+fn table(stored: &[StoredPath]) -> String {
+    let row = |it: &StoredPath| {
+        let (name, kind) = match it.bytes {
+            Some(bytes) => (
+                format!("{:.12}", it.name),
+                format!("upload ({})", bytes_size(bytes)),
+            ),
+            None => (it.name.clone(), "data".to_owned()),
+        };
+        let location = if it.nodes.is_empty() {
+            "managers".to_owned()
+        } else {
+            it.nodes.join(",")
+        };
+        [name, kind, it.project.clone(), it.source.clone(), location]
+            .map(|text| text.replace(char::is_control, "?"))
+    };
+    let header = ["NAME", "KIND", "PROJECT", "PATH", "LOCATION"].map(str::to_owned);
+    let rows: Vec<_> = std::iter::once(header)
+        .chain(stored.iter().map(row))
+        .collect();
+    aligned(&rows, &[0, 1, 2, 3, 4])
+}

@@ -1,0 +1,246 @@
+//! Finds the paths that a Compose project binds.
+//!
+//! Compose creates containers in any order, and each create shows only its own binds. But whether a read-only path is
+//! another service's output, and which node suits the project, must be known from the first one on. The result is a
+//! hint: the client's environment and profiles are unknown, and `include` and `extends` are not followed.
+
+use std::collections::BTreeMap;
+use std::io::Read as _;
+
+use flotilla_model::files::{Layout, Project, paths};
+use yaml_rust2::{Yaml, YamlLoader};
+
+const FILE_MAX_BYTES: u64 = 4 << 20;
+
+/// Reads a project's Compose files and its `.env`.
+pub(super) fn layout(project: &Project, is_visible: impl Fn(&str) -> bool) -> Layout {
+    let read = |path: &str| {
+        // Opening a pipe would block.
+        std::fs::metadata(path)
+            .ok()
+            .filter(|it| it.is_file() && path.starts_with('/') && is_visible(path))?;
+        let mut text = String::new();
+        std::fs::File::open(path)
+            .ok()?
+            .take(FILE_MAX_BYTES)
+            .read_to_string(&mut text)
+            .ok()?;
+        Some(text)
+    };
+    let environment = read(&paths::join(&project.directory, ".env")).unwrap_or_default();
+    parse(
+        &project.directory,
+        &environment,
+        project.files.iter().map(|file| read(file)),
+    )
+}
+
+fn parse(
+    directory: &str,
+    environment: &str,
+    files: impl Iterator<Item = Option<String>>,
+) -> Layout {
+    let pairs = environment
+        .trim_start_matches('\u{feff}')
+        .lines()
+        .filter_map(|line| line.split_once('='));
+    let pairs = pairs.map(|(key, value)| {
+        let value = value.split(" #").next().unwrap_or_default();
+        (
+            key.trim().trim_start_matches("export "),
+            value.trim().trim_matches(['"', '\'']),
+        )
+    });
+    let mut reader = Reader {
+        directory,
+        variables: pairs.chain([("PWD", ".")]).collect(),
+        layout: Layout {
+            is_complete: true,
+            ..Layout::default()
+        },
+    };
+    for text in files {
+        let documents = text
+            .and_then(|text| YamlLoader::load_from_str(text.trim_start_matches('\u{feff}')).ok());
+        reader.layout.is_complete &= documents.is_some();
+        documents
+            .iter()
+            .flatten()
+            .for_each(|document| reader.document(document));
+    }
+    reader.layout
+}
+
+struct Reader<'a> {
+    directory: &'a str,
+    variables: BTreeMap<&'a str, &'a str>,
+    layout: Layout,
+}
+
+impl Reader<'_> {
+    fn document(&mut self, document: &Yaml) {
+        let section = |name| {
+            get(document, name)
+                .and_then(Yaml::as_hash)
+                .into_iter()
+                .flat_map(|all| all.values())
+        };
+        self.layout.is_complete &= get(document, "include").is_none();
+        for service in section("services") {
+            // A service with profiles may never be created.
+            let is_active = get(service, "profiles").is_none();
+            self.layout.is_complete &= is_active && get(service, "extends").is_none();
+            for volume in get(service, "volumes")
+                .and_then(Yaml::as_vec)
+                .into_iter()
+                .flatten()
+            {
+                let writable = self.volume(volume);
+                self.layout.writable.extend(writable.filter(|_| is_active));
+            }
+        }
+        for name in ["secrets", "configs"] {
+            for file in section(name).filter_map(|it| get(it, "file")?.as_str()) {
+                let path = self.interpolate(file).and_then(|file| self.add(&file));
+                self.layout
+                    .secrets
+                    .extend(path.filter(|_| name == "secrets"));
+            }
+        }
+    }
+
+    /// Adds the source of a bind, and returns it if it is writable.
+    fn volume(&mut self, volume: &Yaml) -> Option<String> {
+        if let Some(text) = volume.as_str() {
+            let text = self.interpolate(text)?;
+            let (source, rest) = text
+                .split_once(':')
+                .filter(|_| text.starts_with(['.', '/', '~']))?;
+            return self
+                .add(source)
+                .filter(|_| rest.split([':', ',']).all(|option| option != "ro"));
+        }
+        get(volume, "type")?
+            .as_str()
+            .filter(|kind| *kind == "bind")?;
+        let source = self.interpolate(get(volume, "source")?.as_str()?)?;
+        self.add(&source)
+            .filter(|_| get(volume, "read_only").is_none_or(|it| it.as_bool() == Some(false)))
+    }
+
+    fn add(&mut self, source: &str) -> Option<String> {
+        if source.starts_with('~') {
+            self.layout.is_complete = false;
+            return None;
+        }
+        let is_relative = !source.starts_with('/');
+        let path = paths::clean(&paths::join(
+            if is_relative { self.directory } else { "" },
+            source,
+        ));
+        self.layout
+            .relative
+            .extend(is_relative.then(|| path.clone()));
+        self.layout.bound.insert(path.clone());
+        Some(path)
+    }
+
+    /// Replaces variables with their values in `.env`, or with their defaults.
+    fn interpolate(&mut self, text: &str) -> Option<String> {
+        let mut parts = text.split('$');
+        let mut result = parts.next()?.to_owned();
+        for part in parts {
+            self.layout.is_complete = false;
+            let name_end = |text: &str| {
+                text.find(|it: char| !it.is_ascii_alphanumeric() && it != '_')
+                    .unwrap_or(text.len())
+            };
+            let (variable, rest) = match part.strip_prefix('{') {
+                Some(braced) => braced.split_once('}')?,
+                None => part.split_at(name_end(part)),
+            };
+            let (name, modifier) = variable.split_at(name_end(variable));
+            let value = self
+                .variables
+                .get(name)
+                .copied()
+                .filter(|value| !value.is_empty());
+            result.extend([
+                value.or(modifier.trim_start_matches(':').strip_prefix('-'))?,
+                rest,
+            ]);
+        }
+        Some(result)
+    }
+}
+
+/// Looks up a key, also in the mappings that `<<` merges in.
+fn get<'a>(mapping: &'a Yaml, key: &str) -> Option<&'a Yaml> {
+    let own = |key: &str| mapping.as_hash()?.get(&Yaml::String(key.to_owned()));
+    own(key).or_else(|| match own("<<")? {
+        Yaml::Array(merged) => merged.iter().find_map(|it| get(it, key)),
+        merged => get(merged, key),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FILE: &str = "x-base: &base
+  volumes: ['./out:/out']
+services:
+  a: {<<: [*base]}
+  b:
+    volumes:
+      - named:/n
+      - /anonymous
+      - ../conf/:/c:z,ro
+      - {type: bind, source: /srv, target: /s}
+      - {type: bind, source: long, target: /l, read_only: true}
+secrets:
+  key: {file: key.txt}
+";
+
+    fn read(text: &str) -> Layout {
+        parse(
+            "/h/p",
+            "export DATA=\"./data\" # here\r\n",
+            [Some(text.to_owned())].into_iter(),
+        )
+    }
+
+    #[test]
+    fn binds_are_found_in_every_notation() {
+        let layout = read(FILE);
+        assert!(layout.is_complete);
+        assert_eq!(
+            Vec::from_iter(&layout.relative),
+            ["/h/conf", "/h/p/key.txt", "/h/p/long", "/h/p/out"]
+        );
+        assert_eq!(Vec::from_iter(&layout.writable), ["/h/p/out", "/srv"]);
+        assert_eq!(Vec::from_iter(&layout.secrets), ["/h/p/key.txt"]);
+        assert_eq!(
+            read(&format!("\u{feff}{}", FILE.replace('\n', "\r\n"))),
+            layout
+        );
+    }
+
+    #[test]
+    fn what_depends_on_the_environment_or_other_files_is_incomplete() {
+        let layout =
+            read("services: {a: {volumes: ['$DATA/db:/a', '${LOGS:-./logs}:/b', '${UNSET}:/c']}}");
+        assert_eq!(
+            Vec::from_iter(&layout.writable),
+            ["/h/p/data/db", "/h/p/logs"]
+        );
+        assert!(!layout.is_complete);
+        for text in [
+            "include: [a.yml]",
+            "services: {a: {extends: b}}",
+            "services: [",
+        ] {
+            assert!(!read(text).is_complete, "{text}");
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! The client's side of bind mounts, and `flotilla files`. See `docs/architecture/files.md`.
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | `command` | `flotilla files` |
+//! | `challenge` | responds to a manager's requests for files |
+//! | `compose_file` | finds the paths that a project binds |
+//! | `scan` | lists and hashes a path |
+//! | `upload` | sends it to the cluster |
+//! | `local_reader` | does all that for a client of a manager's Unix socket; only this module needs Linux |
+
+pub(crate) mod challenge;
+mod command;
+mod compose_file;
+mod local_reader;
+mod scan;
+mod upload;
+
+pub use command::StoredFiles;
+pub use local_reader::read_for_local_client;

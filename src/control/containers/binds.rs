@@ -1,0 +1,336 @@
+//! Creates a client's container that binds paths, or whose Compose project may.
+//!
+//! **Invariant**: nothing is reserved until the client has supplied everything, so a challenged create can be repeated.
+
+use std::collections::BTreeSet;
+
+use api_compat::containers::create::{Body, Create};
+use api_compat::extensions::labels;
+use api_compat::json::view::View as Json;
+use flotilla_model::files::paths::is_everywhere;
+use flotilla_model::files::{
+    Bind, Description, Need, Project, Report, Storage, Wanted, without_client_binds,
+};
+use flotilla_model::{MissingBind, NodeId};
+use flotilla_planner::files::placement::{self, Position};
+use flotilla_planner::files::sources::{Facts, Plan, Survey};
+use flotilla_planner::files::stored;
+use flotilla_planner::scheduler::{CreateInput, Unplaceable};
+use futures_util::future::BoxFuture;
+
+use super::Containers;
+use super::bind_paths::survey;
+use crate::{Created, Error};
+
+impl Containers {
+    /// Like [`Self::create`], after finding or uploading the sources of the container's binds. `report` is `None` if the
+    /// client's files cannot be read. Adds to `warnings`.
+    pub fn create_with_binds<'a>(
+        &'a self,
+        input: CreateInput<'a>,
+        report: Option<&'a Report>,
+        warnings: &'a mut Vec<String>,
+    ) -> BoxFuture<'a, Result<Created, Error>> {
+        let has_paths = input
+            .wanted
+            .host_paths
+            .iter()
+            .any(|path| !is_everywhere(path));
+        let has_directory = input
+            .wanted
+            .labels
+            .iter()
+            .any(|(key, _)| key == labels::COMPOSE_DIRECTORY);
+        if !has_paths && !has_directory {
+            return self.create(input);
+        }
+        Box::pin(async move {
+            self.until_a_node_is_synced().await;
+            if input.is_repeated {
+                self.until_log_is_applied().await?;
+                if let Ok(created) = self.resume_create(&input).await {
+                    return Ok(created);
+                }
+            }
+            let body =
+                Json::parse(input.body).map_err(|error| Error::Conflict(error.to_string()))?;
+            let (binds, project) = (Bind::all(body), Project::of(body));
+            let is_single_node = self.core.fleet.only().is_some();
+            let position = match project.is_some() && !is_single_node {
+                true => self
+                    .core
+                    .view(|view| placement::position(view, input.wanted)),
+                false => Position::Fixed,
+            };
+            if !has_paths && position == Position::Fixed {
+                return self.create(input).await;
+            }
+            if project.is_some() {
+                self.expect_description(report)?;
+            }
+            let unknown = Description::default();
+            let client = report
+                .and_then(|it| it.description.as_ref())
+                .unwrap_or(&unknown);
+            // Compose creates containers concurrently, and each must see where the earlier ones have gone.
+            let _lock = match project
+                .as_ref()
+                .filter(|_| has_paths || placement::uses_engine_socket(&client.layout))
+            {
+                Some(project) => Some(self.bind_locks.lock(project.name.clone()).await),
+                None => None,
+            };
+
+            let mut facts = Facts {
+                detached: BTreeSet::new(),
+                binds: if has_paths { &binds } else { &[] },
+                project: project.as_ref(),
+                client,
+                data: &self
+                    .core
+                    .view(|view| stored::data_for(view, project.as_ref())),
+                setting: self.core.cluster().policy().missing_bind,
+                cluster: self.core.cluster_id(),
+                is_single_node,
+            };
+            for mount in facts.inside_stored_data() {
+                if self.files.lacks_subpath(&mount).await?
+                    && (!facts.client_has(&mount.origin.source)
+                        || self.files.is_written(&mount).await?)
+                {
+                    facts.detached.insert(mount.source);
+                }
+            }
+            let input = self.near_project_files(input, &facts, position).await;
+            self.resolve_and_create(input, &facts, report, warnings)
+                .await
+        })
+    }
+
+    async fn near_project_files<'a>(
+        &self,
+        mut input: CreateInput<'a>,
+        facts: &Facts<'_>,
+        position: Position,
+    ) -> CreateInput<'a> {
+        let Some(project) = facts.project else {
+            return input;
+        };
+        input.preferred = self
+            .core
+            .view(|view| placement::shared_path_pin(view, project, facts.binds));
+        let stays_together =
+            position == Position::Spread && placement::uses_engine_socket(&facts.client.layout);
+        if input.preferred.is_none() && stays_together {
+            input.preferred = self.core.view(|view| placement::member_pin(view, project));
+        }
+        if input.preferred.is_none() && (position == Position::First || stays_together) {
+            match placement::data_pin(project, &facts.client.layout, facts.data) {
+                Some((pin, true)) if !stays_together => input.pins.push(pin),
+                Some((pin, _)) => input.preferred = Some(pin),
+                None => {
+                    let paths = placement::project_paths(project, &facts.client.layout);
+                    input.preferred = placement::best_nodes(
+                        project,
+                        &survey(self.core.fleet.by_name(), &paths).await,
+                    );
+                }
+            }
+        }
+        input
+    }
+
+    async fn resolve_and_create(
+        &self,
+        mut input: CreateInput<'_>,
+        facts: &Facts<'_>,
+        report: Option<&Report>,
+        warnings: &mut Vec<String>,
+    ) -> Result<Created, Error> {
+        let likely = match self.place(&input, &BTreeSet::new()) {
+            // The client pulls the image and tries again.
+            Err(Error::Unplaceable(Unplaceable::NoImage { .. })) => {
+                return self.create(input).await;
+            }
+            choice => choice.ok().map(|choice| choice.node),
+        };
+        // Asks all nodes only if the likely one lacks a path.
+        let sources = facts.open_sources();
+        let mut found: Survey = survey(self.core.fleet.hosts_of(likely.as_slice()), &sources).await;
+        let has_all = facts
+            .binds
+            .iter()
+            .all(|bind| found.holders.contains_key(&bind.source));
+        let mut locks = Vec::new();
+        if !has_all {
+            if facts.setting == MissingBind::Auto {
+                self.expect_description(report)?;
+            }
+            // Concurrent creates must not create a path on two nodes.
+            for source in sources
+                .iter()
+                .filter(|it| !found.holders.contains_key(*it) && !facts.client_has(it))
+            {
+                locks.push(self.bind_locks.lock(source.clone()).await);
+            }
+            found = survey(self.core.fleet.by_name(), &facts.paths_to_survey()).await;
+        }
+        let mut plan = facts.plan(&found).map_err(Error::Rejected)?;
+        self.add_versions(&mut plan, facts, report, likely).await?;
+        if let Some(project) = facts.project {
+            // Each node would have its own copy of a writable file.
+            let is_file = |bind: &&Bind| {
+                plan.mounts
+                    .iter()
+                    .any(|it| it.storage == Storage::File && it.source == bind.source)
+            };
+            let files: Vec<_> = facts.binds.iter().filter(is_file).cloned().collect();
+            input.pins.extend(
+                self.core
+                    .view(|view| placement::shared_path_pin(view, project, &files)),
+            );
+        }
+        match has_all {
+            // Any node creates what it lacks.
+            _ if facts.setting == MissingBind::Create && plan.mounts.is_empty() => {}
+            // Other nodes may have the paths too, so the create checks whichever it chooses.
+            true => {}
+            false => input.pins.append(&mut plan.pins),
+        }
+        input.paths_must_exist &= plan.created.is_empty();
+        let created = self.create_as_planned(input, &plan).await?;
+        if created.reply.status.is_success() {
+            self.finish_plan(&mut plan, facts, report, &created).await;
+            warnings.append(&mut plan.warnings);
+        }
+        Ok(created)
+    }
+
+    fn expect_description(&self, report: Option<&Report>) -> Result<(), Error> {
+        match report.is_some_and(|report| report.description.is_none()) {
+            true => Err(self.files.challenge(Need::Description)),
+            false => Ok(()),
+        }
+    }
+
+    /// Completes the mounts with their uploads, or asks the client for those that are missing.
+    async fn add_versions(
+        &self,
+        plan: &mut Plan,
+        facts: &Facts<'_>,
+        report: Option<&Report>,
+        node: Option<NodeId>,
+    ) -> Result<(), Error> {
+        let Some(report) = report else { return Ok(()) };
+        let mut upload = Vec::new();
+        for mount in plan
+            .mounts
+            .iter_mut()
+            .filter(|it| facts.client_has(&it.origin.source))
+        {
+            let source = mount.origin.source.clone();
+            mount.version = report
+                .uploads
+                .get(&source)
+                .copied()
+                .filter(|it| self.files.upload(it.id).is_ok());
+            match mount.version {
+                Some(_) if mount.storage.is_writable() => {}
+                Some(version) => mount.volume = mount.storage.volume(version.id),
+                None if self.files.is_written(mount).await? => {
+                    mount.is_written = true;
+                    let data = self.core.view(stored::all_data);
+                    plan.pins.extend(
+                        data.iter()
+                            .find(|it| it.volume == mount.volume)
+                            .and_then(stored::Data::pin),
+                    );
+                }
+                None => upload.push(Wanted {
+                    base: self.core.view(|view| stored::latest(view, &source)),
+                    source,
+                    node,
+                    is_secret: mount.storage == Storage::Secret,
+                }),
+            }
+        }
+        for mount in &mut plan.mounts {
+            mount.follows_edits =
+                !mount.is_written && facts.client.sources.contains_key(&mount.origin.source);
+        }
+        let compare: Vec<_> = plan
+            .compared
+            .iter()
+            .filter(|it| !report.contents.contains_key(*it))
+            .cloned()
+            .collect();
+        match upload.is_empty() && compare.is_empty() {
+            true => Ok(()),
+            false => Err(self.files.challenge(Need::Content { upload, compare })),
+        }
+    }
+
+    async fn create_as_planned(
+        &self,
+        input: CreateInput<'_>,
+        plan: &Plan,
+    ) -> Result<Created, Error> {
+        if plan.mounts.is_empty() {
+            return self.create(input).await;
+        }
+        let body = without_client_binds(input.body, &plan.mounts).map_err(Error::Rejected)?;
+        let read = Body::parse(&body)
+            .and_then(|body| body.read())
+            .map_err(Error::Rejected)?;
+        let wanted = Create {
+            labels: read.labels,
+            volumes: read.volumes,
+            host_paths: read.host_paths,
+            ..input.wanted.clone()
+        };
+        self.create(CreateInput {
+            wanted: &wanted,
+            body: &body,
+            ..input
+        })
+        .await
+    }
+
+    /// Creates the missing paths, and tells the client where its files are. A failure does not undo the create.
+    async fn finish_plan(
+        &self,
+        plan: &mut Plan,
+        facts: &Facts<'_>,
+        report: Option<&Report>,
+        created: &Created,
+    ) {
+        let node = &created.node;
+        plan.warnings
+            .extend(facts.notices(&plan.mounts, node.as_str()));
+        let Some(host) = self.core.fleet.named(node.as_str()) else {
+            return;
+        };
+        for bind in plan
+            .created
+            .iter()
+            .filter(|_| facts.setting == MissingBind::Auto && !facts.is_single_node)
+        {
+            plan.warnings.push(match self.files.create_directory(&host, &bind.source).await {
+                Ok(()) => format!("no node had {}, so it was created on {node}; containers that bind it run there", bind.source),
+                Err(error) => format!("{} could not be created: {error}", bind.source),
+            });
+        }
+        for path in &plan.compared {
+            let Some(contents) = report.and_then(|report| *report.contents.get(path)?) else {
+                continue;
+            };
+            match self.files.differs_on(&host, path, contents).await {
+                Ok(true) => plan.warnings.push(format!(
+                    "{path} on node {node} differs from the client's copy; the node's is mounted"
+                )),
+                Ok(false) => {}
+                Err(error) => tracing::debug!(%error, path, "failed to compare a node's path"),
+            }
+        }
+    }
+}

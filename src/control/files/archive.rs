@@ -1,0 +1,236 @@
+//! Streams tar archives to and from engines. The `tar` crate encodes the headers, but its readers would block.
+
+use std::io;
+
+use flotilla_model::files::{Content, Entry, Manifest, Totals};
+use tar::{Builder, EntryType, Header, PaxExtensions};
+
+use super::stream::{Reader, Writer, failed};
+use crate::Error;
+
+const BLOCK: u64 = 512;
+/// Limits the long names and extended attributes of one entry.
+const EXTENSION_MAX_BYTES: u64 = 1 << 20;
+/// Limits the memory for a tree that has more directories than files.
+const DIRECTORIES_MAX: usize = 1 << 20;
+
+/// An engine's archive of one path.
+pub(super) struct Archive {
+    reader: Reader,
+    /// The bytes before the next header.
+    unread: u64,
+}
+
+struct Member {
+    header: Header,
+    /// Relative to the archived path.
+    path: String,
+    link: String,
+    size: u64,
+}
+
+impl Archive {
+    pub(super) fn new(reader: Reader) -> Self {
+        Self { reader, unread: 0 }
+    }
+
+    /// Advances to a file, and returns the reader and the number of bytes that the caller must read from it.
+    pub(super) async fn file(&mut self, path: &str) -> Result<(&mut Reader, u64), Error> {
+        while let Some(member) = self.next().await? {
+            if member.path == path {
+                self.unread -= member.size;
+                return Ok((&mut self.reader, member.size));
+            }
+        }
+        Err(failed(format!("a node's copy lacks {path}")))
+    }
+
+    /// Lists the archive. Returns `None` as soon as it exceeds `max`, or has something that no upload can have.
+    pub(super) async fn manifest(mut self, max: Totals) -> Result<Option<Manifest>, Error> {
+        let (mut entries, mut totals) = (Vec::new(), Totals::default());
+        while let Some(Member {
+            header,
+            path,
+            link,
+            size,
+        }) = self.next().await?
+        {
+            let content = match header.entry_type() {
+                EntryType::Directory if entries.len() < DIRECTORIES_MAX => Content::Directory,
+                _ if totals.files == max.files || size > max.bytes - totals.bytes => {
+                    return Ok(None);
+                }
+                EntryType::Symlink => Content::Symlink(link),
+                EntryType::Regular => {
+                    self.unread -= size;
+                    Content::File(size, self.reader.hash(size, None).await?)
+                }
+                _ => return Ok(None),
+            };
+            let id = |id: io::Result<u64>| {
+                id.ok()
+                    .and_then(|id| id.try_into().ok())
+                    .unwrap_or(u32::MAX)
+            };
+            let entry = Entry {
+                path,
+                mode: header.mode().map_err(failed)? & 0o7777,
+                owner: (id(header.uid()), id(header.gid())),
+                modified: 0,
+                content,
+            };
+            totals = totals.with(&entry);
+            entries.push(entry);
+        }
+        Ok(entries.try_into().ok())
+    }
+
+    async fn next(&mut self) -> Result<Option<Member>, Error> {
+        let text = |bytes: &[u8]| {
+            String::from_utf8_lossy(bytes)
+                .trim_end_matches('\0')
+                .to_owned()
+        };
+        let (mut path, mut link, mut long_size) = (None, None, None);
+        loop {
+            self.reader.skip(self.unread).await?;
+            let block = self.reader.read(BLOCK).await?;
+            if block.iter().all(|byte| *byte == 0) {
+                return Ok(None);
+            }
+            let header = Header::from_byte_slice(&block).clone();
+            let size = long_size
+                .take()
+                .map_or_else(|| header.entry_size(), Ok)
+                .map_err(failed)?;
+            self.unread = size.saturating_add(padding(size));
+            let kind = header.entry_type();
+            if !matches!(
+                kind,
+                EntryType::XHeader | EntryType::GNULongName | EntryType::GNULongLink
+            ) {
+                let path = path.unwrap_or_else(|| text(&header.path_bytes()));
+                let (_, path) = path
+                    .trim_end_matches('/')
+                    .split_once('/')
+                    .unwrap_or_default();
+                let link =
+                    link.unwrap_or_else(|| text(&header.link_name_bytes().unwrap_or_default()));
+                return Ok(Some(Member {
+                    header,
+                    path: path.to_owned(),
+                    link,
+                    size,
+                }));
+            }
+            if size > EXTENSION_MAX_BYTES {
+                return Err(failed("a header of an archive is too long"));
+            }
+            let data = self.reader.read(size).await?;
+            self.unread -= size;
+            match kind {
+                EntryType::GNULongName => path = Some(text(&data)),
+                EntryType::GNULongLink => link = Some(text(&data)),
+                _ => {
+                    for record in PaxExtensions::new(&data).flatten() {
+                        let value = text(record.value_bytes());
+                        match record.key_bytes() {
+                            b"path" => path = Some(value),
+                            b"linkpath" => link = Some(value),
+                            b"size" => long_size = value.parse().ok(),
+                            _ => {}
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Writes the header of an entry, under another path. Its data and [`write_padding`] follow.
+pub(super) async fn write_header(to: &mut Writer, path: &str, entry: &Entry) -> Result<(), Error> {
+    let mut builder = Builder::new(Vec::new());
+    let mut header = Header::new_gnu();
+    header.set_mode(entry.mode & 0o7777);
+    header.set_uid(entry.owner.0.into());
+    header.set_gid(entry.owner.1.into());
+    header.set_mtime(entry.modified);
+    header.set_size(entry.size());
+    header.set_entry_type(match &entry.content {
+        Content::Directory => EntryType::Directory,
+        Content::File(..) => EntryType::Regular,
+        Content::Symlink(target) => {
+            // `Builder::append_link` would normalise the target.
+            builder
+                .append_pax_extensions([("linkpath", target.as_bytes())])
+                .map_err(failed)?;
+            EntryType::Symlink
+        }
+    });
+    builder
+        .append_data(&mut header, path, io::empty())
+        .map_err(failed)?;
+    to.write(builder.get_ref()).await
+}
+
+pub(super) async fn write_padding(to: &mut Writer, size: u64) -> Result<(), Error> {
+    to.write(&[0; BLOCK as usize][..padding(size) as usize])
+        .await
+}
+
+fn padding(size: u64) -> u64 {
+    size.wrapping_neg() % BLOCK
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_model::files::{Hasher, paths};
+    use flotilla_transport::full;
+    use http_body_util::BodyExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_archive_is_listed_as_written_unless_it_is_too_large_or_cut_off() {
+        let long = "ä".repeat(100);
+        let entries = [
+            ("", Content::Directory),
+            ("link", Content::Symlink(format!(".//{long}/"))),
+            (&long, Content::File(3, Hasher::of("abc"))),
+        ];
+        let entries = entries.map(|(path, content)| Entry {
+            path: path.to_owned(),
+            mode: 0o4750,
+            owner: (1 << 30, 2),
+            modified: 0,
+            content,
+        });
+        let (mut writer, body) = Writer::new();
+        for entry in &entries {
+            write_header(&mut writer, &paths::join("content", &entry.path), entry)
+                .await
+                .unwrap();
+            writer
+                .write(&b"abc"[..entry.size() as usize])
+                .await
+                .unwrap();
+            write_padding(&mut writer, entry.size()).await.unwrap();
+        }
+        writer.write(&[0; 512]).await.unwrap();
+        writer.finish().await.unwrap();
+        let bytes = body.collect().await.unwrap().to_bytes();
+        let list = |length, files, max| {
+            Archive::new(Reader::new(full(bytes.slice(..length))))
+                .manifest(Totals { files, bytes: max })
+        };
+        assert_eq!(
+            list(bytes.len(), 2, 3).await.unwrap().unwrap().entries(),
+            entries
+        );
+        assert_eq!(list(bytes.len(), 1, 3).await.unwrap(), None);
+        assert_eq!(list(bytes.len(), 2, 2).await.unwrap(), None);
+        for length in (0..bytes.len()).step_by(128) {
+            assert!(list(length, 2, 3).await.is_err(), "{length}");
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! Removes unused uploads, copies and helpers, and notices files that containers have written to.
+//!
+//! **Invariant**: nothing that a container has written is removed here.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use api_compat::containers::list_item::ItemFields;
+use api_compat::extensions::internal_objects::is_helper;
+use api_compat::extensions::labels;
+use api_compat::json::view::View;
+use api_compat::swarm::task_archive::STAT;
+use flotilla_engine::{Host, ListKind};
+use flotilla_model::files::{FileMount, Storage};
+use flotilla_model::inventory::RunState;
+use flotilla_model::{NodeId, Placement, RequestId};
+use flotilla_planner::files::stored::{self, Item};
+use flotilla_runtime::clock;
+use flotilla_state::uploads::{self, UploadStep};
+use http::HeaderValue;
+
+use super::Files;
+use super::helper::{self, LABEL_PREFIX, TIMEOUT};
+use super::node_copies::has_running_user;
+use crate::Error;
+
+const INTERVAL: Duration = Duration::from_secs(15);
+/// How long an unused item is kept. It covers the time between an upload and its create, and a `down` followed by an `up`.
+const GRACE: Duration = Duration::from_secs(60);
+
+/// What one pass leaves for the next.
+#[derive(Default)]
+struct Cache {
+    mounts: BTreeMap<RequestId, Vec<FileMount>>,
+    /// The metadata that each writable file had when it was last found unwritten, or the run that had ended.
+    stats: BTreeMap<(RequestId, Item), Option<HeaderValue>>,
+    /// The helpers that this manager was not using. A follower's lives only briefly.
+    helpers: BTreeSet<String>,
+}
+
+impl Files {
+    /// Never returns.
+    pub(super) async fn collect(&self) {
+        let mut cache = Cache::default();
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let before = std::mem::take(&mut cache);
+            log(self.collect_once(before, &mut cache).await);
+        }
+    }
+
+    async fn collect_once(&self, mut before: Cache, cache: &mut Cache) -> Result<(), Error> {
+        let cluster = self.core.cluster();
+        let mut used = Vec::new();
+        for placement in cluster.placements().filter(|it| it.if_lost.has_files) {
+            let mounts = match before.mounts.remove(&placement.request) {
+                Some(mounts) => mounts,
+                None => match self.mounts_of(placement).await {
+                    Err(_) if self.core.cluster().placement(placement.request).is_none() => {
+                        continue;
+                    }
+                    mounts => mounts?,
+                },
+            };
+            for mount in mounts
+                .iter()
+                .filter(|it| it.storage == Storage::File && !it.is_read_only)
+            {
+                log(self.watch_file(placement, mount, &before, cache).await);
+            }
+            used.extend(mounts.iter().map(|mount| (placement.node, mount.clone())));
+            cache.mounts.insert(placement.request, mounts);
+        }
+        let with_data: BTreeSet<_> = uploads::data_volumes(&cluster)
+            .filter_map(|it| it.location.bound())
+            .collect();
+        for host in self.core.fleet.hosts().values().filter(|host| host.is_up()) {
+            if with_data.contains(&host.info.id) || !host.volumes().copies.is_empty() {
+                log(self.remove_helpers(host, &before, cache).await);
+            }
+        }
+        for (volume, node, _) in uploads::written_files(&cluster) {
+            log(self.forget_if_gone(node, volume).await);
+        }
+        let unused = self.core.view_of(&cluster, |view| {
+            stored::unused(view, used.iter().map(|(node, mount)| (*node, mount)))
+        });
+        let is_receiving = self.receiving.contains(&());
+        self.expiry.lock().retain(|item, _| {
+            unused.contains(item) && !(is_receiving && matches!(item, Item::Upload(_)))
+        });
+        for item in unused {
+            let due = *self
+                .expiry
+                .lock()
+                .entry(item.clone())
+                .or_insert_with(|| clock::deadline(GRACE));
+            // A locked item is in use.
+            if due <= clock::instant() && self.locks.can_share(&item) {
+                let _lock = self.lock(item.clone()).await;
+                log(self.remove(&item).await);
+            }
+        }
+        Ok(())
+    }
+
+    async fn remove(&self, item: &Item) -> Result<(), Error> {
+        let (node, volume) = match item {
+            Item::Upload(id) => return self.commit(*id, UploadStep::Remove, None).await,
+            Item::Copy(node, volume) => (*node, volume),
+        };
+        self.core.confirm_leadership().await?;
+        let host = self.host(node)?;
+        let Some((_, origin)) = host.volumes().copies.get(volume).cloned() else {
+            return Ok(());
+        };
+        match Storage::of_volume(volume) {
+            // It may be unmanaged, or have the files through `--volumes-from`.
+            _ if has_running_user(&host, volume).await? => return Ok(()),
+            Some(Storage::File) if self.is_written_on(&host, volume, &origin).await? => {
+                return Ok(());
+            }
+            Some(Storage::Secret) => {
+                let helper = self.open_volume(&host, volume).await?;
+                helper.erase().await?;
+                helper.close().await;
+            }
+            _ => {}
+        }
+        match host.within(TIMEOUT, host.remove_volume(&volume)).await {
+            // A replaced container is kept for a while.
+            Err(error) if error.has_status(http::StatusCode::CONFLICT) => {}
+            removed => removed?,
+        }
+        host.reread(ListKind::Volumes).await;
+        Ok(())
+    }
+
+    /// Compares a container's writable file with its upload, whenever its size or time has changed, and after an exit.
+    async fn watch_file(
+        &self,
+        placement: &Placement,
+        mount: &FileMount,
+        before: &Cache,
+        cache: &mut Cache,
+    ) -> Result<(), Error> {
+        let item = Item::Copy(placement.node, mount.volume.clone());
+        let host = self.host(placement.node)?;
+        let seen = placement
+            .container
+            .and_then(|id| self.core.fleet.inventory.get(&id));
+        let is_known = uploads::is_written(&self.core.cluster(), &mount.volume, placement.node);
+        let Some(container) =
+            seen.filter(|it| it.state != RunState::Created && host.is_up() && !is_known)
+        else {
+            return Ok(());
+        };
+        let stat = match container.state.is_up() {
+            true => {
+                let stat =
+                    host.stat_path(&container.id, &format!("{}/content", mount.volume_target()));
+                host.within(TIMEOUT, stat).await?.headers.get(STAT).cloned()
+            }
+            false => Some(placement.run.into()),
+        };
+        let key = (placement.request, item.clone());
+        if stat.is_none() || before.stats.get(&key) != Some(&stat) {
+            let _lock = self.lock(item.clone()).await;
+            self.is_written_on(&host, &mount.volume, &mount.origin)
+                .await?;
+        }
+        cache.stats.insert(key, stat);
+        Ok(())
+    }
+
+    /// Forgets a written file whose node has left, or whose volume was removed on the engine.
+    async fn forget_if_gone(&self, node: NodeId, volume: &str) -> Result<(), Error> {
+        let is_gone = match self.core.fleet.host(&node) {
+            Some(host) if host.is_up() && !host.volumes().copies.contains_key(volume) => {
+                host.within(TIMEOUT, host.inspect_volume(&volume))
+                    .await?
+                    .status
+                    == http::StatusCode::NOT_FOUND
+            }
+            _ => self.core.cluster().node(node).is_none(),
+        };
+        match is_gone {
+            true => self.set_written(node, volume, None).await,
+            false => Ok(()),
+        }
+    }
+
+    async fn remove_helpers(
+        &self,
+        host: &Host,
+        before: &Cache,
+        cache: &mut Cache,
+    ) -> Result<(), Error> {
+        let listed = host
+            .within(TIMEOUT, host.list_containers(Some(labels::HELPER)))
+            .await?;
+        let listed = View::parse(&listed).map_err(|why| host.client.invalid_response(why))?;
+        let helpers: Vec<_> = listed
+            .elements()
+            .filter(|item| is_helper(*item))
+            .map(ItemFields::of)
+            .collect();
+        for item in helpers {
+            let label = item.label(labels::HELPER).unwrap_or_default().to_owned();
+            if label.starts_with(LABEL_PREFIX) && !self.helpers.contains(&label) {
+                if before.helpers.contains(&label) {
+                    helper::remove(host, &item.id, &item.image_id).await;
+                }
+                cache.helpers.insert(label);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The next pass tries again.
+fn log(outcome: Result<(), Error>) {
+    if let Err(error) = outcome {
+        tracing::warn!(%error, "failed to check or remove uploaded files");
+    }
+}

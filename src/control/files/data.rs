@@ -1,0 +1,217 @@
+//! Inspects what nodes have: data that containers may have written, and the nodes' own paths.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api_compat::protocol::error::ApiError;
+use flotilla_engine::{Host, ListKind};
+use flotilla_model::files::{FileMount, MANAGER_MAX_BYTES, Need, Origin, Report, Storage, Totals};
+use flotilla_model::inventory::Container;
+use flotilla_model::{ContainerId, Digest, NodeId, Realm};
+use flotilla_planner::files::stored::{self, Item};
+use flotilla_state::{Command, uploads};
+use flotilla_transport::Body;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, StreamExt as _};
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
+
+use super::Files;
+use super::archive::Archive;
+use super::helper::TIMEOUT;
+use super::stream::Reader;
+use crate::Error;
+
+impl Files {
+    /// Returns the containers that would get other files if they were created now.
+    pub fn outdated<'a>(
+        &'a self,
+        containers: &'a [Arc<Container>],
+        report: &'a Report,
+    ) -> BoxFuture<'a, Result<BTreeSet<ContainerId>, Error>> {
+        Box::pin(async move {
+            let cluster = self.core.cluster();
+            let mut mounts = Vec::new();
+            for container in containers {
+                let placement = container
+                    .request
+                    .and_then(|request| cluster.placement(request));
+                // The container may just have been removed.
+                if let Some(placement) = placement.filter(|it| it.if_lost.has_files)
+                    && let Ok(own) = self.mounts_of(placement).await
+                {
+                    mounts.extend(
+                        own.into_iter()
+                            .filter(|it| it.follows_edits)
+                            .map(|mount| (container, mount)),
+                    );
+                }
+            }
+            let Some(changed) = &report.changed else {
+                let mut checks: Vec<_> = mounts.iter().map(|(_, mount)| mount.check()).collect();
+                checks.sort_by(|one, other| one.source.cmp(&other.source));
+                checks.dedup();
+                return match checks.is_empty() {
+                    true => Ok(BTreeSet::new()),
+                    false => Err(self.challenge(Need::Changes(checks))),
+                };
+            };
+            let mut outdated = BTreeSet::new();
+            for (container, mount) in mounts {
+                // If the node does not respond, the create reports that.
+                if changed.contains(&mount.check())
+                    && !self.is_written(&mount).await.unwrap_or(false)
+                {
+                    outdated.insert(container.id);
+                }
+            }
+            Ok(outdated)
+        })
+    }
+
+    /// Returns a tar archive of data. Its top entry is named `content`.
+    pub fn download<'a>(&'a self, volume: &'a str) -> BoxFuture<'a, Result<Body, Error>> {
+        Box::pin(async move {
+            let host = self.host(self.data_nodes(volume)?[0])?;
+            let helper = self.open_volume(&host, volume).await?;
+            let body = helper.content().await?;
+            // The response ends only once the volume is no longer in use.
+            let end = stream::once(helper.close()).filter_map(|()| std::future::ready(None));
+            Ok(StreamBody::new(BodyStream::new(body).chain(end)).boxed_unsync())
+        })
+    }
+
+    /// Removes a file that containers have written to. Its engine refuses while a container mounts it.
+    pub fn remove_written_file<'a>(&'a self, volume: &'a str) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            for node in self.data_nodes(volume)? {
+                let _lock = self.lock(Item::Copy(node, volume.to_owned())).await;
+                let host = self.host(node)?;
+                host.within(TIMEOUT, host.remove_volume(&volume)).await?;
+                host.reread(ListKind::Volumes).await;
+                self.set_written(node, volume, None).await?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Returns the nodes that have the data in a volume: at least one.
+    pub fn data_nodes(&self, volume: &str) -> Result<Vec<NodeId>, Error> {
+        let data = self
+            .core
+            .view(stored::all_data)
+            .into_iter()
+            .find(|it| it.volume == volume);
+        let missing = || Error::Rejected(ApiError::not_found(format!("No such data: {volume}")));
+        Ok(data.ok_or_else(missing)?.nodes.into_keys().collect())
+    }
+
+    /// Returns true if a container has written to a mount's volume, on any node.
+    pub(crate) async fn is_written(&self, mount: &FileMount) -> Result<bool, Error> {
+        let (cluster, volume) = (self.core.cluster(), &mount.volume);
+        let nodes = match mount.storage {
+            Storage::Config | Storage::Secret => Vec::new(),
+            Storage::File if self.data_nodes(volume).is_ok() => return Ok(true),
+            Storage::File => self.core.view(|view| stored::nodes_with_copy(view, volume)),
+            Storage::Data => Vec::from_iter(
+                cluster
+                    .volume(Realm::DEFAULT, volume)
+                    .and_then(|it| it.location.bound()),
+            ),
+        };
+        for node in nodes {
+            let _lock = self.lock(Item::Copy(node, volume.clone())).await;
+            if self
+                .is_written_on(&self.host(node)?, volume, &mount.origin)
+                .await?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns true if stored data lacks the part that a container binds.
+    pub(crate) async fn lacks_subpath(&self, mount: &FileMount) -> Result<bool, Error> {
+        let host = self.host(self.data_nodes(&mount.volume)?[0])?;
+        let helper = self.open_volume(&host, &mount.volume).await?;
+        let has_it = helper.has(mount.subpath()).await?;
+        helper.close().await;
+        Ok(!has_it)
+    }
+
+    /// Checks a volume, which must be locked. A written file is recorded, so that it pins its containers.
+    pub(super) fn is_written_on<'a>(
+        &'a self,
+        host: &'a Arc<Host>,
+        volume: &'a str,
+        origin: &'a Origin,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move {
+            // A helper would create it, without its labels.
+            if host
+                .within(TIMEOUT, host.inspect_volume(&volume))
+                .await?
+                .status
+                == http::StatusCode::NOT_FOUND
+            {
+                return Ok(false);
+            }
+            let helper = self.open_volume(host, volume).await?;
+            let seed = helper.seed().await?;
+            let is_written =
+                !helper.is_unused(seed).await? && helper.unwritten(seed).await?.is_none();
+            helper.close().await;
+            let is_recorded = uploads::is_written(&self.core.cluster(), volume, host.info.id);
+            if is_written && !is_recorded && Storage::of_volume(volume) == Some(Storage::File) {
+                self.set_written(host.info.id, volume, Some(origin.clone()))
+                    .await?;
+            }
+            Ok(is_written)
+        })
+    }
+
+    pub(super) async fn set_written(
+        &self,
+        node: NodeId,
+        volume: &str,
+        origin: Option<Origin>,
+    ) -> Result<(), Error> {
+        let volume = volume.to_owned();
+        self.core
+            .commit(Command::SetWrittenFile {
+                volume,
+                node,
+                origin,
+            })
+            .await
+            .map(drop)
+    }
+
+    /// Returns true if a node's own path has other [contents](flotilla_model::files::Manifest::contents).
+    pub(crate) async fn differs_on(
+        &self,
+        host: &Arc<Host>,
+        path: &str,
+        contents: Digest,
+    ) -> Result<bool, Error> {
+        let max = Totals {
+            files: self.core.cluster().policy().upload_limits.files,
+            bytes: MANAGER_MAX_BYTES,
+        };
+        let helper = self.open_path(host, path).await?;
+        let present = Archive::new(Reader::new(helper.content().await?))
+            .manifest(max)
+            .await?;
+        helper.close().await;
+        Ok(present.is_none_or(|present| present.contents() != contents))
+    }
+
+    /// Creates a directory on a node now. Its engine would do so only at the start, too late for placing other
+    /// containers that bind it.
+    pub(crate) async fn create_directory(&self, host: &Arc<Host>, path: &str) -> Result<(), Error> {
+        let helper = self.open_path(host, path).await?;
+        helper.has("").await?;
+        helper.close().await;
+        Ok(())
+    }
+}

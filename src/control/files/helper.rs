@@ -1,0 +1,362 @@
+//! Reads and writes one directory of a node through a helper: a container that is never started.
+//!
+//! The directory has `content`, which containers bind, and `seed` and `mount-points`, which describe it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::ApiVersion;
+use api_compat::extensions::labels;
+use api_compat::swarm::task_archive;
+use flotilla_engine::{Host, Removal};
+use flotilla_model::files::{Content, Entry, Hasher, Manifest, Storage, Totals, paths};
+use flotilla_model::{ContainerId, RequestId};
+use flotilla_planner::files::seeding::{Seed, Update};
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::spawn_detached;
+use flotilla_transport::{Body, empty};
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::Files;
+use super::archive::{Archive, write_header, write_padding};
+use super::store::Source;
+use super::stream::{Reader, STALL_TIMEOUT, Writer, failed};
+use crate::engine_calls::create_helper;
+use crate::images::moved_tags::import_empty_image;
+use crate::images::transfer::refusal;
+use crate::{Error, Mark};
+
+/// The start of these helpers' labels.
+pub(super) const LABEL_PREFIX: &str = "clientfiles";
+/// Where nodes keep secrets. A tmpfs volume would be emptied whenever its container exits, so that the engine could
+/// not restart it.
+pub(super) const SECRETS_DIRECTORY: &str = "/run/flotilla-secrets";
+/// Timeout for a request without file data.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+/// The mount point, relative to a helper's root.
+const MOUNT: &str = "files";
+const JSON_MAX_BYTES: u64 = 1 << 20;
+
+/// A helper container. If it is not closed, it is removed in the background.
+pub(super) struct Helper {
+    host: Arc<Host>,
+    container: ContainerId,
+    /// `None` once it is removed.
+    image: Option<String>,
+    /// Relative to the helper's root.
+    directory: String,
+    _in_use: Mark<String>,
+}
+
+impl Files {
+    /// Opens the directory of an existing volume. A secret's volume stays empty, and stands for a directory in memory.
+    pub(super) async fn open_volume(
+        &self,
+        host: &Arc<Host>,
+        volume: &str,
+    ) -> Result<Helper, Error> {
+        if Storage::of_volume(volume) == Some(Storage::Secret) {
+            let config = json!({"Binds": [format!("{SECRETS_DIRECTORY}:/{MOUNT}:z")]});
+            return self.open(host, config, format!("{MOUNT}/{volume}")).await;
+        }
+        let config = json!({"Binds": [format!("{volume}:/{MOUNT}:nocopy")]});
+        self.open(host, config, MOUNT.to_owned()).await
+    }
+
+    /// Opens a path of the node as read-only content. The engine creates a missing path when it is read.
+    pub(super) async fn open_path(&self, host: &Arc<Host>, path: &str) -> Result<Helper, Error> {
+        let config = json!({"Binds": [format!("{path}:/{MOUNT}/content:ro")]});
+        self.open(host, config, MOUNT.to_owned()).await
+    }
+
+    async fn open(
+        &self,
+        host: &Arc<Host>,
+        mut config: Value,
+        directory: String,
+    ) -> Result<Helper, Error> {
+        // As long as a task's ID, which `is_helper` accepts.
+        let mut label = format!(
+            "{LABEL_PREFIX}{}",
+            RequestId::from_bytes(clock::random_bytes())
+        );
+        label.truncate(25);
+        let in_use = self.helpers.mark(label.clone());
+        let image = host.within(TIMEOUT, import_empty_image(host, None)).await?;
+        config["NetworkMode"] = json!("none");
+        let body = json!({"Image": image, "Cmd": ["-"], "Labels": {labels::HELPER: label}, "HostConfig": config});
+        let created = host
+            .within(TIMEOUT, create_helper(host, body.to_string().into()))
+            .await;
+        if created.is_err() {
+            drop(host.within(TIMEOUT, host.remove_image(&image)).await);
+        }
+        Ok(Helper {
+            host: Arc::clone(host),
+            container: created?,
+            image: Some(image),
+            directory,
+            _in_use: in_use,
+        })
+    }
+}
+
+impl Helper {
+    /// Returns what the cluster last wrote. `None` if that is missing or unreadable.
+    pub(super) async fn seed(&self) -> Result<Option<Seed>, Error> {
+        self.json("seed").await
+    }
+
+    /// Records the paths of the content over which other files are mounted. The engine creates empty files there.
+    pub(super) async fn add_mount_points(&self, paths: Vec<String>) -> Result<(), Error> {
+        let mut all = self.mount_points().await?;
+        for path in paths {
+            if !self.has(&path).await? {
+                all.insert(path);
+            }
+        }
+        self.put("mount-points", json!(all).to_string()).await
+    }
+
+    /// Makes the content count as written.
+    pub(super) async fn forget_seed(&self) -> Result<(), Error> {
+        self.put("seed", String::new()).await
+    }
+
+    async fn mount_points(&self) -> Result<BTreeSet<String>, Error> {
+        Ok(self.json("mount-points").await?.unwrap_or_default())
+    }
+
+    async fn json<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Error> {
+        let Some(body) = self.download(name).await? else {
+            return Ok(None);
+        };
+        let mut archive = Archive::new(Reader::new(body));
+        let (reader, size) = archive.file("").await?;
+        Ok(serde_json::from_slice(&reader.read(size.min(JSON_MAX_BYTES)).await?).ok())
+    }
+
+    /// Returns true if the content has this path.
+    pub(super) async fn has(&self, path: &str) -> Result<bool, Error> {
+        let stat = self.host.stat_path(
+            &self.container,
+            &paths::join(&format!("/{}/content", self.directory), path),
+        );
+        let reply = self.host.within(TIMEOUT, stat).await?;
+        if reply.status == StatusCode::NOT_FOUND {
+            return Ok(false);
+        }
+        reply.error_for_status(&self.host.info.name)?;
+        Ok(true)
+    }
+
+    /// Returns the content as a tar archive.
+    pub(super) async fn content(&self) -> Result<Body, Error> {
+        let missing = || {
+            failed(format!(
+                "the files are missing on node {}",
+                self.host.info.name
+            ))
+        };
+        self.download("content").await?.ok_or_else(missing)
+    }
+
+    /// Lists the content if it is as `seed` describes it. `None` means that a container has written to it.
+    pub(super) async fn unwritten(&self, seed: Option<Seed>) -> Result<Option<Manifest>, Error> {
+        let Some(Seed::Complete {
+            contents, totals, ..
+        }) = seed
+        else {
+            return Ok(None);
+        };
+        let mut ignored = self.mount_points().await?;
+        let max = Totals {
+            files: totals.files.saturating_add(ignored.len() as u64),
+            ..totals
+        };
+        let Some(present) = Archive::new(Reader::new(self.content().await?))
+            .manifest(max)
+            .await?
+        else {
+            return Ok(None);
+        };
+        if present.contents() == contents {
+            return Ok(Some(present));
+        }
+        ignored.retain(|path| {
+            present
+                .get(path)
+                .is_some_and(|it| matches!(it.content, Content::File(0, _)))
+        });
+        Ok(present
+            .with(&ignored, &[])
+            .ok()
+            .filter(|it| it.contents() == contents))
+    }
+
+    /// Returns true if nothing was ever written completely, so that no container has used the content.
+    pub(super) async fn is_unused(&self, seed: Option<Seed>) -> Result<bool, Error> {
+        Ok(seed == Some(Seed::Incomplete) || (seed.is_none() && !self.has("").await?))
+    }
+
+    /// Writes a tree. The seed comes last, so it proves that all files have arrived.
+    pub(super) async fn write(
+        &self,
+        wanted: &Manifest,
+        source: &mut Source,
+        update: &Update,
+    ) -> Result<(), Error> {
+        let (mut writer, body) = Writer::new();
+        let [seed, content] = ["seed", "content"].map(|name| paths::join(&self.directory, name));
+        let writing = async move {
+            let to = &mut writer;
+            write_header(to, &self.directory, &root_owned(0o700, Content::Directory)).await?;
+            if update.is_repeatable {
+                write_file(to, &seed, json!(Seed::Incomplete).to_string()).await?;
+            }
+            if update.kept.is_none() {
+                // An engine removes a directory to put a file in its place.
+                write_file(to, &content, String::new()).await?;
+            }
+            for entry in wanted.entries() {
+                if !update.kept.as_ref().is_some_and(|kept| kept.has(entry)) {
+                    write_header(to, &paths::join(&content, &entry.path), entry).await?;
+                    source.copy(entry, to).await?;
+                    write_padding(to, entry.size()).await?;
+                }
+            }
+            write_file(to, &seed, json!(update.seed).to_string()).await?;
+            Ok(writer)
+        };
+        self.extract(body, writing).await
+    }
+
+    /// Replaces the directory with an empty file, since the archive API cannot remove anything.
+    pub(super) async fn erase(&self) -> Result<(), Error> {
+        self.put("", String::new()).await
+    }
+
+    async fn put(&self, name: &str, text: String) -> Result<(), Error> {
+        let (mut writer, body) = Writer::new();
+        let path = paths::join(&self.directory, name);
+        self.extract(body, async move {
+            write_file(&mut writer, &path, text).await.map(|()| writer)
+        })
+        .await
+    }
+
+    /// Removes the container, so that it does not keep its volume in use.
+    pub(super) async fn close(mut self) {
+        if let Some(image) = self.image.take() {
+            remove(&self.host, &self.container.to_string(), &image).await;
+        }
+    }
+
+    async fn download(&self, name: &str) -> Result<Option<Body>, Error> {
+        let target = format!(
+            "/containers/{}/archive?path=/{}/{name}",
+            self.container, self.directory
+        );
+        let request = self
+            .host
+            .send(ApiVersion::MAX, &target, Request::new(empty()));
+        match self
+            .succeeded(self.host.within(TIMEOUT, request).await?)
+            .await
+        {
+            Ok(reply) => Ok(Some(reply.into_body().map_err(Into::into).boxed_unsync())),
+            // The second is the error for a directory that was erased.
+            Err(error) if error.is_not_found() || error.to_string().contains("not a directory") => {
+                Ok(None)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn extract(
+        &self,
+        body: Body,
+        writing: impl Future<Output = Result<Writer, Error>>,
+    ) -> Result<(), Error> {
+        let mut request = Request::new(body);
+        *request.method_mut() = Method::PUT;
+        request
+            .headers_mut()
+            .insert(CONTENT_TYPE, HeaderValue::from_static("application/x-tar"));
+        let target = format!("/containers/{}/archive?path=%2F", self.container);
+        let writing = async {
+            let mut writer = writing.await?;
+            writer.write(&task_archive::END).await?;
+            writer.finish().await?;
+            tokio::time::sleep(STALL_TIMEOUT).await;
+            Err(self.host.timeout_error(STALL_TIMEOUT))?
+        };
+        let reply = tokio::select! {
+            biased;
+            reply = self.host.send_large(ApiVersion::MAX, &target, request) => reply?,
+            error = writing => return error,
+        };
+        Ok(self.succeeded(reply).await.map(drop)?)
+    }
+
+    async fn succeeded(
+        &self,
+        reply: Response<Incoming>,
+    ) -> Result<Response<Incoming>, flotilla_engine::Error> {
+        match reply.status() {
+            StatusCode::OK => Ok(reply),
+            status => Err(flotilla_engine::Error::Refused {
+                node: self.host.info.name.clone(),
+                status,
+                message: refusal(reply).await,
+            }),
+        }
+    }
+}
+
+impl Drop for Helper {
+    fn drop(&mut self) {
+        if let Some(image) = self.image.take() {
+            let (host, container) = (Arc::clone(&self.host), self.container.to_string());
+            spawn_detached(tracing::debug_span!("helper"), async move {
+                remove(&host, &container, &image).await
+            });
+        }
+    }
+}
+
+/// Removes a helper and its image. After a failure, garbage collection finds it.
+pub(super) async fn remove(host: &Host, container: &str, image: &str) {
+    let removal = async {
+        host.remove_container(&container, Removal::Force).await?;
+        host.remove_image(&image).await
+    };
+    if let Err(error) = host.within(TIMEOUT, removal).await {
+        tracing::debug!(container, %error, "failed to remove a helper");
+    }
+}
+
+/// Returns the entry for the top of a tree.
+pub(super) fn root_owned(mode: u32, content: Content) -> Entry {
+    let modified = clock::now().as_second().try_into().unwrap_or_default();
+    Entry {
+        path: String::new(),
+        mode,
+        owner: (0, 0),
+        modified,
+        content,
+    }
+}
+
+async fn write_file(to: &mut Writer, path: &str, text: String) -> Result<(), Error> {
+    let entry = root_owned(0o600, Content::File(text.len() as u64, Hasher::of(&text)));
+    write_header(to, path, &entry).await?;
+    to.write(text.as_bytes()).await?;
+    write_padding(to, entry.size()).await
+}

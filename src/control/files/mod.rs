@@ -1,0 +1,96 @@
+//! Files from clients: stores uploads, puts them on nodes, and removes unused ones. See `docs/architecture/files.md`.
+
+mod archive;
+mod collection;
+mod data;
+mod helper;
+mod node_copies;
+mod secrets;
+mod store;
+mod stream;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use api_compat::containers::create::Body;
+use flotilla_model::files::{Challenge, FileMount, Hasher, Need};
+use flotilla_model::{Digest, Placement};
+use flotilla_planner::files::stored::Item;
+use flotilla_runtime::{KeyGuard, KeyedLock};
+use parking_lot::Mutex;
+
+use crate::containers::spec_store::read_create_spec;
+use crate::{Core, Error, InProgress};
+
+/// Stores the files that containers bind from clients' machines.
+#[derive(Debug)]
+pub struct Files {
+    core: Arc<Core>,
+    /// An upload is locked before any volume.
+    locks: KeyedLock<Item>,
+    /// When each unused item is due for removal.
+    expiry: Mutex<BTreeMap<Item, Instant>>,
+    /// The labels of the helpers that this manager is using.
+    helpers: InProgress<String>,
+    /// Marked while an upload arrives. Its create may need earlier uploads that no container uses yet.
+    receiving: InProgress<()>,
+}
+
+impl Files {
+    pub(crate) fn new(core: &Arc<Core>) -> Arc<Self> {
+        Arc::new(Self {
+            core: Arc::clone(core),
+            locks: KeyedLock::default(),
+            expiry: Mutex::default(),
+            helpers: InProgress::default(),
+            receiving: InProgress::default(),
+        })
+    }
+
+    /// Does the leader's background work. Never returns.
+    pub(crate) async fn maintain(self: Arc<Self>) {
+        self.expiry.lock().clear();
+        futures_util::future::join3(self.restore_secrets(), self.collect(), self.replicate()).await;
+    }
+
+    /// Returns the error that asks a client for more information.
+    pub(crate) fn challenge(&self, need: Need) -> Error {
+        let limits = self.core.cluster().policy().upload_limits;
+        Error::NeedsClientFiles(Box::new(Challenge {
+            salt: self.salt(),
+            limits,
+            need,
+        }))
+    }
+
+    /// Postpones the removal of something that is about to be used.
+    pub(crate) fn touch(&self, item: &Item) {
+        self.expiry.lock().remove(item);
+    }
+
+    async fn lock(&self, item: Item) -> KeyGuard<Item> {
+        self.touch(&item);
+        self.locks.lock(item).await
+    }
+
+    /// Derives a value from the cluster key. The fixed nonce is safe because the message is fixed too.
+    fn salt(&self) -> Digest {
+        Hasher::of(self.core.seal.seal(b"upload salt", [0; _], b""))
+    }
+
+    async fn mounts_of(&self, placement: &Placement) -> Result<Vec<FileMount>, Error> {
+        let mut spec = read_create_spec(&self.core, placement).await;
+        // A refresh may have replaced the blob.
+        if spec.is_err()
+            && let Some(current) = self.core.cluster().placement(placement.request)
+        {
+            spec = read_create_spec(&self.core, current).await;
+        }
+        let Some(spec) = spec? else {
+            return Ok(Vec::new());
+        };
+        let wanted = Body::parse(&spec.body).and_then(|body| body.read());
+        Ok(FileMount::all(&wanted.map_err(Error::Rejected)?))
+    }
+}

@@ -1,0 +1,93 @@
+//! Starts containers whose engines could not restart them, because a reboot has erased their secrets.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::json::view::View;
+use flotilla_engine::{Host, StartOutcome};
+use flotilla_model::inventory::RunState;
+use flotilla_model::{ContainerId, Placement};
+use flotilla_planner::view::moves;
+use flotilla_state::uploads;
+
+use super::Files;
+use super::helper::{SECRETS_DIRECTORY, TIMEOUT};
+use crate::Error;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+
+impl Files {
+    /// Checks each exited container with a restart policy, once per run and engine start. Never returns.
+    pub(super) async fn restore_secrets(&self) {
+        let mut checked = BTreeSet::new();
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let (cluster, before) = (self.core.cluster(), std::mem::take(&mut checked));
+            if uploads::all(&cluster).next().is_none() {
+                continue;
+            }
+            for placement in cluster.placements() {
+                let Some((host, id)) = self.may_wait_for_secrets(placement) else {
+                    continue;
+                };
+                let key = (id, placement.run, host.networks().engine_started);
+                if !before.contains(&key)
+                    && let Err(error) = self.start_if_waiting(&host, id, placement).await
+                {
+                    tracing::warn!(name = placement.name, %error, "failed to restore a container's secrets");
+                    continue;
+                }
+                checked.insert(key);
+            }
+        }
+    }
+
+    fn may_wait_for_secrets(&self, placement: &Placement) -> Option<(Arc<Host>, ContainerId)> {
+        // The cluster restarts exclusive containers anyway.
+        let policy = placement.if_lost;
+        let id = placement
+            .container
+            .filter(|_| policy.has_files && policy.restarts && policy.exclusive.is_none())?;
+        let may_start = self.core.view(|view| {
+            view.inventory
+                .get(&id)
+                .is_some_and(|it| it.state == RunState::Exited)
+                && view.cluster.placement_of(id).is_some()
+                && view.is_observable(placement.node)
+                && !moves::must_not_start(view, placement)
+        });
+        Some((
+            self.core
+                .fleet
+                .host(&placement.node)
+                .filter(|_| may_start)?,
+            id,
+        ))
+    }
+
+    /// Reconciliation records this start as it would the engine's own.
+    async fn start_if_waiting(
+        &self,
+        host: &Arc<Host>,
+        id: ContainerId,
+        placement: &Placement,
+    ) -> Result<(), Error> {
+        let inspect = host.within(TIMEOUT, host.inspect_container(&id)).await?;
+        let error = View::parse(&inspect)
+            .ok()
+            .and_then(|it| it.at(&["State", "Error"])?.str());
+        if !error.is_some_and(|error| error.contains(SECRETS_DIRECTORY)) {
+            return Ok(());
+        }
+        self.before_start(host, placement).await?;
+        self.core.confirm_leadership().await?;
+        if self.may_wait_for_secrets(placement).is_some()
+            && let StartOutcome::Refused(error) =
+                host.within(TIMEOUT, host.start_container(&id)).await?
+        {
+            return Err(Error::Rejected(error));
+        }
+        Ok(())
+    }
+}

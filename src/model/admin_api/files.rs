@@ -1,0 +1,39 @@
+//! Files and data that containers bind from clients' machines.
+
+use serde::{Deserialize, Serialize};
+
+/// Path of the stored paths. A GET of `…/{name}/archive` downloads one, and a DELETE of `…/{name}` removes it.
+pub const FILES: &str = "/flotilla/v1/files";
+/// Path of the uploads, for `flotilla connect`.
+pub const UPLOADS: &str = "/flotilla/v1/uploads";
+
+/// A client's path that the cluster stores.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "PascalCase")]
+pub struct StoredPath {
+    /// The name of the volume, or the ID of the upload.
+    pub name: String,
+    /// What is stored.
+    pub kind: StoredKind,
+    /// The Compose project; empty for uploads and other containers.
+    pub project: String,
+    /// The path on the machine of the client that first bound it.
+    pub source: String,
+    /// The nodes that store it; empty if the managers do.
+    pub nodes: Vec<String>,
+    /// The size of an upload.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes: Option<u64>,
+}
+
+/// The kind of a stored path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum StoredKind {
+    /// A directory or file that containers write to. It stays until it is removed.
+    Data,
+    /// One version of the client's content. It is removed once no container uses it.
+    Upload,
+}

@@ -1,0 +1,17 @@
+//! Files that containers bind from a client's machine. See `docs/architecture/files.md`.
+
+mod binds;
+mod manifest;
+mod mounts;
+pub mod paths;
+mod protocol;
+mod upload;
+
+pub use binds::{Bind, Project};
+pub use manifest::{Content, Delta, Entry, Hasher, InvalidManifest, Manifest, Totals};
+pub use mounts::{DATA_PREFIX, FileMount, Origin, Storage, with_node_paths, without_client_binds};
+pub use protocol::{
+    Challenge, Check, Description, HEADER, Layout, Limits, LocalRead, MAX_ROUNDS, Need, Process,
+    READER_COMMAND, Report, Source, SourceKind, Version, Wanted, concerns_files,
+};
+pub use upload::{MANAGER_MAX_BYTES, Upload};

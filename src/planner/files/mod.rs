@@ -1,0 +1,8 @@
+//! Decisions about bind mounts and files from clients. See `docs/architecture/files.md`.
+
+pub mod placement;
+pub mod seeding;
+pub mod sources;
+pub mod stored;
+#[cfg(test)]
+mod tests;

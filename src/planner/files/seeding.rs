@@ -1,0 +1,85 @@
+//! Decides whether the client's content is written into a volume.
+//!
+//! **Invariant**: once a container has added, changed or removed any file, nothing is written. Merging two versions of a
+//! database file by file would corrupt it.
+
+use std::collections::BTreeSet;
+
+use flotilla_model::Digest;
+use flotilla_model::files::{Content, Manifest, Totals};
+use serde::{Deserialize, Serialize};
+
+/// What the cluster last wrote into a volume. It is stored beside the content.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Seed {
+    /// A write began while no container was running, and may have been interrupted.
+    Incomplete,
+    /// A write has ended.
+    Complete {
+        /// The upload, if the content is exactly one.
+        upload: Option<Digest>,
+        /// See [`Manifest::contents`].
+        contents: Digest,
+        /// The size, which shows most writes without reading everything.
+        totals: Totals,
+    },
+}
+
+/// How to bring a volume to a new version.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Update {
+    /// The entries that are in place. If `None`, all content is removed first.
+    pub kept: Option<Manifest>,
+    /// An interrupted write may be repeated, because no container can write meanwhile.
+    pub is_repeatable: bool,
+    /// The result.
+    pub seed: Seed,
+}
+
+impl Seed {
+    fn of(manifest: &Manifest, upload: Option<Digest>) -> Self {
+        Self::Complete {
+            upload,
+            contents: manifest.contents(),
+            totals: manifest.totals(),
+        }
+    }
+}
+
+impl Update {
+    /// Fills a volume that has no complete content.
+    pub fn initial(wanted: &Manifest, upload: Option<Digest>) -> Self {
+        Self {
+            kept: None,
+            is_repeatable: true,
+            seed: Seed::of(wanted, upload),
+        }
+    }
+
+    /// Changes content that no container has written to. Engines can remove files only with their whole directory, so
+    /// removed files stay while `is_running`. Returns `None` if they are in the way.
+    pub fn of_unwritten(
+        present: Manifest,
+        wanted: &Manifest,
+        upload: Digest,
+        is_running: bool,
+    ) -> Option<Self> {
+        let has_removals = present
+            .missing_in(wanted)
+            .any(|it| it.content != Content::Directory);
+        let seed = match (has_removals, is_running) {
+            (false, _) => Seed::of(wanted, Some(upload)),
+            (true, false) => return Some(Self::initial(wanted, Some(upload))),
+            (true, true) => Seed::of(
+                &present.with(&BTreeSet::new(), wanted.entries()).ok()?,
+                None,
+            ),
+        };
+        Some(Self {
+            kept: Some(present),
+            is_repeatable: !is_running,
+            seed,
+        })
+    }
+}

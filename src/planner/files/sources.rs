@@ -1,0 +1,419 @@
+//! Decides what the source of a bind mount refers to: stored data, a node's path, or the client's files.
+//!
+//! **Invariant**: an empty directory is mounted only if neither the client nor any node may have files at that path. A
+//! single node is the exception: it behaves like its engine unless the client's files can be uploaded.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api_compat::protocol::error::ApiError;
+use api_compat::swarm::task_files::is_within;
+use flotilla_model::files::paths::{self, below};
+use flotilla_model::files::{Bind, Description, FileMount, Origin, Project, SourceKind, Storage};
+use flotilla_model::{ClusterId, MissingBind, NodeId};
+
+use super::stored::Data;
+use crate::scheduler::Pin;
+
+/// What is known about a create before nodes are asked for its paths.
+#[derive(Debug)]
+pub struct Facts<'a> {
+    /// The container's binds.
+    pub binds: &'a [Bind],
+    /// Its project.
+    pub project: Option<&'a Project>,
+    /// The client's files. Empty if they cannot be read.
+    pub client: &'a Description,
+    /// See [`data_for`](super::stored::data_for).
+    pub data: &'a [Data],
+    /// The sources that the data directory above them lacks, and will never get from the client.
+    pub detached: BTreeSet<String>,
+    /// The cluster's setting.
+    pub setting: MissingBind,
+    /// The cluster's ID.
+    pub cluster: ClusterId,
+    /// The cluster has one node.
+    pub is_single_node: bool,
+}
+
+/// The nodes that have certain paths.
+#[derive(Debug, Default)]
+pub struct Survey {
+    /// The IDs and names of the nodes with each path.
+    pub holders: BTreeMap<String, BTreeMap<NodeId, String>>,
+    /// The names of the nodes that did not respond.
+    pub unreachable: BTreeSet<String>,
+}
+
+/// The outcome for all binds of a container.
+#[derive(Debug, Default)]
+pub struct Plan {
+    /// The binds that the cluster serves, still without their versions.
+    pub mounts: Vec<FileMount>,
+    /// The binds whose sources the engine creates.
+    pub created: Vec<Bind>,
+    /// The project's paths that both a node and the client have.
+    pub compared: Vec<String>,
+    /// The nodes that have the container's paths.
+    pub pins: Vec<Pin>,
+    /// Warnings for the client.
+    pub warnings: Vec<String>,
+}
+
+impl Survey {
+    /// Returns the pin to the nodes that have a path, if any do.
+    pub fn pin(&self, path: &str) -> Option<Pin> {
+        let holders = self.holders.get(path)?;
+        let names: Vec<_> = holders.values().map(String::as_str).collect();
+        Some(Pin {
+            nodes: holders.keys().copied().collect(),
+            why: format!("the path {path}, which is on {}", names.join(", ")),
+        })
+    }
+
+    fn unreachable_nodes(&self) -> Option<String> {
+        let names: Vec<_> = self.unreachable.iter().map(String::as_str).collect();
+        (!names.is_empty()).then(|| names.join(", "))
+    }
+}
+
+impl Facts<'_> {
+    /// Returns the sources that are not stored data.
+    pub fn open_sources(&self) -> BTreeSet<String> {
+        let open = self.binds.iter().filter(|bind| self.stored(bind).is_none());
+        open.map(|bind| bind.source.clone()).collect()
+    }
+
+    /// Returns the paths that [`Self::plan`] needs in its survey.
+    pub fn paths_to_survey(&self) -> BTreeSet<String> {
+        let sources = self.open_sources();
+        let missing = sources.iter().filter(|source| !self.client_has(source));
+        let anchors: Vec<_> = missing.map(|source| self.anchor(source)).collect();
+        let related = self
+            .client
+            .layout
+            .writable
+            .iter()
+            .filter(|path| sources.iter().any(|it| paths::overlap(it, path)));
+        related.chain(&sources).cloned().chain(anchors).collect()
+    }
+
+    /// Decides about each bind.
+    pub fn plan(&self, survey: &Survey) -> Result<Plan, ApiError> {
+        let mut plan = Plan::default();
+        for bind in self.binds {
+            if let Some(data) = self.stored(bind) {
+                plan.mounts.push(data.mount(bind));
+                plan.pins.extend(data.pin());
+            } else if let Some(pin) = survey.pin(&bind.source) {
+                plan.pins.push(pin);
+                let has_content = matches!(
+                    self.kind(&bind.source),
+                    Some(SourceKind::File | SourceKind::Directory)
+                );
+                if has_content && self.is_of_project(&bind.source) {
+                    plan.compared.push(bind.source.clone());
+                }
+            } else if let Err(error) = self.plan_missing(bind, survey, &mut plan) {
+                let is_unusable = matches!(self.kind(&bind.source), Some(SourceKind::Unusable(_)));
+                if !self.is_single_node || !bind.creates_source || is_unusable {
+                    return Err(error);
+                }
+                plan.warnings
+                    .push(format!("an empty directory is created on the node, and is mounted until you remove it there: {}", error.message));
+                plan.created.push(bind.clone());
+            }
+        }
+        self.add_nested_data(&mut plan, survey);
+        Ok(plan)
+    }
+
+    /// Returns the notices that tell a client where its container's data is.
+    pub fn notices(&self, mounts: &[FileMount], node: &str) -> BTreeSet<String> {
+        let notice = |mount: &FileMount| {
+            let (path, volume) = (&mount.origin.path, &mount.volume);
+            let is_new =
+                mount.storage == Storage::Data && self.data.iter().all(|it| it.volume != *volume);
+            let detail = match mount.version {
+                _ if mount.is_written => {
+                    "a container has written to it, so the client's copy is not used"
+                }
+                _ if !is_new => return None,
+                Some(_) => {
+                    "it starts as a copy of the client's, and keeps its containers on that node"
+                }
+                None => "it starts empty, and keeps its containers on that node",
+            };
+            Some(format!(
+                "{path} is stored in volume {volume} on node {node}: {detail} (see `flotilla files`)"
+            ))
+        };
+        mounts.iter().filter_map(notice).collect()
+    }
+
+    /// Returns true if the client has something to upload at a path.
+    pub fn client_has(&self, path: &str) -> bool {
+        use SourceKind::{Directory, EmptyDirectory, EmptyFile, File};
+        matches!(
+            self.kind(path),
+            Some(Directory | EmptyDirectory | EmptyFile | File)
+        )
+    }
+
+    /// Decides about a source that no reachable node has.
+    fn plan_missing(&self, bind: &Bind, survey: &Survey, plan: &mut Plan) -> Result<(), ApiError> {
+        use SourceKind as Kind;
+        let source = &bind.source;
+        let refuse = |why: &str| {
+            Err(ApiError::bad_parameter(format!(
+                "invalid mount config for type \"bind\": bind source path does not exist: {source} ({why})"
+            )))
+        };
+        match self.setting {
+            MissingBind::Auto => {}
+            MissingBind::Create => {
+                plan.created.push(bind.clone());
+                return Ok(());
+            }
+            // The create fails on the chosen node, unless that is the only one.
+            MissingBind::Refuse => return Ok(()),
+        }
+        let is_clients = self.project.is_none() || self.is_of_project(source);
+        let is_read_only_file = self.is_file(source) && bind.is_read_only;
+        let is_empty = match self.kind(source) {
+            Some(Kind::Unusable(why)) => return Err(ApiError::bad_parameter(why)),
+            _ if paths::is_everywhere(source) && source != "/etc/localtime" => {
+                return refuse("no reachable node has it");
+            }
+            Some(Kind::Inaccessible) if !bind.creates_source || self.may_be_clients(source) => {
+                return Err(ApiError::bad_parameter(format!(
+                    "cannot read {source}: Permission denied"
+                )));
+            }
+            None if !bind.creates_source || self.may_be_clients(source) => {
+                return refuse(
+                    "no reachable node has it, and the manager cannot read it on the machine of the client: run \
+                     `flotilla connect` there, and use the Docker context that it creates",
+                );
+            }
+            Some(Kind::Missing(_)) if !bind.creates_source => {
+                return refuse("neither the client nor a reachable node has it");
+            }
+            None | Some(Kind::Missing(_) | Kind::Inaccessible | Kind::EmptyDirectory) => true,
+            Some(_) if is_clients || is_read_only_file => false,
+            Some(_) => {
+                return refuse(
+                    "only the client has it, outside the project directory: to upload it, bind it by a relative path \
+                     in the Compose file; otherwise create it on a node",
+                );
+            }
+        };
+        let mount = self.new_mount(bind, survey);
+        if let Some(nodes) = survey.unreachable_nodes() {
+            // New data would hide that node's path for good.
+            if is_empty || mount.storage == Storage::Data {
+                return Err(ApiError::unavailable(format!(
+                    "{source} may exist on an unreachable node ({nodes}), so nothing is mounted in its place: \
+                     wait for the node, remove it with `flotilla node rm`, or create the path on another node"
+                )));
+            }
+            plan.warnings.push(format!("{source} is uploaded from the client; an unreachable node ({nodes}) may have its own copy"));
+        }
+        let beside = survey.pin(&self.anchor(source));
+        let is_served = match self.kind(source) {
+            // On a node, it would make the client's directory look like one of that node.
+            Some(Kind::Missing(_)) => beside.is_none(),
+            Some(Kind::EmptyDirectory) => is_clients || !bind.creates_source,
+            _ => self.client_has(source),
+        };
+        if is_served || mount.origin.source != *source {
+            plan.mounts.push(mount);
+        } else {
+            plan.pins
+                .extend(beside.filter(|_| self.is_of_project(source)));
+            plan.created.push(bind.clone());
+        }
+        Ok(())
+    }
+
+    /// Returns the mount for a source that the cluster does not store yet.
+    fn new_mount(&self, bind: &Bind, survey: &Survey) -> FileMount {
+        let writable = self.writable().filter(|path| {
+            let is_known = self.kind(path).is_some() && survey.pin(path).is_none();
+            **path == bind.source
+                || (is_known && self.is_of_project(path) && self.is_part_of(bind, path))
+        });
+        // Each writable directory has its own volume, so that writes to it do not stop edits to the one around it.
+        let written = writable.max_by_key(|path| (!self.is_file(path), path.len()));
+        let root = written
+            .filter(|_| !self.is_secret(bind))
+            .unwrap_or(&bind.source);
+        let origin = Origin::new(root, self.project);
+        let (storage, volume) = match self.kind(root) {
+            _ if self.is_secret(bind) => (Storage::Secret, String::new()),
+            Some(SourceKind::File) if written.is_some() => {
+                (Storage::File, origin.file_volume(self.cluster))
+            }
+            _ if written.is_some() || !self.client_has(root) => {
+                (Storage::Data, origin.data_volume())
+            }
+            // It may be waiting for the output of a service that is not known yet.
+            Some(SourceKind::EmptyDirectory) if !self.client.layout.is_complete => {
+                (Storage::Data, origin.data_volume())
+            }
+            _ => (Storage::Config, String::new()),
+        };
+        Data {
+            storage,
+            volume,
+            origin,
+            nodes: BTreeMap::new(),
+        }
+        .mount(bind)
+    }
+
+    /// Mounts the data inside a writable directory, which has volumes of its own.
+    fn add_nested_data(&self, plan: &mut Plan, survey: &Survey) {
+        for outer in plan
+            .mounts
+            .clone()
+            .iter()
+            .filter(|it| it.storage == Storage::Data && !it.is_read_only)
+        {
+            let is_new = self.data.iter().all(|it| it.volume != outer.volume);
+            let stored = self
+                .data
+                .iter()
+                .filter(|it| it.origin.project == outer.origin.project)
+                .map(|it| &it.origin.source);
+            // A node would resolve a link, and a file is part of the directory.
+            let is_directory = |path: &&String| {
+                !self.is_file(path)
+                    && self
+                        .client
+                        .sources
+                        .get(*path)
+                        .is_some_and(|it| !it.is_linked)
+            };
+            for source in stored.chain(self.writable().filter(|path| is_new && is_directory(path)))
+            {
+                let Some(rest) = below(source, &outer.source) else {
+                    continue;
+                };
+                let bind = Bind {
+                    source: source.clone(),
+                    target: paths::join(&outer.target, rest),
+                    mode: outer.mode.clone(),
+                    is_read_only: false,
+                    creates_source: true,
+                };
+                let mut taken = self
+                    .binds
+                    .iter()
+                    .map(|it| &it.target)
+                    .chain(plan.mounts.iter().map(|it| &it.target));
+                if taken.all(|taken| *taken != bind.target) {
+                    let data = self.stored(&bind);
+                    plan.pins.extend(data.and_then(Data::pin));
+                    plan.mounts.push(
+                        data.map_or_else(|| self.new_mount(&bind, survey), |it| it.mount(&bind)),
+                    );
+                }
+            }
+        }
+    }
+
+    /// Returns the mounts of paths that the client has, and that a data directory above them should have too.
+    pub fn inside_stored_data(&self) -> Vec<FileMount> {
+        let mounts = self
+            .binds
+            .iter()
+            .filter_map(|bind| Some(self.stored(bind)?.mount(bind)));
+        mounts
+            .filter(|it| !it.subpath().is_empty() && self.client_has(&it.source))
+            .collect()
+    }
+
+    /// Returns the innermost stored data that a bind refers to.
+    fn stored(&self, bind: &Bind) -> Option<&Data> {
+        let containing = self.data.iter().filter(|data| {
+            let root = &data.origin.source;
+            let is_own = self.project.is_none_or(|it| it.name == data.origin.project);
+            let may_want_data = !bind.is_read_only || !self.client_has(&bind.source);
+            self.is_part_of(bind, root)
+                && (*root == bind.source
+                    || (is_own && may_want_data)
+                    || self.writable().any(|it| it == root))
+        });
+        containing
+            .max_by_key(|it| it.origin.source.len())
+            .filter(|_| !self.is_secret(bind))
+    }
+
+    /// Returns the paths that this container or its project may write to.
+    fn writable(&self) -> impl Iterator<Item = &String> {
+        let own = self
+            .binds
+            .iter()
+            .filter(|it| !it.is_read_only)
+            .map(|it| &it.source);
+        own.chain(&self.client.layout.writable)
+    }
+
+    /// Returns true if a bind shares the writable path `root`. A read-only file inside it does not, so that it follows
+    /// the client's edits. Nor does a link, which the node would resolve.
+    fn is_part_of(&self, bind: &Bind, root: &str) -> bool {
+        let is_linked = self
+            .client
+            .sources
+            .get(&bind.source)
+            .is_some_and(|it| it.is_linked);
+        let is_separate = is_linked
+            || self.detached.contains(&bind.source)
+            || (bind.is_read_only && self.is_file(&bind.source));
+        below(&bind.source, root).is_some_and(|rest| rest.is_empty() || !is_separate)
+    }
+
+    fn is_secret(&self, bind: &Bind) -> bool {
+        let is_named = is_within(&bind.target, "/run/secrets")
+            || self.client.layout.secrets.contains(&bind.source);
+        is_named
+            && (self.is_file(&bind.source) || (bind.is_read_only && self.client_has(&bind.source)))
+    }
+
+    fn is_file(&self, path: &str) -> bool {
+        matches!(
+            self.kind(path),
+            Some(SourceKind::File | SourceKind::EmptyFile)
+        )
+    }
+
+    fn kind(&self, path: &str) -> Option<&SourceKind> {
+        self.client.sources.get(path).map(|source| &source.kind)
+    }
+
+    fn is_of_project(&self, path: &str) -> bool {
+        self.client.layout.relative.contains(path)
+            || self
+                .project
+                .is_some_and(|it| below(path, &it.directory).is_some())
+    }
+
+    /// Returns false for a path so far from the project directory that it cannot have been written as a relative one.
+    fn may_be_clients(&self, path: &str) -> bool {
+        self.project.is_none_or(|it| {
+            it.directory == "/" || it.directory.split('/').nth(1) == path.split('/').nth(1)
+        })
+    }
+
+    /// Returns the directory that a node must have for a missing path to be created there.
+    fn anchor(&self, path: &str) -> String {
+        match (
+            self.project.filter(|_| self.is_of_project(path)),
+            self.kind(path),
+        ) {
+            (Some(project), _) => project.directory.clone(),
+            (None, Some(SourceKind::Missing(existing))) => existing.clone(),
+            (None, _) => path.to_owned(),
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! Finds the data and uploads that the cluster stores, and the nodes that should store them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use api_compat::extensions::labels;
+use flotilla_model::admin_api::{StoredKind, StoredPath};
+use flotilla_model::files::{Bind, FileMount, Origin, Project, Storage, Upload, paths};
+use flotilla_model::{Availability, Digest, NodeId};
+use flotilla_state::uploads;
+
+use crate::scheduler::Pin;
+use crate::view::View;
+
+/// The number of nodes that store a large upload.
+pub const COPIES: usize = 2;
+
+/// A data directory, or a file that a container has written to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Data {
+    /// How it is stored.
+    pub storage: Storage,
+    /// Its volume.
+    pub volume: String,
+    /// The client's path.
+    pub origin: Origin,
+    /// The IDs and names of its nodes. Only a file that replicas have written to has several.
+    pub nodes: BTreeMap<NodeId, String>,
+}
+
+impl Data {
+    /// Returns the pin to its node.
+    pub fn pin(&self) -> Option<Pin> {
+        let name = self.nodes.values().next()?;
+        Some(Pin {
+            nodes: self.nodes.keys().copied().collect(),
+            why: format!("the data of {}, which is on {name}", self.origin.path),
+        })
+    }
+
+    pub(super) fn mount(&self, bind: &Bind) -> FileMount {
+        FileMount {
+            source: bind.source.clone(),
+            target: bind.target.clone(),
+            mode: bind.mode.clone(),
+            is_read_only: bind.is_read_only || !self.storage.is_writable(),
+            storage: self.storage,
+            origin: self.origin.clone(),
+            volume: self.volume.clone(),
+            version: None,
+            is_written: false,
+            follows_edits: false,
+        }
+    }
+}
+
+/// Returns all data.
+pub fn all_data(view: &View<'_>) -> Vec<Data> {
+    let directories = uploads::data_volumes(view.cluster).filter_map(|volume| {
+        let origin = serde_json::from_str(volume.spec.labels.as_ref()?.get(labels::FILES)?).ok()?;
+        Some((
+            Storage::Data,
+            volume.spec.name.as_str(),
+            volume.location.bound()?,
+            origin,
+        ))
+    });
+    let files = uploads::written_files(view.cluster)
+        .filter(|(_, node, _)| view.cluster.node(*node).is_some())
+        .map(|(volume, node, origin)| (Storage::File, volume, node, origin.clone()));
+    let mut all = BTreeMap::new();
+    for (storage, volume, node, origin) in directories.chain(files) {
+        let new = || Data {
+            storage,
+            volume: volume.to_owned(),
+            origin,
+            nodes: BTreeMap::new(),
+        };
+        all.entry(volume)
+            .or_insert_with(new)
+            .nodes
+            .insert(node, view.node_name(node));
+    }
+    all.into_values().collect()
+}
+
+/// Returns all data. A project's own comes last, and has its paths in this client's project directory.
+pub fn data_for(view: &View<'_>, project: Option<&Project>) -> Vec<Data> {
+    let mut all = all_data(view);
+    let Some(project) = project else { return all };
+    for origin in all
+        .iter_mut()
+        .map(|data| &mut data.origin)
+        .filter(|it| it.project == project.name)
+    {
+        origin.source = paths::clean(&paths::join(&project.directory, &origin.path));
+    }
+    all.sort_by_key(|data| data.origin.project == project.name);
+    all
+}
+
+/// Returns true if a volume holds something that the managers could not restore.
+pub fn has_volumes(view: &View<'_>) -> bool {
+    let mut copies = view
+        .inventory
+        .nodes()
+        .flat_map(|node| node.volumes.copies.keys());
+    uploads::data_volumes(view.cluster).next().is_some()
+        || uploads::all(view.cluster).any(|upload| upload.is_large())
+        || copies.any(|volume| Storage::of_volume(volume) != Some(Storage::Config))
+}
+
+/// Returns the nodes that are up and have a hidden volume.
+pub fn nodes_with_copy(view: &View<'_>, volume: &str) -> Vec<NodeId> {
+    let nodes = view.inventory.nodes().map(|node| node.info.id);
+    nodes.filter(|node| has_copy(view, *node, volume)).collect()
+}
+
+fn has_copy(view: &View<'_>, node: NodeId, volume: &str) -> bool {
+    view.inventory
+        .node(node)
+        .is_some_and(|node| node.is_up() && node.volumes.copies.contains_key(volume))
+}
+
+/// Returns the nodes from which a large upload can be read.
+pub fn holders(view: &View<'_>, upload: &Upload) -> BTreeSet<NodeId> {
+    let volume = Storage::Config.volume(upload.id);
+    upload
+        .nodes
+        .iter()
+        .copied()
+        .filter(|node| has_copy(view, *node, &volume))
+        .collect()
+}
+
+/// Returns an upload whose files can be read.
+pub fn available(view: &View<'_>, id: Digest) -> Option<Arc<Upload>> {
+    let upload = uploads::get(view.cluster, id)?;
+    (!upload.is_large() || !holders(view, upload).is_empty()).then(|| Arc::clone(upload))
+}
+
+/// Returns the latest readable upload of a path.
+pub fn latest(view: &View<'_>, source: &str) -> Option<Digest> {
+    let all = uploads::all(view.cluster)
+        .filter(|it| it.source == source && available(view, it.id).is_some());
+    Some(all.max_by_key(|upload| upload.at)?.id)
+}
+
+/// Returns the nodes that could store an upload, the best first.
+pub fn storage_nodes(view: &View<'_>, id: Digest, preferred: Option<NodeId>) -> Vec<NodeId> {
+    let volume = Storage::Config.volume(id);
+    let mut nodes: Vec<_> = view.inventory.nodes_by_name();
+    nodes.retain(|node| node.is_up());
+    nodes.sort_by_key(|node| {
+        let (id, copies) = (node.info.id, &node.volumes.copies);
+        let is_active = view
+            .cluster
+            .node(id)
+            .is_some_and(|it| it.availability == Availability::Active);
+        (
+            !is_active,
+            Some(id) != preferred,
+            !copies.contains_key(&volume),
+            copies.len(),
+        )
+    });
+    nodes.iter().map(|node| node.info.id).collect()
+}
+
+/// Something that is removed once nothing uses it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Item {
+    /// An upload.
+    Upload(Digest),
+    /// A volume on a node.
+    Copy(NodeId, String),
+}
+
+/// Returns the uploads and hidden volumes that none of the containers' mounts needs.
+pub fn unused<'a>(
+    view: &View<'_>,
+    mounts: impl Iterator<Item = (NodeId, &'a FileMount)>,
+) -> BTreeSet<Item> {
+    let mut items: BTreeSet<_> = uploads::all(view.cluster)
+        .map(|it| Item::Upload(it.id))
+        .collect();
+    for node in view.inventory.nodes().filter(|node| node.is_up()) {
+        let own = node
+            .volumes
+            .copies
+            .iter()
+            .filter(|(_, (cluster, _))| *cluster == view.settings.cluster);
+        let unwritten =
+            own.filter(|(volume, _)| !uploads::is_written(view.cluster, volume, node.info.id));
+        items.extend(unwritten.map(|(volume, _)| Item::Copy(node.info.id, volume.clone())));
+    }
+    for upload in uploads::all(view.cluster) {
+        for node in &upload.nodes {
+            items.remove(&Item::Copy(*node, Storage::Config.volume(upload.id)));
+        }
+    }
+    for (node, mount) in mounts {
+        items.remove(&Item::Copy(node, mount.volume.clone()));
+        if let Some(version) = mount.version {
+            items.remove(&Item::Upload(version.id));
+        }
+    }
+    items
+}
+
+/// Returns the list for the admin API.
+pub fn list(view: &View<'_>) -> Vec<StoredPath> {
+    let data = all_data(view).into_iter().map(|data| StoredPath {
+        name: data.volume,
+        kind: StoredKind::Data,
+        project: data.origin.project,
+        source: data.origin.source,
+        nodes: data.nodes.into_values().collect(),
+        bytes: None,
+    });
+    let uploads = uploads::all(view.cluster)
+        .filter(|it| it.is_complete)
+        .map(|upload| StoredPath {
+            name: upload.id.to_string(),
+            kind: StoredKind::Upload,
+            project: String::new(),
+            source: upload.source.clone(),
+            nodes: upload
+                .nodes
+                .iter()
+                .map(|node| view.node_name(*node))
+                .collect(),
+            bytes: Some(upload.totals.bytes),
+        });
+    data.chain(uploads).collect()
+}

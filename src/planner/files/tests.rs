@@ -1,0 +1,302 @@
+use std::collections::BTreeMap;
+
+use api_compat::json::view::View;
+use flotilla_model::files::SourceKind::{
+    self, Directory, EmptyDirectory, EmptyFile, File, Inaccessible, Unusable,
+};
+use flotilla_model::files::{
+    Bind, Content, Description, Entry, Hasher, Layout, Manifest, Origin, Project, Source, Storage,
+};
+use flotilla_model::{ClusterId, MissingBind, NodeId};
+use serde_json::json;
+
+use super::placement::{data_pin, project_paths};
+use super::seeding::{Seed, Update};
+use super::sources::{Facts, Survey};
+use super::stored::Data;
+
+/// A create in the project directory `/home/p`.
+#[derive(Default)]
+struct Case {
+    client: Description,
+    survey: Survey,
+    data: Vec<Data>,
+    setting: Option<MissingBind>,
+    is_single_node: bool,
+    is_plain: bool,
+    detached: Option<&'static str>,
+}
+
+fn project() -> Project {
+    Project {
+        name: "p".to_owned(),
+        service: "web".to_owned(),
+        directory: "/home/p".to_owned(),
+        files: Vec::new(),
+    }
+}
+
+fn missing(existing: &str) -> SourceKind {
+    SourceKind::Missing(existing.to_owned())
+}
+
+fn node() -> BTreeMap<NodeId, String> {
+    BTreeMap::from([(NodeId::from_bytes([1; 16]), "n1".to_owned())])
+}
+
+impl Case {
+    fn client(mut self, path: &str, kind: SourceKind) -> Self {
+        self.client.sources.insert(
+            path.to_owned(),
+            Source {
+                kind,
+                is_linked: false,
+            },
+        );
+        self
+    }
+
+    fn on_node(mut self, path: &str) -> Self {
+        self.survey.holders.insert(path.to_owned(), node());
+        self
+    }
+
+    fn stored(mut self, path: &str) -> Self {
+        let origin = Origin::new(path, Some(&project()));
+        self.data.push(Data {
+            storage: Storage::Data,
+            volume: origin.data_volume(),
+            origin,
+            nodes: node(),
+        });
+        self
+    }
+
+    #[track_caller]
+    fn check(&self, bind: &str, expected: &str) {
+        let body = json!({"HostConfig": {"Binds": [bind]}}).to_string();
+        let project = project();
+        let facts = Facts {
+            binds: &Bind::all(View::parse(body.as_bytes()).unwrap()),
+            project: (!self.is_plain).then_some(&project),
+            client: &self.client,
+            data: &self.data,
+            detached: self.detached.iter().map(ToString::to_string).collect(),
+            setting: self.setting.unwrap_or(MissingBind::Auto),
+            cluster: ClusterId::from_bytes([1; _]),
+            is_single_node: self.is_single_node,
+        };
+        match (facts.plan(&self.survey), expected.strip_prefix("error: ")) {
+            (Err(error), Some(text)) => assert!(error.message.contains(text), "{bind}: {error:?}"),
+            (Ok(plan), None) => {
+                let mounts = plan
+                    .mounts
+                    .iter()
+                    .map(|it| format!("{:?} {}", it.storage, it.origin.path));
+                let flags = [
+                    (plan.created.len(), "created"),
+                    (plan.pins.len(), "pinned"),
+                    (plan.compared.len(), "compared"),
+                    (plan.warnings.len(), "warned"),
+                ];
+                let flags = flags.iter().filter(|it| it.0 > 0).map(|it| it.1.to_owned());
+                assert_eq!(
+                    mounts.chain(flags).collect::<Vec<_>>().join(", "),
+                    expected,
+                    "{bind}"
+                );
+            }
+            (outcome, _) => panic!("{bind}: {outcome:?}"),
+        }
+    }
+}
+
+#[test]
+fn the_clients_path_decides_the_storage() {
+    for (bind, kind, expected) in [
+        ("/home/p/a:/x:ro", Directory, "Config ./a"),
+        ("/home/p/a:/x:z,ro", File, "Config ./a"),
+        ("/home/p/a:/x", File, "File ./a"),
+        ("/home/p/a:/x", EmptyFile, "Data ./a"),
+        ("/home/p/a:/x", Directory, "Data ./a"),
+        ("/home/p/a:/x:ro", missing("/home/p"), "Data ./a"),
+        ("/home/p/a/b:/x", missing("/home/p"), "Data ./a/b"),
+        ("/home/p/a:/run/secrets/a:ro", File, "Secret ./a"),
+        ("/keys/a:/run/secrets/a:ro", File, "Secret ../../keys/a"),
+        (
+            "/home/p/a:/x",
+            Unusable("a socket".to_owned()),
+            "error: a socket",
+        ),
+        ("/mnt/media:/x", Directory, "error: outside the project"),
+        ("/mnt/media:/x", EmptyDirectory, "created"),
+        ("/root/a:/x", Inaccessible, "created"),
+        ("/home/q/a:/x", Inaccessible, "error: Permission denied"),
+        ("/dev/dri:/x", missing("/srv"), "error: no reachable node"),
+    ] {
+        Case::default()
+            .client(bind.split(':').next().unwrap(), kind)
+            .check(bind, expected);
+    }
+}
+
+#[test]
+fn stored_data_comes_before_a_nodes_path_and_that_before_the_clients() {
+    let case = Case::default()
+        .client("/home/p/a", Directory)
+        .on_node("/home/p/a");
+    case.check("/home/p/a/:/x", "pinned, compared");
+    case.stored("/home/p/a")
+        .check("/home/p/a:/x:ro", "Data ./a, pinned");
+    let case = Case::default()
+        .client("/home/p/a", missing("/home/p"))
+        .on_node("/home/p");
+    case.check("/home/p/a:/x", "created, pinned");
+}
+
+#[test]
+fn a_missing_path_is_not_created_below_a_directory_of_the_client() {
+    let case = Case {
+        is_plain: true,
+        ..Case::default()
+    }
+    .client("/srv/a/b", missing("/srv"));
+    case.check("/srv/a/b:/x", "Data /srv/a/b");
+    case.on_node("/srv").check("/srv/a/b:/x", "created");
+}
+
+#[test]
+fn no_empty_directory_replaces_files_that_may_exist() {
+    let mut case = Case::default()
+        .client("/home/p/new", missing("/home/p"))
+        .client("/home/p/conf", File);
+    case.check("/home/p/unknown:/x", "error: flotilla connect");
+    case.check("/home/shared:/x", "error: flotilla connect");
+    case.check("/srv/a:/x", "created");
+    case.survey.unreachable.insert("n2".to_owned());
+    case.check("/srv/a:/x", "error: unreachable node (n2)");
+    case.check("/home/p/new:/x", "error: unreachable node (n2)");
+    case.check("/home/p/conf:/x:ro", "Config ./conf, warned");
+    case.client("/home/p/db", Directory)
+        .check("/home/p/db:/x", "error: unreachable node (n2)");
+}
+
+#[test]
+fn explicit_settings_and_single_nodes_leave_it_to_the_engine() {
+    for (setting, expected) in [(MissingBind::Create, "created"), (MissingBind::Refuse, "")] {
+        let case = Case {
+            setting: Some(setting),
+            ..Case::default()
+        };
+        case.client("/home/p/a", File)
+            .check("/home/p/a:/x", expected);
+    }
+    Case {
+        is_single_node: true,
+        ..Case::default()
+    }
+    .check("/home/p/a:/x", "created, warned");
+}
+
+#[test]
+fn overlapping_paths_share_data_in_any_order() {
+    let mut case = Case::default()
+        .client("/home/p/a", Directory)
+        .client("/home/p/a/b", Directory)
+        .client("/home/p/a/f", File);
+    case.client.layout.writable.insert("/home/p/a".to_owned());
+    case.check("/home/p/a:/x:ro", "Data ./a");
+    case.check("/home/p/a/b:/x:ro", "Data ./a");
+    case.check("/home/p/a/f:/x", "Data ./a");
+    case.check("/home/p/a/f:/x:ro", "Config ./a/f");
+    case.client.layout.writable.insert("/home/p/a/b".to_owned());
+    case.check("/home/p/a/b:/x:ro", "Data ./a/b");
+    case.check("/home/p/a:/x", "Data ./a, Data ./a/b");
+    case.stored("/home/p/a/b")
+        .check("/home/p/a:/x", "Data ./a, Data ./a/b, pinned");
+}
+
+#[test]
+fn stored_data_serves_an_inner_path_only_if_it_may_hold_its_data() {
+    let new = || {
+        Case::default()
+            .stored("/home/p")
+            .client("/home/p/a", Directory)
+    };
+    new().check("/home/p/a:/x", "Data ., pinned");
+    new().check("/home/p/a:/x:ro", "Config ./a");
+    Case {
+        detached: Some("/home/p/a"),
+        ..new()
+    }
+    .check("/home/p/a:/x", "Data ./a");
+    let mut linked = new();
+    linked
+        .client
+        .sources
+        .get_mut("/home/p/a")
+        .unwrap()
+        .is_linked = true;
+    linked.check("/home/p/a:/x", "Data ./a");
+    let mut foreign = new();
+    foreign.data[0].origin.project.clear();
+    foreign.check("/home/p/a:/x", "Data ./a");
+    foreign.check("/home/p:/x", "Data ., pinned");
+}
+
+#[test]
+fn only_a_project_that_may_bind_files_follows_them() {
+    let data = Case::default().stored("/home/p/a").data;
+    let outcome = |layout: &Layout| {
+        (
+            project_paths(&project(), layout).len(),
+            data_pin(&project(), layout, &data).map(|it| it.1),
+        )
+    };
+    let mut layout = Layout::default();
+    assert_eq!(outcome(&layout), (1, Some(false)));
+    layout.is_complete = true;
+    assert_eq!(outcome(&layout), (0, None));
+    layout.bound.insert("/home/p/a".to_owned());
+    assert_eq!(outcome(&layout), (2, Some(true)));
+}
+
+#[test]
+fn a_directory_is_not_cleared_under_a_running_container() {
+    let tree = |files: &[&str]| {
+        let entry = |path: &str, content| Entry {
+            path: path.to_owned(),
+            mode: 0,
+            owner: (0, 0),
+            modified: 0,
+            content,
+        };
+        let files = files
+            .iter()
+            .map(|path| entry(path, Content::File(0, Hasher::of(""))));
+        Manifest::try_from(
+            files
+                .chain([entry("", Content::Directory)])
+                .collect::<Vec<_>>(),
+        )
+        .unwrap()
+    };
+    let id = Hasher::of("new");
+    let update =
+        |is_running| Update::of_unwritten(tree(&["a"]), &tree(&["b"]), id, is_running).unwrap();
+    assert_eq!(update(false), Update::initial(&tree(&["b"]), Some(id)));
+    let both = tree(&["a", "b"]);
+    let seed = Seed::Complete {
+        upload: None,
+        contents: both.contents(),
+        totals: both.totals(),
+    };
+    assert_eq!(
+        update(true),
+        Update {
+            kept: Some(tree(&["a"])),
+            is_repeatable: false,
+            seed
+        }
+    );
+}

@@ -1,0 +1,114 @@
+//! `/flotilla/v1/files` and `/flotilla/v1/uploads`. Unlike the rest of the admin API, their bodies are streamed, so a
+//! request is not retried if the leader changes.
+
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::Operation;
+use flotilla_control::{Leader, VolumeRemoval, VolumeRemovalRequest};
+use flotilla_engine::EngineCall;
+use flotilla_model::admin_api::{FILES, UPLOADS};
+use flotilla_model::files::Storage;
+use flotilla_model::files::paths::below;
+use flotilla_model::{Caller, Digest, ManagerId};
+use flotilla_planner::files::stored;
+use flotilla_transport::Body;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Method, Request, StatusCode};
+use http_body_util::BodyExt as _;
+
+use crate::Proxy;
+use crate::failover::leader_wait::LeaderWait;
+use crate::forward::exchange::Peer;
+use crate::forward::reply::{self, Outcome, from_manager};
+
+/// Returns true for a path of these routes.
+pub(crate) fn matches(path: &str) -> bool {
+    below(path, FILES).or(below(path, UPLOADS)).is_some()
+}
+
+/// Handles a request, on the leader.
+pub(crate) async fn respond(proxy: &Proxy, request: Request<Body>, peer: &Peer) -> Outcome {
+    let path = request.uri().path().to_owned();
+    let mut wait = LeaderWait::default();
+    while !peer.is_manager() && !proxy.manager.core.is_alone() {
+        match proxy.manager.leader() {
+            Leader::Me => break,
+            Leader::Other(leader) => return forward(proxy, leader, &path, request).await,
+            Leader::Nobody => wait.wait(Leader::Nobody).await?,
+        }
+    }
+    let (files, method) = (&proxy.manager.files, request.method().clone());
+    let parts: Vec<_> = path.split('/').skip(3).collect();
+    let id = |text: &str| {
+        text.parse::<Digest>()
+            .map_err(|error| ApiError::bad_parameter(error.to_string()))
+    };
+    let missing = |error: flotilla_control::Error| ApiError::not_found(error.to_string());
+    match (method, parts.as_slice()) {
+        (Method::GET, ["files"]) => return reply::ok_json(&proxy.manager.view(stored::list)),
+        (Method::GET, ["files", name, "archive"]) => {
+            let mut reply = reply::status(StatusCode::OK);
+            reply
+                .headers_mut()
+                .insert(CONTENT_TYPE, HeaderValue::from_static("application/x-tar"));
+            *reply.body_mut() = files.download(name).await.map_err(from_manager)?;
+            return Ok(reply);
+        }
+        (Method::DELETE, ["files", name]) => remove(proxy, name, &peer.caller).await?,
+        (Method::GET, ["uploads", upload]) => drop(files.upload(id(upload)?).map_err(missing)?),
+        (Method::GET, ["uploads", upload, "manifest"]) => {
+            return reply::ok_json(&files.manifest(id(upload)?).await.map_err(missing)?);
+        }
+        (Method::PUT, ["uploads", upload]) => files
+            .receive(id(upload)?, request.into_body())
+            .await
+            .map_err(from_manager)?,
+        _ => return Err(ApiError::page_not_found()),
+    }
+    Ok(reply::status(StatusCode::NO_CONTENT))
+}
+
+async fn forward(proxy: &Proxy, leader: ManagerId, path: &str, request: Request<Body>) -> Outcome {
+    let core = &proxy.manager.core;
+    let reply = tokio::select! {
+        biased;
+        reply = core.send_to_manager(leader, path, request) => reply.ok(),
+        () = core.until_leader_changes(Leader::Other(leader)) => None,
+    };
+    let mut reply =
+        reply.ok_or_else(|| ApiError::unavailable("the leader did not respond: try again"))?;
+    core.catch_up_with(&reply).await;
+    reply::strip_hop_by_hop(reply.headers_mut());
+    Ok(reply.map(|body| body.map_err(Into::into).boxed_unsync()))
+}
+
+async fn remove(proxy: &Proxy, name: &str, caller: &Caller) -> Result<(), ApiError> {
+    let manager = &proxy.manager;
+    if Storage::of_volume(name) != Some(Storage::Data) {
+        return manager
+            .files
+            .remove_written_file(name)
+            .await
+            .map_err(from_manager);
+    }
+    let removal = VolumeRemovalRequest {
+        name,
+        hosts: proxy
+            .fleet
+            .hosts_of(&manager.files.data_nodes(name).map_err(from_manager)?),
+        is_partial: false,
+        call: EngineCall::delete(Operation::VolumeRemove.target(&[name])),
+        force: false,
+    };
+    match manager
+        .volumes
+        .remove_volume(removal, caller)
+        .await
+        .map_err(from_manager)?
+    {
+        VolumeRemoval::Done | VolumeRemoval::Missing => Ok(()),
+        VolumeRemoval::Refused(reply) => Err(ApiError {
+            status: reply.status,
+            message: reply.message(),
+        }),
+    }
+}
