@@ -27,6 +27,7 @@ mod networks;
 mod nodes;
 mod old_clients;
 mod placement;
+mod project_files;
 mod project_placement;
 mod scheduling;
 mod single_engine;
@@ -71,6 +72,7 @@ fn main() -> ExitCode {
         old_clients::cases(),
         bad_input::cases(),
         binds::cases(),
+        project_files::cases(),
         inherited_labels::cases(),
         volumes::cases(),
     ];
