@@ -168,6 +168,7 @@ pub(super) struct Filter {
     pub(super) limit: Option<usize>,
     pub(super) ids: Vec<String>,
     pub(super) labels: Vec<String>,
+    pub(super) volumes: Vec<String>,
 }
 
 impl Engine {
@@ -220,6 +221,7 @@ impl Engine {
     }
 
     pub(super) fn create(&self, name: Option<&str>, body: &Value) -> Result<String, ApiError> {
+        crate::trees::check_bind_sources(body)?;
         let mut state = self.lock();
         let image = text(&body["Image"]);
         let image_id = state.resolve_image(&image)?.id.clone();
@@ -503,6 +505,14 @@ impl Engine {
 
 impl Filter {
     fn accepts(&self, container: &Container) -> bool {
+        if !self.volumes.is_empty()
+            && !container
+                .mounts
+                .iter()
+                .any(|it| self.volumes.contains(&it.volume))
+        {
+            return false;
+        }
         let labelled = |wanted: &String| {
             container
                 .labels

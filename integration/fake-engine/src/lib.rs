@@ -20,6 +20,7 @@ mod routes;
 mod switches;
 #[cfg(test)]
 mod tests;
+mod trees;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -128,6 +128,15 @@ impl Engine {
                 self.rename(id, &value(query, "name").unwrap_or_default())?;
                 empty(204)
             }
+            ["containers", id, "archive"]
+                if let Some(outcome) = self.tree_archive(
+                    id,
+                    &value(query, "path").unwrap_or_default(),
+                    &request.body,
+                ) =>
+            {
+                archive(outcome?)
+            }
             ["containers", id, "archive"] if get => {
                 let path = value(query, "path").unwrap_or_default();
                 archive(self.read_archive(id, &path)?)
@@ -310,6 +319,7 @@ fn filter(query: &str) -> Filter {
             .filter(|limit| *limit > 0),
         ids: values("id"),
         labels: values("label"),
+        volumes: values("volume"),
     }
 }
 

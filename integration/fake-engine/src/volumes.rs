@@ -19,6 +19,7 @@ pub struct Volume {
     pub(super) options: Option<Vec<(String, String)>>,
     /// Its contents.
     pub data: String,
+    pub(super) tree: crate::trees::Tree,
     /// True once a container has run with it. Every container writes something.
     pub was_used: bool,
     /// True once a container that mounts it has been renamed.

@@ -6,6 +6,7 @@
 //! - [`run`] derives a random workload and faults from a seed.
 //! - [`play`] runs a scenario script.
 //! - [`create_cut_short`] crashes the manager at each step of a create.
+//! - [`upload_cut_short`] crashes it while a client's files are deployed.
 //! - [`FuzzTarget`] feeds a fuzzer's input to a manager.
 //!
 //! All of them require a single-threaded Tokio runtime with a paused clock. They return boxed futures, so that the
@@ -31,6 +32,7 @@ mod seed;
 mod snapshot;
 mod state_diff;
 mod steps;
+mod uploads;
 mod user;
 mod world;
 
@@ -40,3 +42,4 @@ pub use host::{Fault, Rates};
 pub use scenario::{create_cut_short, play};
 pub use seed::{Report, run};
 pub use steps::Crash;
+pub use uploads::upload_cut_short;

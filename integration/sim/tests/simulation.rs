@@ -223,3 +223,14 @@ fn a_create_is_cut_short_at_each_of_its_steps() {
         assert_eq!(expect(&scenarios().join(file), &text), None);
     }
 }
+
+/// `STRIDE=1` tries every step.
+#[test]
+fn a_deploy_with_uploads_is_cut_short() {
+    let (stride, mut step) = (number("STRIDE").unwrap_or(19), 1);
+    while let Some(violations) = simulate(flotilla_sim::upload_cut_short(step)) {
+        assert!(violations.is_empty(), "{violations:#?}");
+        step += stride;
+    }
+    assert!(step > 50, "only {step} steps");
+}

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fake_engine::checker::{Action, CreateOptions, Outcome};
+use flotilla_model::files::{HEADER, Report};
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
@@ -417,6 +418,21 @@ impl Client {
 
     /// Sends a request without recording it in the history.
     pub(super) async fn send(&self, method: Method, target: &str, body: Value) -> Reply {
+        let body = match body {
+            Value::Null => Bytes::new(),
+            body => Bytes::from(body.to_string()),
+        };
+        self.send_bytes(method, target, body, None).await
+    }
+
+    /// Sends a request with any body, and optionally a report about the client's files.
+    pub(super) async fn send_bytes(
+        &self,
+        method: Method,
+        target: &str,
+        body: Bytes,
+        report: Option<&Report>,
+    ) -> Reply {
         let Some(end) = self.world.connect(&self.name) else {
             return Reply::NoManager;
         };
@@ -427,10 +443,6 @@ impl Client {
                 // Connection errors also surface in the response future.
                 let _ = connection.await;
             });
-            let body = match body {
-                Value::Null => Bytes::new(),
-                body => Bytes::from(body.to_string()),
-            };
             let mut request = Request::new(Full::new(body));
             *request.method_mut() = method;
             let version = match target.starts_with("/flotilla/") {
@@ -442,6 +454,9 @@ impl Client {
             headers.insert(http::header::HOST, http::HeaderValue::from_static("docker"));
             let json = http::HeaderValue::from_static("application/json");
             headers.insert(http::header::CONTENT_TYPE, json);
+            if let Some(report) = report {
+                headers.insert(HEADER, report.to_header().try_into().ok()?);
+            }
             let reply = sender.send_request(request).await.ok()?;
             let status = reply.status();
             let body = reply.into_body().collect().await.ok()?;

@@ -1,0 +1,233 @@
+//! Crashes the manager while a client deploys a container that binds its files, and checks what the nodes end up with.
+//!
+//! The client has a read-only directory and a writable one. Each has one file, whose name and text are its version.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flotilla_model::admin_api::{FILES, UPLOADS};
+use flotilla_model::files::{
+    Challenge, Content, Delta, Description, Entry, Hasher, MAX_ROUNDS, Manifest, Need, Origin,
+    Report, Source, SourceKind, Version,
+};
+use flotilla_runtime::clock;
+use futures_util::future::LocalBoxFuture;
+use http::Method;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use crate::client::{Client, Reply};
+use crate::seed::{heal, serving, start_time};
+use crate::steps::Crash;
+use crate::world::{World, WorldConfig};
+
+const PATHS: [&str; 2] = ["/home/p/conf", "/home/p/data"];
+
+/// Cuts the manager's power at this step of a first deploy and an edit. Returns the violations, or `None` if the deploys
+/// have fewer steps.
+pub fn upload_cut_short(step: u64) -> LocalBoxFuture<'static, Option<Vec<String>>> {
+    Box::pin(async move {
+        let _clock = clock::simulate(start_time(), 1);
+        let world = World::new(WorldConfig {
+            seed: 1,
+            engines: 2,
+            cpus: 4,
+            managers: 1,
+        });
+        world.set_downtime(Duration::from_secs(2));
+        world.spawn(Arc::clone(&world).supervise());
+        let client = Client {
+            name: "client".to_owned(),
+            world: Arc::clone(&world),
+        };
+        serving(&world).await;
+        sleep(Duration::from_secs(2)).await;
+        world
+            .steps
+            .crash_at(world.steps.taken() + step, Crash::PowerLoss, 0);
+        for version in ["1", "2"] {
+            if deploy(&client, version).await.is_none() {
+                sleep(Duration::from_secs(10)).await;
+                deploy(&client, version).await;
+            }
+            expect_mounted(&world, &format!("{version}={version} {version}={version}"));
+        }
+        let crashed_at = world.steps.crashed_at();
+        heal(&world);
+        sleep(Duration::from_secs(10)).await;
+        check_written_data_outlives_uploads(&client).await;
+        let violations = world.steps.violations();
+        world.end().await;
+        let at = crashed_at.as_deref().unwrap_or("no crash");
+        let violations: Vec<_> = violations
+            .iter()
+            .map(|it| format!("step {step} ({at}): {it}"))
+            .collect();
+        (crashed_at.is_some() || !violations.is_empty()).then_some(violations)
+    })
+}
+
+async fn check_written_data_outlives_uploads(client: &Client) {
+    let (world, data) = (&client.world, Origin::new(PATHS[1], None).data_volume());
+    world
+        .hosts
+        .iter()
+        .for_each(|host| host.engine.overwrite(&data, "content/2", "w"));
+    deploy(client, "3").await;
+    sleep(Duration::from_secs(100)).await;
+    expect_mounted(world, "2=w 3=3");
+    let stored = match client.send(Method::GET, FILES, Value::Null).await {
+        Reply::Received(_, body) => serde_json::from_slice::<Vec<Value>>(&body)
+            .unwrap_or_default()
+            .len(),
+        _ => 0,
+    };
+    let volumes: Vec<_> = world
+        .hosts
+        .iter()
+        .flat_map(|host| host.engine.volumes())
+        .map(|it| it.name)
+        .collect();
+    let containers = world
+        .hosts
+        .iter()
+        .flat_map(|host| host.engine.containers())
+        .count();
+    if (stored, volumes.len(), containers) != (2, 2, 1) {
+        world.steps.record_violation(format!(
+            "{stored} stored paths, {containers} containers and {volumes:?} remain"
+        ));
+    }
+}
+
+/// Checks the files in the volumes of all running containers.
+fn expect_mounted(world: &World, expected: &str) {
+    let mut files = Vec::new();
+    for engine in world.hosts.iter().map(|host| &host.engine) {
+        let running = engine
+            .containers()
+            .into_iter()
+            .filter(|it| it.phase.is_up());
+        files.extend(
+            running
+                .flat_map(|it| it.mounts)
+                .flat_map(|mount| engine.files(&mount.volume, "content")),
+        );
+    }
+    files.sort();
+    if files.join(" ") != expected {
+        world
+            .steps
+            .record_violation(format!("the container has {files:?}, not {expected}"));
+    }
+}
+
+/// Replaces the container, as `flotilla connect` would serve it. Returns `None` if a request fails.
+async fn deploy(client: &Client, version: &str) -> Option<()> {
+    client
+        .send(Method::DELETE, "/containers/web?force=1", Value::Null)
+        .await;
+    let binds = [
+        format!("{}:/conf:ro", PATHS[0]),
+        format!("{}:/data", PATHS[1]),
+    ];
+    let body =
+        json!({"Image": "busybox", "Cmd": ["sleep", "1000"], "HostConfig": {"Binds": binds}})
+            .to_string();
+    let mut report = Report::default();
+    for _ in 0..MAX_ROUNDS {
+        match client
+            .send_bytes(
+                Method::POST,
+                "/containers/create?name=web",
+                body.clone().into(),
+                Some(&report),
+            )
+            .await
+        {
+            reply if reply.is(201) => break,
+            Reply::Received(_, body) => {
+                respond(client, Challenge::from_error(&body)?, version, &mut report).await?
+            }
+            _ => return None,
+        }
+    }
+    client
+        .send(Method::POST, "/containers/web/start", Value::Null)
+        .await
+        .is(204)
+        .then_some(())
+}
+
+async fn respond(
+    client: &Client,
+    challenge: Challenge,
+    version: &str,
+    report: &mut Report,
+) -> Option<()> {
+    let Need::Content { upload, .. } = challenge.need else {
+        let sources = PATHS.map(|path| {
+            (
+                path.to_owned(),
+                Source {
+                    kind: SourceKind::Directory,
+                    is_linked: false,
+                },
+            )
+        });
+        report.description = Some(Description {
+            sources: sources.into(),
+            ..Description::default()
+        });
+        return Some(());
+    };
+    let entry = |path: &str, content| Entry {
+        path: path.to_owned(),
+        mode: 0o755,
+        owner: (0, 0),
+        modified: 0,
+        content,
+    };
+    let entries = vec![
+        entry("", Content::Directory),
+        entry(
+            version,
+            Content::File(version.len() as u64, Hasher::of(version)),
+        ),
+    ];
+    let manifest = Manifest::try_from(entries.clone()).ok()?;
+    let id = manifest.id(challenge.salt);
+    for wanted in upload {
+        let delta = Delta {
+            source: wanted.source.clone(),
+            base: None,
+            node: None,
+            removed: [].into(),
+            changed: entries.clone(),
+        };
+        let head = json!(delta).to_string();
+        let body = Bytes::from(
+            [
+                &(head.len() as u64).to_be_bytes(),
+                head.as_bytes(),
+                version.as_bytes(),
+            ]
+            .concat(),
+        );
+        client
+            .send_bytes(Method::PUT, &format!("{UPLOADS}/{id}"), body, None)
+            .await
+            .is(204)
+            .then_some(())?;
+        report.uploads.insert(
+            wanted.source,
+            Version {
+                id,
+                totals: manifest.totals(),
+                stamp: None,
+            },
+        );
+    }
+    Some(())
+}
