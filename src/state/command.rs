@@ -615,7 +615,6 @@ impl Command {
             Self::StepUpload { .. } | Self::SetWrittenFile { .. } => UPLOADS,
             Self::Reserve(new) if new.if_lost.has_files => UPLOADS,
             Self::SetPolicy(policy) if policy.has_upload_settings() => UPLOADS,
-            Self::InitCluster { settings, .. } if settings.policy.has_upload_settings() => UPLOADS,
             Self::ConfirmMove { .. } | Self::CancelMove { .. } | Self::ForgetReplaced { .. } => {
                 SAFE_MOVES
             }
