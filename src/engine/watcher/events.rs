@@ -8,6 +8,7 @@ use api_compat::extensions::client_files::COPY_PREFIX;
 use api_compat::extensions::internal_objects::{
     SWITCH_IMAGE_PREFIX, is_switch_event, may_be_helper_event,
 };
+use api_compat::extensions::labels::PLACEHOLDER_IMAGE;
 use api_compat::json::edit::Edit;
 use api_compat::json::view::Malformed;
 use api_compat::swarm::task_files;
@@ -82,12 +83,12 @@ impl Watcher {
         may_be_helper_event(event) && !event.actor.parse().is_ok_and(is_known)
     }
 
-    /// Publishes an event to clients, unless it concerns a switch or a hidden volume.
+    /// Publishes an event to clients, unless it concerns a switch, or a hidden volume or image.
     fn publish_event(&mut self, event: &Event<'_>) {
         let is_of_files = event.kind == "volume"
             && (task_files::task_of(&event.actor).is_some()
                 || event.actor.starts_with(COPY_PREFIX));
-        if is_of_files || self.is_of_switch(event) {
+        if is_of_files || self.is_of_switch(event) || self.is_of_empty_image(event) {
             return;
         }
         let at = event.time_nanos;
@@ -150,6 +151,20 @@ impl Watcher {
             "image" => [name, &*event.actor]
                 .iter()
                 .any(|name| name.starts_with(SWITCH_IMAGE_PREFIX)),
+            _ => false,
+        }
+    }
+
+    /// Returns true for the import and deletion of an empty image. Only the import has its label.
+    fn is_of_empty_image(&mut self, event: &Event<'_>) -> bool {
+        const REMEMBERED: usize = 256;
+        match (&*event.kind, &*event.action) {
+            ("image", "import") if event.attribute(PLACEHOLDER_IMAGE).is_some() => {
+                self.empty_images.push_front(event.actor.to_string());
+                self.empty_images.truncate(REMEMBERED);
+                true
+            }
+            ("image", "delete") => self.empty_images.iter().any(|id| *id == event.actor),
             _ => false,
         }
     }
