@@ -168,12 +168,21 @@ fn data(lab: &Lab) -> Result<()> {
     for path in ["data/sub/seed", "data/old", "state"] {
         project.write(path, "1")?;
     }
+    let began = crate::now();
     contains(&up(&project)?, "./new is stored in volume")?;
     project.write("data/sub/seed", "2")?;
     fs::remove_file(project.dir().join("data/old"))?;
     up(&project)?;
     cluster.ok("exec kept-db-1 sh -c 'test ! -e /data/old && printf w | tee -a /data/sub/seed /new/file /state'")?;
     cluster.assert_output("exec kept-reader-1 cat /sub/seed", "2w")?;
+    cluster.assert_output("run --rm --volumes-from kept-reader-1 busybox sh -c 'cat /sub/seed; ls /.flotilla/*/content'", "2w")?;
+    cluster.assert_output(
+        &format!(
+            "events -f type=image --since {began} --until {}",
+            crate::now()
+        ),
+        "",
+    )?;
     for path in ["data/sub/seed", "state"] {
         project.write(path, "3")?;
     }

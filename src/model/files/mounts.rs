@@ -205,10 +205,10 @@ pub fn with_node_paths(
             file.subpath(),
             file.target
         )));
-        // Hides the rest of the directory.
-        let cover = json!({"Type": "tmpfs", "Target": format!("{}/content", file.volume_target()), "ReadOnly": true});
-        if !mounts.contains(&cover) {
-            mounts.push(cover);
+        // Hides the rest of the directory. With a tmpfs mount, engines would reject `--volumes-from`.
+        let cover = json!(format!("{root}.empty:{}/content:ro", file.volume_target()));
+        if !binds.contains(&cover) {
+            binds.push(cover);
         }
     }
     let mut body = Body::parse(body)?;
