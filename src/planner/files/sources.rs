@@ -115,9 +115,13 @@ impl Facts<'_> {
                 }
             } else if let Err(error) = self.plan_missing(bind, survey, &mut plan) {
                 let is_unusable = matches!(self.kind(&bind.source), Some(SourceKind::Unusable(_)));
-                if !self.is_single_node || !bind.creates_source || is_unusable {
+                if !self.is_single_node
+                    || is_unusable
+                    || (!bind.creates_source && self.project.is_some())
+                {
                     return Err(error);
                 }
+                // The engine creates the path, or rejects it in its own words.
                 plan.warnings
                     .push(format!("an empty directory is created on the node, and is mounted until you remove it there: {}", error.message));
                 plan.created.push(bind.clone());
@@ -221,7 +225,9 @@ impl Facts<'_> {
         let beside = survey.pin(&self.anchor(source));
         let is_served = match self.kind(source) {
             // On a node, it would make the client's directory look like one of that node.
-            Some(Kind::Missing(_)) => beside.is_none(),
+            Some(Kind::Missing(_)) => {
+                beside.is_none() && (is_clients || self.may_be_clients(source))
+            }
             Some(Kind::EmptyDirectory) => is_clients || !bind.creates_source,
             _ => self.client_has(source),
         };

@@ -131,6 +131,7 @@ fn the_clients_path_decides_the_storage() {
         ("/mnt/media:/x", Directory, "error: outside the project"),
         ("/mnt/media:/x", EmptyDirectory, "created"),
         ("/root/a:/x", Inaccessible, "created"),
+        ("/media/a:/x", missing("/media"), "created"),
         ("/home/q/a:/x", Inaccessible, "error: Permission denied"),
         ("/dev/dri:/x", missing("/srv"), "error: no reachable node"),
     ] {
