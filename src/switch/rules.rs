@@ -224,6 +224,7 @@ mod tests {
             own_servers: vec![],
             with_egress: None,
             service_block: Some("10.99.0.0/24".parse().expect("a block")),
+            encryption: None,
             virtual_addresses: vec![],
             resolution: None,
         }

@@ -84,6 +84,7 @@ impl<'lab> Joined<'lab> {
             own_servers: vec![],
             with_egress: None,
             service_block: None,
+            encryption: None,
             virtual_addresses: vec![],
             resolution: None,
         });

@@ -143,6 +143,7 @@ mod tests {
             own_servers: vec![],
             with_egress: None,
             service_block: None,
+            encryption: None,
             virtual_addresses: vec![],
             resolution: None,
         }

@@ -351,6 +351,7 @@ pub fn configuration_without_members(
         with_egress: is_internal(network)
             .then(|| addresses(&|one| is_here(one) && has_egress(view, one))),
         service_block: Some(division.services()),
+        encryption: None,
         virtual_addresses: Vec::new(),
         resolution: None,
     })

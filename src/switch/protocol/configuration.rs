@@ -11,10 +11,13 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::tunnel::Encryption;
 use crate::{Resolution, Subnet};
 
-/// The newest format of [`Configuration`] that this version understands.
+/// The format of a plain network's [`Configuration`].
 pub const FORMAT: u32 = 1;
+/// The format of an encrypted network's, and the newest. An older switch would send its traffic in clear text.
+pub const ENCRYPTED_FORMAT: u32 = 2;
 /// The environment variable that holds the initial configuration.
 pub const VARIABLE: &str = "FLOTILLA_SWITCH";
 /// The maximum number of guest and departed addresses. The kernel's classifier holds about 2,000 rules.
@@ -68,14 +71,17 @@ pub struct Configuration {
     /// How to resolve names for each container of this node. An older manager does not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolution: Option<Resolution>,
+    /// Set for an encrypted network, which uses the node's tunnel instead of VXLAN.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<Encryption>,
 }
 
 impl Configuration {
     /// Returns an error if this version of the switch cannot apply the configuration.
     pub fn check(&self) -> Result<(), String> {
-        if self.format > FORMAT {
+        if self.format > ENCRYPTED_FORMAT {
             return Err(format!(
-                "the configuration has format {}, but this switch supports {FORMAT}: recreate the switch",
+                "the configuration has format {}, but this switch supports {ENCRYPTED_FORMAT}: recreate the switch",
                 self.format
             ));
         }
@@ -279,7 +285,7 @@ mod tests {
     #[test]
     fn newer_or_oversized_configuration_is_rejected() {
         let newer = Configuration {
-            format: FORMAT + 1,
+            format: ENCRYPTED_FORMAT + 1,
             ..minimal()
         };
         assert!(newer.check().is_err());

@@ -1,9 +1,11 @@
 //! The messages and constants that a manager shares with the overlay switch. Start at [`configuration`].
 
+pub mod agent;
 pub mod clients;
 pub mod configuration;
 pub mod port_check;
 pub mod subnet;
+pub mod tunnel;
 
 pub use clients::{Client, Resolution, SingleLabels, Upstream, Zone};
 pub use configuration::{

@@ -1,0 +1,27 @@
+//! JSON files in the working directory, which is the root of the agent's container.
+//!
+//! **Invariant**: after a power cut, a file has either its old or its new content.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// Reads a file. Returns `None` if it is missing or damaged.
+pub fn load<T: DeserializeOwned>(name: &str) -> Option<T> {
+    serde_json::from_slice(&fs::read(name).ok()?).ok()
+}
+
+/// Replaces a file durably. Only its owner can read it.
+pub fn save(name: &str, value: &impl Serialize) -> io::Result<()> {
+    let new = format!("{name}.new");
+    let mut options = File::options();
+    options.write(true).create(true).truncate(true).mode(0o600);
+    let mut file = options.open(&new)?;
+    file.write_all(&serde_json::to_vec(value)?)?;
+    file.sync_all()?;
+    fs::rename(new, name)?;
+    File::open(".")?.sync_all()
+}
