@@ -7,7 +7,7 @@ use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use flotilla_switch_protocol::agent::{Desired, Phase, Report, Request};
+use flotilla_switch_protocol::agent::{Desired, Partial as _, Phase, Report, Request};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::net::SocketAddrUnix;
@@ -106,9 +106,12 @@ impl<A: Agent> Daemon<A> {
 
     fn handle(&mut self, line: &[u8]) {
         // An invalid line is the remainder of a broken connection. The report shows that it had no effect.
-        if let Ok(Request::Configure(new)) = serde_json::from_slice(line)
+        if let Ok(Request::<A::Configuration>::Configure(mut new)) = serde_json::from_slice(line)
             && new.revision >= self.revision()
         {
+            if let Some(previous) = &self.desired {
+                new.configuration.fill_from(&previous.configuration);
+            }
             if let Some(agent) = &mut self.agent {
                 agent.configure(&new.configuration);
             }

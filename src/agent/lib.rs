@@ -19,7 +19,7 @@ use std::io::{self, Write as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 
-use flotilla_switch_protocol::agent::Kind;
+use flotilla_switch_protocol::agent::{Kind, Partial};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -30,7 +30,7 @@ pub trait Agent: Sized {
     /// Its kind.
     const KIND: Kind;
     /// The configuration that managers send.
-    type Configuration: Serialize + DeserializeOwned;
+    type Configuration: Partial + Serialize + DeserializeOwned;
     /// The status that it reports.
     type Status: Serialize;
 

@@ -1,6 +1,6 @@
 //! Builds the switch (`src/switch`) for `switch_image.rs` to embed.
 //!
-//! The switch runs in an otherwise empty container, so it is linked statically and optimised for size. That takes a
+//! The switch runs in an otherwise empty container, so it is linked statically and always optimised. That takes a
 //! separate profile and an explicit `--target`, because static linking flags would break procedural macros.
 //!
 //! The target of the outer build is always embedded, so no extra toolchain is needed. Release builds add the other
@@ -18,6 +18,9 @@ fn main() {
     for path in [
         "build.rs",
         "../switch",
+        "../agent",
+        "../balancer",
+        "../tunnel",
         "../../Cargo.toml",
         "../../Cargo.lock",
     ] {

@@ -8,11 +8,13 @@ use tracing::level_filters::LevelFilter;
 const CRATES: &[(&str, &str)] = &[
     ("app", "app"),
     ("balance", "ingress"),
+    ("balance", "balancer"),
     ("cli", "cli"),
     ("control", "control"),
     ("dashboard", "dashboard"),
     ("engine", "engine"),
     ("ingress", "ingress"),
+    ("ingress", "balancer"),
     ("managers", "peers"),
     ("model", "model"),
     ("peers", "peers"),
@@ -144,9 +146,12 @@ mod tests {
             ),
             (
                 "info,flotilla::balance::tcp=debug",
-                "info,flotilla_ingress=debug",
+                "info,flotilla_balancer=debug,flotilla_ingress=debug",
             ),
-            ("flotilla::balance::tcp", "flotilla_ingress=trace"),
+            (
+                "flotilla::balance::tcp",
+                "flotilla_balancer=trace,flotilla_ingress=trace",
+            ),
             ("flotilla::balance::tcp=warn,info", "info"),
             ("info,flotilla::metrics=off", "info"),
             (

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use flotilla_control::{Manager, ReplicatedTlsFiles};
 use flotilla_engine::Fleet;
-use flotilla_ingress::IngressServer;
+use flotilla_ingress::{IngressServer, Scope};
 use flotilla_model::encryption::Seal;
 use flotilla_model::policy_settings::set_policy;
 use flotilla_model::{Endpoint, Serial};
@@ -108,6 +108,10 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
         prefix_names: config.names == Names::Node,
         configured_names: config.configured_names(),
         switch_images,
+        has_ingress: config.entry_point != Scope::Off
+            && config
+                .entry_point_address
+                .is_none_or(|it| it.is_unspecified()),
     };
     let log = flotilla_control::Log {
         store: data.store,
@@ -223,8 +227,8 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
 /// Applies the configured settings and engines if this is the only manager. Several managers may be configured
 /// differently, so the replicated state wins.
 async fn apply_config(config: &Config, manager: &Arc<Manager>) -> Result<(), Error> {
-    let before = manager.cluster().policy();
-    let mut policy = before;
+    let before = manager.cluster().policy().clone();
+    let mut policy = before.clone();
     for (key, text) in &config.policy {
         set_policy(&mut policy, key, text).map_err(Error::Setting)?;
     }

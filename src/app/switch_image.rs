@@ -31,7 +31,8 @@ mod tests {
     #[test]
     fn switch_is_small_and_static() {
         assert_eq!(&PROGRAM[..4], b"\x7fELF");
-        assert!(PROGRAM.len() < 2 << 20, "{} bytes", PROGRAM.len());
+        // Most of it is the ingress, with TLS and HTTP/2.
+        assert!(PROGRAM.len() < 6 << 20, "{} bytes", PROGRAM.len());
         let interpreter = b"/ld-linux";
         let mut windows = PROGRAM.windows(interpreter.len());
         assert!(

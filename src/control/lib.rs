@@ -16,10 +16,12 @@
 //! | `containers/` | [`Containers`] | container creation and lifecycle |
 //! | `services/` | [`Services`] | services, tasks, secrets and configs |
 //! | `autoscaling/` | [`Autoscaler`] | replica counts |
+//! | `agents/` | [`Agents`] | the ingress and the tunnel on nodes |
 //! | `rescheduling/` | [`Rescheduler`] | failover, drains, rebalancing and volume moves |
 //!
 //! **Invariant**: a reservation is committed before any request to create, rename or start its container is sent.
 
+mod agents;
 mod autoscaling;
 mod cleanup;
 mod containers;
@@ -37,6 +39,7 @@ mod rescheduling;
 mod services;
 mod volumes;
 
+pub use crate::agents::Agents;
 pub use crate::autoscaling::Autoscaler;
 pub use crate::autoscaling::{TRAFFIC_PATH, WAKE_PATH};
 pub use crate::cleanup::Cleanup;

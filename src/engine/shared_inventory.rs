@@ -43,6 +43,8 @@ impl std::fmt::Debug for Classifier {
 struct Publishers {
     changed: Mutex<Option<BTreeSet<ContainerId>>>,
     revision: watch::Sender<u64>,
+    /// Signals changes that may concern node agents.
+    routing: watch::Sender<()>,
 }
 
 impl Default for Publishers {
@@ -50,6 +52,7 @@ impl Default for Publishers {
         Self {
             changed: Mutex::default(),
             revision: watch::Sender::new(0),
+            routing: watch::Sender::new(()),
         }
     }
 }
@@ -71,6 +74,11 @@ impl SharedInventory {
     /// Locks the inventory for one decision.
     pub fn read(&self) -> RwLockReadGuard<'_, Inventory> {
         self.inventory.read_recursive()
+    }
+
+    /// Subscribes to changes of tasks, overlay members, switches and agents.
+    pub fn follow_routing(&self) -> watch::Receiver<()> {
+        self.publishers.routing.subscribe()
     }
 
     /// Returns the changes that the scheduler and reconciliation depend on.
@@ -167,7 +175,7 @@ impl SharedInventory {
     /// Records a container's observed state.
     pub fn put(&self, container: Container) {
         let id = container.id;
-        if container.switch_of.is_some() {
+        if container.is_data_plane() {
             let switch = Arc::new(container);
             self.inventory.write().switches.put(Arc::clone(&switch));
             return self.note_switch(&switch);
@@ -190,6 +198,7 @@ impl SharedInventory {
     fn mark_keys<'a>(&self, changed: impl IntoIterator<Item = &'a Arc<Container>>) {
         let mut keys = BTreeSet::new();
         for container in changed {
+            self.note_if_routed(container);
             keys.extend(overlay_keys(container));
             match container.request {
                 Some(_) => drop(keys.insert(Key::Container(container.id))),
@@ -202,7 +211,14 @@ impl SharedInventory {
         self.changes.mark_keys(keys);
     }
 
+    fn note_if_routed(&self, container: &Container) {
+        if container.ingress.is_some() || !container.overlay_memberships.is_empty() {
+            self.publishers.routing.send_replace(());
+        }
+    }
+
     fn note_switch(&self, switch: &Container) {
+        self.publishers.routing.send_replace(());
         let network = switch.switch_of.map(Key::Network);
         let node = Key::Node(switch.host.id);
         self.changes.mark_keys(network.into_iter().chain([node]));
@@ -235,6 +251,7 @@ impl SharedInventory {
         self.changes.mark_keys([Key::Container(*id)]);
         if let Some(gone) = &gone {
             self.note_if_unmanaged(gone);
+            self.note_if_routed(gone);
             if !gone.networks.is_empty() || gone.superseded.is_some() {
                 let node = Key::Node(gone.host.id);
                 self.changes.mark_keys(overlay_keys(gone).chain([node]));
@@ -249,7 +266,7 @@ impl SharedInventory {
     pub fn replace_node(&self, node: NodeId, containers: Vec<Container>) {
         let (switches, containers): (Vec<_>, Vec<_>) = containers
             .into_iter()
-            .partition(|container| container.switch_of.is_some());
+            .partition(|container| container.is_data_plane());
         let switches = switches.into_iter().map(Arc::new).collect();
         self.inventory.write().switches.replace(node, switches);
         let containers = containers.into_iter();
@@ -280,6 +297,7 @@ impl SharedInventory {
         let before = before.iter().filter(|c| publishes(c));
         publishers.extend(before.map(|container| container.id));
         self.changes.note(node);
+        self.publishers.routing.send_replace(());
         self.publishers.note(publishers);
     }
 

@@ -1,4 +1,4 @@
-//! The ingress: a TCP, UDP and HTTP load balancer for published ports, on every manager.
+//! A manager's ingress: runs the load balancer for published ports.
 //!
 //! After `docker run -p 8080:80`, port 8080 is open on the managers as well as on the container's node. This file
 //! reconciles the listeners with the observed containers and the committed [ports](flotilla_state::Cluster::ports).
@@ -6,37 +6,23 @@
 //! | module | purpose |
 //! | --- | --- |
 //! | `port_table` | port ownership and backends; pure |
-//! | `round_robin` | backend selection and ejection; pure |
-//! | `warnings` | messages about conflicting or closed ports; pure |
+//! | `routes`, `environment` | configuring and serving [`flotilla_balancer`] |
+//! | `warnings` | messages about conflicting or closed ports |
 //! | `host_ports` | ports that other programs use on the managers' machines |
-//! | `backends` | a port's backends and waiting clients |
-//! | `bind`, `local_addresses` | listening sockets; detecting the local node |
-//! | `tcp`, `splice`, `udp` | forwarding |
-//! | `keepalive`, `linger` | detecting dead peers; closing without a reset |
-//! | `services` | routing ports to services |
-//! | `web` | HTTP mode: routes, certificates, connections to tasks |
-//! | `proxy_protocol` | the PROXY protocol header; pure |
-//! | `traffic` | per-service traffic counters |
+//! | `local_addresses`, `local_agent` | detecting the local node; handing ports to its agent |
+//! | `acme` | ordering certificates |
 //!
 //! **Invariant**: the manager never listens on a port that a container of the local engine publishes, running or not,
 //! because the engine needs that port.
 
-mod backends;
-mod bind;
+mod acme;
+mod environment;
 mod host_ports;
-mod keepalive;
-mod linger;
 mod local_addresses;
+mod local_agent;
 mod port_table;
-mod proxy_protocol;
-mod round_robin;
-mod services;
-mod splice;
-mod tcp;
-mod traffic;
-mod udp;
+mod routes;
 mod warnings;
-mod web;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -44,43 +30,35 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
-use flotilla_control::{Created, InProgress, Manager};
+use flotilla_balancer::protocol::{PortId, ShortId};
+use flotilla_balancer::relay::Relay;
+use flotilla_balancer::{Balancer, bind};
+use flotilla_control::{Created, Manager};
 use flotilla_engine::Fleet;
 use flotilla_model::inventory::{Container, NodeInfo};
 use flotilla_model::{
-    ContainerId, Endpoint, NodeId, NodeName, PortClaim, PortOrigin, Protocol, PublishedPort,
-    Service, ServiceId,
+    Endpoint, NodeId, NodeName, PortClaim, PortOrigin, Protocol, PublishedPort, Service,
 };
+use flotilla_planner::routing::{self, port_id};
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::{PinnedPool, Stopping, Tasks};
+use flotilla_runtime::spawn::{Stopping, Tasks};
 use flotilla_runtime::wait::either;
 use flotilla_state::{Cluster, changes};
 use futures_util::future::BoxFuture;
 use raft_store::watch;
-use rustix::process::Resource;
-use tokio::sync::Semaphore;
 
-use self::backends::{Backends, Target};
-use self::bind::{bind_tcp, bind_udp, is_in_use};
 use self::local_addresses::resolves_locally;
-use self::services::{Publisher, proxy_protocol_of};
-use self::traffic::Counters;
 use self::warnings::{
     closed_by_networks, container_conflict, container_port_closed, explain_bind_error,
     service_conflict, service_port_closed,
 };
-use self::web::{Sites, Web};
+use crate::environment::ManagerEnvironment;
 use crate::host_ports::PeerPorts;
-use crate::port_table::{Backend, IngressPort, PortTable, Publication};
+use crate::port_table::{IngressPort, PortTable, Publication};
 
-pub use self::web::certificate_failures;
+pub use self::acme::certificate_failures;
 pub use crate::host_ports::TAKEN_PORTS_PATH;
 
-/// Maximum number of ingress connections, with two sockets each. The file descriptor limit may lower it.
-const MAX_CONNECTIONS: u64 = 32_768;
-/// File descriptors kept foreverything else: API clients, engines, the log.
-const RESERVED_FDS: u64 = 2048;
 /// How long to wait at startup until all reachable nodes are synced. Port ownership is unknown before that.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval between attempts to open a blocked port.
@@ -110,50 +88,17 @@ pub struct IngressServer {
     fleet: Arc<Fleet>,
     tasks: Tasks,
     port_table: Mutex<PortTable>,
-    listeners: tokio::sync::Mutex<BTreeMap<IngressPort, PortListener>>,
+    balancer: Balancer,
+    /// Held while a port is opened, routed or closed.
+    changing: tokio::sync::Mutex<()>,
     /// The ports on which the manager cannot listen, each with the reason.
     blocked: Mutex<BTreeMap<IngressPort, String>>,
     /// Caches whether each node is this machine.
     local_nodes: Mutex<BTreeMap<NodeId, bool>>,
     peer_ports: PeerPorts,
-    capacity: Arc<Semaphore>,
-    /// Limits the UDP flows of all ports.
-    flows: Arc<Semaphore>,
-    web: Arc<Web>,
-    counters: Mutex<BTreeMap<ServiceId, Arc<Counters>>>,
-    /// The containers that are routed to or have open connections.
-    open: InProgress<ContainerId>,
     /// The part of [`SharedInventory::published_revision`](flotilla_engine::SharedInventory::published_revision) that has been
     /// applied.
     reconciled: watch::Sender<u64>,
-}
-
-/// A port on which the manager listens.
-#[derive(Debug)]
-struct PortListener {
-    address: Option<IpAddr>,
-    upstream: Arc<Upstream>,
-    closing: watch::Sender<bool>,
-    closed: watch::Receiver<bool>,
-}
-
-/// The routing of a port, shared by its connections.
-#[derive(Debug)]
-struct Upstream {
-    /// The backends in TCP or UDP mode. Empty in HTTP mode.
-    backends: Arc<Backends>,
-    /// The services that get requests, in HTTP mode.
-    sites: ArcSwapOption<Sites>,
-    web: Arc<Web>,
-}
-
-impl PortListener {
-    /// Stops listening and waits until the port is free. Established connections stay open.
-    async fn close(mut self) {
-        self.closing.send_replace(true);
-        let _ = self.closed.wait_for(|closed| *closed).await;
-        self.upstream.sites.store(None);
-    }
 }
 
 impl IngressServer {
@@ -176,26 +121,23 @@ impl IngressServer {
             };
             (scope == Scope::All && is_in_use(address, protocol, number)) || is_used_on_peer()
         });
+        let environment = ManagerEnvironment {
+            manager: Arc::clone(&manager),
+            fleet: Arc::clone(&fleet),
+        };
+        let relay = Relay::new(&manager.agents.relay_seed()).expect("any 32 bytes are a seed");
         let entry = Arc::new(Self {
-            web: Arc::new(Web {
-                manager: Arc::clone(&manager),
-                capacity: Arc::new(Semaphore::new(connections())),
-                workers: PinnedPool::default(),
-            }),
-            counters: Mutex::default(),
+            balancer: Balancer::new(Arc::new(environment), Arc::new(relay)),
             scope,
             address,
             manager,
             fleet,
             tasks,
             port_table: Mutex::default(),
-            listeners: tokio::sync::Mutex::default(),
+            changing: tokio::sync::Mutex::default(),
             blocked: Mutex::default(),
             local_nodes: Mutex::default(),
             peer_ports,
-            capacity: Arc::new(Semaphore::new(connections())),
-            flows: Arc::new(Semaphore::new(connections().min(udp::MAX_FLOWS))),
-            open: InProgress::default(),
             reconciled: watch::Sender::new(0),
         });
         let of = Arc::downgrade(&entry);
@@ -204,11 +146,15 @@ impl IngressServer {
                 .map(|entry| entry.traffic())
                 .unwrap_or_default()
         });
-        let open = entry.open.clone();
+        let of = Arc::downgrade(&entry);
         entry
             .manager
             .services
-            .set_connection_check(move |container| open.contains(&container));
+            .set_connection_check(move |container| {
+                of.upgrade().is_some_and(|entry| {
+                    entry.balancer.is_in_use(ShortId::of(container.as_bytes()))
+                })
+            });
         let of = Arc::downgrade(&entry);
         entry.manager.containers.set_port_releaser(move |needed| {
             let of = of.clone();
@@ -237,7 +183,7 @@ impl IngressServer {
                 .spawn_until_stopped(tracing::info_span!("maintenance"), maintenance);
             let mut revision = self.fleet.inventory.follow_published();
             let mut commits = self.manager.watch();
-            let mut seen = Arc::default();
+            let mut seen: Arc<Cluster> = Arc::default();
             let mut retry_at = clock::deadline(RETRY_INTERVAL);
             loop {
                 let applied = *revision.borrow_and_update();
@@ -245,18 +191,15 @@ impl IngressServer {
                 let now = self.manager.cluster();
                 let mut ports = self.changed_ports();
                 ports.extend(changed_services(&seen, &now));
+                if !changes::updated_nodes(&now, &seen).is_empty() {
+                    self.update_relays();
+                }
                 seen = now;
                 for port in ports {
                     self.reconcile_port(port).await;
                 }
                 self.reconciled.send_replace(applied);
-                let is_blocked = !lock(&self.blocked).is_empty();
-                let again = async {
-                    match is_blocked {
-                        true => tokio::time::sleep_until(retry_at.into()).await,
-                        false => std::future::pending().await,
-                    }
-                };
+                let again = tokio::time::sleep_until(retry_at.into());
                 tokio::select! {
                     biased;
                     () = stopping.wait() => break,
@@ -269,9 +212,10 @@ impl IngressServer {
                     changed = commits.changed() => if changed.is_err() { break },
                 }
             }
-            let listeners = std::mem::take(&mut *self.listeners.lock().await);
-            for listener in listeners.into_values() {
-                listener.close().await;
+            let _changing = self.changing.lock().await;
+            lock(&self.blocked).clear();
+            for port in self.balancer.ports() {
+                self.balancer.close(port).await;
             }
             self.reconciled.send_replace(u64::MAX);
         })
@@ -279,7 +223,11 @@ impl IngressServer {
 
     /// Runs periodic maintenance.
     async fn maintenance(self: Arc<Self>) {
-        either(self.sweep(), web::manage_certificates(&self.manager)).await;
+        either(
+            either(self.sweep(), self.offer_ports()),
+            acme::manage_certificates(&self.manager),
+        )
+        .await;
     }
 
     /// Waits until the listeners match the container's published ports, so that a client can connect as soon as a start
@@ -320,15 +268,13 @@ impl IngressServer {
             } = claim.port;
             cluster.service_at(protocol, number).is_none()
         };
-        for claim in ports.iter().filter(is_free) {
-            let listener = self
-                .listeners
-                .lock()
-                .await
-                .remove(&IngressPort::from(&claim.port));
-            if let Some(listener) = listener {
-                listener.close().await;
-            }
+        let _changing = self.changing.lock().await;
+        let free = ports
+            .iter()
+            .filter(is_free)
+            .filter_map(|it| port_id(it.port.protocol, it.port.number));
+        for port in free.collect::<Vec<_>>() {
+            self.balancer.close(port).await;
         }
     }
 
@@ -364,7 +310,7 @@ impl IngressServer {
         Box::pin(async move {
             let listen = service.spec.entry().listen;
             let mut warnings =
-                Vec::from_iter(web::certificate_warning(&self.manager, service).await);
+                Vec::from_iter(warnings::certificate_warning(&self.manager, service).await);
             if let Ok(spec) = service.spec.read() {
                 warnings.extend(closed_by_networks(&self.manager.cluster(), &spec));
             }
@@ -406,16 +352,28 @@ impl IngressServer {
         wanted: Option<IpAddr>,
     ) -> Result<(), String> {
         let address = self.address_for(wanted)?;
-        let listeners = self.listeners.lock().await;
-        if listeners.contains_key(&port) {
+        let _changing = self.changing.lock().await;
+        let Some(id) = port_id(port.protocol, port.number).filter(|id| !self.balancer.is_open(*id))
+        else {
             return Ok(());
-        }
-        self.check_port_free(port).await?;
-        let bound = match port.protocol {
-            Protocol::Udp => bind_udp(address, port.number).map(drop),
-            _ => bind_tcp(address, port.number).map(drop),
         };
-        bound.map_err(|error| explain_bind_error(&error, address))
+        self.check_port_free(port).await?;
+        bind::check(address, id)
+            .or_else(|error| self.explain(port, address, &error).map_or(Ok(()), Err))
+    }
+
+    /// Explains a failed bind. Returns `None` if the agent of this host serves the port instead.
+    fn explain(
+        &self,
+        port: IngressPort,
+        address: Option<IpAddr>,
+        error: &io::Error,
+    ) -> Option<String> {
+        let is_expected = matches!(
+            error.kind(),
+            io::ErrorKind::AddrInUse | io::ErrorKind::PermissionDenied
+        ) && self.is_left_to_agent(port);
+        (!is_expected).then(|| explain_bind_error(error, address))
     }
 
     /// Applies the latest changes of published ports. Returns the affected ports.
@@ -433,48 +391,28 @@ impl IngressServer {
     /// Opens, updates or closes a port's listener to match the port table. Holds the lock throughout, so a later call
     /// never uses older data.
     async fn reconcile_port(&self, port: IngressPort) {
-        let mut listeners = self.listeners.lock().await;
-        let outcome = self.listen(&mut listeners, port).await;
-        if outcome != Ok(true)
-            && let Some(listener) = listeners.remove(&port)
-        {
-            listener.close().await;
-        }
-        match outcome {
-            Ok(_) => drop(lock(&self.blocked).remove(&port)),
+        let Some(id) = port_id(port.protocol, port.number) else {
+            return;
+        };
+        let _changing = self.changing.lock().await;
+        match self.route(port, id).await {
+            Ok(Some(address)) => return self.open(port, id, address),
+            Ok(None) => drop(lock(&self.blocked).remove(&port)),
             Err(why) => self.note_blocked(port, &why),
         }
+        self.balancer.close(id).await;
     }
 
-    /// Opens or updates a port's listener. Returns false if it is not needed, or the reason if it cannot be opened.
-    async fn listen(
-        &self,
-        listeners: &mut BTreeMap<IngressPort, PortListener>,
-        port: IngressPort,
-    ) -> Result<bool, String> {
-        let publishers = self.publishers(port);
-        // Tasks of a removed service do not keep a port open, since the service defines its address and routes.
-        if publishers.is_empty() && !lock(&self.port_table).is_owned_by_containers(port) {
-            return Ok(false);
+    fn open(&self, port: IngressPort, id: PortId, address: Option<IpAddr>) {
+        match self
+            .balancer
+            .open(id, None)
+            .map_err(|error| self.explain(port, address, &error))
+        {
+            Ok(()) => drop(lock(&self.blocked).remove(&port)),
+            Err(Some(why)) => self.note_blocked(port, &why),
+            Err(None) => drop(lock(&self.blocked).insert(port, String::new())),
         }
-        self.check_port_free(port).await?;
-        let address = match publishers.first() {
-            Some(first) => self.address_for(first.spec.listen)?,
-            None => self.address,
-        };
-        if let Some(listener) = listeners.get(&port).filter(|one| one.address == address) {
-            self.route(port, &listener.upstream, publishers);
-            return Ok(true);
-        }
-        if let Some(elsewhere) = listeners.remove(&port) {
-            elsewhere.close().await;
-        }
-        let opened = self.open(port, address, publishers);
-        listeners.insert(
-            port,
-            opened.map_err(|error| explain_bind_error(&error, address))?,
-        );
-        Ok(true)
     }
 
     fn note_blocked(&self, port: IngressPort, why: &str) {
@@ -508,71 +446,6 @@ impl IngressServer {
             }
         }
         Ok(())
-    }
-
-    fn targets(&self, backends: &[Backend]) -> Vec<Target> {
-        let found = backends.iter().filter_map(|backend| {
-            let host = self.fleet.host(&backend.node)?;
-            let address = node_address(&host.info).into();
-            // Mark before reading the state, so that no mark can appear after a stopping task was seen without one.
-            let open = Arc::new(self.open.mark(backend.container));
-            let cluster = self.manager.cluster();
-            let takes_clients =
-                || backend.is_healthy && cluster.accepts_connections(backend.container);
-            (!backend.is_task || takes_clients()).then(|| Target {
-                backend: *backend,
-                host,
-                address,
-                proxy_protocol: proxy_protocol_of(&cluster, backend.container),
-                idle: Arc::default(),
-                _open: open,
-            })
-        });
-        found.collect()
-    }
-
-    fn open(
-        &self,
-        port: IngressPort,
-        address: Option<IpAddr>,
-        publishers: Vec<Publisher>,
-    ) -> io::Result<PortListener> {
-        let upstream = Arc::new(Upstream {
-            backends: Arc::default(),
-            sites: ArcSwapOption::empty(),
-            web: Arc::clone(&self.web),
-        });
-        self.route(port, &upstream, publishers);
-        let (closing, closed) = (watch::Sender::new(false), watch::Sender::new(false));
-        let listener = PortListener {
-            address,
-            upstream: Arc::clone(&upstream),
-            closed: closed.subscribe(),
-            closing,
-        };
-        let closing = listener.closing.subscribe();
-        let span = tracing::info_span!("entry", port = port.number, protocol = %port.protocol);
-        match port.protocol {
-            Protocol::Udp => {
-                let socket = udp::PortSocket::new(bind_udp(address, port.number)?)?;
-                let (backends, flows) = (Arc::clone(&upstream.backends), Arc::clone(&self.flows));
-                self.tasks.spawn(span, async move {
-                    udp::serve(port, socket, backends, flows, closing).await;
-                    closed.send_replace(true);
-                });
-            }
-            _ => {
-                let listener = bind_tcp(address, port.number)?;
-                let capacity = Arc::clone(&self.capacity);
-                let metrics = Arc::clone(&self.manager.metrics);
-                self.tasks.spawn(span, async move {
-                    tcp::serve(port, listener, upstream, capacity, metrics, closing).await;
-                    closed.send_replace(true);
-                });
-            }
-        }
-        tracing::debug!(port = port.number, protocol = %port.protocol, "listening on a published port");
-        Ok(listener)
     }
 
     /// Returns true if the managers listen on the ports of services.
@@ -631,21 +504,14 @@ fn changed_services(before: &Cluster, now: &Cluster) -> BTreeSet<IngressPort> {
     ports.collect()
 }
 
-/// Returns the connection limit that the file descriptor limit allows.
-fn connections() -> usize {
-    let limit = rustix::process::getrlimit(Resource::Nofile).current;
-    let capacity = limit.map_or(MAX_CONNECTIONS, |limit| {
-        limit.saturating_sub(RESERVED_FDS) / 2
-    });
-    usize::try_from(capacity.clamp(64, MAX_CONNECTIONS)).unwrap_or(64)
+/// Returns true if a process of this machine listens on the port.
+fn is_in_use(address: Option<IpAddr>, protocol: Protocol, number: u16) -> bool {
+    port_id(protocol, number).is_some_and(|port| bind::is_in_use(address, port))
 }
 
 /// Returns the address at which a node's published ports are reached from here.
 fn node_address(host: &NodeInfo) -> &str {
-    let given = host.address.as_deref();
-    given
-        .or_else(|| host.endpoint.published_address())
-        .unwrap_or("127.0.0.1")
+    routing::address_of(host).unwrap_or("127.0.0.1")
 }
 
 fn lock<T>(held: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -189,6 +189,15 @@ impl PortTable {
         touched
     }
 
+    /// Returns all containers that publish a port.
+    pub(crate) fn publishers(&self, port: IngressPort) -> impl Iterator<Item = ContainerId> {
+        self.ports
+            .get(&port)
+            .into_iter()
+            .flat_map(|it| &it.publishers)
+            .map(|(_, id)| *id)
+    }
+
     /// Returns the backends of a port, oldest first.
     pub(crate) fn backends(&self, port: IngressPort) -> Vec<Backend> {
         self.members(port, None)

@@ -5,9 +5,14 @@
 use std::io;
 use std::net::IpAddr;
 
+use api_compat::extensions::labels::TLS;
+use api_compat::swarm::file_spec::Kind;
+use api_compat::swarm::ingress_spec::Tls;
 use api_compat::swarm::service_spec::ServiceSpec;
+use flotilla_balancer::check_certificate;
+use flotilla_control::Manager;
 use flotilla_model::inventory::Container;
-use flotilla_model::{NodeName, PortClaim};
+use flotilla_model::{NodeName, PortClaim, Protocol, Service};
 use flotilla_planner::view::is_isolated;
 use flotilla_state::Cluster;
 
@@ -63,6 +68,27 @@ pub(super) fn closed_by_networks(cluster: &Cluster, spec: &ServiceSpec) -> Optio
          mode=ingress"
             .to_owned()
     })
+}
+
+/// Returns a warning if a service enables HTTPS but will have no certificate.
+pub(super) async fn certificate_warning(manager: &Manager, service: &Service) -> Option<String> {
+    let Tls::Secret(name) = service.spec.entry().tls? else {
+        let is_closed = service.spec.ingress(Protocol::Tcp, 80).is_none();
+        return is_closed.then(|| {
+            format!("{TLS}: the CA validates each host on port 80: publish that port too")
+        });
+    };
+    let secret = manager.cluster().file_named(Kind::Secret, &name).cloned();
+    let why = match secret {
+        Some(secret) => match manager.services.file_data(&secret).await {
+            Ok(pem) => check_certificate(&pem).err()?,
+            Err(error) => error.to_string(),
+        },
+        None => "it does not exist".to_owned(),
+    };
+    Some(format!(
+        "{TLS}: the secret {name} must have the certificates and their key, but {why}"
+    ))
 }
 
 /// Explains a failed bind.

@@ -9,6 +9,7 @@
 use std::fmt;
 
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::hkdf::{HKDF_SHA256, Prk, Salt};
 
 /// The layout of a sealed value: this byte, the nonce, the ciphertext with its tag.
 const FORMAT: u8 = 1;
@@ -25,7 +26,7 @@ pub const NONCE_BYTES: usize = NONCE_LEN;
 pub struct DecryptionError;
 
 /// Encrypts and decrypts with one key.
-pub struct Seal(LessSafeKey);
+pub struct Seal(LessSafeKey, Prk);
 
 impl fmt::Debug for Seal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -36,8 +37,20 @@ impl fmt::Debug for Seal {
 impl Seal {
     /// Creates a sealer with this key.
     pub fn new(key: &[u8; KEY_BYTES]) -> Self {
+        let root = Salt::new(HKDF_SHA256, b"flotilla derived keys").extract(key);
         let key = UnboundKey::new(&CHACHA20_POLY1305, key).expect("a key of the right length");
-        Self(LessSafeKey::new(key))
+        Self(LessSafeKey::new(key), root)
+    }
+
+    /// Derives an independent secret for a purpose. It is the same on all managers.
+    pub fn derive(&self, purpose: &[u8]) -> [u8; 32] {
+        let mut secret = [0; 32];
+        let filled = self
+            .1
+            .expand(&[purpose], HKDF_SHA256)
+            .and_then(|it| it.fill(&mut secret));
+        filled.expect("the secret has the length of the hash");
+        secret
     }
 
     /// Encrypts `plain` for `context`. `nonce` must be random, because no two values may share one under the same

@@ -51,7 +51,8 @@ pub use key::Key;
 pub use name::{Name, NameHolder, NameKind};
 pub use network::{Network, NetworkBinding, Overlay};
 pub use node::{
-    ApiRange, Availability, EngineFacts, NO_NODES, Node, NodeStatus, OLDEST_ENGINE_API, Platform,
+    ApiRange, Availability, EngineFacts, NO_NODES, Node, NodeKeys, NodeStatus, OLDEST_ENGINE_API,
+    Platform,
 };
 pub use placement::{Original, Owner, Placement, RescheduleInfo, Slot};
 pub use policy::{

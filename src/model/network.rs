@@ -43,6 +43,11 @@ pub struct Network {
 }
 
 impl Network {
+    /// Returns true for an encrypted overlay network.
+    pub fn is_encrypted(&self) -> bool {
+        self.overlay.as_ref().is_some_and(|it| it.is_encrypted)
+    }
+
     /// Returns the node that it is bound to.
     pub fn node(&self) -> Option<NodeId> {
         match self.binding {
@@ -69,6 +74,9 @@ pub struct Overlay {
     pub vni: u32,
     /// The MTU of containers, in bytes.
     pub mtu: u32,
+    /// True if it uses WireGuard instead of VXLAN.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_encrypted: bool,
     /// The number of each node that has had attached containers. It selects the node's address block, and is kept until
     /// the node leaves the cluster.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

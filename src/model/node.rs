@@ -5,6 +5,7 @@ use std::fmt;
 
 use api_compat::images::platform;
 use api_compat::protocol::version::ApiVersion;
+use flotilla_switch_protocol::agent::{Keys, Kind};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -66,6 +67,18 @@ pub struct Node {
     pub address: Option<String>,
     /// The facts that the engine last reported. `None` before the first contact.
     pub engine: Option<EngineFacts>,
+    /// The public keys of its agents.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub keys: BTreeMap<Kind, NodeKeys>,
+}
+
+/// The public keys of a node's agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeKeys {
+    /// The keys.
+    pub keys: Keys,
+    /// When the current key was recorded.
+    pub since: Timestamp,
 }
 
 /// The default for records of older versions, whose nodes have no unrecorded objects.

@@ -6,13 +6,14 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use flotilla_switch_protocol::Subnet;
+use flotilla_switch_protocol::ingress::HEALTH_PORT;
 use serde::{Deserialize, Serialize};
 
 use crate::files::Limits;
 use crate::{HostOptions, Resources};
 
 /// The cluster settings. A container's own settings take precedence.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Policy {
     /// The range for host ports that the cluster chooses.
@@ -51,6 +52,14 @@ pub struct Policy {
     pub upload_limits: Limits,
     /// The options that services may set by the label `com.flotilla.hostconfig`.
     pub service_hostconfig: HostOptions,
+    /// The constraints that select the nodes which open the ports of services. `None` selects no node.
+    pub node_ingress: Option<Vec<String>>,
+    /// The TCP port of the health URL on those nodes.
+    pub ingress_health_port: u16,
+    /// Whether new overlay networks, and the ingress's connections to tasks, are encrypted.
+    pub encryption: bool,
+    /// The lifetime of a node's WireGuard key.
+    pub key_rotation: Duration,
 }
 
 impl Default for Policy {
@@ -74,6 +83,10 @@ impl Default for Policy {
             missing_bind: MissingBind::default(),
             upload_limits: Limits::default(),
             service_hostconfig: HostOptions::default(),
+            node_ingress: None,
+            ingress_health_port: HEALTH_PORT,
+            encryption: false,
+            key_rotation: Duration::from_hours(24),
         }
     }
 }
@@ -202,11 +215,20 @@ pub enum MissingBind {
 
 impl Policy {
     /// Returns the settings of a new cluster. [`Self::default`] supplies those that an older release did not store.
-    pub fn of_new_cluster() -> Self {
+    pub fn of_new_cluster(has_ingress: bool) -> Self {
         Self {
             missing_bind: MissingBind::Auto,
+            node_ingress: has_ingress.then(Vec::new),
             ..Self::default()
         }
+    }
+
+    /// Returns true if a manager of feature level 4 would not follow these settings.
+    pub fn has_agent_settings(&self) -> bool {
+        self.node_ingress.is_some()
+            || self.encryption
+            || self.ingress_health_port != HEALTH_PORT
+            || self.key_rotation != Self::default().key_rotation
     }
 
     /// Returns true if a manager of feature level 3 would not follow these settings.

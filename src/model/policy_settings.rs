@@ -5,8 +5,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use api_compat::extensions::constraint::Constraint;
 use api_compat::extensions::values as lenient;
 use flotilla_switch_protocol::Subnet;
+use flotilla_switch_protocol::ingress::RELAY_PORT;
 use flotilla_switch_protocol::subnet::BadSubnet;
 
 use crate::parse::{decimal, keyword, read_cpus, read_duration, read_size, switch};
@@ -19,7 +21,7 @@ use crate::{
 const NONE: &str = "none";
 
 /// The names of all settings.
-pub const KEYS: [&str; 21] = [
+pub const KEYS: [&str; 25] = [
     "strategy",
     "slots",
     "reserve-cpu",
@@ -41,6 +43,10 @@ pub const KEYS: [&str; 21] = [
     "upload-max-size",
     "upload-max-files",
     "service-hostconfig",
+    "node-ingress",
+    "ingress-health-port",
+    "encryption",
+    "key-rotation",
 ];
 
 /// Changes one setting. The error describes the valid values.
@@ -70,6 +76,10 @@ pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), Stri
         "upload-max-size" => policy.upload_limits.bytes = bytes(text)?,
         "upload-max-files" => policy.upload_limits.files = files(text)?,
         "service-hostconfig" => policy.service_hostconfig = service_hostconfig(text)?,
+        "node-ingress" => policy.node_ingress = node_ingress(text)?,
+        "ingress-health-port" => policy.ingress_health_port = ingress_health_port(text)?,
+        "encryption" => policy.encryption = encryption(text)?,
+        "key-rotation" => policy.key_rotation = key_rotation(text)?,
         _ => {
             let all = KEYS.join(", ");
             return Err(format!(
@@ -124,6 +134,14 @@ pub fn format_policy(policy: &Policy) -> BTreeMap<String, String> {
         }
         .to_owned(),
         "service-hostconfig" => policy.service_hostconfig.name().to_owned(),
+        "node-ingress" => match policy.node_ingress.as_deref() {
+            None => "off".to_owned(),
+            Some([]) => "all".to_owned(),
+            Some(constraints) => constraints.join(","),
+        },
+        "ingress-health-port" => policy.ingress_health_port.to_string(),
+        "encryption" => if policy.encryption { "on" } else { "off" }.to_owned(),
+        "key-rotation" => humantime::format_duration(policy.key_rotation).to_string(),
         "upload-max-size" => memory(policy.upload_limits.bytes),
         "upload-max-files" => policy.upload_limits.files.to_string(),
         "missing-bind" => match policy.missing_bind {
@@ -174,6 +192,45 @@ fn overlay_pool(text: &str) -> Result<Subnet, String> {
             "`{text}` must be a subnet from /8 to /{SMALLEST_SUBNET}, such as 10.128.0.0/9"
         )),
     }
+}
+
+fn node_ingress(text: &str) -> Result<Option<Vec<String>>, String> {
+    const MAX_BYTES: usize = 4096;
+    if let Ok(is_on) = switch(
+        text,
+        &[("all", true), (NONE, false), ("off", false)],
+        false,
+        true,
+    ) {
+        return Ok(is_on.then(Vec::new));
+    }
+    let usage = "use all, off, or constraints such as node.labels.edge==true";
+    if text.len() > MAX_BYTES || lenient::list(text).next().is_none() {
+        return Err(format!("{usage}, of at most {MAX_BYTES} bytes"));
+    }
+    let constraints = lenient::list(text).map(|one| match Constraint::parse(one) {
+        Ok(parsed) if parsed.is_soft() => Err(format!("`{one}` is only a preference: {usage}")),
+        Ok(_) => Ok(one.to_owned()),
+        Err(error) => Err(format!("{error}: {usage}")),
+    });
+    constraints.collect::<Result<_, _>>().map(Some)
+}
+
+fn ingress_health_port(text: &str) -> Result<u16, String> {
+    let port = text
+        .parse()
+        .ok()
+        .filter(|port| ![0, RELAY_PORT].contains(port));
+    port.ok_or_else(|| format!("`{text}` must be a port from 1 to 65535, other than {RELAY_PORT}"))
+}
+
+fn encryption(text: &str) -> Result<bool, String> {
+    switch(text, &[("on", true), ("off", false)], false, true)
+}
+
+fn key_rotation(text: &str) -> Result<Duration, String> {
+    let lifetime = Some(read_duration(text)?).filter(|it| *it >= Duration::from_secs(5));
+    lifetime.ok_or_else(|| format!("{text} is too short: use 5s or more"))
 }
 
 fn network_driver(text: &str) -> Result<NetworkDriver, String> {
@@ -276,16 +333,36 @@ mod tests {
             ("node-timeout", "1m 2500ms"),
             ("rebalance", "auto"),
             ("service-hostconfig", "resources"),
+            (
+                "node-ingress",
+                " node.labels.edge == true, node.role!=manager",
+            ),
+            ("ingress-health-port", "81"),
+            ("encryption", "ON"),
+            ("key-rotation", "1h"),
             ("default-network-driver", "overlay"),
         ] {
             set_policy(&mut policy, key, text).expect(key);
         }
-        for policy in [policy, Policy::default()] {
+        for policy in [
+            policy.clone(),
+            Policy::default(),
+            Policy::of_new_cluster(true),
+        ] {
             let mut again = Policy::default();
             for (key, text) in format_policy(&policy) {
                 set_policy(&mut again, &key, &text).expect(&key);
             }
             assert_eq!(again, policy);
+        }
+        for (key, text) in [
+            ("node-ingress", ""),
+            ("node-ingress", "edge"),
+            ("node-ingress", "zone==~a"),
+            ("ingress-health-port", "4794"),
+            ("key-rotation", "1s"),
+        ] {
+            set_policy(&mut policy, key, text).expect_err(text);
         }
         let unknown = set_policy(&mut policy, "drain", "1").expect_err("not the cluster's");
         assert!(unknown.contains("use one of strategy, slots"), "{unknown}");

@@ -2,11 +2,14 @@
 //!
 //! **Invariant**: nothing here awaits, reads a clock or draws a random number.
 
+pub mod acme;
+pub mod agents;
 pub mod autoscaling;
 pub mod files;
 pub mod history;
 pub mod overlay;
 pub mod reconcile;
 pub mod requests;
+pub mod routing;
 pub mod scheduler;
 pub mod view;

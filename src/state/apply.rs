@@ -302,6 +302,7 @@ impl Cluster {
                 labels,
             } => files::label_file(self, file, version, labels),
             Command::RemoveFile { file } => files::remove_file(self, file),
+            Command::SetNodeKeys { node, kind, keys } => nodes::set_keys(self, node, kind, keys),
             Command::StepUpload { upload, step } => uploads::step(self, upload, step),
             Command::SetWrittenFile {
                 volume,

@@ -10,14 +10,14 @@ use flotilla_model::{
     ManagerId, NetworkId, NodeId, NodeName, OnNodeLoss, Overlay, Owner, Policy, PortClaim,
     RequestId, RescheduleInfo, Resources, Sealed, Serial, ServiceId, VolumeMove, VolumeSpec,
 };
+use flotilla_switch_protocol::agent::{self, Keys};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::UPLOADS;
 use crate::uploads::UploadStep;
 use crate::{
-    Authority, DeferredJob, DesiredService, MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, RestartStep,
-    SAFE_MOVES, SERVICES, ServiceChange, TLS_FILES, TaskStep,
+    AGENTS, Authority, DeferredJob, DesiredService, MOVES, NEWER_SETTINGS, NewFile, OVERLAYS,
+    RestartStep, SAFE_MOVES, SERVICES, ServiceChange, TLS_FILES, TaskStep, UPLOADS,
 };
 
 /// A change proposed by the leader. The command or its envelope carries all timestamps and new IDs. Every command is
@@ -34,6 +34,15 @@ pub enum Command {
     },
     /// Changes the cluster settings.
     SetPolicy(Policy),
+    /// Records the public keys of a node's agent.
+    SetNodeKeys {
+        /// The node.
+        node: NodeId,
+        /// The agent.
+        kind: agent::Kind,
+        /// The keys. `None` withdraws them.
+        keys: Option<Keys>,
+    },
     /// Sets the cluster CA, unless there is one.
     InitAuthority(Authority),
     /// Records a client's certificate before the client gets it.
@@ -612,6 +621,12 @@ impl Command {
         )]
         match self {
             Self::RaiseFeatureLevel { level } => *level,
+            Self::SetNodeKeys { .. } => AGENTS,
+            Self::SetPolicy(policy) if policy.has_agent_settings() => AGENTS,
+            Self::AddNetwork {
+                overlay: Some(overlay),
+                ..
+            } if overlay.is_encrypted => AGENTS,
             Self::StepUpload { .. } | Self::SetWrittenFile { .. } => UPLOADS,
             Self::Reserve(new) if new.if_lost.has_files => UPLOADS,
             Self::SetPolicy(policy) if policy.has_upload_settings() => UPLOADS,

@@ -49,7 +49,7 @@ pub mod uploads;
 pub mod volume_moves;
 mod volumes;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use flotilla_model::files::{Origin, Upload};
 use flotilla_model::generic::{GenericCapacity, GenericRequests, GenericUsage};
@@ -71,8 +71,8 @@ pub use command::{
 };
 pub use deferred::DeferredJob;
 pub use envelope::{
-    BadEnvelope, Envelope, FEATURE_LEVEL, FORMAT, MOVES, NEWER_SETTINGS, OVERLAYS, SAFE_MOVES,
-    SERVICES, TLS_FILES, UPLOADS,
+    AGENTS, BadEnvelope, Envelope, FEATURE_LEVEL, FORMAT, MOVES, NEWER_SETTINGS, OVERLAYS,
+    SAFE_MOVES, SERVICES, TLS_FILES, UPLOADS,
 };
 pub use files::NewFile;
 pub use format1::Format1Replay;
@@ -207,10 +207,10 @@ impl Cluster {
     }
 
     /// Returns the cluster settings.
-    pub fn policy(&self) -> Policy {
+    pub fn policy(&self) -> &Policy {
+        static DEFAULT: LazyLock<Policy> = LazyLock::new(Policy::default);
         self.settings()
-            .map(|settings| settings.policy)
-            .unwrap_or_default()
+            .map_or_else(|| &*DEFAULT, |settings| &settings.policy)
     }
 
     /// Returns the feature level that every manager of the cluster understands.

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use flotilla_model::{
-    Availability, Endpoint, EngineFacts, Node, NodeId, NodeName, NodeStatus, Sealed,
+    Availability, Endpoint, EngineFacts, Node, NodeId, NodeKeys, NodeName, NodeStatus, Sealed,
 };
+use flotilla_switch_protocol::agent::{Keys, Kind};
 use jiff::Timestamp;
 
 use crate::refusal::{Change, Refusal};
@@ -48,6 +49,7 @@ pub(super) fn add_node(
         losses: 0,
         maintained_until: None,
         confirmed_lost: false,
+        keys: BTreeMap::new(),
         id,
         name,
         endpoint,
@@ -284,4 +286,23 @@ fn check_node_name(cluster: &Cluster, id: NodeId, name: &NodeName) -> Result<(),
         Some(node) if node.id != id => Err(Refusal::NodeNameTaken { name: name.clone() }),
         Some(_) | None => Ok(()),
     }
+}
+
+/// Records or withdraws the keys of an agent. Announcing the next key does not reset the age of the current one.
+pub(super) fn set_keys(
+    cluster: &mut Cluster,
+    id: NodeId,
+    kind: Kind,
+    keys: Option<Keys>,
+) -> Result<Change, Refusal> {
+    let mut node = expect_node(cluster, id)?.clone();
+    let before = node.keys.remove(&kind);
+    if let Some(keys) = keys {
+        let since = before
+            .filter(|it| it.keys.current == keys.current)
+            .map_or(cluster.now, |it| it.since);
+        node.keys.insert(kind, NodeKeys { keys, since });
+    }
+    cluster.put_node(node);
+    Ok(Change::Node(id))
 }

@@ -32,6 +32,8 @@ const FAST_RETRY_DELAY: Duration = Duration::from_millis(50);
 const FAST_RETRY_PERIOD: Duration = Duration::from_secs(5);
 /// The retry delay after that.
 const SLOW_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The same in an encrypted network, whose traffic must resume soon after the tunnel starts.
+const TUNNEL_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Runs the switch until it receives SIGTERM.
 pub fn run() -> Result<(), String> {
@@ -95,9 +97,12 @@ impl Switch {
                 .min(self.prober.due())
                 .min(self.resolver.due());
             let (ready, resolver_ready) = self.wait(terminated, due.saturating_sub(self.now()));
-            let [is_terminated, probes, requests] = ready;
+            let [is_terminated, probes, requests, tunnel] = ready;
             if is_terminated {
                 return;
+            }
+            if tunnel {
+                self.next_reconcile = Duration::ZERO;
             }
             if probes {
                 let now = self.now();
@@ -115,15 +120,19 @@ impl Switch {
         now().saturating_duration_since(self.started)
     }
 
-    /// Polls for input. Returns the readiness of the signal pipe, the probe socket and standard input, and that of the
-    /// resolver's sockets.
-    fn wait(&self, terminated: &UnixStream, timeout: Duration) -> ([bool; 3], Vec<bool>) {
+    /// Polls for input. Returns the readiness of the signal pipe, the probe socket, standard input and the connection
+    /// to the tunnel, and that of the resolver's sockets.
+    fn wait(&self, terminated: &UnixStream, timeout: Duration) -> ([bool; 4], Vec<bool>) {
         let input = io::stdin();
         // A closed input is always readable, so it is not polled.
         let requests = self.requests.is_some().then(|| input.as_fd());
-        let own = [terminated.as_fd(), self.prober.as_fd()];
-        let own: Vec<_> = own.into_iter().chain(requests).collect();
-        let all = own.iter().copied().chain(self.resolver.sockets());
+        let own = [
+            Some(terminated.as_fd()),
+            Some(self.prober.as_fd()),
+            requests,
+            self.data_plane.attachment(),
+        ];
+        let all = own.into_iter().flatten().chain(self.resolver.sockets());
         let mut sources: Vec<_> = all
             .map(|source| PollFd::from_borrowed_fd(source, PollFlags::IN))
             .collect();
@@ -131,18 +140,20 @@ impl Switch {
         // If a signal interrupts the call, nothing counts as ready and the loop polls again.
         let outcome = poll(&mut sources, timeout.as_ref());
         let is_ready = |source: &PollFd<'_>| outcome.is_ok() && !source.revents().is_empty();
-        let (own, resolver_ready) = sources.split_at(own.len());
+        let mut ready = sources.iter().map(is_ready);
         (
-            std::array::from_fn(|index| own.get(index).is_some_and(is_ready)),
-            resolver_ready.iter().map(is_ready).collect(),
+            own.map(|source| source.is_some() && ready.next() == Some(true)),
+            ready.collect(),
         )
     }
 
     /// Reconciles the data plane and reports the result.
     fn apply(&mut self, now: Duration) {
         let applied = self.data_plane.apply(&self.configuration);
-        let state = (self.configuration.revision, applied.is_ok());
-        match applied.and_then(|()| self.data_plane.apply_services(&self.configuration)) {
+        let services = self.data_plane.apply_services(&self.configuration);
+        let connected = applied.and_then(|()| self.data_plane.connect());
+        let state = (self.configuration.revision, connected.is_ok());
+        match connected.and(services) {
             Ok(()) => {
                 self.problem = None;
                 self.next_reconcile = now + RECONCILE_INTERVAL;
@@ -166,6 +177,8 @@ impl Switch {
         self.next_reconcile = now
             + if is_recent {
                 FAST_RETRY_DELAY
+            } else if self.configuration.encryption.is_some() {
+                TUNNEL_RETRY_DELAY
             } else {
                 SLOW_RETRY_DELAY
             };
@@ -236,6 +249,9 @@ impl Switch {
         match serde_json::from_slice(line) {
             Ok(SwitchRequest::Configure(new)) => match new.check() {
                 Ok(()) if new.revision < self.configuration.revision => self.report_status(),
+                Ok(()) if new.encryption.is_some() != self.configuration.encryption.is_some() => {
+                    reject("encryption cannot be turned on or off: recreate the switch".to_owned());
+                }
                 Ok(()) => {
                     save(&new);
                     self.configuration = *new;

@@ -5,9 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv4Addr;
+use std::os::fd::BorrowedFd;
 
 use rustix::io::Errno;
 
+use crate::encrypted::Tun;
 use crate::netlink::link::{self, Veth};
 use crate::netlink::tc::Filters;
 use crate::netlink::{Socket, fdb, neighbour, route};
@@ -15,14 +17,15 @@ use crate::routes::{Interface, routes};
 use crate::services::Services;
 use crate::{Configuration, Device, Problem, Subnet, rules};
 
-/// The name of the VXLAN device, in the container.
-const DEVICE: &str = "overlay0";
+/// The name of the VXLAN or TUN device, in the container.
+pub(crate) const DEVICE: &str = "overlay0";
 
 /// The kernel state that the switch manages.
 #[derive(Debug)]
 pub struct DataPlane {
     socket: Socket,
     tunnel: Option<Tunnel>,
+    tun: Option<Tun>,
     services: Services,
 }
 
@@ -57,6 +60,7 @@ impl DataPlane {
         Ok(Self {
             socket: Socket::open()?,
             tunnel: None,
+            tun: None,
             services: Services::default(),
         })
     }
@@ -66,16 +70,20 @@ impl DataPlane {
         let applied = self.try_apply(configuration);
         applied.map_err(|error| {
             self.remove();
-            classify(&error, &configuration.device)
+            match configuration.encryption {
+                Some(_) => encrypted_error(&error),
+                None => classify(&error, &configuration.device),
+            }
         })
     }
 
     /// Sets up the virtual IPs of services. The rest of the network works even if this fails.
     pub fn apply_services(&mut self, configuration: &Configuration) -> Result<(), ApplyError> {
-        let Some(tunnel) = &self.tunnel else {
-            return Ok(());
+        let devices = match (&self.tunnel, &self.tun) {
+            (Some(tunnel), _) => [tunnel.veth.index, tunnel.index],
+            (None, Some(tun)) => tun.devices(),
+            (None, None) => return Ok(()),
         };
-        let devices = [tunnel.veth.index, tunnel.index];
         let socket = &mut self.socket;
         let applied = self.services.configure(socket, devices, configuration);
         applied.map_err(|error| ApplyError {
@@ -84,16 +92,41 @@ impl DataPlane {
         })
     }
 
+    /// Connects an encrypted network to the node's tunnel. This enables IP forwarding, so the services come first.
+    pub fn connect(&mut self) -> Result<(), ApplyError> {
+        let Some(tun) = &mut self.tun else {
+            return Ok(());
+        };
+        tun.connect(&mut self.socket)
+            .map_err(|error| encrypted_error(&error))
+    }
+
+    /// Returns the connection to the node's tunnel. Call [`Self::connect`] when it is readable.
+    #[must_use]
+    pub fn attachment(&self) -> Option<BorrowedFd<'_>> {
+        self.tun.as_ref()?.attachment()
+    }
+
     /// Removes the device. The kernel would only do so some time after the container exits, and the VNI stays in use
     /// until then.
     pub fn remove(&mut self) {
-        self.tunnel = None;
+        (self.tunnel, self.tun) = (None, None);
         // Best effort.
         drop(link::remove(&mut self.socket, DEVICE));
     }
 
     fn try_apply(&mut self, configuration: &Configuration) -> io::Result<()> {
         let socket = &mut self.socket;
+        if let Some(encryption) = &configuration.encryption {
+            self.tunnel = None;
+            self.tun = Some(Tun::apply(
+                self.tun.take(),
+                socket,
+                configuration,
+                encryption.subnet,
+            )?);
+            return Ok(());
+        }
         let own = configuration.block.switch();
         let veth = link::find_veth(socket, own)?;
         let current = self.tunnel.take();
@@ -152,20 +185,13 @@ impl Tunnel {
             neighbour::remove(socket, *removed, self.index)?;
         }
         let routes = routes(configuration);
-        let ifindex = |interface: &Interface| match interface {
-            Interface::Veth => self.veth.index,
-            Interface::Vxlan => self.index,
-        };
-        for (block, interface) in &self.routes {
-            if routes.get(block) != Some(interface) {
-                route::remove(socket, *block, ifindex(interface))?;
-            }
-        }
-        for (block, interface) in &routes {
-            if self.routes.get(block) != Some(interface) {
-                route::add(socket, *block, ifindex(interface), own)?;
-            }
-        }
+        replace_routes(
+            socket,
+            &self.routes,
+            &routes,
+            [self.veth.index, self.index],
+            own,
+        )?;
         for new in switches.difference(&self.switches) {
             neighbour::add(socket, *new, self.index)?;
         }
@@ -181,6 +207,38 @@ impl Tunnel {
         (self.hosts, self.routes) = (hosts, routes);
         (self.switches, self.endpoints) = (switches, endpoints);
         Ok(())
+    }
+}
+
+/// Replaces the routes through the veth and the device to the other nodes.
+pub(crate) fn replace_routes(
+    socket: &mut Socket,
+    current: &BTreeMap<Subnet, Interface>,
+    routes: &BTreeMap<Subnet, Interface>,
+    [veth, device]: [u32; 2],
+    own: Ipv4Addr,
+) -> io::Result<()> {
+    let ifindex = |interface: &Interface| match interface {
+        Interface::Veth => veth,
+        Interface::Vxlan => device,
+    };
+    for (block, interface) in current {
+        if routes.get(block) != Some(interface) {
+            route::remove(socket, *block, ifindex(interface))?;
+        }
+    }
+    for (block, interface) in routes {
+        if current.get(block) != Some(interface) {
+            route::add(socket, *block, ifindex(interface), own)?;
+        }
+    }
+    Ok(())
+}
+
+fn encrypted_error(error: &io::Error) -> ApplyError {
+    ApplyError {
+        problem: Problem::Other,
+        message: format!("cannot connect the encrypted network: {error}"),
     }
 }
 

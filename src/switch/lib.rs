@@ -18,6 +18,7 @@
 //! | --- | --- |
 //! | [`netlink`] | Requests to the kernel |
 //! | [`data_plane`] | Reconciles devices, filters, routes and peers with the configuration |
+//! | [`encrypted`] | The TUN device that replaces VXLAN in an encrypted network |
 //! | [`services`] | Load balancing for virtual IPs |
 //! | [`resolver`], [`resolver_tcp`] | The DNS server, on UDP and on TCP |
 //! | [`forwarder`] | Forwards UDP queries to upstream servers |
@@ -34,6 +35,7 @@
 pub mod daemon;
 pub mod data_plane;
 pub mod dns;
+pub mod encrypted;
 pub mod forwarder;
 pub mod names;
 pub mod netlink;

@@ -13,7 +13,7 @@ use crate::{Configuration, Subnet};
 pub enum Interface {
     /// The veth to the node's bridge.
     Veth,
-    /// The VXLAN device to the other nodes.
+    /// The VXLAN device to the other nodes, or the TUN device that replaces it.
     Vxlan,
 }
 
@@ -31,6 +31,24 @@ pub fn routes(configuration: &Configuration) -> BTreeMap<Subnet, Interface> {
     let guests = configuration.guests.iter().map(via(Interface::Veth));
     let remote = departed.chain(members.map(via(Interface::Vxlan)));
     blocks.chain(remote).chain(guests).collect()
+}
+
+/// Returns the routes of an encrypted network. They carry the containers' packets too, and so cover all static addresses.
+#[must_use]
+pub fn encrypted_routes(configuration: &Configuration) -> BTreeMap<Subnet, Interface> {
+    let mut routes = routes(configuration);
+    for address in configuration.members.iter().map(|member| member.address) {
+        let blocks = configuration.peers.iter().map(|peer| peer.block);
+        if !blocks
+            .chain([configuration.block])
+            .any(|block| block.contains(address))
+        {
+            routes
+                .entry(Subnet::of_one(address))
+                .or_insert(Interface::Vxlan);
+        }
+    }
+    routes
 }
 
 #[cfg(test)]

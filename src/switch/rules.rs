@@ -68,6 +68,8 @@ pub enum Action {
 
 /// The offset of the source address in an IPv4 header.
 const IP_SOURCE: i32 = 12;
+/// The offset of the destination address in an IPv4 header.
+const IP_DESTINATION: i32 = 16;
 /// The offset of the sender's IP address in an ARP packet.
 const ARP_SENDER: i32 = 14;
 /// The offset of the target IP address in an ARP packet.
@@ -116,6 +118,21 @@ pub fn from_peers(configuration: &Configuration, own: Mac) -> Vec<Rule> {
     // Mirrored, because the switch itself must learn remote MAC addresses too.
     rules.push(rule(Protocol::Arp, vec![], Action::Mirror));
     rules
+}
+
+/// Returns the rules for frames from the bridge of an encrypted network.
+///
+/// The switch's network stack gets only packets for the subnet, so it cannot route any to the outside. The rest goes
+/// straight to the tunnel, which drops what is not for a remote container. That includes the frames that the bridge
+/// floods because a static address has left the node, while containers still cache its MAC address.
+#[must_use]
+pub fn encrypted(subnet: Subnet, own: Mac) -> Vec<Rule> {
+    let mut routed = keys(ETHERNET_DESTINATION, &own, &[0xff; 6]);
+    routed.extend(within(IP_DESTINATION, subnet));
+    vec![
+        rule(Protocol::Ip, routed, Action::Local),
+        rule(Protocol::Ip, vec![], Action::Redirect),
+    ]
 }
 
 /// Returns the sources that need a rule, and whether each is on this node. Exceptions come first.

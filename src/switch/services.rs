@@ -31,7 +31,7 @@ pub struct Services {
 }
 
 impl Services {
-    /// Reconciles the kernel's state with the configuration. `devices` are the veth and the VXLAN device.
+    /// Reconciles the kernel's state with the configuration. `devices` are the veth and the overlay device.
     pub fn configure(
         &mut self,
         socket: &mut Socket,
@@ -44,7 +44,11 @@ impl Services {
         }
         if !self.is_prepared {
             let source = configuration.block.service_source();
-            nftables::prepare(source)?;
+            nftables::prepare(
+                source,
+                configuration.encryption.is_some(),
+                configuration.service_block,
+            )?;
             route::add_local(socket, source)?;
             self.is_prepared = true;
         }

@@ -84,6 +84,14 @@ pub fn is_switch_event(event: &Event<'_>) -> bool {
     })
 }
 
+/// Removes the switch images from a list of images. Returns `None` if it has none.
+pub fn without_switch_images(list: &[u8]) -> Option<String> {
+    let images = View::parse(list).ok()?.elements();
+    let (hidden, shown): (Vec<_>, Vec<_>) = images.partition(|image| is_switch_image(*image));
+    let shown: Vec<_> = shown.iter().map(View::as_json).collect();
+    (!hidden.is_empty()).then(|| format!("[{}]", shown.join(",")))
+}
+
 /// Returns true for the list item of a switch image: its label is a hash, and it has no other tag than that hash.
 pub fn is_switch_image(image: View<'_>) -> bool {
     let Some(hash) = image

@@ -17,6 +17,7 @@ use crate::protocol::version::ApiVersion;
 /// The driver's name.
 pub const DRIVER: &str = "overlay";
 const MTU: &str = "com.docker.network.driver.mtu";
+const ENCRYPTED: &str = "encrypted";
 /// The first API version with a MAC address per endpoint.
 const PER_ENDPOINT_MAC_SINCE: ApiVersion = ApiVersion::new(1, 44);
 /// The prefix of `bridge` driver options.
@@ -64,6 +65,25 @@ pub fn from_swarm_scope(body: &[u8]) -> Result<Option<Vec<u8>>, ApiError> {
     Ok(Some(edit.finish()))
 }
 
+/// Returns true if a create request has the option `encrypted`. As in swarm mode, its value does not matter.
+pub fn is_encrypted(body: &[u8]) -> bool {
+    let options = View::parse(body)
+        .ok()
+        .and_then(|root| root.get_folded("Options"));
+    let mut all = options.iter().flat_map(View::members);
+    all.any(|option| option.key.trim().eq_ignore_ascii_case(ENCRYPTED))
+}
+
+/// Adds the option `encrypted` to a create request.
+pub fn with_encryption(body: &[u8]) -> Result<Vec<u8>, ApiError> {
+    let mut edit = Edit::new(body).map_err(|error| ApiError::bad_parameter(error.to_string()))?;
+    if !is_encrypted(body) {
+        let key = edit.root().member_folded("Options").map(|it| it.key);
+        edit.set(&[key.as_deref().unwrap_or("Options"), ENCRYPTED], r#""""#);
+    }
+    Ok(edit.finish())
+}
+
 /// The addressing that a client requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RequestedAddresses {
@@ -90,23 +110,14 @@ impl RequestedAddresses {
         }
         let options = root.get_folded("Options");
         let mut requested = Self::default();
-        for (name, value) in options.iter().flat_map(View::string_pairs) {
-            match &*name {
-                "encrypted" => {
-                    return Err(unsupported_option(
-                        "is not encrypted: use it on a trusted network, or encrypt the underlying network",
-                    ));
-                }
-                MTU => {
-                    let mtu = value
-                        .parse()
-                        .ok()
-                        .filter(|mtu| (576..=65_000).contains(mtu));
-                    let reason = || ApiError::bad_parameter(format!("invalid MTU: {value}"));
-                    requested.mtu = Some(mtu.ok_or_else(reason)?);
-                }
-                _ => {}
-            }
+        let pairs = options.iter().flat_map(View::string_pairs);
+        for (_, value) in pairs.filter(|(name, _)| name == MTU) {
+            let mtu = value
+                .parse()
+                .ok()
+                .filter(|mtu| (576..=65_000).contains(mtu));
+            let reason = || ApiError::bad_parameter(format!("invalid MTU: {value}"));
+            requested.mtu = Some(mtu.ok_or_else(reason)?);
         }
         requested.read_ipam(root)?;
         Ok(requested)
@@ -253,6 +264,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn encryption_can_be_added_to_any_request() {
+        assert!(is_encrypted(br#"{"Options":{"encrypted":"false"}}"#));
+        for body in ["{}", r#"{"Options":null}"#, r#"{"options":{"a":"b"}}"#] {
+            assert!(!is_encrypted(body.as_bytes()));
+            assert!(
+                is_encrypted(&with_encryption(body.as_bytes()).unwrap()),
+                "{body}"
+            );
+        }
+    }
+
+    #[test]
     fn unsupported_options_are_rejected() {
         let check = |body: &str, expected: &str| {
             let actual = match RequestedAddresses::read(body.as_bytes()) {
@@ -276,7 +299,6 @@ mod tests {
             r#"{"Options":{"com.docker.network.driver.mtu":"x"}}"#,
             "invalid MTU: x",
         );
-        check(r#"{"Options":{"encrypted":""}}"#, "is not encrypted");
         check(r#"{"EnableIPv6":true}"#, "supports only IPv4");
         check(r#"{"Ingress":true}"#, "cannot be an ingress network");
         check(r#"{"IPAM":{"Driver":"other"}}"#, "remove --ipam-driver");

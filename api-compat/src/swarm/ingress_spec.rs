@@ -150,6 +150,11 @@ impl IngressSpec {
         }
     }
 
+    /// Returns the addresses of the service's trusted proxies.
+    pub fn trusted_proxies(&self) -> &[IpNet] {
+        &self.trusted_proxies
+    }
+
     /// Returns true if this address is one of the service's trusted proxies.
     pub fn trusts(&self, address: IpAddr) -> bool {
         let mut subnets = self.trusted_proxies.iter();

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::extensions::internal_objects::is_switch_image;
+use crate::extensions::internal_objects::{is_switch_image, without_switch_images};
 use crate::json::edit::{Edit, quote};
 use crate::json::view::{Malformed, View};
 
@@ -49,6 +49,12 @@ pub fn merge(usages: &[Usage<'_>], pending: &[View<'_>]) -> Result<Vec<u8>, Malf
         );
     }
     if rest.is_empty() {
+        let images = first.body.get("Images");
+        set_list(
+            &mut edit,
+            "Images",
+            images.and_then(|it| without_switch_images(it.as_json().as_bytes())),
+        );
         return Ok(edit.finish());
     }
     for sum in ["LayersSize", "BuilderSize"] {

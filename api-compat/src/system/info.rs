@@ -241,6 +241,21 @@ pub fn for_single_engine(info: &[u8], swarm: Option<&Swarm>) -> Result<Vec<u8>, 
     Ok(edit.finish())
 }
 
+/// Subtracts 1 from a count in an engine's response for each time that `counts` names it.
+pub fn without_hidden(info: &[u8], counts: &[&str]) -> Result<Vec<u8>, Malformed> {
+    let mut edit = Edit::new(info)?;
+    for name in counts
+        .iter()
+        .copied()
+        .collect::<std::collections::BTreeSet<_>>()
+    {
+        let hidden = counts.iter().filter(|it| **it == name).count() as i64;
+        let shown = edit.root().int_of(name).saturating_sub(hidden).max(0);
+        edit.set(&[name], &shown.to_string());
+    }
+    Ok(edit.finish())
+}
+
 /// Prepends warnings to those in an engine's response.
 pub fn with_warnings(info: &[u8], warnings: &[String]) -> Result<Vec<u8>, Malformed> {
     let mut edit = Edit::new(info)?;

@@ -9,6 +9,7 @@ use flotilla_switch_protocol::{Configuration, resolv_conf};
 use serde_json::Value;
 use tokio::sync::mpsc;
 
+use crate::agents::Agent;
 use crate::health::HealthCheck;
 use crate::networks::{self, Attachment};
 use crate::ports::{self, Binding, Bound};
@@ -102,6 +103,8 @@ pub struct Container {
     pub(super) check: Option<HealthCheck>,
     /// The latest configuration, if it is a switch.
     pub configuration: Option<Box<Configuration>>,
+    /// Its state, if it is a node agent.
+    pub agent: Option<Box<Agent>>,
 }
 
 impl Container {
@@ -138,6 +141,7 @@ impl Container {
             mounts: Vec::new(),
             check: None,
             configuration: None,
+            agent: None,
         }
     }
 }
@@ -264,6 +268,7 @@ impl Engine {
             mounts,
             check: HealthCheck::read(body),
             configuration: first_configuration(body),
+            agent: Agent::of(body),
             ..Container::plain(id.clone(), state.tick())
         };
         state.insert(container);

@@ -8,6 +8,7 @@
 
 pub mod checker;
 
+pub mod agents;
 mod archives;
 mod containers;
 mod health;

@@ -26,11 +26,12 @@ impl Engine {
         }
     }
 
-    /// Returns true if the container with this ID is a switch.
+    /// Returns true if the container with this ID is a switch or an agent.
     pub fn is_switch(&self, id: &str) -> bool {
         let state = self.lock();
         let container = state.containers.get(id);
-        container.is_some_and(|container| container.configuration.is_some())
+        container
+            .is_some_and(|container| container.configuration.is_some() || container.agent.is_some())
     }
 
     /// Sends one protocol line to a switch and returns its response. `None` if the container is not a running switch or

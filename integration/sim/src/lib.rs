@@ -15,6 +15,7 @@
 //! **Invariant**: a run depends only on its seed or script. Nothing here uses the system clock or RNG, opens a socket
 //! or file, or starts a thread.
 
+mod agents;
 mod client;
 mod disk;
 mod faults;
@@ -36,6 +37,7 @@ mod uploads;
 mod user;
 mod world;
 
+pub use agents::agents_under_faults;
 pub use faults::Effect;
 pub use fuzz::FuzzTarget;
 pub use host::{Fault, Rates};

@@ -234,3 +234,17 @@ fn a_deploy_with_uploads_is_cut_short() {
     }
     assert!(step > 50, "only {step} steps");
 }
+
+/// `AGENT_SEEDS` sets the number of seeds.
+#[test]
+fn agents_converge_after_faults() {
+    let first = number("FIRST").unwrap_or(0);
+    for seed in first..first + number("AGENT_SEEDS").unwrap_or(6) {
+        let violations = simulate(flotilla_sim::agents_under_faults(seed));
+        assert!(
+            violations.is_empty(),
+            "seed {seed}: {}",
+            violations.join("\n")
+        );
+    }
+}

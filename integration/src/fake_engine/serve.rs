@@ -169,8 +169,8 @@ async fn emulate_switch(
     let (input, mut output) = tokio::io::split(stream);
     let mut lines = BufReader::new(input).lines();
     while let Some(line) = lines.next_line().await? {
-        if let Some(answer) = engine.tell_switch(&id, &line) {
-            output.write_all(format!("{answer}\n").as_bytes()).await?;
+        if let Some(answer) = engine.send_line(&id, &line) {
+            output.write_all(&answer).await?;
         }
     }
     Ok(())

@@ -66,6 +66,15 @@ impl Snapshot {
         Ok(Self { taken, running })
     }
 
+    /// Returns the number of running containers, without the cluster's own.
+    #[must_use]
+    pub fn workload_size(&self) -> usize {
+        self.running
+            .iter()
+            .filter(|it| !it.name.starts_with("flotilla-switch-"))
+            .count()
+    }
+
     /// Returns the running container with this name.
     #[must_use]
     pub fn named(&self, name: &str) -> Option<&Container> {

@@ -133,9 +133,9 @@ impl<'lab> Workload<'lab> {
             ))?;
         }
         for host in self.lab.hosts() {
-            let running = Snapshot::of([host])?.running;
+            let running = Snapshot::of([host])?;
             ensure!(
-                running.len() == CONTAINERS / HOSTS,
+                running.workload_size() == CONTAINERS / HOSTS,
                 "the workload is not spread evenly: {running:?}"
             );
         }
@@ -258,7 +258,7 @@ impl<'lab> Workload<'lab> {
         })?;
         let took = started.elapsed();
         wait::until_true("its replicas to run elsewhere", SETTLE_TIMEOUT, || {
-            Ok(Snapshot::of(others)?.running.len() == CONTAINERS)
+            Ok(Snapshot::of(others)?.workload_size() == CONTAINERS)
         })?;
         Ok(took)
     }

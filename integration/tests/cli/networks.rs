@@ -172,7 +172,7 @@ fn bad(lab: &Lab) -> Result<()> {
         );
     }
     cluster.assert_output("network ls -q --filter type=custom", "")?;
-    cluster.assert_error("network create -d overlay -o encrypted x", "encrypted")?;
+    cluster.assert_error("network create -d overlay --ipv6 x", "IPv4")?;
     cluster.assert_error(
         "network create --config-only host1/x",
         "configuration networks are not supported on a cluster endpoint",

@@ -35,6 +35,10 @@ const KEYS: [Key; policy_settings::KEYS.len()] = [
     ("upload-max-size", |from| &from.upload_max_size),
     ("upload-max-files", |from| &from.upload_max_files),
     ("service-hostconfig", |from| &from.service_hostconfig),
+    ("node-ingress", |from| &from.node_ingress),
+    ("ingress-health-port", |from| &from.ingress_health_port),
+    ("encryption", |from| &from.encryption),
+    ("key-rotation", |from| &from.key_rotation),
 ];
 
 /// Returns the configured cluster settings by name. The others keep their current values.

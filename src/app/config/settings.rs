@@ -132,6 +132,24 @@ pub struct Settings {
     /// Bind the ingress to this address, such as 127.0.0.1 [default: all addresses]
     #[arg(long, value_name = "IP")]
     pub entry_point_address: Option<String>,
+    /// Nodes that open the ports of services: `all`, `off`, or constraints such as node.labels.edge==true [default: all]
+    ///
+    /// A cluster that was created by an earlier release, or with --entry-point off or --entry-point-address, starts with off.
+    #[arg(long, value_name = "NODES")]
+    #[serde(deserialize_with = "text")]
+    pub node_ingress: Option<String>,
+    /// Port of the health URL on those nodes [default: 4795]
+    #[arg(long, value_name = "PORT")]
+    #[serde(deserialize_with = "text")]
+    pub ingress_health_port: Option<String>,
+    /// Encrypt new overlay networks, and the ingress's connections to tasks: `on` or `off` [default: off]
+    #[arg(long, value_name = "MODE")]
+    #[serde(deserialize_with = "text")]
+    pub encryption: Option<String>,
+    /// Lifetime of the nodes' WireGuard keys [default: 24h]
+    #[arg(long, value_name = "DURATION")]
+    #[serde(deserialize_with = "text")]
+    pub key_rotation: Option<String>,
 
     /// When to enable services and stacks: `on` (always) or `asked` (after `docker swarm init`) [default: asked]
     #[arg(long, value_name = "WHEN")]
@@ -338,6 +356,10 @@ impl Settings {
             upload_max_size: one("upload-max-size"),
             upload_max_files: one("upload-max-files"),
             service_hostconfig: one("service-hostconfig"),
+            node_ingress: one("node-ingress"),
+            ingress_health_port: one("ingress-health-port"),
+            encryption: one("encryption"),
+            key_rotation: one("key-rotation"),
             services: one("services"),
             strategy: one("strategy"),
             slots: one("slots"),

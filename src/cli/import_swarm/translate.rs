@@ -50,27 +50,28 @@ pub(super) fn name_of(object: &Value) -> &str {
 
 /// Translates a network. Omits the subnet, which the swarm still uses, possibly on the same hosts.
 pub(super) fn network(network: &Value) -> Result<Value, String> {
-    let why = if network["Driver"] != "overlay" {
-        "it is not an overlay network"
-    } else if network["Options"].get("encrypted").is_some() {
-        "it is encrypted, and would not be here"
-    } else {
-        let fields = [
-            "Name",
-            "Driver",
-            "Labels",
-            "Internal",
-            "Attachable",
-            "EnableIPv6",
-        ];
-        return Ok(fields
-            .into_iter()
-            .map(|key| (key, network[key].clone()))
-            .collect());
-    };
-    Err(format!(
-        "{why}; create it manually with `docker network create`"
-    ))
+    if network["Driver"] != "overlay" {
+        return Err(
+            "it is not an overlay network; create it manually with `docker network create`"
+                .to_owned(),
+        );
+    }
+    let fields = [
+        "Name",
+        "Driver",
+        "Labels",
+        "Internal",
+        "Attachable",
+        "EnableIPv6",
+    ];
+    let mut body: Value = fields
+        .into_iter()
+        .map(|key| (key, network[key].clone()))
+        .collect();
+    if network["Options"].get("encrypted").is_some() {
+        body["Options"]["encrypted"] = "".into();
+    }
+    Ok(body)
 }
 
 pub(super) fn secret(secret: &Value, data: Result<Vec<u8>, &str>) -> Result<Value, String> {
@@ -210,7 +211,8 @@ mod tests {
     fn unsupported_objects_are_rejected() {
         assert!(network(&json!({"Driver": "overlay"})).is_ok());
         assert!(network(&json!({"Driver": "macvlan"})).is_err());
-        assert!(network(&json!({"Driver": "overlay", "Options": {"encrypted": ""}})).is_err());
+        let encrypted = network(&json!({"Driver": "overlay", "Options": {"encrypted": ""}}));
+        assert_eq!(encrypted.unwrap()["Options"], json!({"encrypted": ""}));
         let template = json!({"Spec": {"Templating": {"Name": "golang"}}});
         assert!(secret(&template, Ok(b"expanded".to_vec())).is_err());
     }

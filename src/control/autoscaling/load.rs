@@ -1,4 +1,4 @@
-//! Measures a service's load: the CPU usage of its serving replicas, and its ingress traffic on all managers.
+//! Measures a service's load: the CPU usage of its serving replicas, and its ingress traffic on all managers and nodes.
 //!
 //! **Invariant**: a missing measurement is treated as a gap, never as zero.
 
@@ -70,7 +70,7 @@ impl Autoscaler {
         debug_assert!(registered.is_ok(), "callback registered twice");
     }
 
-    /// Samples the traffic on all managers. An unreachable manager is assumed to have none.
+    /// Samples the traffic on all managers and nodes. An unreachable manager is assumed to have none.
     pub(super) async fn count_clients(&self, before: Meter) -> Meter {
         let mut managers = self.core.other_managers();
         managers.retain(|manager| self.core.is_peer_active(*manager));
@@ -80,6 +80,10 @@ impl Autoscaler {
             ..Meter::default()
         };
         meter.last.retain(|manager, _| managers.contains(manager));
+        // This manager's counters include those of the nodes.
+        meter.has_gaps = tokio::time::timeout(TIMEOUT, self.core.term().agents.refresh())
+            .await
+            .is_err();
         let at = clock::instant();
         let requests: Vec<_> = managers
             .iter()

@@ -52,6 +52,13 @@ impl Containers {
         if ports.is_empty() {
             return;
         }
+        let term = self.core.term();
+        if self
+            .core
+            .view(|view| term.agents.may_hold(view, node, ports))
+        {
+            let _ = tokio::time::timeout(RELEASE_TIMEOUT, term.agents.until_updated()).await;
+        }
         let ports = ports.to_vec();
         let needed = PortRelease { node, ports };
         let Ok(body) = serde_json::to_vec(&needed).map(Bytes::from) else {

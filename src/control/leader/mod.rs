@@ -111,7 +111,7 @@ impl Core {
             cluster: settings.cluster,
             settings: flotilla_state::Settings {
                 name: settings.cluster_name,
-                policy: Policy::of_new_cluster(),
+                policy: Policy::of_new_cluster(settings.has_ingress),
             },
         };
         if core.cluster().id() != Some(settings.cluster) {
@@ -172,7 +172,7 @@ impl Core {
         let request = RequestId::from_bytes(clock::random_bytes());
         let proposal = Proposal::new(request, caller, Command::SetPolicy(policy));
         let decide = |cluster: &Arc<Cluster>| {
-            if cluster.policy() == before {
+            if *cluster.policy() == before {
                 return Ok((proposal.clone(), ()));
             }
             let why = "the settings were changed by somebody else at the same time: try again";

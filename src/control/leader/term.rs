@@ -21,6 +21,7 @@ use raft_store::{ProposeError, Store};
 use tokio::sync::Semaphore;
 
 use crate::Error;
+use crate::agents::tracker::AgentTracker;
 use crate::autoscaling::ScalingState;
 use crate::containers::spec_refresh;
 use crate::leader::attempts::Attempts;
@@ -61,6 +62,8 @@ pub(crate) struct Term {
     pub(crate) spec_refreshes: Semaphore,
     /// The overlay networks whose switches may need an update.
     pub(crate) switches: SwitchQueue,
+    /// The configurations and reports of node agents.
+    pub(crate) agents: AgentTracker,
     /// The attempts of all jobs, and the times for the next ones.
     pub(crate) attempts: Mutex<Attempts>,
     /// Tags that may still point at their former images on some nodes.
@@ -99,6 +102,7 @@ impl Term {
             queue: WorkQueue::default(),
             spec_refreshes: Semaphore::new(spec_refresh::MAX_CONCURRENCY),
             switches: SwitchQueue::default(),
+            agents: AgentTracker::default(),
             attempts: Mutex::default(),
             stale_tags: Mutex::default(),
             in_use: Mutex::default(),

@@ -17,6 +17,7 @@ use raft_store::watch;
 use tracing::info_span;
 
 use crate::Files;
+use crate::agents::Agents;
 use crate::leader::peers::Leader;
 use crate::metrics::Metrics;
 use crate::nodes::registration::FIRST_SYNC_TIMEOUT;
@@ -50,6 +51,8 @@ pub struct Manager {
     pub services: Arc<Services>,
     /// Scales services with their load.
     pub autoscaler: Arc<Autoscaler>,
+    /// Runs the ingress and the tunnel on nodes.
+    pub agents: Arc<Agents>,
     /// Moves containers and volumes to other nodes.
     pub rescheduler: Arc<Rescheduler>,
 }
@@ -75,6 +78,7 @@ impl Manager {
             );
             let services = Services::new(&core, &images, &volumes, &containers);
             let autoscaler = Autoscaler::new(&core, &services);
+            let agents = Agents::new(&core, &services, &autoscaler);
             let rescheduler = Rescheduler::new(
                 &core,
                 &nodes,
@@ -97,6 +101,7 @@ impl Manager {
                 containers,
                 services,
                 autoscaler,
+                agents,
                 rescheduler,
             }))
         })
@@ -124,6 +129,10 @@ impl Manager {
                 () = maintaining => {}
             }
         });
+        let agents = Arc::clone(&self.agents).maintain(term);
+        self.core
+            .tasks
+            .spawn_until_stopped(info_span!("agents"), agents);
     }
 
     /// Connects to the known nodes and the engines in `given`, and starts the background tasks. Returns once each
@@ -145,6 +154,7 @@ impl Manager {
             tasks.spawn_until_stopped(info_span!("host checks"), nodes().check_hosts());
             let watching = Arc::clone(&self.networks).watch_networks();
             tasks.spawn_until_stopped(info_span!("networks"), watching);
+            tasks.spawn_until_stopped(info_span!("agents"), Arc::clone(&self.agents).watch());
             let hosts = self.core.fleet.hosts();
             let listed = hosts.values().filter(|host| host.is_up());
             let listed = listed.map(|host| host.until_synced());

@@ -137,12 +137,12 @@ impl Metrics {
     }
 
     /// Counts a connection that the ingress has routed to a container.
-    pub fn connected(&self) -> OpenConnection<'_> {
+    pub fn connected(&self) -> OpenConnection {
         self.connections
             .get_or_create(&[("outcome", "connected")])
             .inc();
         self.open_connections.inc();
-        OpenConnection(&self.open_connections)
+        OpenConnection(self.open_connections.clone())
     }
 
     /// Counts a connection that no container accepted.
@@ -171,9 +171,9 @@ pub struct Commit {
 
 /// Counts a connection as open until it is dropped.
 #[derive(Debug)]
-pub struct OpenConnection<'a>(&'a Gauge);
+pub struct OpenConnection(Gauge);
 
-impl Drop for OpenConnection<'_> {
+impl Drop for OpenConnection {
     fn drop(&mut self) {
         self.0.dec();
     }

@@ -11,7 +11,9 @@ use std::time::Duration;
 use flotilla_engine::Host;
 use flotilla_model::admin_api::NetworkCheck;
 use flotilla_model::{ContainerId, Network};
+use flotilla_planner::agents::problems::diagnose_tunnels;
 use flotilla_planner::overlay::protocol::SwitchRequest;
+use flotilla_planner::overlay::protocol::agent::Kind;
 use flotilla_planner::overlay::{SwitchStatus, problems, warnings};
 use flotilla_planner::view::{Switches, overlay};
 use flotilla_runtime::clock;
@@ -20,6 +22,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 
 use super::Networks;
+use crate::agents::queries::newest_reports;
 
 /// The interval between rounds.
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
@@ -42,6 +45,7 @@ impl Networks {
         let vni = network.overlay.as_ref()?.vni;
         let mut is_blocked = false;
         let Switches { mut check, running } = self.core.view(|view| view.switches_of(network))?;
+        let nodes = running.iter().map(|(node, _)| *node).collect();
         let running = running.into_iter();
         let requests: Vec<_> = running
             .filter_map(|(node, switch)| Some(request_report(self.core.fleet.host(&node)?, switch)))
@@ -59,6 +63,17 @@ impl Networks {
         let failed = self.failed_redirects(network.id);
         check.without_names = self.core.view(|view| view.without_names(&failed));
         check.problems = problems(&check);
+        if network.is_encrypted() {
+            let reports = newest_reports(&self.core, Kind::Tunnel, nodes)
+                .await
+                .into_iter();
+            let reports = self.core.view(|view| {
+                reports
+                    .filter_map(|(node, it)| Some((view.node_name(node), it?)))
+                    .collect()
+            });
+            diagnose_tunnels(&mut check, &reports);
+        }
         Some((check, is_blocked.then_some(vni)))
     }
 

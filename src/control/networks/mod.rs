@@ -42,6 +42,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use self::overlay::{import_image, prune_images};
 use flotilla_engine::Host;
 use flotilla_model::inventory::Container;
 use flotilla_model::{Caller, Key, Network, NetworkId, NodeId, Placement, RequestId};

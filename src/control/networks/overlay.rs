@@ -33,6 +33,8 @@ use crate::job_error::{JobError, log_if_failed};
 
 /// Timeout for a started switch to appear in the inventory.
 const OBSERVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the first container of an encrypted network waits for its node's tunnel.
+const TUNNEL_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Networks {
     /// Returns the node's segment of an overlay network, creating whatever is missing.
@@ -76,6 +78,10 @@ impl Networks {
         );
         // After a timeout, the next reconciliation finds the segment complete.
         let _ = tokio::time::timeout(OBSERVE_TIMEOUT, shown).await;
+        if network.is_encrypted() {
+            let term = self.core.term();
+            let _ = tokio::time::timeout(TUNNEL_TIMEOUT, term.agents.until_keys_exchanged()).await;
+        }
         Ok(own)
     }
 
@@ -296,7 +302,7 @@ async fn join_uplink(host: &Host, switch: &str) -> Result<(), flotilla_engine::E
     }
 }
 
-pub(super) async fn import_image(
+pub(crate) async fn import_image(
     host: &Host,
     image: &SwitchImage,
 ) -> Result<(), flotilla_engine::Error> {
@@ -314,7 +320,7 @@ async fn has_switches(host: &Host) -> Result<bool, flotilla_engine::Error> {
 }
 
 /// Removes the switches' images, also those of earlier versions, unless a container has them.
-async fn prune_images(host: &Host) -> Result<(), flotilla_engine::Error> {
+pub(crate) async fn prune_images(host: &Host) -> Result<(), flotilla_engine::Error> {
     let listed = host.list_images(labels::SWITCH).await?;
     let listed = Json::parse(&listed).map_err(|why| host.client.invalid_response(why))?;
     // A prune by label would also take the images of users that have it.

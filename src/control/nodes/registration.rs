@@ -125,9 +125,21 @@ impl Nodes {
     /// Removes a node from the cluster. Its engine keeps all its objects.
     pub async fn remove_node(&self, node: NodeId, force: bool) -> Result<(), Error> {
         let _joining = self.membership_lock.lock().await;
+        let host = self.core.fleet.host(&node).filter(|host| host.is_up());
+        let agents = self.core.view(|view| {
+            view.inventory
+                .switches
+                .on(node)
+                .filter(|it| it.agent.is_some())
+                .map(|it| it.id)
+                .collect()
+        });
         self.core
             .commit(Command::RemoveNode { node, force })
             .await?;
+        if let Some(host) = host {
+            Box::pin(crate::agents::remove_all(&host, agents)).await;
+        }
         self.core.fleet.remove(&node).await;
         Ok(())
     }
@@ -378,7 +390,7 @@ impl Nodes {
         self.core
             .commit(Command::ReportNode {
                 node,
-                engine: engine_facts(&facts, &self.core.cluster().policy()),
+                engine: engine_facts(&facts, self.core.cluster().policy()),
             })
             .await?;
         tracing::info!(node = %name, engine = member.endpoint.shown(), version = facts.version, "engine joined");

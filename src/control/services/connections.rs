@@ -17,6 +17,7 @@ use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 
 use super::Services;
+use crate::agents::tracker::AgentTracker;
 use crate::job_error::JobError;
 use crate::leader::log::COMMIT_TIMEOUT;
 
@@ -24,6 +25,8 @@ use crate::leader::log::COMMIT_TIMEOUT;
 pub const CONNECTIONS_PATH: &str = "/flotilla/v1/managers/connections/";
 /// Timeout for a response.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for the nodes to stop routing to a task.
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The polling interval.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 /// Maximum response size in bytes. The body is `true` or `false`.
@@ -67,6 +70,17 @@ impl Services {
         if self.core.cluster().accepts_connections(container) {
             return Err(JobError::Pending("the task still accepts connections"));
         }
+        let term = self.core.term();
+        let is_routed_by_nodes = || {
+            self.core
+                .view(|view| term.agents.routes_to(view, container))
+        };
+        if self
+            .core
+            .view(|view| AgentTracker::may_route_to(view, container))
+        {
+            let _ = tokio::time::timeout(UPDATE_TIMEOUT, term.agents.until_updated()).await;
+        }
         // The deadline changes if the service is updated or removed.
         let is_draining = || {
             let cluster = self.core.cluster();
@@ -76,7 +90,9 @@ impl Services {
         };
         let mut pause = BACKOFF.initial;
         while is_draining()
-            && (self.routes_clients_to(container) || self.any_peer_routes_to(container).await)
+            && (self.routes_clients_to(container)
+                || is_routed_by_nodes()
+                || self.any_peer_routes_to(container).await)
         {
             tokio::time::sleep(pause).await;
             pause = BACKOFF.after(pause);

@@ -99,9 +99,9 @@ impl Watcher {
     /// Returns true if a list item matches the inventory, or belongs to a helper, which is never listed.
     fn is_known(&self, listed: &Container) -> bool {
         let inventory = self.inventory.read();
-        let known = match listed.switch_of {
-            Some(network) => inventory.switches.of(self.host.info.id, network),
-            None => inventory.get(&listed.id),
+        let known = match listed.is_data_plane() {
+            true => inventory.switches.get(&listed.id),
+            false => inventory.get(&listed.id),
         };
         listed.is_helper() || known.is_some_and(|known| known.is_listed_as(listed))
     }

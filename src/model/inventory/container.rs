@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::Ipv4Addr;
+use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ use api_compat::json::view::{Malformed, View};
 use api_compat::protocol::version::ApiVersion;
 use jiff::Timestamp;
 
+use super::AgentId;
 use super::list_item::{
     ingress, is_image, joined, label_hashes, link_names, overlay_memberships, own_names, published,
     volumes,
@@ -125,6 +127,10 @@ pub struct Ingress {
     pub number: u16,
     /// The port on the container's node.
     pub on_node: u16,
+    /// True if that port is bound to the loopback address, so that other hosts need the node's relay.
+    pub is_private: bool,
+    /// The best address for a client on the node, if that is not the loopback address.
+    pub direct: Option<SocketAddr>,
 }
 
 /// One observed container. Immutable: each observation creates a new value.
@@ -163,6 +169,8 @@ pub struct Container {
     pub overlay_memberships: Box<[Membership]>,
     /// For a switch: the overlay network that it serves.
     pub switch_of: Option<NetworkId>,
+    /// For a node agent: its kind and generation.
+    pub agent: Option<AgentId>,
     /// The volumes that it mounts. Anonymous ones have their engine's name.
     pub volumes: Box<[Box<str>]>,
     is_helper: bool,
@@ -255,7 +263,7 @@ impl Container {
             entry: labels::entry_group(trusted)
                 .filter(|_| !compose::is_hook(|name| head.label(name).is_some()))
                 .map(Into::into),
-            ingress: ingress_label.map(|label| ingress(label, &head, host.address.as_deref())),
+            ingress: ingress_label.map(|label| ingress(label, &head, raw, host)),
             published: published(&head, host.address.as_deref()),
             networks: joined(&head, host),
             overlay_memberships: overlay_memberships(&head, host),
@@ -263,6 +271,9 @@ impl Container {
                 .label(labels::SWITCH)
                 .filter(|_| is_managed && is_switch_item(&head))
                 .and_then(|network| network.parse().ok()),
+            agent: (is_managed && request.is_none())
+                .then(|| AgentId::of(&head))
+                .flatten(),
             volumes: volumes(&head),
             is_helper: head.label(labels::HELPER).is_some()
                 && View::parse(raw).is_ok_and(is_helper),

@@ -8,6 +8,7 @@ use api_compat::containers::published_ports::is_reached_at;
 use api_compat::extensions::client_files::COPY_PREFIX;
 use api_compat::extensions::dns_names::RequestedDns;
 use api_compat::extensions::labels;
+use api_compat::json::view::View;
 use api_compat::swarm::task_files;
 
 use super::NodeInfo;
@@ -57,22 +58,62 @@ pub(super) fn published(head: &ItemFields<'_>, node: Option<&str>) -> Box<[Publi
 }
 
 /// Returns the service ports that a task has bound on its node, whose address is `node`.
-pub(super) fn ingress(label: &str, head: &ItemFields<'_>, node: Option<&str>) -> Box<[Ingress]> {
-    let node = node.unwrap_or_default();
+pub(super) fn ingress(
+    label: &str,
+    head: &ItemFields<'_>,
+    raw: &[u8],
+    host: &NodeInfo,
+) -> Box<[Ingress]> {
+    const LOOPBACK: &str = "127.0.0.1";
+    let node = host.address.as_deref().unwrap_or_default();
     let open = api_compat::extensions::ingress::read(label).into_iter();
     let open = open.filter_map(|requested| {
         let mut ports = head.ports.iter();
         let port = ports.find(|port| {
             let is_same = port.private == requested.target && port.protocol == *requested.protocol;
-            is_same && port.public != 0 && (is_reached_at(node, &port.ip) || port.ip == node)
+            is_same
+                && port.public != 0
+                && (is_reached_at(node, &port.ip) || port.ip == node || port.ip == LOOPBACK)
         })?;
+        let own = own_address(head, raw, host).map(|address| (address, port.private));
+        let bound = port
+            .ip
+            .parse()
+            .ok()
+            .filter(|it: &IpAddr| !it.is_unspecified());
         Some(Ingress {
             protocol: Protocol::read(&requested.protocol)?,
             number: requested.published,
             on_node: port.public,
+            // With the PROXY protocol, a port is bound to the node's address, which may be this one.
+            is_private: port.ip == LOOPBACK && node != LOOPBACK,
+            direct: own
+                .or(bound.map(|address| (address, port.public)))
+                .map(Into::into),
         })
     });
     open.collect()
+}
+
+/// Returns a container's address in a bridge of which its host is the gateway.
+fn own_address(head: &ItemFields<'_>, raw: &[u8], host: &NodeInfo) -> Option<IpAddr> {
+    let endpoints = View::parse(raw)
+        .ok()?
+        .at(&["NetworkSettings", "Networks"])?;
+    let reachable = head.networks.iter().filter(|network| {
+        let id = host.networks.joined(&network.name, &network.id);
+        let is_bridge =
+            network.name == "bridge" || id.is_some_and(|id| host.networks.is_overlay(id));
+        is_bridge
+            && endpoints
+                .get(&network.name)
+                .is_some_and(|it| !it.text_of("Gateway").is_empty())
+    });
+    reachable
+        .min_by_key(|network| &network.name)?
+        .address
+        .parse()
+        .ok()
 }
 
 pub(super) fn joined(head: &ItemFields<'_>, host: &NodeInfo) -> Box<[NetworkId]> {

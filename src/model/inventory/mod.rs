@@ -49,7 +49,7 @@ pub use node::{Health, Liveness, Node};
 pub use node_info::NodeInfo;
 pub use outage::{Contact, Outage};
 pub use run_state::RunState;
-pub use switches::Switches;
+pub use switches::{AgentId, Switches};
 pub use totals::{NodeCounts, NodeTotals};
 
 /// The number of removed containers to remember.

@@ -34,9 +34,16 @@ pub fn problems(check: &NetworkCheck) -> Vec<NetworkProblem> {
 
 /// Returns a short list of problems for `docker info`, which reports down nodes separately.
 pub fn warnings(check: &NetworkCheck) -> Vec<String> {
-    let mut known = check.clone();
-    known.nodes.retain(|one| one.state != SwitchState::NodeDown);
-    let problems = problems(&known);
+    let down = check
+        .nodes
+        .iter()
+        .filter(|one| one.state == SwitchState::NodeDown);
+    let down: Vec<_> = down.filter_map(node_problem).collect();
+    let problems: Vec<_> = check
+        .problems
+        .iter()
+        .filter(|it| !down.contains(it))
+        .collect();
     let name = &check.name;
     let mut warnings: Vec<_> = problems
         .iter()
@@ -50,7 +57,7 @@ pub fn warnings(check: &NetworkCheck) -> Vec<String> {
     warnings
 }
 
-fn problem(problem: impl Into<String>, to_do: impl Into<String>) -> NetworkProblem {
+pub(crate) fn problem(problem: impl Into<String>, to_do: impl Into<String>) -> NetworkProblem {
     NetworkProblem {
         problem: problem.into(),
         to_do: to_do.into(),
@@ -299,6 +306,12 @@ mod tests {
 
     #[test]
     fn warnings_are_limited_and_omit_down_nodes() {
+        let warnings = |check: &NetworkCheck| {
+            warnings(&NetworkCheck {
+                problems: problems(check),
+                ..check.clone()
+            })
+        };
         let messages = warnings(&check("a b=node_down c=stopped", ""));
         assert_eq!(messages, ["network shop: the switch on c does not run"]);
         let messages = warnings(&check("a=silent b=silent c=silent d=silent e=silent", ""));

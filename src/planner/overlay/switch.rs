@@ -1,6 +1,6 @@
 //! Builds the create body for a switch container.
 //!
-//! A switch may configure its container's network. It has no other privileges, no host mounts and little memory.
+//! A switch may configure its container's network. It has little memory, and further access only in an encrypted network.
 //!
 //! **Invariant**: a switch restarts without a manager. It uses the configuration in the body, or a later one saved in
 //! its file system, which is writable only for that purpose.
@@ -9,8 +9,11 @@ use std::net::Ipv4Addr;
 
 use api_compat::extensions::labels;
 use flotilla_switch_protocol::configuration::VARIABLE;
+use flotilla_switch_protocol::tunnel::{SWITCH_CAPABILITIES, SWITCH_SYSCTLS};
 use flotilla_switch_protocol::{Configuration, Resolution, resolv_conf};
 use serde_json::{Value, json};
+
+use crate::agents::tunnel_bind;
 
 /// The engine network that the switch of an internal network joins before it starts, to reach other hosts and its
 /// host's name servers.
@@ -41,7 +44,7 @@ impl Switch<'_> {
     pub fn body(&self) -> Value {
         let address = self.configuration.block.switch();
         let mac = hardware_address(address);
-        json!({
+        let mut body = json!({
             "Image": self.image,
             "Env": [format!("{VARIABLE}={}", self.first_configuration())],
             "Labels": {labels::SWITCH: self.id, labels::SWITCH_IMAGE: self.image, labels::CLUSTER: self.cluster},
@@ -68,7 +71,23 @@ impl Switch<'_> {
             "NetworkingConfig": {"EndpointsConfig": {
                 self.network: {"IPAMConfig": {"IPv4Address": address.to_string()}, "MacAddress": &mac},
             }},
-        })
+        });
+        if self.configuration.encryption.is_some() {
+            self.add_tunnel_access(&mut body["HostConfig"]);
+        }
+        body
+    }
+
+    /// Lets the switch create a TUN device and hand it to the tunnel. It creates the device file itself, so that it can
+    /// start and explain the problem on a host without one.
+    fn add_tunnel_access(&self, host: &mut Value) {
+        host["Binds"] = json!([tunnel_bind(self.cluster)]);
+        host["DeviceCgroupRules"] = json!(["c 10:200 rwm"]);
+        host["SecurityOpt"] = json!(["no-new-privileges", "label=disable"]);
+        host["Sysctls"] = SWITCH_SYSCTLS.iter().copied().collect();
+        if let Some(capabilities) = host["CapAdd"].as_array_mut() {
+            capabilities.extend(SWITCH_CAPABILITIES.iter().map(|it| json!(it)));
+        }
     }
 
     /// Serialises the configuration. Omits the names if they do not fit; a manager sends them once the switch runs.

@@ -35,6 +35,7 @@ pub fn is_switch_image_unused(view: &View<'_>, node: NodeId) -> bool {
         seen.images.has_switch_image()
             && !seen.networks.items.iter().any(|it| is_bridge(it))
             && view.inventory.switches.on(node).next().is_none()
+            && !crate::agents::ingress::wanted_nodes(view).contains_key(&node)
     })
 }
 

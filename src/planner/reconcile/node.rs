@@ -123,7 +123,7 @@ fn was_tried(progress: &Progress<'_>, action: &Action) -> bool {
 
 /// Records the engine's facts if they have changed.
 fn new_facts(view: &View<'_>, known: &Node, facts: &Facts) -> Option<Action> {
-    let (node, engine) = (known.id, engine_facts(facts, &view.policy()));
+    let (node, engine) = (known.id, engine_facts(facts, view.policy()));
     let is_new = known.engine.as_ref() != Some(&engine);
     is_new.then_some(Action::Commit(Command::ReportNode { node, engine }))
 }

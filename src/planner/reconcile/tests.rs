@@ -58,6 +58,7 @@ impl World {
             cluster_name: "test".to_owned(),
             prefix_names: false,
             configured_names: BTreeMap::new(),
+            has_ingress: false,
             switch_images: vec![SwitchImage::header_only()],
         };
         let mut world = Self {
@@ -709,6 +710,7 @@ fn a_node_that_comes_back_keeps_its_addresses() {
     let overlay = |numbers: &[(u8, u32)]| {
         let numbers = numbers.iter().map(|(on, number)| (node(*on), *number));
         flotilla_model::Overlay {
+            is_encrypted: false,
             subnet: "10.9.0.0/16".parse().expect("a subnet"),
             range: None,
             vni: 9,

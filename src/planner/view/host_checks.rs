@@ -53,7 +53,9 @@ fn tcp_ports(view: &View<'_>, placement: &Placement) -> Vec<CheckedPort> {
     let ports = claims.map(|claim| &claim.port).chain(published);
     let ports = ports.map(|port| (port.protocol, port.address, port.number));
     let ingress = seen.into_iter().flat_map(|seen| seen.ingress.iter());
-    let ingress = ingress.flat_map(|ports| ports.iter());
+    let ingress = ingress
+        .flat_map(|ports| ports.iter())
+        .filter(|port| !port.is_private);
     let ingress = ingress.map(|port| (port.protocol, None, port.on_node));
     let ports: BTreeSet<_> = ports
         .chain(ingress)

@@ -43,7 +43,7 @@ use jiff::Timestamp;
 pub use exit_causes::ExitCause;
 pub use host_checks::CheckedPort;
 pub use images::{Image, OriginalImage, TagCache, moved};
-pub use isolation::{is_isolated, with_ingress_network};
+pub use isolation::{is_isolated, with_ingress_network, with_private_ports};
 pub use name_resolution::{DnsClient, other_zones, precedence};
 pub use network_check::Switches;
 pub use networks::{Joins, called};
@@ -86,7 +86,7 @@ impl View<'_> {
     }
 
     /// Returns the cluster-wide policy.
-    pub fn policy(&self) -> Policy {
+    pub fn policy(&self) -> &Policy {
         self.cluster.policy()
     }
 

@@ -10,10 +10,11 @@ use api_compat::json::view as json_view;
 use flotilla_model::inventory::{ClusterNetwork, Container, Node};
 use flotilla_model::{Network, NetworkId, NodeId, Overlay, SubnetLayout};
 use flotilla_state::is_full_for;
+use flotilla_switch_protocol::tunnel::{self, Encryption};
 
 use super::View;
 use crate::overlay::SwitchImage;
-use crate::overlay::protocol::configuration::{FORMAT, MAX_SINGLE_ADDRESSES};
+use crate::overlay::protocol::configuration::{ENCRYPTED_FORMAT, FORMAT, MAX_SINGLE_ADDRESSES};
 use crate::overlay::protocol::{Configuration, Device, Member, Mode, Peer, Subnet};
 use crate::view::{moves, name_resolution, networks, services};
 
@@ -35,16 +36,18 @@ pub struct OverlayRequest {
     pub range: Option<Subnet>,
     /// The MTU, in bytes.
     pub mtu: u32,
+    /// True if the network uses WireGuard.
+    pub is_encrypted: bool,
 }
 
 /// A running container of a network, and its node.
 #[derive(Debug, Clone)]
 pub struct Located {
-    node: NodeId,
+    pub(crate) node: NodeId,
     has_custom_dns: bool,
     /// The networks that it joins.
     networks: Box<[NetworkId]>,
-    member: Member,
+    pub(crate) member: Member,
 }
 
 /// Allocates the addressing of a new network, avoiding the addresses in `managers`. Returns `None` if the pool is
@@ -72,6 +75,7 @@ pub fn new_overlay(
             .or_else(|| SubnetLayout::default_range(wanted.subnet?)),
         vni,
         mtu: wanted.mtu,
+        is_encrypted: wanted.is_encrypted,
         numbers: BTreeMap::new(),
         former: Vec::new(),
     })
@@ -132,16 +136,8 @@ fn obstacle(
     node: &Node,
     unknown: Option<&Node>,
 ) -> Option<String> {
-    let engine = &node.facts;
-    let known = |text: &str| !text.is_empty();
-    if known(&engine.os) && engine.os != "linux" {
-        return Some(format!("its engine runs on {}", engine.os));
-    }
-    if let Err(why) = switch_image(view, node) {
+    if let Some(why) = program_obstacle(view, node) {
         return Some(why);
-    }
-    if has_security_option(&engine.info, "rootless") {
-        return Some("its engine is rootless, and cannot be reached from other hosts".to_owned());
     }
     let overlay = network.overlay.as_ref();
     if overlay.is_some_and(|overlay| is_full_for(overlay, node.info.id)) {
@@ -161,6 +157,22 @@ fn obstacle(
         "no IPv4 address of node {name} is known: `flotilla node update {name} --address IP` \
          sets it"
     ))
+}
+
+/// Returns why a node can run neither switches nor agents.
+pub fn program_obstacle(view: &View<'_>, node: &Node) -> Option<String> {
+    let engine = &node.facts;
+    let known = |text: &str| !text.is_empty();
+    if known(&engine.os) && engine.os != "linux" {
+        return Some(format!("its engine runs on {}", engine.os));
+    }
+    if let Err(why) = switch_image(view, node) {
+        return Some(why);
+    }
+    if has_security_option(&engine.info, "rootless") {
+        return Some("its engine is rootless, and cannot be reached from other hosts".to_owned());
+    }
+    None
 }
 
 /// Returns the image of a node's switches, or the reason why there is none.
@@ -245,7 +257,15 @@ pub fn located(view: &View<'_>, id: NetworkId) -> Vec<Located> {
 /// Returns false while a node that is not lost has containers of the network whose addresses or hostnames are
 /// unknown: the manager has just started, and has not listed and inspected them yet.
 pub fn knows_members(view: &View<'_>, id: NetworkId) -> bool {
-    let is_seen = |container| {
+    nodes_with_unknown_members(view, id).next().is_none()
+}
+
+/// Returns the node of each container that [`knows_members`] waits for.
+pub(crate) fn nodes_with_unknown_members<'a>(
+    view: &'a View<'a>,
+    id: NetworkId,
+) -> impl Iterator<Item = NodeId> {
+    let is_seen = move |container| {
         let Some(seen) = view.inventory.get(&container) else {
             return false;
         };
@@ -263,8 +283,8 @@ pub fn knows_members(view: &View<'_>, id: NetworkId) -> bool {
         is_listed || is_lost
     };
     let committed = networks::placements_in_network(view, id).into_iter();
-    let mut open = committed.filter(|placement| !is_known(placement.node));
-    open.all(|placement| placement.container.is_none_or(is_seen))
+    let open = committed.filter(move |it| !is_known(it.node) && !it.container.is_none_or(is_seen));
+    open.map(|placement| placement.node)
 }
 
 pub(super) fn running_in(view: &View<'_>, id: NetworkId) -> impl Iterator<Item = Arc<Container>> {
@@ -332,13 +352,21 @@ pub fn configuration_without_members(
     let is_here = |one: &Located| one.node == node;
     let is_in_block = |one: &Located| block.contains(one.member.address);
     Some(Configuration {
-        format: FORMAT,
+        format: if overlay.is_encrypted {
+            ENCRYPTED_FORMAT
+        } else {
+            FORMAT
+        },
         revision: u64::try_from(view.cluster.now().as_millisecond()).unwrap_or_default(),
         network: network.name.clone(),
         block,
         device: Device {
             vni: overlay.vni,
-            port: PORT,
+            port: if overlay.is_encrypted {
+                tunnel::PORT
+            } else {
+                PORT
+            },
             mtu: overlay.mtu,
             mode: Mode::Host,
         },
@@ -351,7 +379,9 @@ pub fn configuration_without_members(
         with_egress: is_internal(network)
             .then(|| addresses(&|one| is_here(one) && has_egress(view, one))),
         service_block: Some(division.services()),
-        encryption: None,
+        encryption: overlay.is_encrypted.then_some(Encryption {
+            subnet: overlay.subnet,
+        }),
         virtual_addresses: Vec::new(),
         resolution: None,
     })
@@ -473,7 +503,7 @@ pub fn members(located: &[Located]) -> Vec<Member> {
 }
 
 /// Returns the address at which other hosts reach the node.
-pub(super) fn address(node: &Node) -> Option<Ipv4Addr> {
+pub(crate) fn address(node: &Node) -> Option<Ipv4Addr> {
     let info = &node.info;
     let known = [info.address.as_deref(), info.endpoint.published_address()];
     let mut numeric = known
@@ -517,6 +547,7 @@ mod tests {
         world.apply(Command::RaiseFeatureLevel { level: OVERLAYS });
         let overlay = world.view(|view| {
             let wanted = OverlayRequest {
+                is_encrypted: false,
                 subnet: None,
                 range: None,
                 mtu: DEFAULT_MTU,
@@ -674,6 +705,7 @@ mod tests {
         let managers = [Ipv4Addr::new(10, 128, 70, 1)];
         let check = |subnet: Option<&str>, expected: &str| {
             let wanted = OverlayRequest {
+                is_encrypted: false,
                 subnet: subnet.map(|subnet| subnet.parse().expect("a subnet")),
                 range: None,
                 mtu: DEFAULT_MTU,

@@ -19,4 +19,6 @@ pub struct Settings {
     pub configured_names: BTreeMap<Endpoint, NodeName>,
     /// Switch images in order of preference. The last is the built-in one, for the manager's own architecture.
     pub switch_images: Vec<SwitchImage>,
+    /// False with `--entry-point off` or a single address. A cluster that such a manager creates opens no ports on nodes.
+    pub has_ingress: bool,
 }

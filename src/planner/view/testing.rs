@@ -42,6 +42,7 @@ pub fn overlay(subnet: &str, range: Option<&str>) -> Overlay {
         range: range.map(|range| range.parse().expect("a range")),
         vni: 9,
         mtu: DEFAULT_MTU,
+        is_encrypted: false,
         numbers: BTreeMap::new(),
         former: Vec::new(),
     }
@@ -125,6 +126,7 @@ impl World {
             cluster_name: "test".to_owned(),
             prefix_names: false,
             configured_names: BTreeMap::new(),
+            has_ingress: false,
             switch_images: vec![SwitchImage::header_only()],
         };
         let mut world = Self {

@@ -147,11 +147,15 @@ async fn perform(
             let begun = proxy.manager.rescheduler.rebalance(request.max_moves).await;
             reply::ok_json(&begun.map_err(from_manager)?)
         }
-        Operation::Settings => reply::ok_json(&format_policy(&proxy.manager.cluster().policy())),
+        Operation::Settings => reply::ok_json(&format_policy(proxy.manager.cluster().policy())),
         Operation::ChangeSettings => {
-            let before = proxy.manager.cluster().policy();
-            let policy = crate::admin::requests::policy(body, before)?;
-            let changed = proxy.manager.core.set_policy(before, policy, caller).await;
+            let before = proxy.manager.cluster().policy().clone();
+            let policy = crate::admin::requests::policy(body, before.clone())?;
+            let changed = proxy
+                .manager
+                .core
+                .set_policy(before, policy.clone(), caller)
+                .await;
             changed.map_err(from_manager)?;
             reply::ok_json(&format_policy(&policy))
         }

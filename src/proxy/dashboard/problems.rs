@@ -32,6 +32,14 @@ pub(super) async fn all(proxy: &Proxy) -> Vec<Problem> {
     all.extend(
         proxy
             .manager
+            .agents
+            .warnings()
+            .iter()
+            .map(|why| Problem::new(why, "")),
+    );
+    all.extend(
+        proxy
+            .manager
             .cluster()
             .services()
             .filter_map(|service| of_service(proxy, service)),

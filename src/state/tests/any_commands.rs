@@ -88,6 +88,7 @@ fn any_overlay(subnet: u8) -> Overlay {
         range: None,
         vni: 1 + u32::from(subnet),
         mtu: 1450,
+        is_encrypted: false,
         numbers: BTreeMap::from([(node(subnet), 1 + u32::from(subnet))]),
         former: Vec::new(),
     }

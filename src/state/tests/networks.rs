@@ -357,6 +357,7 @@ fn add_overlay(number: u8, subnet: &str, reported: &[(u8, u32)]) -> Command {
             range: None,
             vni: number.into(),
             mtu: 1450,
+            is_encrypted: false,
             numbers: numbers.collect(),
             former: Vec::new(),
         }),

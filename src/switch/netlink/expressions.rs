@@ -5,6 +5,7 @@
 use std::net::Ipv4Addr;
 
 use super::message::Payload;
+use crate::Subnet;
 
 /// `NFTA_LIST_ELEM`
 const ELEMENT: u16 = 1;
@@ -60,6 +61,15 @@ impl Expressions {
         loaded.compare(EQUAL, &address.octets())
     }
 
+    /// Matches packets whose destination is not in `block`.
+    #[must_use]
+    pub fn match_destination_outside(self, block: Subnet) -> Self {
+        let loaded = self.load(NETWORK_HEADER, DESTINATION, ADDRESS_LENGTH, FIRST);
+        loaded
+            .mask(block.mask().to_be_bytes())
+            .compare(NOT_EQUAL, &block.first().octets())
+    }
+
     /// Matches all protocols except ICMP.
     #[must_use]
     pub fn match_non_icmp(self) -> Self {
@@ -87,13 +97,8 @@ impl Expressions {
     /// Matches connections that were DNATed to a backend.
     #[must_use]
     pub fn match_dnat(self) -> Self {
-        let mask = Payload::default().with(1, &DESTINATION_TRANSLATED.to_ne_bytes());
-        let xor = Payload::default().with(1, &[0; 4]);
-        let masked = numbers(&[(1, FIRST), (2, FIRST), (3, 4)])
-            .with_nested(4, &mask)
-            .with_nested(5, &xor);
         let status = self.with("ct", &numbers(&[(1, FIRST), (2, CONNECTION_STATUS)]));
-        let masked = status.with("bitwise", &masked);
+        let masked = status.mask(DESTINATION_TRANSLATED.to_ne_bytes());
         masked.compare(NOT_EQUAL, &[0; 4])
     }
 
@@ -145,6 +150,15 @@ impl Expressions {
     fn load(self, header: u32, offset: u32, length: u32, into: u32) -> Self {
         let payload = [(1, into), (2, header), (3, offset), (4, length)];
         self.with("payload", &numbers(&payload))
+    }
+
+    fn mask(self, mask: [u8; 4]) -> Self {
+        let mask = Payload::default().with(1, &mask);
+        let xor = Payload::default().with(1, &[0; 4]);
+        let masked = numbers(&[(1, FIRST), (2, FIRST), (3, 4)])
+            .with_nested(4, &mask)
+            .with_nested(5, &xor);
+        self.with("bitwise", &masked)
     }
 
     fn compare(self, operator: u32, value: &[u8]) -> Self {

@@ -24,6 +24,10 @@ const IFLA_LINK_NETNSID: u16 = 37;
 const IFLA_INET_CONF: u16 = 1;
 const IPV4_DEVCONF_FORWARDING: u16 = 1;
 const IPV4_DEVCONF_SEND_REDIRECTS: u16 = 6;
+const IPV4_DEVCONF_PROXY_ARP: u16 = 3;
+const IPV4_DEVCONF_RP_FILTER: u16 = 8;
+const IPV4_DEVCONF_ACCEPT_SOURCE_ROUTE: u16 = 9;
+const RP_FILTER_LOOSE: u32 = 2;
 
 /// The switch's end of the veth pair to the node's bridge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +68,11 @@ pub fn create_vxlan(
     };
     let link = vxlan(name, device, netns, mac);
     socket.execute(&NewLink(link), NLM_F_CREATE | NLM_F_EXCL)?;
+    index_of(socket, name)
+}
+
+/// Returns the interface index of a device.
+pub fn index_of(socket: &mut Socket, name: &str) -> io::Result<u32> {
     let reply = socket.get(&GetLink(named(name)))?;
     let header = LinkHeader::parse(&reply).map_err(|_| io::ErrorKind::InvalidData)?;
     Ok(header.index)
@@ -83,6 +92,22 @@ pub fn enable_forwarding(socket: &mut Socket, index: u32) -> io::Result<()> {
     let settings = Payload::default()
         .with_u32(IPV4_DEVCONF_FORWARDING, 1)
         .with_u32(IPV4_DEVCONF_SEND_REDIRECTS, 0);
+    configure_ipv4(socket, index, &settings)
+}
+
+/// Turns forwarding and proxy ARP on or off. Source routes are refused, because they could lead out of the subnet. The
+/// reverse path filter is loose, because a static address may send before its route is known.
+pub fn set_routing(socket: &mut Socket, index: u32, is_on: bool) -> io::Result<()> {
+    let settings = Payload::default()
+        .with_u32(IPV4_DEVCONF_ACCEPT_SOURCE_ROUTE, 0)
+        .with_u32(IPV4_DEVCONF_SEND_REDIRECTS, 0)
+        .with_u32(IPV4_DEVCONF_RP_FILTER, RP_FILTER_LOOSE)
+        .with_u32(IPV4_DEVCONF_PROXY_ARP, is_on.into())
+        .with_u32(IPV4_DEVCONF_FORWARDING, is_on.into());
+    configure_ipv4(socket, index, &settings)
+}
+
+fn configure_ipv4(socket: &mut Socket, index: u32, settings: &Payload) -> io::Result<()> {
     let settings = DefaultNla::new(IFLA_INET_CONF, settings.bytes().to_vec());
     let ipv4 = AfSpecUnspec::Inet(vec![AfSpecInet::Other(settings)]);
     let mut link = set_up(LinkMessage::default());

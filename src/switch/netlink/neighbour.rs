@@ -8,13 +8,20 @@
 use std::io;
 use std::net::Ipv4Addr;
 
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
+use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE, NLM_F_REQUEST};
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::RouteNetlinkMessage::{DelNeighbour, NewNeighbour};
 use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourMessage, NeighbourState};
 
 use super::Socket;
+use super::message::{Payload, request};
 use crate::rules::Mac;
+
+const RTM_SETNEIGHTBL: u16 = 67;
+const NDTA_NAME: u16 = 1;
+const NDTA_PARMS: u16 = 6;
+const NDTPA_IFINDEX: u16 = 1;
+const NDTPA_PROXY_DELAY: u16 = 13;
 
 /// Returns the MAC address of a switch's VXLAN device. Engines derive container MAC addresses in the same way.
 #[must_use]
@@ -34,6 +41,17 @@ pub fn add(socket: &mut Socket, switch: Ipv4Addr, device: u32) -> io::Result<()>
 /// Removes the entry for a peer switch.
 pub fn remove(socket: &mut Socket, switch: Ipv4Addr, device: u32) -> io::Result<()> {
     socket.execute(&DelNeighbour(entry(switch, device)), 0)
+}
+
+/// Makes proxy ARP on a device respond at once, instead of after up to 0.8 seconds.
+pub fn disable_proxy_delay(device: u32) -> io::Result<()> {
+    let parameters = Payload::default()
+        .with_u32(NDTPA_IFINDEX, device)
+        .with(NDTPA_PROXY_DELAY, &0_u64.to_ne_bytes());
+    let table = Payload::new(&[&[AddressFamily::Inet.into(), 0, 0, 0]])
+        .with(NDTA_NAME, b"arp_cache\0")
+        .with_nested(NDTA_PARMS, &parameters);
+    Socket::open()?.execute_raw(&request(RTM_SETNEIGHTBL, NLM_F_REQUEST | NLM_F_ACK, &table))
 }
 
 fn entry(switch: Ipv4Addr, device: u32) -> NeighbourMessage {

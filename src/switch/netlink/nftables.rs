@@ -2,7 +2,7 @@
 //!
 //! | table | rules |
 //! | --- | --- |
-//! | `flotilla` | SNAT service connections to the switch's second address, and forward nothing else |
+//! | `flotilla` | SNAT service connections to the switch's second address, and forward nothing else in a plain network |
 //! | `service-ADDRESS` | DNAT new connections to this virtual IP to one of its backends |
 //!
 //! Conntrack keeps existing connections in place, so the rules only affect new ones.
@@ -17,6 +17,7 @@ use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST};
 use super::Socket;
 use super::expressions::{Expressions, mark};
 use super::message::{Payload, request};
+use crate::Subnet;
 
 /// The nfnetlink subsystem IDs.
 const SUBSYS_NFTABLES: u16 = 10;
@@ -87,10 +88,11 @@ const POSTROUTING: Chain = Chain {
 };
 
 /// Creates the table that all services share. Connections are SNATed to `source`, so that replies return through the
-/// switch.
-pub fn prepare(source: Ipv4Addr) -> io::Result<()> {
+/// switch. A router also forwards the traffic between containers, but none to unused addresses of `service_block`:
+/// conntrack would keep it untranslated when a service gets the address.
+pub fn prepare(source: Ipv4Addr, is_router: bool, service_block: Option<Subnet>) -> io::Result<()> {
     let rule = Expressions::default;
-    Transaction::default()
+    let mut transaction = Transaction::default()
         .reset_table(COMMON)
         .chain(COMMON, &POSTROUTING)
         .chain(COMMON, &FORWARD)
@@ -103,8 +105,13 @@ pub fn prepare(source: Ipv4Addr) -> io::Result<()> {
         .rule(COMMON, &FORWARD, &rule().match_dnat().accept())
         // After a restart, the switch would reset backend connections that conntrack has lost. Dropping their packets
         // lets the client's next packet restore the entry.
-        .rule(COMMON, &INPUT, &rule().match_destination(source).drop())
-        .commit()
+        .rule(COMMON, &INPUT, &rule().match_destination(source).drop());
+    if is_router {
+        let routed =
+            service_block.map_or_else(rule, |block| rule().match_destination_outside(block));
+        transaction = transaction.rule(COMMON, &FORWARD, &routed.accept());
+    }
+    transaction.commit()
 }
 
 /// Balances new connections to `address` across `members`.

@@ -3,7 +3,7 @@
 //! As with a switch, they are JSON lines on the container's standard input and output, unknown fields are ignored, and
 //! new fields need a default. An agent responds to each request with a [`Report`].
 //!
-//! **Invariant**: a [`Desired`] state is self-contained and replaces the previous one.
+//! **Invariant**: a [`Desired`] state replaces the previous one, except for the parts that it marks as [`Partial`].
 
 use std::fmt;
 
@@ -54,6 +54,15 @@ pub enum Request<C> {
     Configure(Desired<C>),
     /// Requests only the report.
     Report,
+}
+
+/// A configuration that may lack what a new leader has not observed yet, because an engine does not list its containers.
+pub trait Partial {
+    /// Returns true if nothing is missing.
+    fn is_complete(&self) -> bool;
+
+    /// Takes the missing parts from the agent's previous configuration.
+    fn fill_from(&mut self, previous: &Self);
 }
 
 /// A configuration with its revision.

@@ -3,6 +3,7 @@
 pub mod agent;
 pub mod clients;
 pub mod configuration;
+pub mod ingress;
 pub mod port_check;
 pub mod subnet;
 pub mod tunnel;

@@ -1,13 +1,13 @@
 //! The configuration and status of the tunnel: the [agent](crate::agent) that carries all encrypted overlay networks of
 //! a node over WireGuard.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
 use crate::Subnet;
-use crate::agent::{Keys, PublicKey};
+use crate::agent::{Keys, Partial, PublicKey};
 
 /// The UDP port between hosts.
 pub const PORT: u16 = 4794;
@@ -39,6 +39,28 @@ pub struct Configuration {
     pub accepted_key: Option<PublicKey>,
 }
 
+impl Partial for Configuration {
+    fn is_complete(&self) -> bool {
+        self.networks.iter().all(|it| it.unobserved.is_empty())
+    }
+
+    fn fill_from(&mut self, previous: &Self) {
+        for network in &mut self.networks {
+            let before = previous
+                .networks
+                .iter()
+                .filter(|it| it.subnet == network.subnet);
+            for (addresses, node) in before.flat_map(|it| &it.owners) {
+                if network.unobserved.contains(node)
+                    && network.owners.iter().all(|(it, _)| it != addresses)
+                {
+                    network.owners.push((*addresses, node.clone()));
+                }
+            }
+        }
+    }
+}
+
 /// Another node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
@@ -55,6 +77,9 @@ pub struct Network {
     pub subnet: Subnet,
     /// The blocks and single addresses in use, each with the name of its node. The longest prefix wins.
     pub owners: Vec<(Subnet, String)>,
+    /// The nodes whose single addresses the leader does not know.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unobserved: BTreeSet<String>,
 }
 
 /// The part of a switch's configuration that makes its network encrypted.
@@ -100,4 +125,25 @@ pub enum LinkState {
     OneWay,
     /// Handshakes arrive from the peer's address, but fail authentication.
     Rejected,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Nodes store this, so every later version must read it.
+    const STORED: &str = r#"{"node":"a","port":4794,"expired_key":null,"accepted_key":null,
+        "peers":{"b":{"address":"10.0.0.2","keys":{"current":"0101010101010101010101010101010101010101010101010101010101010101"}}},
+        "networks":[{"subnet":"10.1.0.0/16","owners":[["10.1.0.7/32","b"],["10.1.0.8/32","b"],["10.1.0.9/32","c"]]}]}"#;
+
+    #[test]
+    fn an_unobserved_node_keeps_the_stored_addresses_that_have_not_moved() {
+        let previous: Configuration = serde_json::from_str(STORED).unwrap();
+        let (before, mut new) = (&previous.networks[0].owners, previous.clone());
+        let moved = (before[0].0, "a".to_owned());
+        new.networks[0].owners = vec![moved.clone()];
+        new.networks[0].unobserved.insert("b".to_owned());
+        new.fill_from(&previous);
+        assert_eq!(new.networks[0].owners, [moved, before[1].clone()]);
+    }
 }

@@ -459,13 +459,13 @@ impl Host {
             if !self.is_current_run(run) {
                 break;
             }
-            let response = self.engine.tell_switch(id, &line);
+            let response = self.engine.send_line(id, &line);
             if fault == Some(Fault::ReplyLost) {
                 break;
             }
             if let Some(response) = response {
                 self.steps.take(format!("{}: a switch is told", self.name));
-                output.write_all(format!("{response}\n").as_bytes()).await?;
+                output.write_all(&response).await?;
             }
         }
         Ok(())

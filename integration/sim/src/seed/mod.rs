@@ -726,7 +726,7 @@ impl SeedRun {
 
 /// Draws the fault rates. A third of the ordinary seeds have no request faults, and a sixth have four times the usual
 /// rates.
-fn rates(rng: &mut SeededRng, is_dense: bool) -> Rates {
+pub(super) fn rates(rng: &mut SeededRng, is_dense: bool) -> Rates {
     let times = match rng.below(6) {
         0 | 1 if is_dense => 2,
         0 | 1 => return Rates::default(),

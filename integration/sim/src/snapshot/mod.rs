@@ -237,7 +237,10 @@ impl World {
         let resolution = container.configuration.iter().flat_map(|it| &it.resolution);
         let clients = resolution.flat_map(|resolution| &resolution.clients);
         Some(overlay::Switch {
-            network: self.label(&container.labels, labels::SWITCH)?.to_owned(),
+            network: self
+                .label(&container.labels, labels::SWITCH)
+                .filter(|_| container.agent.is_none())?
+                .to_owned(),
             is_up: container.phase.is_up(),
             known: known.collect(),
             clients: clients.map(|client| client.address).collect(),

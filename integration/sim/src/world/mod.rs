@@ -414,6 +414,7 @@ impl World {
             cluster_name: "simulated".to_owned(),
             prefix_names: false,
             configured_names: Default::default(),
+            has_ingress: false,
             switch_images: vec![SwitchImage::header_only()],
         };
         let log = flotilla_control::Log {

@@ -9,9 +9,10 @@
 //! **Invariant**: the cluster's default never causes a network to be rejected that a plain engine would create.
 
 use api_compat::networks::create::Create;
-use api_compat::networks::overlay::{DRIVER, RequestedAddresses, has_bridge_options};
+use api_compat::networks::overlay::{DRIVER, RequestedAddresses, has_bridge_options, is_encrypted};
 use api_compat::protocol::error::ApiError;
 use flotilla_model::{NetworkDriver, SubnetLayout, SubnetLayoutError};
+use flotilla_switch_protocol::tunnel;
 
 use crate::view::{DEFAULT_MTU, OverlayRequest, View};
 
@@ -49,10 +50,16 @@ pub fn overlay_request(body: &[u8]) -> Result<OverlayRequest, ApiError> {
     };
     let subnet = parsed(subnet).map_err(bad)?;
     let range = parsed(range).map_err(bad)?;
+    let is_encrypted = is_encrypted(body);
     let wanted = OverlayRequest {
         subnet,
         range,
-        mtu: mtu.unwrap_or(DEFAULT_MTU),
+        mtu: mtu.unwrap_or(if is_encrypted {
+            tunnel::DEFAULT_MTU
+        } else {
+            DEFAULT_MTU
+        }),
+        is_encrypted,
     };
     let Some(subnet) = subnet else {
         let why = "an IP range needs a subnet: give --subnet too";

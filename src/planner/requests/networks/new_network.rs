@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use api_compat::extensions::labels;
 use api_compat::networks::create::{Create, check_name, knows_driver};
+use api_compat::networks::overlay::with_encryption;
 use api_compat::protocol::error::ApiError;
 use flotilla_model::NodeId;
 use flotilla_model::inventory::Node;
@@ -89,6 +90,10 @@ pub fn record(
         let why = format!("network with name {name} already exists");
         return Err(ApiError::conflict(why));
     }
+    let encrypted = (is_overlay && view.policy().encryption)
+        .then(|| with_encryption(body))
+        .transpose()?;
+    let body = encrypted.as_deref().unwrap_or(body);
     let spec = String::from_utf8(body.to_vec())
         .map_err(|error| ApiError::bad_parameter(format!("invalid JSON: {error}")))?;
     let overlay = is_overlay.then(|| overlay_request(body));
@@ -232,8 +237,8 @@ mod tests {
             "400 network a is an overlay network",
         );
         check(
-            json!({"Name": "a", "Driver": "overlay", "Options": {"encrypted": "true"}}),
-            "501 an overlay network is not encrypted",
+            json!({"Name": "a", "Driver": "overlay", "EnableIPv6": true}),
+            "501 an overlay network supports only IPv4",
         );
         check(
             json!({"Name": "a", "ConfigOnly": true}),

@@ -19,9 +19,11 @@ use flotilla_model::{
 use flotilla_state::{Cluster, Reservation};
 
 use super::volumes::with_own_volumes;
+use crate::routing::is_encrypted;
 use crate::scheduler::tasks::{ports, sockets};
 use crate::scheduler::{self, CreateInput, Pin, Random, Scheduler, Unplaceable, constraints};
-use crate::view::{Image, View, with_ingress_network};
+use crate::view::overlay::program_obstacle;
+use crate::view::{Image, View, with_ingress_network, with_private_ports};
 
 const NEEDS_RESERVE: &str = "added by autoscaling and waiting for capacity: with it, the cluster would not survive the loss of a node";
 
@@ -209,6 +211,10 @@ impl Waiting {
     ) -> Result<(Reservation, Vec<u8>), Unplaceable> {
         let body = with_node_facts(view, reserved.node, |facts| self.body(facts))?;
         let body = with_ingress_network(body, view.cluster, &self.spec);
+        let body = match is_encrypted(view.cluster, &self.service) {
+            true => with_private_ports(body, &self.ports()),
+            false => body,
+        };
         // Names of volumes may have the node's name in them, which the draft did not know.
         let parsed = Body::parse(&body).map_err(conflict)?;
         let parsed = parsed.read().map_err(conflict)?;
@@ -252,6 +258,18 @@ impl Waiting {
                 nodes: nodes().filter(|node| !unfit.contains(node)).collect(),
                 why: "the platforms of the image".to_owned(),
             });
+        }
+        if self.spec.has_ingress_ports() && is_encrypted(view.cluster, &self.service) {
+            let has_relay = |node: &NodeId| {
+                let seen = view.inventory.node(*node);
+                seen.is_none_or(|it| program_obstacle(view, it).is_none())
+            };
+            if !nodes().all(|node| has_relay(&node)) {
+                pins.push(Pin {
+                    nodes: nodes().filter(has_relay).collect(),
+                    why: "encrypted ingress, which needs a relay on the task's node".to_owned(),
+                });
+            }
         }
         let most = placement.max_replicas_per_node;
         if most > 0 {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_compat::extensions::internal_objects::without_switch_images;
 use api_compat::images::inspect::built_nanos;
 use api_compat::images::list::{self as image_list, BuildTime, ImageQuery, Resolved, Row, Source};
 use api_compat::protocol::error::ApiError;
@@ -40,7 +41,14 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
             .call(EngineCall::get(target).at(exchange.version))
             .await
     {
-        return Ok(reply::pass_through(response));
+        let listed = host
+            .images()
+            .has_switch_image()
+            .then(|| without_switch_images(&response.body));
+        return Ok(match listed.flatten() {
+            Some(listed) => reply::json(response.status, listed),
+            None => reply::pass_through(response),
+        });
     }
     let resolved = wanted.resolved(
         built(proxy, wanted.before()).await?,

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use api_compat::extensions::internal_objects::{is_placeholder_image, is_switch_image};
 use api_compat::images::list::{ImageQuery, Resolved, Row, TagIndex};
 use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
@@ -34,8 +35,10 @@ impl Listed {
                     .collect()
             }
             Self::Fresh(reply) => {
-                let list = Json::parse(&reply.body);
-                list.map_or(Vec::new(), |list| list.elements().collect())
+                let list = Json::parse(&reply.body).into_iter();
+                list.flat_map(|list| list.elements())
+                    .filter(|image| !is_switch_image(*image) && !is_placeholder_image(*image))
+                    .collect()
             }
         }
     }

@@ -73,8 +73,8 @@ async fn init(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
 }
 
 async fn set_overlay_pool(proxy: &Proxy, pool: &str, caller: &Caller) -> Result<(), ApiError> {
-    let before = proxy.manager.cluster().policy();
-    let mut policy = before;
+    let before = proxy.manager.cluster().policy().clone();
+    let mut policy = before.clone();
     set_policy(&mut policy, "overlay-pool", pool)
         .map_err(|why| ApiError::bad_parameter(format!("--default-addr-pool: {why}")))?;
     let core = &proxy.manager.core;

@@ -182,10 +182,12 @@ async fn spec_in(proxy: &Proxy, exchange: &mut Exchange) -> Result<String, ApiEr
     let spec = ServiceSpec::parse(&text)?;
     let mut ports = spec.ports.iter();
     let ingress = ports.find(|port| port.mode == PublishMode::Ingress);
-    if let Some(port) = ingress.filter(|_| !proxy.entry.is_open()) {
+    let has_ingress =
+        proxy.entry.is_open() || proxy.manager.cluster().policy().node_ingress.is_some();
+    if let Some(port) = ingress.filter(|_| !has_ingress) {
         return Err(ApiError::bad_parameter(format!(
             "port {} cannot be published for all nodes, because the managers listen on no ports (--entry-point=off): publish it on \
-             the tasks' own nodes with mode=host",
+             the tasks' own nodes with mode=host, or run `flotilla settings node-ingress=all`",
             port.target
         )));
     }

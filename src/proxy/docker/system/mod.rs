@@ -152,11 +152,21 @@ async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer, is_cli: boo
     let invalid_response =
         |error: Malformed| ApiError::internal(format!("an engine's info: {error}"));
     let swarm = swarm::in_info(proxy).await;
-    let certificates = flotilla_ingress::certificate_failures(&proxy.manager.cluster());
+    let mut ingress = flotilla_ingress::certificate_failures(&proxy.manager.cluster());
+    ingress.extend(
+        proxy
+            .manager
+            .agents
+            .warnings()
+            .iter()
+            .map(|why| format!("WARNING: {why}")),
+    );
     if let Some(host) = proxy.fleet.only()
         && let Some(body) = query_engine(&host, "/info", client).await
     {
-        let body = info::with_warnings(&body, &certificates).map_err(invalid_response)?;
+        let body = info::with_warnings(&body, &ingress).map_err(invalid_response)?;
+        let body =
+            info::without_hidden(&body, &hidden_counts(proxy, &host)).map_err(invalid_response)?;
         return Ok(reply::json(
             StatusCode::OK,
             info::for_single_engine(&body, swarm.as_ref()).map_err(invalid_response)?,
@@ -174,7 +184,7 @@ async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer, is_cli: boo
     let mut pool = cluster_summary(proxy, &hosts);
     pool.swarm = swarm;
     pool.warnings.extend(tls::expiry_warning(proxy, peer));
-    pool.warnings.extend(certificates);
+    pool.warnings.extend(ingress);
     let networks = proxy.manager.networks.network_warnings().into_iter();
     pool.warnings.extend(
         networks.map(|why| format!("WARNING: {why} (`flotilla network check` says what to do)")),
@@ -199,6 +209,19 @@ async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer, is_cli: boo
         body = info::for_cli(&body).map_err(invalid_response)?;
     }
     Ok(reply::json(StatusCode::OK, body))
+}
+
+/// Returns the counts of an engine's info that include the cluster's own containers and image, once for each of them.
+fn hidden_counts(proxy: &Proxy, host: &Host) -> Vec<&'static str> {
+    let mut counts = Vec::from_iter(host.images().has_switch_image().then_some("Images"));
+    for container in proxy.fleet.inventory.read().switches.on(host.info.id) {
+        let by_state = match container.state.is_up() {
+            true => "ContainersRunning",
+            false => "ContainersStopped",
+        };
+        counts.extend(["Containers", by_state]);
+    }
+    counts
 }
 
 /// Formats the waiting containers, grouped by reason.
@@ -309,7 +332,7 @@ fn render_containers(
         .filter_map(|item| {
             let read = Container::read(item.as_json().as_bytes(), &host.info);
             let container = match read {
-                Ok(container) if container.switch_of.is_some() || container.is_helper() => {
+                Ok(container) if container.is_data_plane() || container.is_helper() => {
                     return None;
                 }
                 Ok(container) => container,

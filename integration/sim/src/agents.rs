@@ -1,0 +1,250 @@
+//! Runs a service in an encrypted network under random faults, and checks the agents on the engines.
+//!
+//! **Invariant**: after the faults, every ingress routes to exactly the running tasks, and all tunnels accept each
+//! other's keys at every moment of a rotation.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fake_engine::agents::Agent;
+use flotilla_planner::overlay::protocol::agent::{Kind, Phase, PublicKey};
+use flotilla_runtime::clock;
+use futures_util::future::LocalBoxFuture;
+use http::Method;
+use raft_store::sim::SeededRng;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use crate::client::Client;
+use crate::focus::one_of;
+use crate::host::Fault;
+use crate::seed::{heal, millis, rates, serving, start_time};
+use crate::steps::Crash;
+use crate::world::{World, WorldConfig};
+
+const SETTLE_TIME: Duration = Duration::from_secs(150);
+
+/// Simulates one seed, and returns the violations.
+pub fn agents_under_faults(seed: u64) -> LocalBoxFuture<'static, Vec<String>> {
+    Box::pin(async move {
+        let _clock = clock::simulate(start_time(), seed);
+        let world = World::new(WorldConfig {
+            seed,
+            engines: 3,
+            cpus: 4,
+            managers: 1,
+        });
+        world.set_downtime(Duration::from_secs(2));
+        world.spawn(Arc::clone(&world).supervise());
+        let client = Client {
+            name: "client".to_owned(),
+            world: Arc::clone(&world),
+        };
+        serving(&world).await;
+        sleep(Duration::from_secs(2)).await;
+        let failure = run(&client, &mut SeededRng::new(seed)).await.err();
+        let failure = failure.map(|it| format!("{it}\n{}", world.steps.trace()));
+        let violations = world
+            .steps
+            .violations()
+            .into_iter()
+            .chain(failure)
+            .collect();
+        world.end().await;
+        violations
+    })
+}
+
+async fn run(client: &Client, rng: &mut SeededRng) -> Result<(), String> {
+    let world = &client.world;
+    deploy(client).await?;
+    inject_faults(client, rng).await;
+    heal(world);
+    sleep(SETTLE_TIME).await;
+    check_routes(world)?;
+    restart_with_an_unlisted_node(client).await?;
+    client.set("key-rotation", "5s").await;
+    let before = check_keys(world)?;
+    for _ in 0..800 {
+        sleep(Duration::from_millis(10)).await;
+        check_keys(world)?;
+    }
+    require(
+        before.is_disjoint(&check_keys(world)?),
+        "a key was not rotated",
+    )?;
+    client.remove_service("web").await;
+    sleep(Duration::from_secs(30)).await;
+    let mut engines = world.hosts.iter().map(|host| &host.engine);
+    require(
+        engines.all(|it| it.containers().is_empty() && !it.has_switch_image()),
+        "containers or their image remain",
+    )?;
+    require(
+        world.seen().nodes().all(|node| node.keys.is_empty()),
+        "keys remain",
+    )
+}
+
+async fn deploy(client: &Client) -> Result<(), String> {
+    client.init_swarm(1).await;
+    require(client.enable_overlay().await, "the nodes got no addresses")?;
+    for (key, value) in [
+        ("node-ingress", "all"),
+        ("encryption", "on"),
+        ("key-rotation", "30s"),
+    ] {
+        require(client.set(key, value).await, key)?;
+    }
+    let task = json!({"ContainerSpec": {"Image": "busybox", "Args": ["sleep", "100000"]}, "Networks": [{"Target": "net"}]});
+    let ports = json!({"Ports": [{"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080}]});
+    let requests: [(_, Value); 2] = [
+        (
+            "/networks/create",
+            json!({"Name": "net", "Driver": "overlay"}),
+        ),
+        (
+            "/services/create",
+            json!({"Name": "web", "TaskTemplate": task, "Mode": {"Global": {}}, "EndpointSpec": ports}),
+        ),
+    ];
+    for (path, body) in requests {
+        let reply = client.send(Method::POST, path, body).await;
+        require(reply.is(201), &reply.summary())?;
+    }
+    Ok(())
+}
+
+async fn inject_faults(client: &Client, rng: &mut SeededRng) {
+    let (world, rates) = (&client.world, rates(rng, false));
+    world.hosts.iter().for_each(|host| host.set_rates(rates));
+    for _ in 0..6 {
+        let host = &world.hosts[one_of(rng, &[0, 1, 2])];
+        match rng.below(6) {
+            0 => host.stop(),
+            1 => host.cut(true),
+            2 => world.begin_term().await,
+            3 => {
+                world
+                    .hosts
+                    .iter()
+                    .for_each(|host| host.engine.outdate_switches());
+                world.crash(Crash::PowerLoss);
+            }
+            _ => world
+                .steps
+                .crash_at(world.steps.taken() + 1 + rng.below(60), Crash::PowerLoss, 0),
+        }
+        sleep(millis(rng, 8000)).await;
+        host.start();
+        host.cut(false);
+    }
+}
+
+/// An engine that does not list its containers must neither lose its traffic nor delay the other nodes.
+async fn restart_with_an_unlisted_node(client: &Client) -> Result<(), String> {
+    let world = &client.world;
+    for _ in 0..3 {
+        world.hosts[0].plan("list", Fault::Slow(SETTLE_TIME, Duration::ZERO));
+    }
+    world.crash(Crash::PowerLoss);
+    sleep(Duration::from_secs(15)).await;
+    require(
+        client.set("ingress-health-port", "4800").await,
+        "a setting was refused",
+    )?;
+    sleep(Duration::from_secs(2)).await;
+    check_routes(world)?;
+    for agent in &agents(world, Kind::Ingress)?[1..] {
+        let configuration = agent.ingress().unwrap_or_default();
+        let is_current = configuration.health_port == 4800 && configuration.unobserved.len() == 1;
+        require(
+            is_current,
+            &format!("with an unlisted node: {configuration:?}"),
+        )?;
+    }
+    sleep(4 * SETTLE_TIME).await;
+    check_routes(world)
+}
+
+/// Returns each host's only agent of a kind.
+fn agents(world: &World, kind: Kind) -> Result<Vec<Agent>, String> {
+    let of_hosts = world.hosts.iter().map(|host| {
+        let all = host
+            .engine
+            .containers()
+            .into_iter()
+            .filter_map(|it| Some((it.phase.is_up(), it.agent?)));
+        match &all
+            .filter(|(_, agent)| agent.kind == kind)
+            .collect::<Vec<_>>()[..]
+        {
+            [(true, only)] if only.phase == Phase::Active => Ok(Agent::clone(only)),
+            all => Err(format!(
+                "{} lacks a single active {kind}: {all:?}",
+                host.name
+            )),
+        }
+    });
+    of_hosts.collect()
+}
+
+fn check_routes(world: &World) -> Result<(), String> {
+    let containers = world.hosts.iter().flat_map(|host| host.engine.containers());
+    let tasks = containers.filter(|it| it.phase.is_up() && !it.ports.is_empty());
+    let tasks: BTreeSet<_> = tasks.map(|it| format!("{:.16}", it.id)).collect();
+    require(
+        tasks.len() == world.hosts.len(),
+        &format!("tasks are missing: only {tasks:?} run"),
+    )?;
+    let all = agents(world, Kind::Ingress)?;
+    let keys: BTreeSet<_> = all
+        .iter()
+        .map(|it| it.keys.map(|keys| keys.current))
+        .collect();
+    for configuration in all.iter().map(|it| it.ingress().unwrap_or_default()) {
+        let backends = configuration
+            .ports
+            .iter()
+            .flat_map(|it| &it.services)
+            .flat_map(|it| &it.backends);
+        let routed: BTreeSet<_> = backends
+            .filter(|it| it.accepts && it.is_relayed)
+            .map(|it| it.container.to_string())
+            .collect();
+        let known: BTreeSet<_> = configuration.nodes.values().map(|it| it.key).collect();
+        require(
+            (&routed, &known) == (&tasks, &keys),
+            &format!("outdated: {configuration:?}"),
+        )?;
+    }
+    Ok(())
+}
+
+/// Returns the keys that the tunnels use.
+fn check_keys(world: &World) -> Result<BTreeSet<PublicKey>, String> {
+    let all = agents(world, Kind::Tunnel)?;
+    let in_use: BTreeSet<_> = all.iter().filter_map(|it| Some(it.keys?.current)).collect();
+    for agent in &all {
+        let peers = agent
+            .tunnel()
+            .unwrap_or_default()
+            .peers
+            .into_values()
+            .map(|it| it.keys);
+        let accepted = peers
+            .chain(agent.keys)
+            .flat_map(|it| [Some(it.current), it.next])
+            .flatten();
+        require(
+            in_use.is_subset(&accepted.collect()),
+            "a tunnel uses a key that a peer lacks",
+        )?;
+    }
+    Ok(in_use)
+}
+
+fn require(holds: bool, violation: &str) -> Result<(), String> {
+    holds.then_some(()).ok_or_else(|| violation.to_owned())
+}

@@ -1,0 +1,124 @@
+//! Runs the ingress and the tunnel on the nodes that need them.
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | `rounds` | the leader's loop: plans, and starts the syncs that are due |
+//! | `sync` | configures, creates and removes the agents of one node |
+//! | `tracker` | what the leader knows about each agent; waiting for updates |
+//! | `queries` | reports on demand |
+//!
+//! **Invariant**: a slow node delays no other node's configuration.
+
+pub(crate) mod queries;
+mod rounds;
+mod sync;
+pub(crate) mod tracker;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_model::{NodeId, ServiceId, Traffic};
+use flotilla_planner::agents::{NodeTraffic, problems};
+use flotilla_planner::overlay::protocol::agent::{Kind, PublicKey, Secret};
+use flotilla_runtime::KeyedLock;
+use parking_lot::Mutex;
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
+
+use crate::{Autoscaler, Core, Services};
+
+pub(crate) use self::sync::remove_all;
+
+/// The interval at which each manager refreshes its warnings.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Manages the node agents.
+#[derive(Debug)]
+pub struct Agents {
+    core: Arc<Core>,
+    services: Arc<Services>,
+    autoscaler: Arc<Autoscaler>,
+    traffic: Mutex<NodeTraffic>,
+    warnings: Mutex<Vec<String>>,
+    /// Keeps a node's two agents from importing their image twice.
+    creating: KeyedLock<NodeId>,
+}
+
+impl Agents {
+    pub(crate) fn new(
+        core: &Arc<Core>,
+        services: &Arc<Services>,
+        autoscaler: &Arc<Autoscaler>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            core: Arc::clone(core),
+            services: Arc::clone(services),
+            autoscaler: Arc::clone(autoscaler),
+            traffic: Mutex::default(),
+            warnings: Mutex::default(),
+            creating: KeyedLock::default(),
+        })
+    }
+
+    /// Returns the private key with which all managers connect to relays.
+    pub fn relay_seed(&self) -> [u8; 32] {
+        self.core.seal.derive(b"relay key")
+    }
+
+    /// Returns the token with which processes on a node's host hand sockets to each other.
+    pub fn handover_token(&self, node: NodeId) -> Secret {
+        Secret(hex::encode(
+            self.core.seal.derive(format!("handover {node}").as_bytes()),
+        ))
+    }
+
+    /// Waits until the responsive agents reflect the current state, or for a few seconds at most.
+    pub async fn until_updated(&self) {
+        let _ = tokio::time::timeout(
+            queries::TIMEOUT * 3,
+            self.core.term().agents.until_updated(),
+        )
+        .await;
+    }
+
+    /// Adds the traffic that the nodes have reported to this manager.
+    pub fn add_traffic(&self, all: &mut BTreeMap<ServiceId, Traffic>) {
+        self.traffic.lock().add_to(all);
+    }
+
+    /// Returns the warnings about agents and encryption. It never waits for a node.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut all = self.core.view(problems::encryption_warnings);
+        all.extend_from_slice(&self.warnings.lock());
+        all
+    }
+
+    /// Keeps the warnings up to date until the manager stops.
+    pub(crate) async fn watch(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(self.interval(CHECK_INTERVAL)).await;
+            let nodes = self.core.cluster().nodes().map(|node| node.id).collect();
+            let reports = queries::newest_reports(&self.core, Kind::Ingress, nodes).await;
+            let found = self
+                .core
+                .view(|view| problems::ingress_warnings(view, &reports));
+            *self.warnings.lock() = found;
+        }
+    }
+
+    fn relay_key(&self) -> PublicKey {
+        let pair = Ed25519KeyPair::from_seed_unchecked(&self.relay_seed())
+            .expect("any 32 bytes are a seed");
+        PublicKey(
+            pair.public_key()
+                .as_ref()
+                .try_into()
+                .expect("an Ed25519 key has 32 bytes"),
+        )
+    }
+
+    /// Stretches a polling interval beyond 50 nodes, so that the rate of requests stays the same.
+    fn interval(&self, base: Duration) -> Duration {
+        base.mul_f64((self.core.fleet.hosts().len() as f64 / 50.0).max(1.0))
+    }
+}

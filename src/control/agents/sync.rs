@@ -1,0 +1,255 @@
+//! Brings the agents of one kind on one node to their desired state.
+//!
+//! **Invariant**: every step follows from the engine's containers and their reports, so any leader can continue.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flotilla_engine::{Host, Removal, StartOutcome};
+use flotilla_model::inventory::{AgentId, RunState};
+use flotilla_model::{ContainerId, Key};
+use flotilla_planner::agents::lifecycle::{Goal, Step, next_step};
+use flotilla_planner::agents::{self, Configuration, REPORT_REQUEST, Report, Status};
+use flotilla_planner::overlay::protocol::agent::{Kind, Phase};
+use flotilla_planner::view::{View, overlay};
+use flotilla_runtime::clock;
+use http::StatusCode;
+
+use super::Agents;
+use super::queries::{TIMEOUT, exchange};
+use crate::Error;
+use crate::leader::term::Term;
+use crate::networks::{import_image, prune_images};
+
+/// Timeout for one step, which may import the image.
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+/// Timeout for a step to appear in the inventory.
+const OBSERVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for cleaning up a node that leaves the cluster.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long one request waits for a client of a service that is scaled to zero.
+const LONG_POLL: Duration = Duration::from_secs(30);
+/// The pause after a long poll that ends early.
+const POLL_DELAY: Duration = Duration::from_millis(500);
+
+/// The desired state.
+#[derive(Debug, Clone)]
+pub(super) struct Target {
+    pub(super) kind: Kind,
+    pub(super) goal: Goal,
+    /// The configuration and its hash.
+    pub(super) configuration: Option<(u64, Arc<Configuration>)>,
+}
+
+impl Agents {
+    /// Configures the agents and takes at most one step. Returns false if something is still in progress.
+    pub(super) async fn sync(
+        &self,
+        term: &Term,
+        host: &Host,
+        target: &Target,
+    ) -> Result<bool, Error> {
+        let instances = |view: &View<'_>| term.agents.instances(view, host.info.id, target.kind);
+        let is_settled = self.update_all(term, host, target).await?;
+        let before = self.core.view(instances);
+        let Some(step) = next_step(&before, target.goal) else {
+            return Ok(is_settled);
+        };
+        term.ensure_current()?;
+        host.within(STEP_TIMEOUT, Box::pin(self.take_step(host, target, step)))
+            .await?;
+        let observed = self.core.until_view(
+            |_| vec![Key::Node(host.info.id)],
+            |view| {
+                let now = instances(view);
+                now != before && now.iter().all(|it| it.state != RunState::Created)
+            },
+        );
+        let _ = tokio::time::timeout(OBSERVE_TIMEOUT, observed).await;
+        self.update_all(term, host, target).await?;
+        Ok(false)
+    }
+
+    /// Waits for a client of a service that is scaled to zero, and wakes that service.
+    pub(super) async fn wait_for_clients(&self, host: &Host, agent: ContainerId) {
+        let has_clients =
+            |report: &Report| Status::of_ingress(report).is_some_and(|it| !it.waking.is_empty());
+        let earliest = clock::deadline(POLL_DELAY);
+        if let Ok(report) = exchange(host, agent, REPORT_REQUEST, LONG_POLL, &has_clients).await {
+            self.wake(&report);
+        }
+        tokio::time::sleep_until(earliest.into()).await;
+    }
+
+    /// Updates the newest agent first, so that the older ones report their phase after its takeover.
+    async fn update_all(&self, term: &Term, host: &Host, target: &Target) -> Result<bool, Error> {
+        let node = host.info.id;
+        let instances = self
+            .core
+            .view(|view| term.agents.instances(view, node, target.kind));
+        let (mut is_settled, mut keys) = (true, None);
+        for instance in instances.iter().filter(|it| it.state == RunState::Running) {
+            let report = self.update(term, host, instance.id, target).await?;
+            let active = report.as_deref().filter(|it| it.phase == Phase::Active);
+            keys = keys.or(active.and_then(|it| Some(it.status.as_ref()?.keys())));
+            is_settled &= active.is_some_and(|report| !is_draining_tasks(report, target));
+        }
+        let needs_key = target
+            .configuration
+            .as_ref()
+            .is_some_and(|(_, it)| it.needs_key());
+        if (keys.is_some() || !needs_key)
+            && let Some(change) = agents::key_change(
+                &self.core.cluster(),
+                node,
+                target.kind,
+                keys.filter(|_| needs_key),
+            )
+        {
+            term.ensure_current()?;
+            self.core.commit(change).await?;
+        }
+        Ok(is_settled)
+    }
+
+    /// Sends the configuration unless the agent has it. Returns the report that confirms it.
+    async fn update(
+        &self,
+        term: &Term,
+        host: &Host,
+        agent: ContainerId,
+        target: &Target,
+    ) -> Result<Option<Arc<Report>>, Error> {
+        let mut known = term.agents.get(agent);
+        let applied = known.applied.as_ref().map(|(hash, _)| *hash);
+        let (request, minimum) = match &target.configuration {
+            Some((hash, configuration)) if applied != Some(*hash) => {
+                // The time of the last command fences off a deposed leader, but not one restored from a backup.
+                let now =
+                    u64::try_from(self.core.cluster().now().as_millisecond()).unwrap_or_default();
+                known.revision = now.max(known.revision.saturating_add(1));
+                (
+                    configuration.request(known.revision, self.handover_token(host.info.id)),
+                    known.revision,
+                )
+            }
+            _ => (REPORT_REQUEST.to_owned(), 0),
+        };
+        let report = exchange(host, agent, &request, TIMEOUT, &|it| it.revision >= minimum).await;
+        let report = report.inspect_err(
+            |error| tracing::debug!(node = %host.info.name, %error, "an agent does not respond"),
+        );
+        known.report = report.ok().map(Arc::new);
+        let confirmed = known
+            .report
+            .clone()
+            .filter(|it| it.revision == known.revision);
+        // After an error, such as a full disk, the configuration is sent again.
+        known.applied = target
+            .configuration
+            .clone()
+            .filter(|_| confirmed.as_ref().is_some_and(|it| it.error.is_none()));
+        if let Some(report) = &known.report {
+            if report.revision > known.revision {
+                // Only a manager that still leads may overrule a later revision.
+                self.core.catch_up().await?;
+                term.ensure_current()?;
+                known.revision = report.revision;
+            }
+            if let Some(status) = Status::of_ingress(report) {
+                self.traffic.lock().record(agent, &status.traffic);
+            }
+            self.wake(report);
+        }
+        term.agents.known.lock().insert(agent, known);
+        Ok(confirmed)
+    }
+
+    fn wake(&self, report: &Report) {
+        let services = Status::of_ingress(report)
+            .into_iter()
+            .flat_map(|it| &it.waking);
+        services
+            .filter_map(|id| id.parse().ok())
+            .for_each(|id| self.autoscaler.wake(id));
+    }
+
+    async fn take_step(&self, host: &Host, target: &Target, step: Step) -> Result<(), Error> {
+        let kind = target.kind;
+        let name = match step {
+            Step::Create(generation) => self.create(host, AgentId { kind, generation }).await?,
+            Step::Start(id) => id.to_string(),
+            Step::Remove(id) => {
+                host.remove_container(&id, Removal::ForceWithVolumes)
+                    .await?;
+                if target.goal != Goal::Absent {
+                    prune_images(host).await?;
+                }
+                return Ok(());
+            }
+        };
+        if let StartOutcome::Refused(refusal) = host.start_container(&name).await? {
+            return Err(Error::Conflict(refusal.message.to_string()));
+        }
+        tracing::info!(%kind, node = %host.info.name, "agent started");
+        Ok(())
+    }
+
+    /// Creates an agent, and returns its name.
+    async fn create(&self, host: &Host, agent: AgentId) -> Result<String, Error> {
+        let image = self
+            .core
+            .view(|view| overlay::switch_image(view, &host.observed()).cloned());
+        let (image, cluster) = (
+            image.map_err(Error::Conflict)?,
+            self.core.cluster_id().to_string(),
+        );
+        let name = agents::name(&cluster, agent);
+        let body = Bytes::from(agents::create_body(&cluster, &image.name(), agent).to_string());
+        let _lock = self.creating.lock(host.info.id).await;
+        let mut created = host.create_container(Some(&name), body.clone()).await?;
+        if created.status == StatusCode::NOT_FOUND {
+            import_image(host, &image).await?;
+            created = host.create_container(Some(&name), body).await?;
+        }
+        // The engine may have carried out an earlier create just now.
+        match created.status.is_success() || created.status == StatusCode::CONFLICT {
+            true => Ok(name),
+            false => Err(Error::Conflict(created.message())),
+        }
+    }
+}
+
+/// Removes the agents of a node that has left the cluster, if it responds.
+pub(crate) async fn remove_all(host: &Host, agents: Vec<ContainerId>) {
+    if agents.is_empty() {
+        return;
+    }
+    let removal = async {
+        for agent in agents {
+            host.remove_container(&agent, Removal::ForceWithVolumes)
+                .await?;
+        }
+        prune_images(host).await
+    };
+    if !matches!(
+        tokio::time::timeout(REMOVAL_TIMEOUT, removal).await,
+        Ok(Ok(()))
+    ) {
+        tracing::warn!(node = %host.info.name, "failed to remove the agents of a removed node");
+    }
+}
+
+/// Returns true if an ingress has connections to containers that get no new ones.
+fn is_draining_tasks(report: &Report, target: &Target) -> bool {
+    match (
+        Status::of_ingress(report),
+        target.configuration.as_ref().map(|(_, it)| &**it),
+    ) {
+        (Some(status), Some(Configuration::Ingress(wanted))) => {
+            status.in_use.iter().any(|it| !wanted.routes_to(*it))
+        }
+        _ => false,
+    }
+}

@@ -1,0 +1,142 @@
+//! What the leader knows about the agents, and how other work waits for them.
+//!
+//! **Invariant**: a wait ends once the syncs of the next round have ended, however many later changes arrive.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use flotilla_model::inventory::RunState;
+use flotilla_model::{ContainerId, NodeId, PortClaim};
+use flotilla_planner::agents::lifecycle::{self, Instance};
+use flotilla_planner::agents::{Configuration, Report, Status};
+use flotilla_planner::overlay::protocol::agent::Kind;
+use flotilla_planner::overlay::protocol::ingress::ShortId;
+use flotilla_planner::routing::port_id;
+use flotilla_planner::view::View;
+use parking_lot::Mutex;
+use raft_store::watch;
+
+/// The agents as one term knows them.
+#[derive(Debug)]
+pub(crate) struct AgentTracker {
+    pub(super) known: Mutex<BTreeMap<ContainerId, Known>>,
+    /// The number of the last request for a round.
+    pub(super) requested: watch::Sender<u64>,
+    /// The number up to which requests are served.
+    pub(super) completed: watch::Sender<u64>,
+    /// True if the next round queries every ingress.
+    pub(super) needs_reports: AtomicBool,
+}
+
+/// One agent.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Known {
+    /// The highest revision that it was sent or has reported.
+    pub(super) revision: u64,
+    /// The configuration that it has acknowledged, with its hash. `None` if a later one may have arrived.
+    pub(super) applied: Option<(u64, Arc<Configuration>)>,
+    /// Its response to the last request.
+    pub(super) report: Option<Arc<Report>>,
+}
+
+impl Default for AgentTracker {
+    fn default() -> Self {
+        Self {
+            known: Mutex::default(),
+            requested: watch::Sender::new(0),
+            completed: watch::Sender::new(0),
+            needs_reports: AtomicBool::new(false),
+        }
+    }
+}
+
+impl AgentTracker {
+    /// Waits until all responsive agents reflect the current state.
+    pub(crate) async fn until_updated(&self) {
+        self.requested.send_modify(|number| *number += 1);
+        let number = *self.requested.borrow();
+        let _ = self
+            .completed
+            .subscribe()
+            .wait_for(|it| *it >= number)
+            .await;
+    }
+
+    /// Waits until a new tunnel and its peers know each other: one round commits its key, and the next distributes it.
+    pub(crate) async fn until_keys_exchanged(&self) {
+        self.until_updated().await;
+        self.until_updated().await;
+    }
+
+    /// Waits for fresh reports.
+    pub(crate) async fn refresh(&self) {
+        if !self.known.lock().is_empty() {
+            self.needs_reports.store(true, Relaxed);
+            self.until_updated().await;
+        }
+    }
+
+    /// Returns true if the container has ingress ports, and any node has an ingress.
+    pub(crate) fn may_route_to(view: &View<'_>, container: ContainerId) -> bool {
+        let ports = view
+            .inventory
+            .get(&container)
+            .and_then(|it| it.ingress.as_deref());
+        ports.is_some_and(|it| !it.is_empty())
+            && view
+                .inventory
+                .switches
+                .all_agents(Kind::Ingress)
+                .next()
+                .is_some()
+    }
+
+    /// Returns true if clients of a reachable node are, or may yet be, connected to the container.
+    pub(crate) fn routes_to(&self, view: &View<'_>, container: ContainerId) -> bool {
+        let (known, container) = (self.known.lock(), ShortId::of(container.as_bytes()));
+        let agents = view.inventory.switches.all_agents(Kind::Ingress);
+        agents
+            .filter(|it| it.state == RunState::Running && view.is_up(it.host.id))
+            .any(|agent| {
+                let report = known.get(&agent.id).and_then(|it| it.report.as_deref());
+                report.is_none_or(|it| {
+                    Status::of_ingress(it).is_some_and(|it| it.in_use.contains(&container))
+                })
+            })
+    }
+
+    /// Returns true if a node's ingress may still listen on one of these ports.
+    pub(crate) fn may_hold(&self, view: &View<'_>, node: NodeId, claims: &[PortClaim]) -> bool {
+        let known = self.known.lock();
+        let agents = view.inventory.switches.agents(node, Kind::Ingress);
+        agents
+            .iter()
+            .filter_map(|it| known.get(&it.id))
+            .any(|agent| {
+                let mut ports = claims
+                    .iter()
+                    .filter_map(|it| port_id(it.port.protocol, it.port.number));
+                match agent.configuration() {
+                    Some(Configuration::Ingress(applied)) => ports.any(|port| applied.opens(port)),
+                    Some(Configuration::Tunnel(_)) | None => true,
+                }
+            })
+    }
+
+    pub(super) fn instances(&self, view: &View<'_>, node: NodeId, kind: Kind) -> Vec<Instance> {
+        let known = self.known.lock();
+        lifecycle::instances(view, node, kind, |id| known.get(&id)?.report.as_deref())
+    }
+
+    pub(super) fn get(&self, agent: ContainerId) -> Known {
+        self.known.lock().get(&agent).cloned().unwrap_or_default()
+    }
+}
+
+impl Known {
+    pub(super) fn configuration(&self) -> Option<&Configuration> {
+        Some(&self.applied.as_ref()?.1)
+    }
+}

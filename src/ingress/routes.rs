@@ -1,0 +1,126 @@
+//! Configures the balancer from the port table and the state.
+//!
+//! **Invariant**: a container is marked before the state is read, so no mark can appear after a stopping task was seen
+//! without one.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use api_compat::extensions::labels;
+use flotilla_balancer::protocol::{self, Node, Port, PortId, Service, ShortId};
+use flotilla_model::{ServiceId, Traffic};
+use flotilla_planner::routing;
+
+use crate::port_table::{Backend, IngressPort};
+use crate::{IngressServer, lock, node_address};
+
+/// The interval between cleanups of idle connections and counters.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+
+impl IngressServer {
+    /// Returns the traffic of each service: this manager's own, and that of the nodes while it has led. May include
+    /// recently removed services.
+    pub fn traffic(&self) -> BTreeMap<ServiceId, Traffic> {
+        let own = self.balancer.traffic().into_iter();
+        let mut all = own
+            .filter_map(|(id, protocol::Traffic { requests, open })| {
+                Some((id.parse().ok()?, Traffic { requests, open }))
+            })
+            .collect();
+        self.manager.agents.add_traffic(&mut all);
+        all
+    }
+
+    /// Routes a port to its services, or to the containers that own it. Returns `None` if it is not needed, or else its
+    /// address.
+    pub(super) async fn route(
+        &self,
+        port: IngressPort,
+        id: PortId,
+    ) -> Result<Option<Option<IpAddr>>, String> {
+        let (_marks, wanted) = {
+            let table = lock(&self.port_table);
+            let marks = table
+                .publishers(port)
+                .map(|it| self.balancer.mark(ShortId::of(it.as_bytes())));
+            let marks: Vec<_> = marks.collect();
+            // Tasks of a removed service do not keep a port open, since the service defines its address and routes.
+            let wanted = match table.is_owned_by_containers(port) {
+                true => Some(standalone(id, &table.backends(port))),
+                false => routing::service_port(&self.manager.cluster(), id, |service| {
+                    let tasks =
+                        table.backends_in(port, &labels::service_group(&service.id.to_string()));
+                    tasks
+                        .iter()
+                        .filter_map(|it| self.fleet.inventory.get(&it.container))
+                        .collect()
+                }),
+            };
+            (marks, wanted)
+        };
+        let Some(mut wanted) = wanted else {
+            return Ok(None);
+        };
+        self.check_port_free(port).await?;
+        wanted.address = self.address_for(wanted.address)?;
+        self.balancer.route(&wanted).await;
+        Ok(Some(wanted.address))
+    }
+
+    /// Returns the bind address for a service that requests `wanted`. A service cannot override
+    /// `--entry-point-address`.
+    pub(super) fn address_for(&self, wanted: Option<IpAddr>) -> Result<Option<IpAddr>, String> {
+        match (wanted, self.address) {
+            (Some(wanted), Some(only)) if wanted != only && !only.is_unspecified() => Err(format!(
+                "{} requests {wanted}, but --entry-point-address allows only {only}",
+                labels::LISTEN
+            )),
+            _ => Ok(wanted.or(self.address)),
+        }
+    }
+
+    /// Tells the balancer which nodes have a relay.
+    pub(super) fn update_relays(&self) {
+        let cluster = self.manager.cluster();
+        let nodes = cluster.nodes().filter_map(|node| {
+            let key = Some(routing::relay_key(&cluster, node.id)?);
+            let address = node_address(&self.fleet.host(&node.id)?.info).to_owned();
+            Some((node.id.to_string(), Node { address, key }))
+        });
+        self.balancer.relay().set_nodes(&nodes.collect());
+    }
+
+    /// Periodically cleans up, and follows the addresses of nodes. Never returns.
+    pub(super) async fn sweep(&self) {
+        loop {
+            tokio::time::sleep(SWEEP_INTERVAL).await;
+            let cluster = self.manager.cluster();
+            self.balancer
+                .sweep(|id| id.parse().is_ok_and(|id| cluster.service(id).is_some()));
+            self.update_relays();
+        }
+    }
+}
+
+fn standalone(id: PortId, containers: &[Backend]) -> Port {
+    let backends = containers.iter().map(|it| protocol::Backend {
+        container: ShortId::of(it.container.as_bytes()),
+        node: it.node.to_string(),
+        port: it.port,
+        direct: None,
+        is_healthy: it.is_healthy,
+        accepts: true,
+        is_relayed: false,
+        proxy_protocol: None,
+    });
+    let group = Service {
+        backends: backends.collect(),
+        ..Service::default()
+    };
+    Port {
+        id,
+        address: None,
+        services: vec![group],
+    }
+}

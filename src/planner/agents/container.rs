@@ -1,0 +1,47 @@
+//! The container of an agent. It has the switch's image and labels, so it is hidden in the same way.
+//!
+//! **Invariant**: its create body holds no secret. The configuration follows on standard input.
+
+use api_compat::extensions::internal_objects::SWITCH_NAME_PREFIX;
+use api_compat::extensions::labels;
+use flotilla_model::inventory::AgentId;
+use flotilla_switch_protocol::agent::Kind;
+use flotilla_switch_protocol::tunnel;
+use serde_json::{Value, json};
+
+/// Returns the container's name, which keeps a repeated create from making a duplicate.
+pub fn name(cluster: &str, AgentId { kind, generation }: AgentId) -> String {
+    format!("{SWITCH_NAME_PREFIX}{kind}-{cluster:.8}-{generation}")
+}
+
+/// Returns the bind mount that the tunnel shares with the switches of encrypted networks.
+pub fn tunnel_bind(cluster: &str) -> String {
+    format!("/run/flotilla-tunnel-{cluster:.8}:{}", tunnel::DIRECTORY)
+}
+
+/// Returns the body for `POST /containers/create`.
+pub fn create_body(cluster: &str, image: &str, AgentId { kind, generation }: AgentId) -> Value {
+    let (capabilities, binds) = match kind {
+        // With user namespaces, another user owns the root file system.
+        Kind::Ingress => (&["NET_BIND_SERVICE", "DAC_OVERRIDE"][..], Vec::new()),
+        Kind::Tunnel => (tunnel::CAPABILITIES, vec![tunnel_bind(cluster)]),
+    };
+    json!({
+        "Image": image,
+        "Cmd": [kind.name(), cluster, generation.to_string()],
+        "Labels": {labels::SWITCH: kind.name(), labels::SWITCH_IMAGE: image, labels::CLUSTER: cluster},
+        "OpenStdin": true,
+        "StdinOnce": false,
+        "HostConfig": {
+            "NetworkMode": "host",
+            "UsernsMode": "host",
+            "RestartPolicy": {"Name": "always"},
+            "CapDrop": ["ALL"],
+            "CapAdd": capabilities,
+            "Binds": binds,
+            // SELinux would keep two containers from passing sockets to each other.
+            "SecurityOpt": ["no-new-privileges", "label=disable"],
+            "LogConfig": {"Type": "json-file", "Config": {"max-size": "1m", "max-file": "1"}},
+        },
+    })
+}

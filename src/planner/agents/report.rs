@@ -1,0 +1,75 @@
+//! Parses the output of agents.
+
+use api_compat::protocol::stream::Decoder;
+use flotilla_switch_protocol::agent::{self, Keys};
+use flotilla_switch_protocol::{ingress, tunnel};
+use serde::Deserialize;
+
+/// The line that requests a report, after one that ends any partial line.
+pub const REPORT_REQUEST: &str = "\n\"report\"\n";
+
+/// The report of any agent.
+pub type Report = agent::Report<Status>;
+
+/// The status of any agent.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(untagged)]
+pub enum Status {
+    /// That of an ingress.
+    Ingress(ingress::Status),
+    /// That of a tunnel.
+    Tunnel(tunnel::Status),
+}
+
+impl Status {
+    /// Returns the agent's public keys.
+    pub fn keys(&self) -> Keys {
+        match self {
+            Self::Ingress(status) => Keys {
+                current: status.key,
+                next: None,
+            },
+            Self::Tunnel(status) => status.keys,
+        }
+    }
+
+    /// Returns the status in the report of an ingress.
+    pub fn of_ingress(report: &Report) -> Option<&ingress::Status> {
+        match report.status.as_ref()? {
+            Self::Ingress(status) => Some(status),
+            Self::Tunnel(_) => None,
+        }
+    }
+}
+
+/// Returns the complete reports in an attach stream. It also carries the responses to other managers, and may begin in
+/// the middle of one.
+pub fn reports(mut output: &[u8]) -> Vec<Report> {
+    let (mut decoder, mut text) = (Decoder::default(), Vec::new());
+    while let Ok(Some(chunk)) = decoder.next(&mut output) {
+        text.extend_from_slice(chunk.bytes);
+    }
+    let lines = text
+        .split_inclusive(|byte| *byte == b'\n')
+        .filter(|line| line.ends_with(b"\n"));
+    lines
+        .filter_map(|line| serde_json::from_slice(line).ok())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reports_may_span_frames() {
+        let text = b"e\":1}\n{\"revision\":7,\"phase\":\"active\"}\n{\"revision\":8";
+        for size in 1..text.len() {
+            let frames = text
+                .chunks(size)
+                .flat_map(|it| [&[1, 0, 0, 0, 0, 0, 0, it.len() as u8], it].concat());
+            let found = reports(&frames.collect::<Vec<_>>());
+            assert_eq!(found.iter().map(|it| it.revision).collect::<Vec<_>>(), [7]);
+        }
+    }
+}
