@@ -164,6 +164,12 @@ impl Flotilla {
         self.network_of = Some(machine.pid());
     }
 
+    /// Adds arguments from the next start.
+    pub fn add_arguments(&mut self, arguments: &[&str]) {
+        self.arguments
+            .extend(arguments.iter().map(|&argument| argument.to_owned()));
+    }
+
     /// Uses this clock from the next start.
     pub fn follow(&mut self, clock: Clock) {
         self.clock = Some(clock);

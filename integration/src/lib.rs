@@ -17,6 +17,9 @@
 //! * [`mod@images`]: creates images for a test
 //! * [`registry`]: a real registry next to a lab
 //! * [`releases`]: the programs of earlier releases
+//! * [`agents`]: the ingress and tunnel containers on the nodes
+//! * [`web`]: clients of published ports
+//! * [`pebble`]: an ACME test CA
 //! * [`companion`]: any other server next to a lab
 //! * [`http`]: simple requests without a client library
 //! * [`wire`]: HTTP as bytes, for requests that no client library would send
@@ -31,6 +34,7 @@
     reason = "the lab runs real processes in real time; the product's clock is not involved"
 )]
 
+pub mod agents;
 pub mod bench;
 pub mod client;
 pub mod clock;
@@ -50,9 +54,11 @@ pub mod install;
 pub mod lab;
 pub mod managers;
 pub mod outage;
+pub mod pebble;
 mod process;
 pub mod registry;
 pub mod releases;
 pub mod small_disk;
 pub mod wait;
+pub mod web;
 pub mod wire;

@@ -5,6 +5,7 @@
 //! **Invariant**: a bench ends by itself, and everything it starts ends with it.
 
 mod client;
+pub mod http_load;
 mod manager;
 mod manual;
 

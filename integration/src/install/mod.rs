@@ -268,6 +268,28 @@ pub fn wrk() -> Result<PathBuf, Unavailable> {
     packaged("wrk")
 }
 
+/// Returns the path of tcpdump.
+pub fn tcpdump() -> Result<PathBuf, Unavailable> {
+    packaged("tcpdump")
+}
+
+/// Returns the path of iperf3, which measures TCP throughput.
+pub fn iperf3() -> Result<PathBuf, Unavailable> {
+    packaged("iperf3")
+}
+
+/// Returns the directory with a recent `wireguard-go`, and with `wg`, which configures it.
+pub fn wireguard() -> Result<PathBuf, Unavailable> {
+    let root = client("wireguard", |root| {
+        print_line("fetching wireguard-go (about 2 MB)");
+        fs::create_dir_all(root)?;
+        Archive::open(OLD_SUITE)?.unpack(&["wireguard-tools"], root)?;
+        let unpack = |suite| Archive::open(suite)?.unpack(&["wireguard-go"], root);
+        unpack(NEW_SUITES[0]).or_else(|_| unpack(NEW_SUITES[1]))
+    })?;
+    Ok(root.join("usr/bin"))
+}
+
 /// Returns the path of strace, which can kill a program at a chosen system call.
 pub fn strace() -> Result<PathBuf, Unavailable> {
     packaged("strace")

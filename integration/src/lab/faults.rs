@@ -75,6 +75,19 @@ impl Lab {
         self.inject(self.next_fault(), traffic, "-j DROP", None)
     }
 
+    /// Drops the datagrams of this traffic to one UDP port.
+    pub fn block_udp(&self, traffic: &[Traffic], port: u16) -> Result<NetworkFault> {
+        let action = format!("-p udp --dport {port} -j DROP");
+        self.inject(self.next_fault(), traffic, &action, None)
+    }
+
+    /// Drops packets above `mtu` bytes without an ICMP error. Call [`Self::segment`] first, or a batch of small
+    /// packets counts as one large packet.
+    pub fn limit_mtu(&self, traffic: &[Traffic], mtu: u16) -> Result<NetworkFault> {
+        let action = format!("-m length ! --length 0:{mtu} -j DROP");
+        self.inject(self.next_fault(), traffic, &action, None)
+    }
+
     /// Drops each packet of this traffic with a probability of `percent`.
     pub fn lose(&self, traffic: &[Traffic], percent: u8) -> Result<NetworkFault> {
         let probability = f64::from(percent) / 100.0;

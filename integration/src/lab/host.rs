@@ -143,7 +143,7 @@ impl Host {
         format!("tcp://{}:{}", self.address, self.engine_port())
     }
 
-    const fn engine_port(&self) -> u16 {
+    pub(super) const fn engine_port(&self) -> u16 {
         if self.spec.tls { 2376 } else { 2375 }
     }
 
@@ -253,6 +253,11 @@ impl Host {
         command.arg(format!("--target={}", first.pid));
         command.args(["--mount", "--uts", "--ipc", "--net", "--pid", "--", program]);
         Ok(command)
+    }
+
+    /// Runs a shell script inside the host, and returns its output. Fails at the first command that fails.
+    pub fn shell(&self, script: &str) -> Result<String> {
+        process::succeed(self.command("bash")?.args(["-ec", script]), COMMAND_TIMEOUT)
     }
 
     /// Cuts the network: packets vanish, but both sides keep running.
@@ -573,7 +578,7 @@ impl Host {
     }
 
     /// Returns the switch's end of the link to this host.
-    fn port(&self) -> String {
+    pub(super) fn port(&self) -> String {
         format!("port{}", self.number)
     }
 

@@ -18,6 +18,7 @@
 //! process sees its pipe close, and the next lab cleans up the directory.
 
 mod authority;
+mod capture;
 mod claim;
 mod delay;
 mod faults;
@@ -25,8 +26,10 @@ mod host;
 mod leftovers;
 mod machine;
 mod name_server;
+mod nat;
 pub(crate) mod network;
 mod resolver;
+mod segmentation;
 mod ssh;
 
 use std::net::Ipv4Addr;
@@ -39,14 +42,17 @@ use std::{fs, thread};
 use anyhow::{Context, Result, anyhow};
 
 pub use authority::Authority;
+pub use capture::Capture;
 pub use claim::sweep;
 pub use faults::{NetworkFault, Traffic};
 pub use host::Host;
 pub(crate) use host::tail;
 pub use machine::Machine;
 pub use name_server::{DOMAIN, NameServer};
+pub use nat::Nat;
 pub use network::ClientNetwork;
 pub use resolver::with_name_server;
+pub use segmentation::Segmentation;
 pub use ssh::Ssh;
 
 pub use crate::install::{EngineVersion, Unavailable};

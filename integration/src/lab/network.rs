@@ -66,6 +66,21 @@ impl ClientNetwork {
         Ok(Self(network))
     }
 
+    /// Opens the network of a running host.
+    pub fn of_host(host: &Host) -> Result<Self> {
+        Ok(Self(File::open(format!(
+            "/proc/{}/ns/net",
+            host.first_pid()?
+        ))?))
+    }
+
+    /// Runs `work` in the network. Sockets that it opens and processes that it starts stay there.
+    pub fn run<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+        let inside = || self.enter().and_then(|()| work());
+        thread::scope(|scope| scope.spawn(inside).join())
+            .unwrap_or_else(|_| Err(anyhow!("a thread panicked")))
+    }
+
     /// Moves this thread into the network. Threads and processes that it starts later are in it too.
     pub fn enter(&self) -> Result<()> {
         enter(&self.0)
@@ -84,9 +99,7 @@ pub(super) fn within<T: Send>(
     work: impl FnOnce() -> Result<T> + Send,
 ) -> Result<T> {
     let network = File::open(format!("/proc/{}/ns/net", process.pid))?;
-    let inside = || enter(&network).and_then(|()| work());
-    thread::scope(|scope| scope.spawn(inside).join())
-        .unwrap_or_else(|_| Err(anyhow!("a thread panicked")))
+    ClientNetwork(network).run(work)
 }
 
 fn enter(network: &File) -> Result<()> {

@@ -5,10 +5,10 @@ use std::fs;
 use anyhow::{Context as _, Result, ensure};
 use integration::lab::Lab;
 use integration::managers::Managers;
+use integration::pebble::Pebble;
 use integration::{install, wait};
 
 use crate::SETTLE_TIMEOUT;
-use crate::https::Pebble;
 use crate::web::curl;
 
 const NINETY_DAYS: u32 = 90 * 86_400;

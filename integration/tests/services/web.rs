@@ -1,18 +1,17 @@
 //! HTTP mode and the PROXY protocol, with curl as the client and nginx in the tasks.
 
 use std::collections::BTreeSet;
-use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Result, anyhow, ensure};
 use integration::cluster::{Cluster, words};
 use integration::lab::Lab;
 use integration::managers::Managers;
-use integration::{http, images, install, wait};
+pub(crate) use integration::web::{connect, curl, gets, talk};
+use integration::{http, images, wait};
 
 use crate::clients::{Clients, Pace};
 use crate::connectivity::free_port;
@@ -20,32 +19,6 @@ use crate::{SETTLE_TIMEOUT, container_of, create, runs, swarm, update};
 
 /// A server that begins a response with the status in the request's path, and then returns what it gets.
 const ECHO: &str = r#"read -r _ path _; while read -r line && [ ${#line} -gt 1 ]; do :; done; printf "HTTP/1.1 ${path#/} Yes\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\nfirst"; cat"#;
-
-/// Runs curl, and returns what it has printed.
-pub(crate) fn curl(line: &str) -> Result<String> {
-    let mut curl = Command::new(install::curl()?);
-    curl.args(["-sS", "--noproxy", "*", "--max-time", "40"]);
-    let output = curl.args(words(line)).output()?;
-    ensure!(
-        output.status.success(),
-        "curl {line}: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    Ok(String::from_utf8(output.stdout)?)
-}
-
-/// Waits until curl prints this text.
-pub(crate) fn gets(line: &str, expected: &str) -> Result<()> {
-    wait::until_true(
-        &format!("`curl {line}` to print {expected:?}"),
-        SETTLE_TIMEOUT,
-        || {
-            let output = curl(line)?;
-            ensure!(output.contains(expected), "it printed {output:?}");
-            Ok(true)
-        },
-    )
-}
 
 pub(crate) fn routes(lab: &Lab) -> Result<()> {
     lab.each(images::nginx)?;
@@ -152,26 +125,6 @@ fn streams_pass_and_are_counted(cluster: &Cluster, port: u16) -> Result<()> {
     drop((socket, stream));
     counts("open_requests", 0)?;
     counts("requests_total", 2)
-}
-
-pub(crate) fn connect(address: &str) -> Result<TcpStream> {
-    let stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(SETTLE_TIMEOUT))?;
-    Ok(stream)
-}
-
-/// Sends a text and reads until the expected text arrives.
-pub(crate) fn talk(stream: &mut TcpStream, text: &str, expected: &str) -> Result<()> {
-    stream.write_all(text.as_bytes())?;
-    let (mut received, mut buffer) = (String::new(), [0; 1024]);
-    while !received.contains(expected) {
-        let length = stream
-            .read(&mut buffer)
-            .with_context(|| format!("only {received:?} came"))?;
-        ensure!(length > 0, "the connection ended after {received:?}");
-        received.push_str(&String::from_utf8_lossy(&buffer[..length]));
-    }
-    Ok(())
 }
 
 pub(crate) fn lose_no_request(lab: &Lab) -> Result<()> {
