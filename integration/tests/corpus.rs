@@ -8,8 +8,10 @@ mod targets {
     pub(crate) mod frames;
     pub(crate) mod front;
     pub(crate) mod names;
+    pub(crate) mod relay;
     pub(crate) mod routes;
     pub(crate) mod streams;
+    pub(crate) mod tunnel;
 }
 
 use std::panic::catch_unwind;
@@ -64,4 +66,14 @@ fn no_path_breaks_the_router() {
 #[test]
 fn no_stream_breaks_its_parser() {
     replay("streams", targets::streams::check);
+}
+
+#[test]
+fn no_message_breaks_a_relay() {
+    replay("relay", targets::relay::check);
+}
+
+#[test]
+fn no_packet_breaks_a_tunnel() {
+    replay("tunnel", targets::tunnel::check);
 }
