@@ -110,6 +110,11 @@ pub(crate) fn three_managers(_: &Lab) -> Result<()> {
         docker
             .run_with(&["secret", "create", "added", "-"], b"new")?
             .ok()?;
+        let settings = http::get(&managers[0].unix(), admin_api::SETTINGS, REQUEST_TIMEOUT)?.text();
+        ensure!(
+            settings.contains(r#""node-ingress":"off""#),
+            "an upgrade would open ports on the nodes: {settings}"
+        );
         for manager in &managers {
             let docker = manager.docker()?;
             for (kind, expected) in [
