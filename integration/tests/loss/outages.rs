@@ -132,7 +132,7 @@ fn hung_engine(lab: &Lab, setup: Setup) -> Result<()> {
     workload.wait_until_ready()?;
     workload.wait_until_serving()?;
     wait::until_true("the replaced containers to stop", MOVE_TIMEOUT, || {
-        Ok(Snapshot::of(lab.hosts())?.running.len() == CONTAINERS + 1)
+        Ok(Snapshot::of(lab.hosts())?.workload_size() == CONTAINERS + 1)
     })?;
     let mut damage = before.damage(lab.hosts())?;
     damage.restarted.sort();
@@ -184,7 +184,7 @@ fn confirm_lost(lab: &Lab, setup: Setup) -> Result<()> {
         .flotilla("node confirm-lost host2")?
         .ok()?;
     wait::until_true("the work of host2 to move", MOVE_TIMEOUT, || {
-        Ok(Snapshot::of([survivor])?.running.len() >= CONTAINERS * 2 / 3)
+        Ok(Snapshot::of([survivor])?.workload_size() >= CONTAINERS * 2 / 3)
     })?;
     let Snapshot { running, .. } = Snapshot::of([survivor])?;
     ensure!(
@@ -207,8 +207,8 @@ fn wait_until_all_runs_on(
     before: &Snapshot,
 ) -> Result<()> {
     wait::until_true("all work to run on the last host", MOVE_TIMEOUT, || {
-        let running = Snapshot::of([survivor])?.running;
-        ensure!(running.len() == CONTAINERS, "{running:?}");
+        let running = Snapshot::of([survivor])?;
+        ensure!(running.workload_size() == CONTAINERS, "{running:?}");
         Ok(true)
     })?;
     workload.wait_until_serving()?;
@@ -230,6 +230,6 @@ fn staggered_boot(lab: &Lab, setup: Setup) -> Result<()> {
     let after = plain()?;
     ensure!(after == before, "{before:?} became {after:?}");
     wait::until_true("each replica to run once", MOVE_TIMEOUT, || {
-        Ok(Snapshot::of(lab.hosts())?.running.len() == CONTAINERS)
+        Ok(Snapshot::of(lab.hosts())?.workload_size() == CONTAINERS)
     })
 }
