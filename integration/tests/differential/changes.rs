@@ -575,6 +575,7 @@ pub(crate) fn agree(lab: &Lab) -> Result<()> {
                 kind,
                 test_request.body.as_bytes(),
             )?;
+            let response = normalize_creation_time(response, &engine, name)?;
             responses.push(normalize_names(response, &side));
             clean(&engine, name)?;
         }
@@ -659,6 +660,21 @@ fn clean(engine: &str, name: &str) -> Result<()> {
         }
     }
     wire::call(engine, "DELETE", &format!("/images/{name}:1"), b"").map(drop)
+}
+
+/// Replaces the time at which the engine created this side's volume with a placeholder. Any other time stays.
+fn normalize_creation_time(
+    mut response: RawResponse,
+    engine: &str,
+    name: &str,
+) -> Result<RawResponse> {
+    if response.text().contains("\"CreatedAt\"") {
+        let volume = wire::call(engine, "GET", &format!("/volumes/{name}-data"), b"")?.json()?;
+        if let Some(time) = volume["CreatedAt"].as_str() {
+            response.body = response.text().replace(time, "CREATED").into_bytes();
+        }
+    }
+    Ok(response)
 }
 
 /// Replaces the container's name and ID with placeholders, and removes the IDs of related objects.
