@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use integration::agents::{self, ALL, TUNNEL};
 use integration::cluster::Cluster;
-use integration::lab::{ClientNetwork, Lab};
+use integration::lab::{ClientNetwork, Lab, Traffic};
 use integration::wait;
 
 use crate::TIMEOUT;
@@ -22,6 +22,10 @@ pub(crate) fn problems(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     )?;
     drop(occupant);
     reaches(cluster, "here", "there", "there")?;
+
+    let blocked = lab.block_udp(&Traffic::one_way(&[lab.host(0).ip()], &[host.ip()]), 4794)?;
+    check_reports(cluster, "handshakes from host1 do not arrive at host2")?;
+    blocked.end()?;
 
     // The switch gets a device file without a driver, and has to create its device again.
     let tunnel = agents::only(host, TUNNEL)?;

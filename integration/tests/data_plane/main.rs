@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use integration::cluster::Cluster;
 use integration::harness::{self, Case, case};
-use integration::lab::{Lab, Spec};
+use integration::lab::{HostSpec, Lab, Spec};
 use integration::{agents, images};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -66,7 +66,11 @@ fn main() -> ExitCode {
             encrypted_ingress::stack,
         ),
     ];
-    harness::side_by_side(2, Spec::hosts(3), cases)
+    let strict = HostSpec::default()
+        .flag("--userland-proxy=false")
+        .user_namespaces();
+    let hosts = Spec::default().and(HostSpec::default().containerd());
+    harness::side_by_side(2, hosts.and(strict).and(HostSpec::old()), cases)
 }
 
 fn cluster_case(name: &str, work: Work) -> Case {
