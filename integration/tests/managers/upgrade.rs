@@ -90,7 +90,12 @@ pub(crate) fn rolling(lab: &Lab) -> Result<()> {
     wait::until_true("the upgraded manager to lead", 3 * SETTLE_TIMEOUT, || {
         let leader = managers.leader()?;
         if leader != first {
-            restart(&mut managers, leader)?;
+            // After a graceful stop, the two old managers could pass the leadership to each other for ever.
+            managers.kill(leader)?;
+            let others: Vec<_> = ALL.into_iter().filter(|it| *it != leader).collect();
+            managers.leader_among(&others)?;
+            managers.revive(leader)?;
+            managers.until_settled()?;
         }
         Ok(leader == first)
     })?;
