@@ -49,6 +49,7 @@ pub fn run<A: Agent>(mut arguments: impl Iterator<Item = String>) -> io::Result<
         output: Output::open()?,
     };
     daemon.run(&terminated, &notified);
+    daemon.agent.iter_mut().for_each(A::terminate);
     // Dropping the agent could wait for its connections.
     std::mem::forget(daemon);
     Ok(())
@@ -188,11 +189,11 @@ impl<A: Agent> Daemon<A> {
 
     fn retire(&mut self) {
         (self.is_retired, self.listener) = (true, None);
+        // Without the file, the generations decide again after a restart.
+        let _ = storage::save(RETIRED, &true);
         if let Some(agent) = &mut self.agent {
             agent.retire();
         }
-        // Without the file, the generations decide again after a restart.
-        let _ = storage::save(RETIRED, &true);
     }
 
     fn report(&self) {

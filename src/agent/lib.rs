@@ -1,17 +1,19 @@
-//! The life cycle that the node agents share. An agent is a container in its host's network, without the engine's
-//! socket.
+//! The life cycle that the node agents share. An agent is a container in its host's network. Only the keeper
+//! can reach the engine's socket.
 //!
 //! | module | purpose |
 //! | --- | --- |
 //! | `daemon` | the event loop |
 //! | `streams` | requests and reports on the standard streams |
 //! | [`handover`] | passing sockets between processes of one host |
+//! | [`identity`] | TLS with an agent's key |
 //! | [`storage`] | files that survive a power cut |
 //!
 //! **Invariant**: an agent retires only after its successor has started.
 
 mod daemon;
 pub mod handover;
+pub mod identity;
 pub mod storage;
 mod streams;
 
@@ -52,6 +54,9 @@ pub trait Agent: Sized {
 
     /// Stops using the sockets, because a successor has started.
     fn retire(&mut self);
+
+    /// Called before the process exits on SIGTERM.
+    fn terminate(&mut self) {}
 
     /// Returns true if a retired agent has no connections left.
     fn is_drained(&self) -> bool {

@@ -1,7 +1,7 @@
-//! Builds the switch (`src/switch`) for `switch_image.rs` to embed.
+//! Builds the programs that run on nodes (`src/switch`, `src/keeper`) for `switch_image.rs` to embed.
 //!
-//! The switch runs in an otherwise empty container, so it is linked statically and always optimised. That takes a
-//! separate profile and an explicit `--target`, because static linking flags would break procedural macros.
+//! They run in otherwise empty containers, so they are linked statically and always optimised. That takes separate
+//! profiles and an explicit `--target`, because static linking flags would break procedural macros.
 //!
 //! The target of the outer build is always embedded, so no extra toolchain is needed. Release builds add the other
 //! [`ARCHITECTURES`] whose Rust target is installed.
@@ -10,8 +10,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-const PACKAGE: &str = "flotilla-switch";
-const PROFILE: &str = "switch";
+/// The packages, each with its profile and its programs.
+const PACKAGES: [(&str, &str, &[&str]); 2] = [
+    (
+        "flotilla-switch",
+        "switch",
+        &["flotilla-switch", "flotilla-agents"],
+    ),
+    ("flotilla-keeper", "keeper", &["flotilla-keeper"]),
+];
 const ARCHITECTURES: [&str; 2] = ["x86_64", "aarch64"];
 
 fn main() {
@@ -20,33 +27,41 @@ fn main() {
         "../switch",
         "../agent",
         "../balancer",
+        "../keeper",
         "../tunnel",
         "../../Cargo.toml",
         "../../Cargo.lock",
     ] {
         rerun_if_changed(Path::new(path));
     }
-    let out = PathBuf::from(variable("OUT_DIR"));
     let own = build(&variable("TARGET"), None).expect(
-        "the switch cannot be built: see above. If libraries are missing, install the static C library \
+        "the programs for nodes cannot be built: see above. If libraries are missing, install the static C library \
          (Debian: libc6-dev, Fedora: glibc-static)",
     );
-    write(&out.join(PACKAGE), &own);
+    write_all("", own);
     for architecture in ARCHITECTURES {
         // `PROFILE` is also `release` for profiles that inherit from it.
         let is_wanted =
             variable("PROFILE") == "release" && variable("CARGO_CFG_TARGET_ARCH") != architecture;
-        let program = is_wanted.then(|| cross_build(architecture)).flatten();
+        let programs = is_wanted.then(|| cross_build(architecture)).flatten();
+        write_all(&format!("-{architecture}"), programs.unwrap_or_default());
+    }
+}
+
+/// Writes the programs, which are in the order of [`PACKAGES`]. Missing ones become empty files.
+fn write_all(suffix: &str, programs: Vec<Vec<u8>>) {
+    let (out, mut programs) = (PathBuf::from(variable("OUT_DIR")), programs.into_iter());
+    for name in PACKAGES.iter().flat_map(|(_, _, names)| *names) {
         write(
-            &out.join(format!("{PACKAGE}-{architecture}")),
-            &program.unwrap_or_default(),
+            &out.join(format!("{name}{suffix}")),
+            &programs.next().unwrap_or_default(),
         );
     }
 }
 
-/// Builds the switch for another architecture. An incomplete toolchain must not prevent an installation, so it only
+/// Builds the programs for another architecture. An incomplete toolchain must not prevent an installation, so it only
 /// causes a warning.
-fn cross_build(architecture: &str) -> Option<Vec<u8>> {
+fn cross_build(architecture: &str) -> Option<Vec<Vec<u8>>> {
     let target = format!("{architecture}-unknown-linux-gnu");
     if !is_installed(&target) {
         return None;
@@ -59,15 +74,15 @@ fn cross_build(architecture: &str) -> Option<Vec<u8>> {
     let gcc = format!("{architecture}-linux-gnu-gcc");
     let use_gcc =
         env::var_os(&setting).is_none() && Command::new(&gcc).arg("--version").output().is_ok();
-    let program = build(&target, use_gcc.then_some((&setting, &gcc)));
-    if program.is_none() {
+    let programs = build(&target, use_gcc.then_some((&setting, &gcc)));
+    if programs.is_none() {
         println!(
-            "cargo::warning=the switch for {architecture} is not embedded: install {gcc} and its static C library, or set {setting}"
+            "cargo::warning=the programs for {architecture} nodes are not embedded: install {gcc} and its static C library, or set {setting}"
         );
         // A missing file makes cargo try again in the next build.
         rerun_if_changed(&Path::new(&variable("OUT_DIR")).join("retry"));
     }
-    program
+    programs
 }
 
 fn is_installed(target: &str) -> bool {
@@ -85,26 +100,36 @@ fn is_installed(target: &str) -> bool {
     fs::read_dir(targets.join(target).join("lib")).is_ok_and(|mut files| files.next().is_some())
 }
 
-/// Returns the program, or `None` if cargo fails. `linker` is a variable for cargo and its value.
-fn build(target: &str, linker: Option<(&str, &str)>) -> Option<Vec<u8>> {
+/// Returns the programs, or `None` if cargo fails. `linker` is a variable for cargo and its value.
+fn build(target: &str, linker: Option<(&str, &str)>) -> Option<Vec<Vec<u8>>> {
     // `target/PROFILE/build/PACKAGE/out`: all profiles share one copy.
     let target_dir = Path::new(&variable("OUT_DIR"))
         .ancestors()
         .nth(4)
         .expect("a target directory")
         .join("switch");
-    let mut cargo = Command::new(variable("CARGO"));
-    cargo
-        .args(["build", "--quiet", "--package", PACKAGE, "--bin", PACKAGE])
-        .args(["--profile", PROFILE, "--target", target, "--target-dir"])
-        .arg(&target_dir)
-        .envs(linker)
-        .env("CARGO_ENCODED_RUSTFLAGS", "-Ctarget-feature=+crt-static")
-        // Clippy's wrapper would only check the switch, not build it.
-        .env_remove("RUSTC_WORKSPACE_WRAPPER");
-    let built = target_dir.join(target).join(PROFILE).join(PACKAGE);
-    let read = || fs::read(&built).unwrap_or_else(|error| panic!("{}: {error}", built.display()));
-    cargo.status().expect("cargo starts").success().then(read)
+    let mut programs = Vec::new();
+    for (package, profile, names) in PACKAGES {
+        let mut cargo = Command::new(variable("CARGO"));
+        cargo
+            .args(["build", "--quiet", "--package", package, "--bins"])
+            .args(["--profile", profile, "--target", target, "--target-dir"])
+            .arg(&target_dir)
+            .envs(linker)
+            .env("CARGO_ENCODED_RUSTFLAGS", "-Ctarget-feature=+crt-static")
+            // Clippy's wrapper would only check the programs, not build them.
+            .env_remove("RUSTC_WORKSPACE_WRAPPER");
+        cargo
+            .status()
+            .expect("cargo starts")
+            .success()
+            .then_some(())?;
+        programs.extend(names.iter().map(|name| {
+            let built = target_dir.join(target).join(profile).join(name);
+            fs::read(&built).unwrap_or_else(|error| panic!("{}: {error}", built.display()))
+        }));
+    }
+    Some(programs)
 }
 
 fn rerun_if_changed(path: &Path) {

@@ -37,7 +37,7 @@ pub(crate) enum Command {
     Dashboard(Dashboard),
     /// Manage nodes
     Node(Node),
-    /// Move volumes between nodes
+    /// Back up, replicate and move volumes
     Volume(Volume),
     /// List, download and remove the data of bind mounts
     Files(StoredFiles),

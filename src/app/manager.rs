@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use flotilla_control::{Manager, ReplicatedTlsFiles};
+use flotilla_control::{Manager, ReplicatedTlsFiles, StateSource};
 use flotilla_engine::Fleet;
 use flotilla_ingress::{IngressServer, Scope};
 use flotilla_model::encryption::Seal;
@@ -124,6 +124,7 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
         tracing::info_span!("history"),
         Arc::clone(&manager.core).keep_history(),
     );
+    manager.protector.set_state_source(state_source(&managers));
     apply_config(&config, &manager).await?;
     enable_services(&config, &manager).await;
     let ingress = IngressServer::new(
@@ -222,6 +223,20 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
     }
     manager.core.shut_down().await;
     outcome
+}
+
+/// Returns the source for backups of the cluster's state.
+fn state_source(managers: &Arc<Managers>) -> StateSource {
+    let managers = Arc::downgrade(managers);
+    StateSource(Box::new(move || {
+        let managers = managers.upgrade();
+        let begun = async move {
+            let managers = managers.ok_or(std::io::ErrorKind::Interrupted)?;
+            let source = managers.backup().await.map_err(std::io::Error::other)?;
+            std::io::Result::Ok(source.into_stream())
+        };
+        Box::pin(futures_util::TryFutureExt::try_flatten_stream(begun))
+    }))
 }
 
 /// Applies the configured settings and engines if this is the only manager. Several managers may be configured

@@ -1,27 +1,48 @@
-//! The switch program that `build.rs` embeds in the manager.
+//! The programs for nodes that `build.rs` embeds in the manager.
 
-use flotilla_planner::overlay::SwitchImage;
+use bytes::Bytes;
+use flotilla_planner::overlay::{Program, SwitchImage};
 
-/// The statically linked switch for the manager's target.
-const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/flotilla-switch"));
+/// Embeds the statically linked programs whose files have this suffix.
+macro_rules! programs {
+    ($suffix:literal) => {
+        [
+            (
+                Program::Switch,
+                include_bytes!(concat!(env!("OUT_DIR"), "/flotilla-switch", $suffix)),
+            ),
+            (
+                Program::Agents,
+                include_bytes!(concat!(env!("OUT_DIR"), "/flotilla-agents", $suffix)),
+            ),
+            (
+                Program::Keeper,
+                include_bytes!(concat!(env!("OUT_DIR"), "/flotilla-keeper", $suffix)),
+            ),
+        ]
+    };
+}
 
-/// The switches for other architectures. Those that were not built are empty.
-const OTHER_PROGRAMS: [&[u8]; 2] = [
-    include_bytes!(concat!(env!("OUT_DIR"), "/flotilla-switch-x86_64")),
-    include_bytes!(concat!(env!("OUT_DIR"), "/flotilla-switch-aarch64")),
-];
+type Programs = [(Program, &'static [u8]); 3];
+
+/// The programs for the manager's target.
+static OWN: Programs = programs!("");
+/// Those for other architectures. The ones that were not built are empty.
+static OTHERS: [Programs; 2] = [programs!("-x86_64"), programs!("-aarch64")];
 
 /// Returns the switch image for the manager's own architecture.
 pub fn built_in_switch_image() -> SwitchImage {
-    SwitchImage::new(PROGRAM.into()).expect("the switch is an ELF program")
+    image(&OWN[0])
 }
 
-/// Returns all embedded images. The manager's own is last, which makes it the default for an unknown architecture.
+/// Returns all embedded images. The manager's own are last, which makes them the default for an unknown architecture.
 pub(crate) fn built_in_switch_images() -> impl Iterator<Item = SwitchImage> {
-    let built = OTHER_PROGRAMS.into_iter().filter(|it| !it.is_empty());
-    built
-        .map(|it| SwitchImage::new(it.into()).expect("the switch is an ELF program"))
-        .chain([built_in_switch_image()])
+    let all = OTHERS.iter().flatten().chain(&OWN);
+    all.filter(|(_, file)| !file.is_empty()).map(image)
+}
+
+fn image((program, file): &(Program, &'static [u8])) -> SwitchImage {
+    SwitchImage::of(*program, Bytes::from_static(file)).expect("an ELF program")
 }
 
 #[cfg(test)]
@@ -29,15 +50,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn switch_is_small_and_static() {
-        assert_eq!(&PROGRAM[..4], b"\x7fELF");
-        // Most of it is the ingress, with TLS and HTTP/2.
-        assert!(PROGRAM.len() < 6 << 20, "{} bytes", PROGRAM.len());
-        let interpreter = b"/ld-linux";
-        let mut windows = PROGRAM.windows(interpreter.len());
-        assert!(
-            !windows.any(|window| window == interpreter),
-            "it is not static"
-        );
+    fn switch_is_small() {
+        let (_, switch) = OWN[0];
+        assert!(switch.len() < 2 << 20, "{} bytes", switch.len());
+    }
+
+    #[test]
+    fn programs_are_static_and_recognisable() {
+        for (program, file) in OWN {
+            let interpreter = b"/ld-linux";
+            let mut windows = file.windows(interpreter.len());
+            assert!(
+                !windows.any(|window| window == interpreter),
+                "{program:?} is not static"
+            );
+            let image = SwitchImage::new(Bytes::from_static(file)).expect("an ELF program");
+            assert_eq!(image.program(), program);
+        }
     }
 }

@@ -37,7 +37,6 @@ mod rotate;
 mod settings;
 mod superseded;
 mod volume;
-mod volume_text;
 
 pub use crate::command::Error;
 pub use address::{Address, Error as AddressError, Origin, Target};

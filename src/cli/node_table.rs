@@ -1,6 +1,7 @@
 //! The table and filters of `flotilla node ls`.
 
 use flotilla_model::admin_api::{Generic, Node, Resources, State};
+use flotilla_model::parse::age;
 use flotilla_model::resources::{Kind, Memory};
 use jiff::Timestamp;
 
@@ -194,16 +195,6 @@ const fn state_name(state: State) -> &'static str {
         State::Suspect => "Suspect",
         State::Down => "Down",
         State::Joining => "Joining",
-    }
-}
-
-/// Formats an age in its largest unit: `41s`, `3m`, `7h`, `12d`.
-fn age(seconds: i64) -> String {
-    let seconds = seconds.max(0);
-    let units = [(86_400, "d"), (3_600, "h"), (60, "m")];
-    match units.iter().find(|(unit, _)| seconds >= 2 * unit) {
-        Some((unit, letter)) => format!("{}{letter}", seconds / unit),
-        None => format!("{seconds}s"),
     }
 }
 

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use clap::{ArgGroup, Args};
-use flotilla_model::admin_api::{PLAN, Plan as PlanResponse, PlanRequest};
+use flotilla_model::admin_api::{PLAN, Plan as PlanResponse, PlanRequest, VOLUMES};
 use flotilla_model::parse::{read_cpus, read_size};
 
 use crate::address::Target;
 use crate::command::{Error, with_client};
 use crate::keywords::one_of;
-use crate::plan_text::text;
+use crate::plan_text::{copies, text};
 
 /// The arguments of `flotilla plan`.
 #[derive(Debug, Args)]
@@ -88,6 +88,11 @@ impl Plan {
                 writeln!(out, "{json}")?;
             } else {
                 write!(out, "{}", text(&plan, count))?;
+                if let Some(loss) = &plan.loss {
+                    // An older manager has no standby copies.
+                    let volumes: Vec<_> = client.get(VOLUMES).await.unwrap_or_default();
+                    write!(out, "{}", copies(&loss.node, &volumes))?;
+                }
             }
             Ok(())
         })

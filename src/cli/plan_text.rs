@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_model::admin_api::{Loss, Plan};
+use flotilla_model::admin_api::{Loss, Plan, VolumeStatus};
 
 use crate::decision_text;
 
@@ -43,6 +43,20 @@ pub(super) fn text(plan: &Plan, count: u32) -> String {
         lost(loss, &mut line);
     }
     text
+}
+
+/// Describes the standby copies of a node's volumes.
+pub(super) fn copies(node: &str, volumes: &[VolumeStatus]) -> String {
+    let replicated = volumes
+        .iter()
+        .filter(|it| it.node.as_deref() == Some(node) && it.standby.is_some());
+    let lines: Vec<_> = replicated
+        .map(|it| format!("  {} on {}\n", it.name, it.copy_text()))
+        .collect();
+    match lines.is_empty() {
+        true => String::new(),
+        false => format!("Standby copies:\n{}", lines.concat()),
+    }
 }
 
 fn lost(loss: &Loss, line: &mut impl FnMut(String)) {

@@ -16,8 +16,9 @@
 //! | `containers/` | [`Containers`] | container creation and lifecycle |
 //! | `services/` | [`Services`] | services, tasks, secrets and configs |
 //! | `autoscaling/` | [`Autoscaler`] | replica counts |
-//! | `agents/` | [`Agents`] | the ingress and the tunnel on nodes |
+//! | `agents/` | [`Agents`] | the ingress, the tunnel and the keeper on nodes |
 //! | `rescheduling/` | [`Rescheduler`] | failover, drains, rebalancing and volume moves |
+//! | `protection/` | [`Protector`] | backups and standby copies of volumes |
 //!
 //! **Invariant**: a reservation is committed before any request to create, rename or start its container is sent.
 
@@ -35,6 +36,7 @@ mod manager;
 pub mod metrics;
 mod networks;
 mod nodes;
+mod protection;
 mod rescheduling;
 mod services;
 mod volumes;
@@ -60,6 +62,7 @@ pub use crate::nodes::Nodes;
 pub use crate::nodes::engine_tls::ReplicatedTlsFiles;
 pub use crate::nodes::lost_containers::MovingContainer;
 pub use crate::nodes::reachability::REACHED_PATH;
+pub use crate::protection::{Protector, StateSource};
 pub use crate::rescheduling::Rescheduler;
 pub use crate::rescheduling::volume_moves::{Copied, VolumeMoveInput};
 pub use crate::rescheduling::wait_reasons::Waiting;

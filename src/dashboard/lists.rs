@@ -1,14 +1,18 @@
 //! List and inspect pages.
 
+use std::collections::BTreeMap;
+
 use api_compat::extensions::labels;
 use askama::Template;
+use flotilla_model::admin_api::VolumeStatus;
 use flotilla_model::resources::Kind;
 use flotilla_planner::view::View;
+use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::project::Project;
 use crate::table::ROWS;
-use crate::{Cell, Page, Role, Search, Table, container, link, service};
+use crate::{Cell, Page, Role, Search, Table, Tone, container, link, service};
 
 #[derive(Template)]
 #[template(source = "<pre>{{ self.0 }}</pre>", ext = "html")]
@@ -78,12 +82,26 @@ pub fn images(response: &Value, search: &Search, role: Role) -> Page {
     )
 }
 
-/// Renders a volume list response.
-pub fn volumes(response: &Value, search: &Search, role: Role) -> Page {
+/// Renders a volume list response, with the protection of the volumes.
+pub fn volumes(
+    response: &Value,
+    protected: &[VolumeStatus],
+    now: Timestamp,
+    search: &Search,
+    role: Role,
+) -> Page {
+    let protected: BTreeMap<_, _> = protected.iter().map(|it| (&*it.name, it)).collect();
     static_list(
         "Volumes",
         search,
-        &["Volume", "Driver", "Node"],
+        &[
+            "Volume",
+            "Driver",
+            "Node",
+            "Standby copy",
+            "Last backup",
+            "Problems",
+        ],
         &response["Volumes"],
         |item| {
             let [name, driver, node] = [
@@ -92,10 +110,21 @@ pub fn volumes(response: &Value, search: &Search, role: Role) -> Page {
                 &item["Labels"][labels::NODE],
             ]
             .map(text);
+            let status = protected.get(name).copied().cloned().unwrap_or_default();
             vec![
                 inspect_link(name, link("inspect-volume", name), role),
                 Cell::text(driver),
                 Cell::text(node),
+                Cell::text(status.copy_text()),
+                Cell::text(status.backup_text(now)),
+                Cell {
+                    tone: if status.problems.is_empty() {
+                        Tone::default()
+                    } else {
+                        Tone::Bad
+                    },
+                    ..Cell::text(status.problems.join("; "))
+                },
             ]
         },
     )

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use flotilla_engine::Error;
 use flotilla_model::inventory::Facts;
-use flotilla_planner::overlay::SwitchImage;
+use flotilla_planner::overlay::{Program, SwitchImage};
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -77,7 +77,7 @@ pub(crate) fn program<'a>(
         return Err(skipped("its engine is rootless or not on Linux")
             .warning("run Docker as root on Linux"));
     }
-    SwitchImage::for_node(images, &facts.arch).ok_or_else(|| {
+    SwitchImage::for_node(images, Program::Switch, &facts.arch).ok_or_else(|| {
         skipped(&format!("this build has no switch for {}", facts.arch))
             .warning("build one and set `switch-image`; see docs/networking.md")
     })

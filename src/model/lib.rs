@@ -27,6 +27,7 @@ mod node;
 mod placement;
 mod policy;
 mod port;
+mod protection;
 mod restarts;
 mod scale_spec;
 mod scaling;
@@ -60,6 +61,7 @@ pub use policy::{
     Strategy, SurviveNodeLoss,
 };
 pub use port::{PortClaim, PortOrigin, Protocol, PublishedPort};
+pub use protection::{BackupRepository, Protection, Standby};
 pub use resources::{Resources, Shortfall};
 pub use restarts::Restarts;
 pub use scale_spec::{Measure, ScaleSpec};

@@ -81,3 +81,13 @@ fn whole_part(number: &str, unit: u128) -> Option<u128> {
     let places = u32::try_from(part.len()).ok()?;
     Some(scaled.checked_mul(unit)? / 10_u128.pow(places))
 }
+
+/// Formats an age in its largest unit: `41s`, `3m`, `7h`, `12d`.
+pub fn age(seconds: i64) -> String {
+    let seconds = seconds.max(0);
+    let units = [(86_400, "d"), (3_600, "h"), (60, "m")];
+    match units.iter().find(|(unit, _)| seconds >= 2 * unit) {
+        Some((unit, letter)) => format!("{}{letter}", seconds / unit),
+        None => format!("{seconds}s"),
+    }
+}

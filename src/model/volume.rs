@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::{NodeId, Realm};
+use crate::{NodeId, Protection, Realm};
 
 /// The label with which a user sets a volume's kind: `shared` or `per-node`.
 pub const KIND_LABEL: &str = api_compat::extensions::labels::VOLUME;
@@ -31,6 +31,9 @@ pub struct Volume {
     pub location: VolumeLocation,
     /// The time of its first record.
     pub created: Timestamp,
+    /// Its backups and its standby copy.
+    #[serde(default, skip_serializing_if = "Protection::is_empty")]
+    pub protection: Protection,
 }
 
 /// The spec of a volume, as sent to an engine.

@@ -8,6 +8,7 @@ pub mod autoscaling;
 pub mod files;
 pub mod history;
 pub mod overlay;
+pub mod protection;
 pub mod reconcile;
 pub mod requests;
 pub mod routing;

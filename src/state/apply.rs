@@ -6,8 +6,8 @@ use crate::networks::{self, NewNetwork};
 use crate::refusal::{Change, Refusal};
 use crate::{
     Cluster, DeferredJob, Initialisation, cancelled_moves, certificates, deferred, files, images,
-    managers, moves, nodes, placements, replaced, restarts, rotation, services, stray_volumes,
-    superseded, tasks, uploads, volume_moves, volumes,
+    managers, moves, nodes, placements, promotion, protection, replaced, restarts, rotation,
+    services, stray_volumes, superseded, tasks, uploads, volume_moves, volumes,
 };
 
 impl Cluster {
@@ -265,6 +265,14 @@ impl Cluster {
             Command::SupersedeVolumes { node, names } => {
                 superseded::supersede_volumes(self, node, names)
             }
+            Command::ProtectVolume { name, step } => Ok(protection::step(self, name, step)),
+            Command::StepRepository { step } => Ok(protection::step_repository(self, step)),
+            Command::PromoteVolumes {
+                volumes,
+                seal,
+                because,
+                moves,
+            } => promotion::promote(self, &volumes, seal, because, moves),
             Command::UnwatchVolume {
                 node,
                 name,

@@ -244,6 +244,12 @@ fn audit_volume(cluster: &Cluster, volume: &Volume, report: &mut impl FnMut(Stri
     {
         report(format!("volume {name} is on a node that is gone"));
     }
+    if let Some(standby) = volume.protection.standby
+        && (cluster.node(standby.node).is_none()
+            || volume.primary().is_none_or(|node| node == standby.node))
+    {
+        report(format!("volume {name} has an invalid standby"));
+    }
     let users = cluster.volume_users(volume.realm, name);
     let is_reserved = matches!(
         volume.location,

@@ -23,6 +23,18 @@ pub fn updated_nodes(cluster: &Cluster, before: &Cluster) -> Vec<NodeId> {
     nodes.map(|item| key(&item)).collect()
 }
 
+/// Returns true if a protected volume or the backup repository differs from `before`.
+pub fn protection_differs(cluster: &Cluster, before: &Cluster) -> bool {
+    let (now, then) = (
+        &cluster.index.protected_volumes,
+        &before.index.protected_volumes,
+    );
+    let is_protected = |name| now.contains(&name) || then.contains(&name);
+    let volumes = || before.volumes.diff(&cluster.volumes).map(|item| key(&item));
+    cluster.repository != before.repository
+        || (!(now.is_empty() && then.is_empty()) && volumes().any(is_protected))
+}
+
 /// Returns the secrets and configs that differ from `before`.
 pub fn files(cluster: &Cluster, before: &Cluster) -> Vec<FileId> {
     let files = before.files.diff(&cluster.files);

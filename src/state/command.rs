@@ -14,10 +14,11 @@ use flotilla_switch_protocol::agent::{self, Keys};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::protection::{ProtectionStep, RepositoryStep};
 use crate::uploads::UploadStep;
 use crate::{
     AGENTS, Authority, DeferredJob, DesiredService, MOVES, NEWER_SETTINGS, NewFile, OVERLAYS,
-    RestartStep, SAFE_MOVES, SERVICES, ServiceChange, TLS_FILES, TaskStep, UPLOADS,
+    PROTECTION, RestartStep, SAFE_MOVES, SERVICES, ServiceChange, TLS_FILES, TaskStep, UPLOADS,
 };
 
 /// A change proposed by the leader. The command or its envelope carries all timestamps and new IDs. Every command is
@@ -499,6 +500,30 @@ pub enum Command {
         /// The volumes' names.
         names: Vec<String>,
     },
+    /// Changes what is recorded about a volume's backups or standby copy.
+    ProtectVolume {
+        /// The volume's name.
+        name: String,
+        /// The change.
+        step: ProtectionStep,
+    },
+    /// Changes the repository for backups.
+    StepRepository {
+        /// The change.
+        step: RepositoryStep,
+    },
+    /// Continues volumes on their standby, with their containers. The former data is superseded, and tasks that mount
+    /// it end.
+    PromoteVolumes {
+        /// The volumes, which have one node and one standby.
+        volumes: BTreeSet<String>,
+        /// The seal that all of them must have.
+        seal: u64,
+        /// With `Lost`, their node must be down.
+        because: MoveReason,
+        /// The containers with their new reservations.
+        moves: Vec<Move>,
+    },
     /// Stops watching a node for a volume that an abandoned create may have left there.
     UnwatchVolume {
         /// The node.
@@ -621,6 +646,13 @@ impl Command {
         )]
         match self {
             Self::RaiseFeatureLevel { level } => *level,
+            Self::ProtectVolume { .. }
+            | Self::StepRepository { .. }
+            | Self::PromoteVolumes { .. }
+            | Self::SetNodeKeys {
+                kind: agent::Kind::Keeper,
+                ..
+            } => PROTECTION,
             Self::SetNodeKeys { .. } => AGENTS,
             Self::SetPolicy(policy) if policy.has_agent_settings() => AGENTS,
             Self::AddNetwork {

@@ -13,7 +13,7 @@ use crate::Command;
 pub const FORMAT: u32 = 1;
 
 /// The highest feature level that this binary supports. The cluster enables it once all managers do.
-pub const FEATURE_LEVEL: u32 = 5;
+pub const FEATURE_LEVEL: u32 = 6;
 
 /// The feature level that adds sharing of engine TLS files between managers.
 pub const TLS_FILES: u32 = 2;
@@ -36,6 +36,8 @@ pub const SAFE_MOVES: u32 = 3;
 pub const UPLOADS: u32 = 4;
 /// The feature level that adds node agents and encrypted networks.
 pub const AGENTS: u32 = 5;
+/// The feature level that adds backups and standby copies of volumes.
+pub const PROTECTION: u32 = 6;
 
 /// A command, with the facts that are needed to check and apply it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -25,6 +25,7 @@ pub(super) struct Index {
     pub(super) past: OrdMap<ContainerId, RequestId>,
     pub(super) names: OrdMap<Name, NameHolder>,
     pub(super) volume_users: OrdMap<Name, u32>,
+    pub(super) protected_volumes: OrdSet<Name>,
     volumes_by_node: OrdSet<(NodeId, Name)>,
     /// The number of placements on each node that join a network.
     network_users: OrdMap<(NetworkId, NodeId), u32>,
@@ -119,10 +120,14 @@ impl Index {
         let name = Name::volume(volume.realm, &volume.spec.name);
         let places = volume.location.nodes().map(|node| (node, name.clone()));
         self.volumes_by_node.extend(places);
+        if volume.is_protected() {
+            self.protected_volumes.insert(name);
+        }
     }
 
     pub(super) fn remove_volume(&mut self, volume: &Volume) {
         let name = Name::volume(volume.realm, &volume.spec.name);
+        self.protected_volumes.remove(&name);
         for node in volume.location.nodes() {
             self.volumes_by_node.remove(&(node, name.clone()));
         }

@@ -30,6 +30,8 @@ mod node_numbers;
 mod nodes;
 mod placements;
 mod ports;
+mod promotion;
+pub mod protection;
 mod refusal;
 mod removals;
 mod replaced;
@@ -54,10 +56,10 @@ use std::sync::{Arc, LazyLock};
 use flotilla_model::files::{Origin, Upload};
 use flotilla_model::generic::{GenericCapacity, GenericRequests, GenericUsage};
 use flotilla_model::{
-    Availability, BlobId, ClientCertificate, ClusterId, ContainerId, Digest, FileId, Name,
-    NameHolder, Network, NetworkId, Node, NodeId, NodeName, Placement, Policy, Realm, RequestId,
-    Resources, Serial, Service, ServiceFile, ServiceId, SwarmMode, Tag, Task, TaskId, Volume,
-    VolumeMove,
+    Availability, BackupRepository, BlobId, ClientCertificate, ClusterId, ContainerId, Digest,
+    FileId, Name, NameHolder, Network, NetworkId, Node, NodeId, NodeName, Placement, Policy, Realm,
+    RequestId, Resources, Serial, Service, ServiceFile, ServiceId, SwarmMode, Tag, Task, TaskId,
+    Volume, VolumeMove,
 };
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
@@ -72,7 +74,7 @@ pub use command::{
 pub use deferred::DeferredJob;
 pub use envelope::{
     AGENTS, BadEnvelope, Envelope, FEATURE_LEVEL, FORMAT, MOVES, NEWER_SETTINGS, OVERLAYS,
-    SAFE_MOVES, SERVICES, TLS_FILES, UPLOADS,
+    PROTECTION, SAFE_MOVES, SERVICES, TLS_FILES, UPLOADS,
 };
 pub use files::NewFile;
 pub use format1::Format1Replay;
@@ -116,6 +118,8 @@ pub struct Cluster {
     volumes: OrdMap<Name, Arc<Volume>>,
     /// Volume moves in progress, and recently finished ones.
     volume_moves: OrdMap<RequestId, Arc<VolumeMove>>,
+    /// Where backups of volumes go.
+    repository: Option<Arc<BackupRepository>>,
     /// Engine operations that wait for their nodes to return.
     deferred: OrdSet<(NodeId, DeferredJob)>,
     /// Volumes on returned nodes that the cluster had replaced or removed.

@@ -142,6 +142,7 @@ pub(super) fn retry_create(
         name: placement.name.clone(),
         cause: Cause::Released,
         until: cluster.now,
+        is_fenced: false,
     };
     stray_volumes::watch_volumes_of(cluster, &placement);
     cluster.rename_request(&placement, again, create_spec_id);
@@ -157,29 +158,43 @@ pub(super) fn move_all(
     moves: Vec<Move>,
     volumes: Option<RequestId>,
 ) -> Result<Change, Refusal> {
+    atomically(cluster, moves, |cluster, moves| {
+        if let Some(volumes) = volumes {
+            volume_moves::complete_volume_move(cluster, volumes)?;
+        }
+        // A container whose volumes move would keep the former copies from being removed.
+        replace_all(cluster, realm, because, moves, volumes.is_none())?;
+        volumes.map_or(Ok(()), |id| volume_moves::check_users_left(cluster, id))
+    })
+}
+
+/// Applies a change that moves containers, as a whole or not at all.
+pub(super) fn atomically(
+    cluster: &mut Cluster,
+    moves: Vec<Move>,
+    change: impl FnOnce(&mut Cluster, Vec<Move>) -> Result<(), Refusal>,
+) -> Result<Change, Refusal> {
     let new = moves.iter().filter_map(|one| one.reservation.as_ref());
     let create_specs: Vec<_> = new.map(|new| (new.request, new.create_spec_id)).collect();
     let mut moved = cluster.clone();
-    let outcome = try_move_all(&mut moved, realm, because, moves, volumes);
+    let outcome = change(&mut moved, moves);
     if outcome.is_ok() {
         *cluster = moved;
     }
     for (request, create_spec_id) in create_specs {
         placements::release_if_unused(cluster, request, create_spec_id);
     }
-    outcome
+    outcome.map(|()| Change::Moved)
 }
 
-fn try_move_all(
+/// Replaces containers. With `keeps_originals`, their former nodes retain them for a while.
+pub(super) fn replace_all(
     cluster: &mut Cluster,
     realm: Realm,
     because: MoveReason,
     moves: Vec<Move>,
-    volumes: Option<RequestId>,
-) -> Result<Change, Refusal> {
-    if let Some(volumes) = volumes {
-        volume_moves::complete_volume_move(cluster, volumes)?;
-    }
+    keeps_originals: bool,
+) -> Result<(), Refusal> {
     let mut sizes = BTreeMap::<RequestId, usize>::new();
     let replacing = moves.iter().filter(|one| one.reservation.is_some());
     for group in replacing.filter_map(|one| one.group) {
@@ -206,8 +221,7 @@ fn try_move_all(
                     cancelled_moves::original_of(cluster, &placement, group, size).map(Box::new)
                 });
                 leave_node(cluster, because, &placement)?;
-                // A container whose volumes move would keep the former copies from being removed.
-                if reservation.is_some() && volumes.is_none() {
+                if reservation.is_some() && keeps_originals {
                     replaced::keep_replaced(cluster, &placement);
                 }
                 arriving.extend(reservation.map(|new| (placement, new, original)));
@@ -219,10 +233,7 @@ fn try_move_all(
     for (replaced, reservation, original) in arriving {
         reserve_replacement(cluster, realm, &replaced, reservation, original)?;
     }
-    if let Some(volumes) = volumes {
-        volume_moves::check_users_left(cluster, volumes)?;
-    }
-    Ok(Change::Moved)
+    Ok(())
 }
 
 fn leave_node(

@@ -433,6 +433,7 @@ pub(super) fn end(cluster: &mut Cluster, request: RequestId, cause: Cause) {
         name: placement.name.clone(),
         cause,
         until: cluster.now,
+        is_fenced: false,
     };
     cluster.tombstones.add(cluster.now, tombstone);
     transfer_to_successor(cluster, &placement);

@@ -63,6 +63,8 @@ pub enum Change {
     VolumeRemoved(String),
     /// The volume move was updated, or had already ended.
     VolumeMove(RequestId),
+    /// The repository for backups is in the requested state.
+    Repository,
     /// The swarm was initialised, updated or left.
     Swarm,
     /// The service is in the requested state.
@@ -228,6 +230,29 @@ pub enum Refusal {
     /// The volume move was aborted or never started.
     #[error("the volume move is no longer in progress")]
     NoSuchVolumeMove,
+    /// The volume's node has returned, or another attempt has replaced this one.
+    #[error(
+        "volume {volume} was not promoted, because its node or its standby has changed meanwhile"
+    )]
+    StalePromotion {
+        /// The volume.
+        volume: String,
+    },
+    /// A promoted copy is not in place yet.
+    #[error("the promoted copy of volume {volume} is not in place yet: see `flotilla volume ls`")]
+    VolumeInstalling {
+        /// The volume.
+        volume: String,
+    },
+    /// Removing a node would lose the last copy of a volume.
+    #[error(
+        "the node of volume {volume} is down, so its standby has the only copy: run `flotilla volume promote {volume}`, or \
+         give the copy up with `flotilla volume protect {volume} --replica off`"
+    )]
+    LastCopy {
+        /// The volume.
+        volume: String,
+    },
     /// Another driver has a volume with that name.
     #[error("driver '{driver}' already has volume '{volume}': volume name must be unique")]
     VolumeOfAnotherDriver {

@@ -38,7 +38,7 @@ impl Cluster {
     pub fn node_to_remove_from(&self, container: ContainerId) -> Option<NodeId> {
         let nodes = self.nodes().filter(|node| !node.confirmed_lost);
         let mut due = nodes.flat_map(|node| deferred::deferred_removals_on(self, node.id));
-        let tombstone = due.find(|tombstone| tombstone.container == Some(container))?;
+        let tombstone = due.find(|it| it.container == Some(container) && !it.is_fenced)?;
         Some(tombstone.node)
     }
 }
@@ -92,7 +92,7 @@ pub(super) fn confirm_lost(
 /// Returns an error if the node may still run an exclusive container whose replacement is waiting.
 pub(super) fn check_no_waiting_replacement(cluster: &Cluster, id: NodeId) -> Result<(), Refusal> {
     let node = nodes::expect_node(cluster, id)?;
-    let mut due = deferred::deferred_removals_on(cluster, id);
+    let mut due = deferred::deferred_removals_on(cluster, id).filter(|it| !it.is_fenced);
     let waits = due.find_map(|tombstone| {
         let new = cluster.replacement_of(tombstone.container?)?;
         new.if_lost.exclusive.map(|_| new.name.clone())

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_model::files::{Origin, Upload};
 use flotilla_model::{
-    BlobId, ClientCertificate, FileId, Network, NetworkId, Node, NodeId, Placement, ServiceId, Tag,
-    Volume, VolumeMove,
+    BackupRepository, BlobId, ClientCertificate, FileId, Network, NetworkId, Node, NodeId,
+    Placement, ServiceId, Tag, Volume, VolumeMove,
 };
 use imbl::OrdMap;
 use jiff::Timestamp;
@@ -46,6 +46,8 @@ struct SnapshotRef<'a> {
     tags: Vec<&'a Tag>,
     volumes: Vec<&'a Volume>,
     volume_moves: Vec<&'a VolumeMove>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    repository: Option<&'a BackupRepository>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     uploads: Vec<&'a Upload>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -82,6 +84,8 @@ struct Snapshot {
     volumes: Vec<Volume>,
     #[serde(default)]
     volume_moves: Vec<VolumeMove>,
+    #[serde(default)]
+    repository: Option<BackupRepository>,
     #[serde(default)]
     uploads: Vec<Upload>,
     #[serde(default)]
@@ -180,6 +184,7 @@ impl Cluster {
                 .into_iter()
                 .map(|one| (one.id, Arc::new(one)))
                 .collect(),
+            repository: read.repository.map(Arc::new),
             deferred: read.deferred.into_iter().collect(),
             superseded_volumes: read.superseded_volumes.into_iter().collect(),
             replaced: read
@@ -236,6 +241,7 @@ pub(super) fn to_snapshot(cluster: &Cluster) -> Bytes {
         tags: cluster.tags.values().map(Arc::as_ref).collect(),
         volumes: cluster.volumes.values().map(Arc::as_ref).collect(),
         volume_moves: cluster.volume_moves.values().map(Arc::as_ref).collect(),
+        repository: cluster.repository.as_deref(),
         uploads: cluster.uploads.values().map(Arc::as_ref).collect(),
         written_files: cluster.written_files.iter().collect(),
         deferred: cluster.deferred.iter().collect(),

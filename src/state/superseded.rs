@@ -62,6 +62,7 @@ pub(super) fn supersede(
         name,
         cause: Cause::Superseded,
         until: cluster.now,
+        is_fenced: false,
     };
     cluster.tombstones.add(cluster.now, tombstone);
     Ok(Change::Removed {

@@ -159,7 +159,7 @@ pub(super) fn step_tasks(
     Ok(Change::Service(id))
 }
 
-fn apply_step(cluster: &mut Cluster, id: ServiceId, step: TaskStep) {
+pub(super) fn apply_step(cluster: &mut Cluster, id: ServiceId, step: TaskStep) {
     let known = |task| cluster.task(id, task).cloned();
     match step {
         TaskStep::Add {

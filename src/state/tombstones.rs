@@ -22,6 +22,9 @@ pub struct Tombstone {
     pub cause: Cause,
     /// The time at which the tombstone expires.
     pub until: Timestamp,
+    /// Its node has stopped writing to a volume that was then promoted, so its replacement need not wait.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_fenced: bool,
 }
 
 /// The reason why a request ended.

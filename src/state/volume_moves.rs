@@ -11,12 +11,12 @@
 use std::sync::Arc;
 
 use flotilla_model::{
-    NodeId, Placement, Realm, RequestId, Volume, VolumeLocation, VolumeMove, VolumeMovePhase,
+    NodeId, Placement, Realm, RequestId, VolumeLocation, VolumeMove, VolumeMovePhase,
 };
 use jiff::{SignedDuration, Timestamp};
 
 use crate::refusal::{Change, Refusal};
-use crate::{Cluster, DeferredJob, deferred, nodes, placements};
+use crate::{Cluster, DeferredJob, deferred, nodes, placements, protection};
 
 /// How long a finished move is retained.
 const RETENTION: SignedDuration = SignedDuration::from_hours(24);
@@ -91,6 +91,11 @@ pub(super) fn begin_volume_move(
     for name in &new.volumes {
         check_not_moving(cluster, new.realm, name)?;
         let record = cluster.volume(new.realm, name);
+        if record.is_some_and(|it| it.protection.installing.is_some()) {
+            return Err(Refusal::VolumeInstalling {
+                volume: name.clone(),
+            });
+        }
         let bound = record.and_then(|record| record.location.bound());
         let (node, is_created) = (new.from, true);
         if record.is_none_or(|record| record.location != VolumeLocation::On { node, is_created }) {
@@ -159,11 +164,9 @@ pub(super) fn complete_volume_move(cluster: &mut Cluster, id: RequestId) -> Resu
         let Some(volume) = cluster.volume(known.realm, name) else {
             return Err(Refusal::NoSuchVolumeMove);
         };
-        let (node, is_created) = (known.to, true);
-        let moved = Volume {
-            location: VolumeLocation::On { node, is_created },
-            ..Volume::clone(volume)
-        };
+        let standby = volume.protection.standby;
+        let flushed = standby.filter(|it| it.node == known.to && it.flushed == Some(id));
+        let moved = protection::relocated(volume, known.to, flushed.map(|it| it.pairing));
         cluster.put_volume(moved);
         let name = name.clone();
         defer_if_member(cluster, known.from, DeferredJob::RemoveVolume { name });

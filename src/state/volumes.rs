@@ -11,7 +11,8 @@
 //! nodes cannot mount it.
 
 use flotilla_model::{
-    Name, NodeId, Placement, Realm, RequestId, Volume, VolumeLocation, VolumeOrigin, VolumeSpec,
+    Name, NodeId, Placement, Protection, Realm, RequestId, Volume, VolumeLocation, VolumeOrigin,
+    VolumeSpec,
 };
 
 use crate::command::NewVolume;
@@ -296,6 +297,7 @@ fn new_volume(cluster: &Cluster, realm: Realm, spec: VolumeSpec, origin: VolumeO
         spec,
         origin,
         created: cluster.now,
+        protection: Protection::default(),
     }
 }
 

@@ -2,10 +2,7 @@
 
 use std::process::ExitCode;
 
-use flotilla_balancer::node::NodeIngress;
 use flotilla_switch::{daemon, port_check, port_probe, resolv_conf};
-use flotilla_switch_protocol::agent::Kind;
-use flotilla_tunnel::Tunnel;
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
@@ -13,12 +10,6 @@ fn main() -> ExitCode {
         Some(resolv_conf::COMMAND) => resolv_conf::set(arguments),
         Some(port_check::COMMAND) => port_probe::run(&arguments.next().unwrap_or_default())
             .map_err(|error| error.to_string()),
-        Some(command) if command == Kind::Tunnel.name() => {
-            flotilla_agent::run::<Tunnel>(arguments).map_err(|error| error.to_string())
-        }
-        Some(command) if command == Kind::Ingress.name() => {
-            flotilla_agent::run::<NodeIngress>(arguments).map_err(|error| error.to_string())
-        }
         _ => daemon::run(),
     };
     match outcome {

@@ -94,6 +94,30 @@ pub const DEPENDS_ON: &str = "com.flotilla.depends-on";
 pub const SCALE: &str = "com.flotilla.scale";
 /// On a volume: `shared` or `per-node`.
 pub const VOLUME: &str = "com.flotilla.volume";
+/// On a volume: the interval or the cron schedule of its backups.
+pub const BACKUP: &str = "com.flotilla.backup";
+/// On a volume: the snapshots to keep, such as `daily=7,weekly=4`.
+pub const BACKUP_KEEP: &str = "com.flotilla.backup.keep";
+/// On a volume: the interval between trial restores.
+pub const BACKUP_VERIFY: &str = "com.flotilla.backup.verify";
+/// On a volume: a command that runs in its container before a backup, instead of a pause.
+pub const BACKUP_HOOK: &str = "com.flotilla.backup.hook";
+/// On a volume: the interval between updates of its standby copy.
+pub const REPLICA: &str = "com.flotilla.replica";
+/// On a volume: `wait` or `auto`, with options.
+pub const FAILOVER: &str = "com.flotilla.failover";
+/// On a volume: `pause`, with a budget, or `stop`.
+pub const CONSISTENCY: &str = "com.flotilla.consistency";
+/// The labels that protect a volume's data.
+pub const PROTECTION: [&str; 7] = [
+    BACKUP,
+    BACKUP_KEEP,
+    BACKUP_VERIFY,
+    BACKUP_HOOK,
+    REPLICA,
+    FAILOVER,
+    CONSISTENCY,
+];
 /// On a node or its engine: the maximum number of containers.
 pub const SLOTS: &str = "com.flotilla.slots";
 /// On an engine: `false` excludes it from builds.
@@ -272,7 +296,7 @@ pub fn check_of_network(label: &str) -> Result<(), ApiError> {
 
 /// Rejects a Flotilla label that would have no effect on a volume.
 pub fn check_of_volume(label: &str) -> Result<(), ApiError> {
-    check_allowed("volume", label, &[VOLUME])
+    check_allowed("volume", label, &[&[VOLUME][..], &PROTECTION].concat())
 }
 
 /// Rejects a Flotilla label that would have no effect on a node, because of its name or its value.
@@ -314,6 +338,9 @@ fn belongs_on(label: &str) -> Option<&'static str> {
     }
     if SERVICE_LABELS.contains(&label) || label.starts_with(SCALE) {
         return Some("services");
+    }
+    if PROTECTION.contains(&label) {
+        return Some("volumes");
     }
     let other = OTHER_LABELS.iter().find(|(other, _)| *other == label);
     other.map(|(_, kind)| *kind)

@@ -35,6 +35,12 @@ impl Schedule {
         crontab(spec.labels.get(SCHEDULE)?).ok().map(Self)
     }
 
+    /// Parses a schedule. The error completes a sentence about it.
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        check_text(text)?;
+        crontab(text).map(Self)
+    }
+
     /// Returns the latest scheduled time after `since` and up to `now`, unless it is over an hour old.
     pub fn due(&self, since: Timestamp, now: Timestamp) -> Option<Timestamp> {
         let minute = now.as_second().div_euclid(60);

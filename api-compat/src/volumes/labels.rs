@@ -2,6 +2,7 @@
 //!
 //! **Invariant**: the kind of a volume is stored in canonical form, because the replicated state compares it exactly.
 
+use super::protection::Options;
 use crate::containers::create::Body;
 use crate::extensions::labels;
 use crate::extensions::values;
@@ -41,6 +42,15 @@ pub fn normalise_mounts(body: &mut Body<'_>) -> Result<bool, ApiError> {
 
 fn normalise<'a>(edit: &mut Edit<'a>, owner: View<'a>) -> Result<bool, ApiError> {
     let mut is_changed = false;
+    let given = owner.get_folded("Labels");
+    let pairs: Vec<_> = given.iter().flat_map(View::string_pairs).collect();
+    let label = |name: &str| {
+        pairs
+            .iter()
+            .rfind(|(key, _)| key == name)
+            .map(|(_, value)| &**value)
+    };
+    Options::parse(label).map_err(ApiError::bad_parameter)?;
     for label in owner.get_folded("Labels").iter().flat_map(View::members) {
         labels::check_of_volume(&label.key)?;
         let Some(given) = label.value.str().filter(|_| label.key == labels::VOLUME) else {

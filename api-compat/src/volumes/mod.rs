@@ -3,3 +3,4 @@
 pub mod create;
 pub mod labels;
 pub mod list;
+pub mod protection;

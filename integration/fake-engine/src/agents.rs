@@ -4,7 +4,7 @@
 
 use api_compat::protocol::stream::{Header, Stream};
 use flotilla_switch_protocol::agent::{Keys, Kind, Partial, Phase, PublicKey, Report, Request};
-use flotilla_switch_protocol::{ingress, tunnel};
+use flotilla_switch_protocol::{ingress, keeper, tunnel};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -23,6 +23,7 @@ pub struct Agent {
     generation: u32,
     revision: u64,
     configuration: Value,
+    pub(super) keeper_status: Option<keeper::Status>,
 }
 
 impl Agent {
@@ -35,6 +36,7 @@ impl Agent {
             generation: body["Cmd"][2].as_str()?.parse().ok()?,
             revision: 0,
             configuration: Value::Null,
+            keeper_status: None,
         }))
     }
 
@@ -45,6 +47,10 @@ impl Agent {
 
     /// Returns its configuration, if it is a tunnel.
     pub fn tunnel(&self) -> Option<tunnel::Configuration> {
+        serde_json::from_value(self.configuration.clone()).ok()
+    }
+
+    pub(super) fn keeper(&self) -> Option<keeper::Configuration> {
         serde_json::from_value(self.configuration.clone()).ok()
     }
 
@@ -61,6 +67,10 @@ impl Agent {
 
     fn status(&self) -> Option<Value> {
         let keys = self.keys.filter(|_| self.phase == Phase::Active)?;
+        if self.kind == Kind::Keeper {
+            let (key, status) = (keys.current, self.keeper_status.clone()?);
+            return serde_json::to_value(keeper::Status { key, ..status }).ok();
+        }
         let Some(ingress) = self.ingress() else {
             return Some(json!({"keys": keys, "peers": {}}));
         };
@@ -107,6 +117,7 @@ impl Engine {
             agent.configuration = match agent.kind {
                 Kind::Ingress => filled(new.configuration, agent.ingress())?,
                 Kind::Tunnel => filled(new.configuration, agent.tunnel())?,
+                Kind::Keeper => new.configuration,
             };
             agent.revision = new.revision;
             let key = [id.as_bytes().get(..24)?, &new.revision.to_be_bytes()].concat();

@@ -14,6 +14,7 @@ mod containers;
 mod health;
 mod images;
 mod journal;
+mod keepers;
 mod networks;
 mod ports;
 mod render;

@@ -27,33 +27,39 @@ const SETTLE_TIME: Duration = Duration::from_secs(150);
 
 /// Simulates one seed, and returns the violations.
 pub fn agents_under_faults(seed: u64) -> LocalBoxFuture<'static, Vec<String>> {
-    Box::pin(async move {
-        let _clock = clock::simulate(start_time(), seed);
-        let world = World::new(WorldConfig {
-            seed,
-            engines: 3,
-            cpus: 4,
-            managers: 1,
-        });
-        world.set_downtime(Duration::from_secs(2));
-        world.spawn(Arc::clone(&world).supervise());
-        let client = Client {
-            name: "client".to_owned(),
-            world: Arc::clone(&world),
-        };
-        serving(&world).await;
-        sleep(Duration::from_secs(2)).await;
-        let failure = run(&client, &mut SeededRng::new(seed)).await.err();
-        let failure = failure.map(|it| format!("{it}\n{}", world.steps.trace()));
-        let violations = world
-            .steps
-            .violations()
-            .into_iter()
-            .chain(failure)
-            .collect();
-        world.end().await;
-        violations
-    })
+    Box::pin(in_small_world(seed, run))
+}
+
+/// Calls `run` with the client of one manager with three engines, and returns the violations.
+pub(crate) async fn in_small_world(
+    seed: u64,
+    run: impl AsyncFnOnce(&Client, &mut SeededRng) -> Result<(), String>,
+) -> Vec<String> {
+    let _clock = clock::simulate(start_time(), seed);
+    let world = World::new(WorldConfig {
+        seed,
+        engines: 3,
+        cpus: 4,
+        managers: 1,
+    });
+    world.set_downtime(Duration::from_secs(2));
+    world.spawn(Arc::clone(&world).supervise());
+    let client = Client {
+        name: "client".to_owned(),
+        world: Arc::clone(&world),
+    };
+    serving(&world).await;
+    sleep(Duration::from_secs(2)).await;
+    let failure = run(&client, &mut SeededRng::new(seed)).await.err();
+    let failure = failure.map(|it| format!("{it}\n{}", world.steps.trace()));
+    let violations = world
+        .steps
+        .violations()
+        .into_iter()
+        .chain(failure)
+        .collect();
+    world.end().await;
+    violations
 }
 
 async fn run(client: &Client, rng: &mut SeededRng) -> Result<(), String> {
@@ -245,6 +251,6 @@ fn check_keys(world: &World) -> Result<BTreeSet<PublicKey>, String> {
     Ok(in_use)
 }
 
-fn require(holds: bool, violation: &str) -> Result<(), String> {
+pub(crate) fn require(holds: bool, violation: &str) -> Result<(), String> {
     holds.then_some(()).ok_or_else(|| violation.to_owned())
 }

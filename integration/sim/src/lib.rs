@@ -7,6 +7,7 @@
 //! - [`play`] runs a scenario script.
 //! - [`create_cut_short`] crashes the manager at each step of a create.
 //! - [`upload_cut_short`] crashes it while a client's files are deployed.
+//! - [`failover_under_faults`] partitions the hosts of a volume and its standby copy.
 //! - [`FuzzTarget`] feeds a fuzzer's input to a manager.
 //!
 //! All of them require a single-threaded Tokio runtime with a paused clock. They return boxed futures, so that the
@@ -18,11 +19,13 @@
 mod agents;
 mod client;
 mod disk;
+mod failover;
 mod faults;
 mod focus;
 mod fuzz;
 mod history;
 mod host;
+mod keepers;
 mod lineage;
 mod link;
 mod managers;
@@ -38,6 +41,7 @@ mod user;
 mod world;
 
 pub use agents::agents_under_faults;
+pub use failover::failover_under_faults;
 pub use faults::Effect;
 pub use fuzz::FuzzTarget;
 pub use host::{Fault, Rates};

@@ -248,3 +248,17 @@ fn agents_converge_after_faults() {
         );
     }
 }
+
+/// `FAILOVER_SEEDS` sets the number of seeds.
+#[test]
+fn a_volume_never_has_two_writers() {
+    let first = number("FIRST").unwrap_or(0);
+    for seed in first..first + number("FAILOVER_SEEDS").unwrap_or(4) {
+        let violations = simulate(flotilla_sim::failover_under_faults(seed));
+        assert!(
+            violations.is_empty(),
+            "seed {seed}: {}",
+            violations.join("\n")
+        );
+    }
+}

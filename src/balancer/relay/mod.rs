@@ -31,11 +31,11 @@ use flotilla_switch_protocol::agent::PublicKey;
 use tokio::sync::{oneshot, watch};
 
 use self::links::Peer;
-use self::tls::Identity;
 use self::wire::Message;
 use crate::lock;
 use crate::protocol::{Node, Port, RELAY_PORT};
 use crate::runtime::{Task, poll_until, watched};
+use flotilla_agent::identity::Identity;
 
 pub(crate) use self::server::serve;
 pub(crate) use self::tls::Stream;
@@ -161,10 +161,7 @@ impl Relay {
     /// Opens a connection to a node's relay, or to one that forwards to it.
     async fn open(&self, node: &str, may_forward: bool) -> io::Result<Stream> {
         if self.is_retired.load(Relaxed) {
-            return self
-                .identity
-                .connect(("127.0.0.1", self.port), self.key())
-                .await;
+            return Stream::connect(&self.identity, ("127.0.0.1", self.port), self.key()).await;
         }
         let peer = self
             .peer(node)
@@ -194,7 +191,12 @@ impl Relay {
     }
 
     async fn dial(&self, peer: &Peer) -> io::Result<Stream> {
-        Box::pin(self.identity.connect((&peer.address, self.port), peer.key)).await
+        Box::pin(Stream::connect(
+            &self.identity,
+            (&peer.address, self.port),
+            peer.key,
+        ))
+        .await
     }
 
     fn peer(&self, node: &str) -> Option<Arc<Peer>> {

@@ -31,7 +31,7 @@ pub(crate) async fn serve(
     client: TcpStream,
     released: impl Future<Output = ()>,
 ) -> io::Result<()> {
-    let mut stream = timeout(TIMEOUT, relay.identity.accept(client)).await??;
+    let mut stream = timeout(TIMEOUT, Stream::accept(&relay.identity, client)).await??;
     if !relay.trusts(stream.key) {
         return Err(io::ErrorKind::PermissionDenied.into());
     }

@@ -1,4 +1,4 @@
-//! Runs the ingress and the tunnel on the nodes that need them.
+//! Runs the ingress, the tunnel and the keeper on the nodes that need them.
 //!
 //! | module | purpose |
 //! | --- | --- |
@@ -6,9 +6,11 @@
 //! | `sync` | configures, creates and removes the agents of one node |
 //! | `tracker` | what the leader knows about each agent; waiting for updates |
 //! | `queries` | reports on demand |
+//! | `jobs` | work for keepers |
 //!
 //! **Invariant**: a slow node delays no other node's configuration.
 
+pub(crate) mod jobs;
 pub(crate) mod queries;
 mod rounds;
 mod sync;
@@ -40,7 +42,7 @@ pub struct Agents {
     autoscaler: Arc<Autoscaler>,
     traffic: Mutex<NodeTraffic>,
     warnings: Mutex<Vec<String>>,
-    /// Keeps a node's two agents from importing their image twice.
+    /// Keeps a node's agents from importing their image twice.
     creating: KeyedLock<NodeId>,
 }
 

@@ -11,7 +11,7 @@ use flotilla_model::inventory::RunState;
 use flotilla_model::{Backoff, BlobId, ContainerId, NodeId};
 use flotilla_planner::agents::ingress::{Draft, NodeConfiguration};
 use flotilla_planner::agents::lifecycle::{Goal, next_upgrade};
-use flotilla_planner::agents::{Configuration, Plan, tunnel};
+use flotilla_planner::agents::{Configuration, Plan, keeper, tunnel};
 use flotilla_planner::overlay::protocol::agent::{Kind, PublicKey, Secret};
 use flotilla_planner::overlay::protocol::ingress::Certificate;
 use flotilla_planner::view::View;
@@ -144,11 +144,17 @@ impl Rounds<'_> {
                     .configuration()?
                 {
                     Configuration::Tunnel(applied) => Some(applied),
-                    Configuration::Ingress(_) => None,
+                    Configuration::Ingress(_) | Configuration::Keeper(_) => None,
                 }
             });
             drop(known);
-            for (kind, plan) in [(Kind::Ingress, ingress), (Kind::Tunnel, tunnels)] {
+            let statuses = tracker.keeper_statuses(view);
+            let keepers = Some(keeper::plan(view, &statuses, &tracker.jobs.lock()));
+            for (kind, plan) in [
+                (Kind::Ingress, ingress),
+                (Kind::Tunnel, tunnels),
+                (Kind::Keeper, keepers),
+            ] {
                 plan.into_iter()
                     .for_each(|plan| self.update_slots(view, kind, plan));
             }
@@ -319,8 +325,12 @@ impl Rounds<'_> {
         };
         if slot.queued.is_none() {
             let longer = |backoff: Backoff| backoff.after(slot.delay).max(backoff.initial);
+            let interval = match slot.target.configuration.as_ref().map(|(_, it)| &**it) {
+                Some(Configuration::Keeper(it)) => keeper::poll_interval(it),
+                _ => None,
+            };
             slot.delay = match synced {
-                Ok(true) => self.agents.interval(SYNC_INTERVAL),
+                Ok(true) => interval.unwrap_or_else(|| self.agents.interval(SYNC_INTERVAL)),
                 Ok(false) => longer(POLL),
                 Err(_) => longer(RETRY),
             };
@@ -334,4 +344,5 @@ fn affects_agents(now: &Cluster, before: &Cluster) -> bool {
     !(changes::services(now, before).is_empty()
         && changes::updated_nodes(now, before).is_empty()
         && changes::files(now, before).is_empty())
+        || changes::protection_differs(now, before)
 }

@@ -8,10 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_engine::{Host, Removal, StartOutcome};
 use flotilla_model::inventory::{AgentId, RunState};
-use flotilla_model::{ContainerId, Key};
+use flotilla_model::{ClusterId, ContainerId, Key};
 use flotilla_planner::agents::lifecycle::{Goal, Step, next_step};
 use flotilla_planner::agents::{self, Configuration, REPORT_REQUEST, Report, Status};
+use flotilla_planner::overlay::Program;
 use flotilla_planner::overlay::protocol::agent::{Kind, Phase};
+use flotilla_planner::overlay::protocol::keeper::own_volume;
 use flotilla_planner::view::{View, overlay};
 use flotilla_runtime::clock;
 use http::StatusCode;
@@ -93,7 +95,17 @@ impl Agents {
             let report = self.update(term, host, instance.id, target).await?;
             let active = report.as_deref().filter(|it| it.phase == Phase::Active);
             keys = keys.or(active.and_then(|it| Some(it.status.as_ref()?.keys())));
-            is_settled &= active.is_some_and(|report| !is_draining_tasks(report, target));
+            is_settled &=
+                active.is_some_and(|it| it.status.is_some() && !is_draining_tasks(it, target));
+        }
+        // A keeper's key stays until its volume is gone, so that any leader completes the removal.
+        if (target.kind, target.goal) == (Kind::Keeper, Goal::Absent) {
+            if !instances.is_empty() {
+                return Ok(false);
+            }
+            term.ensure_current()?;
+            let removal = remove_keepers_volume(host, self.core.cluster_id());
+            host.within(STEP_TIMEOUT, removal).await?;
         }
         let needs_key = target
             .configuration
@@ -198,9 +210,9 @@ impl Agents {
 
     /// Creates an agent, and returns its name.
     async fn create(&self, host: &Host, agent: AgentId) -> Result<String, Error> {
-        let image = self
-            .core
-            .view(|view| overlay::switch_image(view, &host.observed()).cloned());
+        let image = self.core.view(|view| {
+            overlay::program_image(view, &host.observed(), Program::of(agent.kind)).cloned()
+        });
         let (image, cluster) = (
             image.map_err(Error::Conflict)?,
             self.core.cluster_id().to_string(),
@@ -221,8 +233,18 @@ impl Agents {
     }
 }
 
+/// Removes what a keeper has left: its volume and its image.
+async fn remove_keepers_volume(
+    host: &Host,
+    cluster: ClusterId,
+) -> Result<(), flotilla_engine::Error> {
+    host.remove_volume(&own_volume(&cluster.to_string()))
+        .await?;
+    prune_images(host).await
+}
+
 /// Removes the agents of a node that has left the cluster, if it responds.
-pub(crate) async fn remove_all(host: &Host, agents: Vec<ContainerId>) {
+pub(crate) async fn remove_all(host: &Host, cluster: ClusterId, agents: Vec<ContainerId>) {
     if agents.is_empty() {
         return;
     }
@@ -231,7 +253,10 @@ pub(crate) async fn remove_all(host: &Host, agents: Vec<ContainerId>) {
             host.remove_container(&agent, Removal::ForceWithVolumes)
                 .await?;
         }
-        prune_images(host).await
+        match host.volumes().has_keepers {
+            true => remove_keepers_volume(host, cluster).await,
+            false => prune_images(host).await,
+        }
     };
     if !matches!(
         tokio::time::timeout(REMOVAL_TIMEOUT, removal).await,

@@ -9,10 +9,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use flotilla_model::inventory::RunState;
 use flotilla_model::{ContainerId, NodeId, PortClaim};
+use flotilla_planner::agents::keeper::Jobs;
 use flotilla_planner::agents::lifecycle::{self, Instance};
 use flotilla_planner::agents::{Configuration, Report, Status};
-use flotilla_planner::overlay::protocol::agent::Kind;
+use flotilla_planner::overlay::protocol::agent::{Kind, Phase};
 use flotilla_planner::overlay::protocol::ingress::ShortId;
+use flotilla_planner::protection::Statuses;
 use flotilla_planner::routing::port_id;
 use flotilla_planner::view::View;
 use parking_lot::Mutex;
@@ -22,6 +24,7 @@ use raft_store::watch;
 #[derive(Debug)]
 pub(crate) struct AgentTracker {
     pub(super) known: Mutex<BTreeMap<ContainerId, Known>>,
+    pub(super) jobs: Mutex<Jobs>,
     /// The number of the last request for a round.
     pub(super) requested: watch::Sender<u64>,
     /// The number up to which requests are served.
@@ -45,6 +48,7 @@ impl Default for AgentTracker {
     fn default() -> Self {
         Self {
             known: Mutex::default(),
+            jobs: Mutex::default(),
             requested: watch::Sender::new(0),
             completed: watch::Sender::new(0),
             needs_reports: AtomicBool::new(false),
@@ -120,9 +124,34 @@ impl AgentTracker {
                     .filter_map(|it| port_id(it.port.protocol, it.port.number));
                 match agent.configuration() {
                     Some(Configuration::Ingress(applied)) => ports.any(|port| applied.opens(port)),
-                    Some(Configuration::Tunnel(_)) | None => true,
+                    Some(Configuration::Tunnel(_) | Configuration::Keeper(_)) | None => true,
                 }
             })
+    }
+
+    /// Returns the latest report of a reachable node's newest keeper.
+    pub(super) fn keeper_report(&self, view: &View<'_>, node: NodeId) -> Option<Arc<Report>> {
+        let keepers = view.inventory.switches.agents(node, Kind::Keeper);
+        let newest = keepers
+            .first()
+            .filter(|it| it.state == RunState::Running && view.is_up(node))?;
+        self.known.lock().get(&newest.id)?.report.clone()
+    }
+
+    /// Returns what the active keepers have reported.
+    pub(crate) fn keeper_statuses(&self, view: &View<'_>) -> Statuses {
+        let nodes = view
+            .inventory
+            .switches
+            .all_agents(Kind::Keeper)
+            .map(|it| it.host.id);
+        let status = |node| {
+            let report = self
+                .keeper_report(view, node)
+                .filter(|it| it.phase == Phase::Active)?;
+            Some((node, Status::of_keeper(&report)?.clone()))
+        };
+        nodes.filter_map(status).collect()
     }
 
     pub(super) fn instances(&self, view: &View<'_>, node: NodeId, kind: Kind) -> Vec<Instance> {

@@ -16,6 +16,7 @@ use flotilla_planner::files::seeding::{Seed, Update};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
 use flotilla_transport::{Body, empty};
+use futures_util::{Stream, TryStreamExt as _};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
@@ -67,6 +68,22 @@ impl Files {
         }
         let config = json!({"Binds": [format!("{volume}:/{MOUNT}:nocopy")]});
         self.open(host, config, MOUNT.to_owned()).await
+    }
+
+    /// Writes files into an existing volume, each with its path in it.
+    pub(crate) async fn write_to_volume(
+        &self,
+        host: &Arc<Host>,
+        volume: &str,
+        files: impl Stream<Item = Result<(String, Vec<u8>), Error>>,
+    ) -> Result<(), Error> {
+        let helper = self.open_volume(host, volume).await?;
+        let mut files = std::pin::pin!(files);
+        while let Some((path, content)) = files.try_next().await? {
+            helper.put(&path, content).await?;
+        }
+        helper.close().await;
+        Ok(())
     }
 
     /// Opens a path of the node as read-only content. The engine creates a missing path when it is read.
@@ -242,7 +259,7 @@ impl Helper {
         self.put("", String::new()).await
     }
 
-    async fn put(&self, name: &str, text: String) -> Result<(), Error> {
+    async fn put(&self, name: &str, text: impl AsRef<[u8]>) -> Result<(), Error> {
         let (mut writer, body) = Writer::new();
         let path = paths::join(&self.directory, name);
         self.extract(body, async move {
@@ -354,9 +371,10 @@ pub(super) fn root_owned(mode: u32, content: Content) -> Entry {
     }
 }
 
-async fn write_file(to: &mut Writer, path: &str, text: String) -> Result<(), Error> {
-    let entry = root_owned(0o600, Content::File(text.len() as u64, Hasher::of(&text)));
+async fn write_file(to: &mut Writer, path: &str, text: impl AsRef<[u8]>) -> Result<(), Error> {
+    let text = text.as_ref();
+    let entry = root_owned(0o600, Content::File(text.len() as u64, Hasher::of(text)));
     write_header(to, path, &entry).await?;
-    to.write(text.as_bytes()).await?;
+    to.write(text).await?;
     write_padding(to, entry.size()).await
 }

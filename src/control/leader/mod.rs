@@ -284,6 +284,14 @@ impl Core {
             .await
     }
 
+    /// Commits a command that was decided in this term, and must not take effect in a later one.
+    pub(crate) async fn commit_in(&self, term: &Term, command: Command) -> Result<Change, Error> {
+        let request = RequestId::from_bytes(clock::random_bytes());
+        term.log
+            .commit(Proposal::new(request, self.as_caller(), command))
+            .await
+    }
+
     /// Commits a command for a client's request.
     pub(crate) async fn commit_for(
         &self,

@@ -31,6 +31,7 @@ use crate::leader::passes::Passes;
 use crate::leader::work_queue::WorkQueue;
 use crate::metrics::Metrics;
 use crate::networks::switches::SwitchQueue;
+use crate::protection::ProtectionState;
 use crate::services::tag_pulls::TagPulls;
 
 /// One term of leadership.
@@ -64,6 +65,8 @@ pub(crate) struct Term {
     pub(crate) switches: SwitchQueue,
     /// The configurations and reports of node agents.
     pub(crate) agents: AgentTracker,
+    /// The work on protected volumes.
+    pub(crate) protection: ProtectionState,
     /// The attempts of all jobs, and the times for the next ones.
     pub(crate) attempts: Mutex<Attempts>,
     /// Tags that may still point at their former images on some nodes.
@@ -103,6 +106,7 @@ impl Term {
             spec_refreshes: Semaphore::new(spec_refresh::MAX_CONCURRENCY),
             switches: SwitchQueue::default(),
             agents: AgentTracker::default(),
+            protection: ProtectionState::default(),
             attempts: Mutex::default(),
             stale_tags: Mutex::default(),
             in_use: Mutex::default(),

@@ -22,8 +22,8 @@ use crate::leader::peers::Leader;
 use crate::metrics::Metrics;
 use crate::nodes::registration::FIRST_SYNC_TIMEOUT;
 use crate::{
-    Autoscaler, Cleanup, Containers, Core, Error, Images, Log, Networks, Nodes, Rescheduler,
-    Services, Volumes,
+    Autoscaler, Cleanup, Containers, Core, Error, Images, Log, Networks, Nodes, Protector,
+    Rescheduler, Services, Volumes,
 };
 
 /// One manager of the cluster, composed of one component per subject.
@@ -51,10 +51,12 @@ pub struct Manager {
     pub services: Arc<Services>,
     /// Scales services with their load.
     pub autoscaler: Arc<Autoscaler>,
-    /// Runs the ingress and the tunnel on nodes.
+    /// Runs the agents on nodes.
     pub agents: Arc<Agents>,
     /// Moves containers and volumes to other nodes.
     pub rescheduler: Arc<Rescheduler>,
+    /// Backs up volumes, and keeps their standby copies.
+    pub protector: Arc<Protector>,
 }
 
 impl Manager {
@@ -89,6 +91,7 @@ impl Manager {
                 &containers,
                 &services,
             );
+            let protector = Protector::new(&core, &volumes, &files, &rescheduler);
             Ok(Arc::new(Self {
                 metrics: Arc::clone(&core.metrics),
                 core,
@@ -103,6 +106,7 @@ impl Manager {
                 autoscaler,
                 agents,
                 rescheduler,
+                protector,
             }))
         })
     }
@@ -116,6 +120,7 @@ impl Manager {
         let balancing = Arc::clone(&self.rescheduler).auto_rebalance(Arc::clone(&term));
         let scaling = Arc::clone(&self.autoscaler).autoscale(Arc::clone(&term));
         let maintaining = Box::pin(Arc::clone(&self.files).maintain());
+        let protecting = Box::pin(Arc::clone(&self.protector).maintain(Arc::clone(&term)));
         let mut over = term.tasks.stopping();
         self.core.tasks.spawn(info_span!("term"), async move {
             tokio::select! {
@@ -127,6 +132,7 @@ impl Manager {
                 () = balancing => {}
                 () = scaling => {}
                 () = maintaining => {}
+                () = protecting => {}
             }
         });
         let agents = Arc::clone(&self.agents).maintain(term);

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 
 use api_compat::swarm::service_spec::Mode;
 use flotilla_engine::Used;
-use flotilla_model::admin_api::ScaleDecision;
+use flotilla_model::admin_api::{ScaleDecision, VolumeStatus};
 use flotilla_model::{Node, NodeId, Service};
 use flotilla_planner::view::{View, services};
 use prometheus_client::metrics::counter::Counter;
@@ -38,6 +38,27 @@ const OPEN: Name = (
 const REQUESTS: Name = (
     "service_requests",
     "HTTP requests and other TCP connections",
+);
+
+const COPY_AGE: Name = (
+    "volume_copy_age_seconds",
+    "The age of the volume's standby copy",
+);
+const PAUSE: Name = (
+    "volume_pause_seconds",
+    "How long the volume's writers were paused for its standby copy",
+);
+const BACKUP: Name = (
+    "volume_backup_timestamp_seconds",
+    "When the volume's last successful backup began",
+);
+const VERIFIED: Name = (
+    "volume_verified_timestamp_seconds",
+    "When a trial restore of the volume last succeeded",
+);
+const PROBLEMS: Name = (
+    "volume_problems",
+    "The problems with the volume's protection",
 );
 
 /// The gauges of one scrape.
@@ -87,6 +108,22 @@ impl Gauges {
                 &[("service", &decision.service), ("kind", kind)],
                 replicas,
             );
+        }
+    }
+
+    /// Adds a protected volume.
+    pub fn volume(&mut self, volume: &VolumeStatus) {
+        let seconds = |time: Option<jiff::Timestamp>| time.map(|it| it.as_second() as f64);
+        for (name, value) in [
+            (COPY_AGE, volume.copy_age_seconds),
+            (PAUSE, volume.pause_seconds),
+            (BACKUP, seconds(volume.last_backup)),
+            (VERIFIED, seconds(volume.last_verified)),
+            (PROBLEMS, Some(volume.problems.len() as f64)),
+        ] {
+            if let Some(value) = value {
+                self.set(name, &[("volume", &volume.name)], value);
+            }
         }
     }
 

@@ -138,7 +138,12 @@ impl Nodes {
             .commit(Command::RemoveNode { node, force })
             .await?;
         if let Some(host) = host {
-            Box::pin(crate::agents::remove_all(&host, agents)).await;
+            Box::pin(crate::agents::remove_all(
+                &host,
+                self.core.cluster_id(),
+                agents,
+            ))
+            .await;
         }
         self.core.fleet.remove(&node).await;
         Ok(())

@@ -119,7 +119,7 @@ impl Rescheduler {
     }
 
     /// Returns the command that moves these containers, with the volumes of a move. `None` if there is nothing to move.
-    pub(super) fn moves(
+    pub(crate) fn moves(
         &self,
         cluster: &Arc<Cluster>,
         because: MoveReason,
@@ -239,7 +239,7 @@ impl Rescheduler {
     }
 
     /// Loads the create specs of a node's containers.
-    pub(super) async fn specs_on(&self, node: NodeId) -> BTreeMap<RequestId, CreateSpec> {
+    pub(crate) async fn specs_on(&self, node: NodeId) -> BTreeMap<RequestId, CreateSpec> {
         let cluster = self.core.cluster();
         let mut create_specs = BTreeMap::new();
         for placement in cluster.placements_on(node) {

@@ -1,6 +1,6 @@
 //! Moves containers and volumes between nodes after a node loss, for a drain, or to rebalance the cluster.
 
-mod evacuation;
+pub(crate) mod evacuation;
 mod gathering;
 mod rebalance;
 pub(crate) mod recreation;

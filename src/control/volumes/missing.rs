@@ -44,7 +44,11 @@ impl Volumes {
         else {
             return None;
         };
-        let host = self.core.fleet.host(&node)?;
+        let host = self
+            .core
+            .fleet
+            .host(&node)
+            .filter(|_| volume.primary().is_some())?;
         (host.is_up() && !host.volumes().has(name)).then(|| (host, volume.spec.clone()))
     }
 }

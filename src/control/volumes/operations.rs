@@ -28,7 +28,7 @@ use flotilla_model::{
 use flotilla_planner::reconcile::{missing_volumes, replaced_stray};
 use flotilla_planner::scheduler::is_precreated;
 use flotilla_runtime::{KeyGuard, KeyedLock};
-use flotilla_state::{Command, Refusal, Reservation, stray_volumes};
+use flotilla_state::{Command, Refusal, Reservation, protection, stray_volumes};
 use futures_util::future::BoxFuture;
 use http::StatusCode;
 use serde::Serialize;
@@ -189,6 +189,9 @@ impl Volumes {
             return Ok((None, None));
         }
         self.wait_for_stray_removals(wanted, host.info.id).await?;
+        for mounted in &wanted.volumes {
+            self.until_installed(&mounted.name).await?;
+        }
         let lock = self.locks.for_creation(host.info.id).await;
         let cluster = self.core.cluster();
         for mounted in &wanted.volumes {
@@ -201,6 +204,19 @@ impl Volumes {
             }
         }
         Ok((Some(lock), None))
+    }
+
+    /// Waits until a volume's promoted copy is in place. The engine would create an empty volume.
+    pub(crate) async fn until_installed(&self, name: &str) -> Result<(), Error> {
+        if !protection::is_installing(&self.core.cluster(), name) {
+            return Ok(());
+        }
+        let installed = self
+            .core
+            .until_state(|it| !protection::is_installing(it, name));
+        let waited = tokio::time::timeout(CREATE_TIMEOUT, installed).await;
+        let volume = name.to_owned();
+        waited.map_err(|_| Error::Refused(Refusal::VolumeInstalling { volume }))
     }
 
     /// Waits if an earlier leader may have asked the engine to remove a stray with the name of one of the container's new volumes.

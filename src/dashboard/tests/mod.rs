@@ -333,7 +333,13 @@ fn api_responses_render_as_lists() {
     check("networks", &lists::networks(&items, search, Role::Look));
     check(
         "volumes",
-        &lists::volumes(&json!({"Volumes": items}), search, Role::All),
+        &lists::volumes(
+            &json!({"Volumes": items}),
+            &[],
+            jiff::Timestamp::UNIX_EPOCH,
+            search,
+            Role::All,
+        ),
     );
     check("inspect", &lists::inspect("data", &items[0]));
 }

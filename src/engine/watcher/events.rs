@@ -14,7 +14,7 @@ use api_compat::json::view::Malformed;
 use api_compat::swarm::task_files;
 use api_compat::system::event::Event;
 use bytes::{Buf as _, BytesMut};
-use flotilla_model::inventory::Container;
+use flotilla_model::inventory::{Container, is_keepers_volume};
 use flotilla_model::{ContainerId, RequestId};
 use flotilla_runtime::clock;
 
@@ -87,7 +87,8 @@ impl Watcher {
     fn publish_event(&mut self, event: &Event<'_>) {
         let is_of_files = event.kind == "volume"
             && (task_files::task_of(&event.actor).is_some()
-                || event.actor.starts_with(COPY_PREFIX));
+                || event.actor.starts_with(COPY_PREFIX)
+                || is_keepers_volume(&event.actor));
         if is_of_files || self.is_of_switch(event) || self.is_of_empty_image(event) {
             return;
         }

@@ -15,6 +15,7 @@ mod nodes;
 #[cfg(test)]
 mod openapi;
 mod plans;
+mod protection;
 mod rebalancing;
 mod role;
 mod rotation;
@@ -35,6 +36,10 @@ pub use nodes::{
     State, Status, Superseded, UpdateNode,
 };
 pub use plans::{Loss, Moved, Plan, PlanRequest, Stranded};
+pub use protection::{
+    PromoteRequest, Promotion, REPOSITORY, Repository, RepositoryRequest, RestoreRequest, Snapshot,
+    VOLUME_JOBS, VolumeJob, VolumeStatus,
+};
 pub use rebalancing::{Balance, GroupMove, Rebalance, RebalanceRequest, Usage};
 pub use role::Role;
 pub use rotation::{CONFIGS, RotatedBy, RotatedService, Rotation, RotationRequest, SECRETS};
@@ -70,5 +75,5 @@ pub const MANAGERS: &str = "/flotilla/v1/managers";
 /// Path of the nodes.
 pub const NODES: &str = "/flotilla/v1/nodes";
 
-/// Path of the volumes. A POST to `…/{volume}/move` starts a move, a GET reports its progress, and a DELETE aborts it.
+/// Path of the volumes, which a GET lists. A POST to `…/{volume}/move` starts a move, a GET reports its progress, and a DELETE aborts it.
 pub const VOLUMES: &str = "/flotilla/v1/volumes";

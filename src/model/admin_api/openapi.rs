@@ -36,6 +36,7 @@ fn document() -> Value {
     nodes(&mut api);
     scheduling(&mut api);
     volumes(&mut api);
+    protection(&mut api);
     files(&mut api);
     networks(&mut api);
     rotation(&mut api);
@@ -218,6 +219,106 @@ fn volumes(api: &mut Api) {
         .no_content("Aborted.")
         .error(404, "No move is known.")
         .error(409, "The volume is already on the destination node.");
+}
+
+fn protection(api: &mut Api) {
+    api.operation(
+        "get",
+        VOLUMES,
+        "listVolumes",
+        "List volumes with their protection",
+    )
+    .json::<Vec<VolumeStatus>>(
+        200,
+        "The local volumes that the cluster has a record of, by name.",
+    );
+    let path = |last: &str| format!("{VOLUMES}/{{volume}}/{last}");
+    let volume = "The volume's name, or the client's absolute path of a data directory.";
+    let job = "The job, after waiting up to 10 seconds for its end.";
+    api.operation(
+        "post",
+        &path("protect"),
+        "protectVolume",
+        "Change the given options of a volume",
+    )
+    .path("volume", volume)
+    .body::<BTreeMap<String, String>>()
+    .json::<VolumeStatus>(
+        200,
+        "The volume. An empty value has restored the volume's label.",
+    );
+    api.operation("post", &path("backup"), "backUpVolume", "Back up a volume")
+        .path("volume", volume)
+        .json::<VolumeJob>(200, job)
+        .error(409, "The backup has failed.");
+    api.operation(
+        "get",
+        &path("snapshots"),
+        "listSnapshots",
+        "List the backups of a volume",
+    )
+    .path("volume", volume)
+    .json::<Vec<Snapshot>>(
+        200,
+        "The snapshots, oldest first. The volume need not exist any more.",
+    );
+    api.operation(
+        "post",
+        &path("restore"),
+        "restoreVolume",
+        "Restore a backup",
+    )
+    .path("volume", volume)
+    .body::<RestoreRequest>()
+    .json::<VolumeJob>(200, job)
+    .error(409, "The restore has failed.");
+    api.operation(
+        "post",
+        &path("promote"),
+        "promoteVolume",
+        "Continue on a standby copy",
+    )
+    .path("volume", volume)
+    .body::<PromoteRequest>()
+    .json::<Promotion>(200, "The promotion, once the former node is fenced.")
+    .error(409, "The copy cannot be promoted.");
+    api.operation(
+        "get",
+        &format!("{VOLUME_JOBS}/{{job}}"),
+        "waitForVolumeJob",
+        "Wait for a backup or a restore",
+    )
+    .path("job", "The job's ID. A change of leader ends all jobs.")
+    .json::<VolumeJob>(200, job)
+    .error(409, "The job has failed.");
+    api.operation(
+        "get",
+        REPOSITORY,
+        "inspectRepository",
+        "Inspect the repository for backups",
+    )
+    .json::<Repository>(200, "The repository.")
+    .error(404, "None is set.");
+    api.operation(
+        "post",
+        REPOSITORY,
+        "setRepository",
+        "Set the repository for backups",
+    )
+    .body::<RepositoryRequest>()
+    .json::<Repository>(200, "The repository.")
+    .error(
+        403,
+        "The client used neither the Unix socket nor a TLS client certificate.",
+    )
+    .error(409, "The repository cannot be opened or created.");
+    api.operation(
+        "delete",
+        REPOSITORY,
+        "forgetRepository",
+        "Stop using the repository",
+    )
+    .no_content("The cluster has forgotten it. Its data stays.");
 }
 
 fn files(api: &mut Api) {

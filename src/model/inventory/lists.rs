@@ -9,6 +9,7 @@ use api_compat::extensions::labels;
 use api_compat::json::view::View;
 use api_compat::networks::list::is_builtin;
 use api_compat::swarm::task_files;
+use flotilla_switch_protocol::keeper::is_own_volume as is_keepers;
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -101,6 +102,8 @@ pub struct Volumes {
     pub with_files: BTreeSet<(TaskId, ClusterId)>,
     /// The volumes with copies of clients' files, each with the owning cluster. They are in no other list either.
     pub copies: BTreeMap<String, (ClusterId, Origin)>,
+    /// The engine has a keeper's own volume, which is hidden too.
+    pub has_keepers: bool,
 }
 
 /// A volume as engines list it.
@@ -126,6 +129,10 @@ impl Volumes {
         let mut volumes = Self::default();
         items.retain(|item| {
             let item = View::parse(item.get().as_bytes()).ok();
+            if item.is_some_and(|it| is_keepers(&it.text_of("Name"))) {
+                volumes.has_keepers = true;
+                return false;
+            }
             if let Some((name, owner)) = item.and_then(copy_of) {
                 volumes.copies.insert(name, owner);
                 return false;

@@ -35,6 +35,8 @@ use crate::generic::GenericUsage;
 use crate::{ContainerId, NetworkId, NodeId, PublishedPort};
 use container::{image_hash, label_hash};
 
+pub use flotilla_switch_protocol::keeper::is_own_volume as is_keepers_volume;
+
 pub use crate::inventory::cluster_networks::{ClusterNetwork, ClusterNetworks};
 pub use crate::inventory::lookup::{Ambiguous, Found};
 pub use classification::Classification;

@@ -1,4 +1,4 @@
-//! The container of an agent. It has the switch's image and labels, so it is hidden in the same way.
+//! The container of an agent. It has the switch's labels, so it is hidden in the same way.
 //!
 //! **Invariant**: its create body holds no secret. The configuration follows on standard input.
 
@@ -6,8 +6,19 @@ use api_compat::extensions::internal_objects::SWITCH_NAME_PREFIX;
 use api_compat::extensions::labels;
 use flotilla_model::inventory::AgentId;
 use flotilla_switch_protocol::agent::Kind;
-use flotilla_switch_protocol::tunnel;
+use flotilla_switch_protocol::{keeper, tunnel};
 use serde_json::{Value, json};
+
+/// What a keeper needs to read and write files of any owner, with their attributes.
+const KEEPER_CAPABILITIES: &[&str] = &[
+    "CHOWN",
+    "DAC_OVERRIDE",
+    "FOWNER",
+    "FSETID",
+    "MKNOD",
+    "SETFCAP",
+    "SYS_ADMIN",
+];
 
 /// Returns the container's name, which keeps a repeated create from making a duplicate.
 pub fn name(cluster: &str, AgentId { kind, generation }: AgentId) -> String {
@@ -25,8 +36,19 @@ pub fn create_body(cluster: &str, image: &str, AgentId { kind, generation }: Age
         // With user namespaces, another user owns the root file system.
         Kind::Ingress => (&["NET_BIND_SERVICE", "DAC_OVERRIDE"][..], Vec::new()),
         Kind::Tunnel => (tunnel::CAPABILITIES, vec![tunnel_bind(cluster)]),
+        Kind::Keeper => (
+            KEEPER_CAPABILITIES,
+            vec![
+                format!("/:{}", keeper::HOST_DIRECTORY),
+                format!(
+                    "{}:{}",
+                    keeper::own_volume(cluster),
+                    keeper::STATE_DIRECTORY
+                ),
+            ],
+        ),
     };
-    json!({
+    let mut body = json!({
         "Image": image,
         "Cmd": [kind.name(), cluster, generation.to_string()],
         "Labels": {labels::SWITCH: kind.name(), labels::SWITCH_IMAGE: image, labels::CLUSTER: cluster},
@@ -43,5 +65,13 @@ pub fn create_body(cluster: &str, image: &str, AgentId { kind, generation }: Age
             "SecurityOpt": ["no-new-privileges", "label=disable"],
             "LogConfig": {"Type": "json-file", "Config": {"max-size": "1m", "max-file": "1"}},
         },
-    })
+    });
+    if kind == Kind::Keeper {
+        let host = &mut body["HostConfig"];
+        // It finds the cgroups of containers through their processes.
+        (host["PidMode"], host["CgroupnsMode"]) = (json!("host"), json!("host"));
+        // A report may contain the repository's key.
+        host["LogConfig"] = json!({"Type": "none"});
+    }
+    body
 }

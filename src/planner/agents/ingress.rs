@@ -18,6 +18,7 @@ use flotilla_switch_protocol::ingress::{
 };
 
 use super::{Plan, hash};
+use crate::overlay::Program;
 use crate::view::{View, overlay};
 use crate::{acme, routing, scheduler};
 
@@ -93,7 +94,9 @@ impl Draft {
                 .switches
                 .agents(node, Kind::Ingress)
                 .is_empty();
-            if seen.is_some_and(|it| has_agent || overlay::program_obstacle(view, it).is_none()) {
+            if seen.is_some_and(|it| {
+                has_agent || overlay::program_obstacle(view, it, Program::Agents).is_none()
+            }) {
                 let part = Part {
                     is_selected,
                     is_draining: known.availability == Availability::Drain
@@ -274,7 +277,7 @@ pub(super) fn running<'a>(
 }
 
 /// Returns a node's address, unless it is valid only on the manager's machine.
-pub(super) fn remote_address<'a>(view: &View<'a>, node: NodeId) -> Option<&'a str> {
+pub(crate) fn remote_address<'a>(view: &View<'a>, node: NodeId) -> Option<&'a str> {
     let address = routing::address_of(&view.inventory.node(node)?.info)?;
     let is_local = address == "localhost"
         || address

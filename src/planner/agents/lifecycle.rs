@@ -8,6 +8,7 @@ use flotilla_model::{ContainerId, NodeId};
 use flotilla_switch_protocol::agent::{Kind, Phase};
 
 use super::{Report, Status};
+use crate::overlay::Program;
 use crate::view::{View, overlay};
 
 /// The limit for generations that run at once. Beyond it, the oldest one loses its connections.
@@ -58,7 +59,7 @@ pub fn instances<'a>(
     let image = view
         .inventory
         .node(node)
-        .and_then(|it| overlay::switch_image(view, it).ok());
+        .and_then(|it| overlay::program_image(view, it, Program::of(kind)).ok());
     let all = view.inventory.switches.agents(node, kind).into_iter();
     all.map(|container| {
         let report = report_of(container.id).filter(|_| container.state == RunState::Running);

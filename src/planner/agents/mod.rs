@@ -1,10 +1,11 @@
-//! Node agents: which nodes need an ingress or a tunnel, their configurations, and the steps that get them there. See
+//! Node agents: which nodes need an ingress, a tunnel or a keeper, their configurations, and the steps that get them there. See
 //! `docs/architecture/agents.md`.
 //!
 //! **Invariant**: containers that the leader has not observed yet keep their traffic, and delay no other change.
 
 mod container;
 pub mod ingress;
+pub mod keeper;
 pub mod lifecycle;
 pub mod problems;
 mod report;
@@ -36,6 +37,8 @@ pub enum Configuration {
     Ingress(ingress::NodeConfiguration),
     /// That of a tunnel.
     Tunnel(protocol::tunnel::Configuration),
+    /// That of a keeper.
+    Keeper(protocol::keeper::Configuration),
 }
 
 impl Configuration {
@@ -44,6 +47,7 @@ impl Configuration {
         match self {
             Self::Ingress(ingress) => ingress.hash(),
             Self::Tunnel(tunnel) => hash(tunnel),
+            Self::Keeper(keeper) => hash(keeper),
         }
     }
 
@@ -54,6 +58,11 @@ impl Configuration {
                 revision,
                 token,
                 configuration: ingress.expand(),
+            })),
+            Self::Keeper(configuration) => json(&Request::Configure(Desired {
+                revision,
+                token,
+                configuration,
             })),
             Self::Tunnel(configuration) => json(&Request::Configure(Desired {
                 revision,
@@ -69,6 +78,7 @@ impl Configuration {
         match self {
             Self::Ingress(ingress) => ingress.is_complete(),
             Self::Tunnel(tunnel) => tunnel.is_complete(),
+            Self::Keeper(keeper) => keeper.is_complete(),
         }
     }
 
@@ -76,7 +86,7 @@ impl Configuration {
     pub fn needs_key(&self) -> bool {
         match self {
             Self::Ingress(ingress) => ingress.has_relay(),
-            Self::Tunnel(_) => true,
+            Self::Tunnel(_) | Self::Keeper(_) => true,
         }
     }
 }

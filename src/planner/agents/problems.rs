@@ -10,7 +10,7 @@ use flotilla_switch_protocol::tunnel::{self, LinkState, PORT};
 
 use super::ingress::{needs_relay, ports_of, publishers, remote_address, running, wanted_nodes};
 use super::{Report, Status};
-use crate::overlay::{problem, problems};
+use crate::overlay::{Program, problem, problems};
 use crate::routing;
 use crate::view::{View, overlay};
 
@@ -44,7 +44,7 @@ pub fn ingress_warnings(
         if !wanted.contains_key(&node) {
             continue;
         }
-        let obstacle = overlay::program_obstacle(view, seen);
+        let obstacle = overlay::program_obstacle(view, seen, Program::Agents);
         warnings.extend(obstacle.map(|why| format!("node {name} has no ingress: {why}")));
         match reports.get(&node) {
             Some(Some(report)) => {
@@ -166,7 +166,7 @@ pub fn diagnose_tunnels(check: &mut NetworkCheck, reports: &BTreeMap<String, Rep
     for (node, report) in reports {
         let status = match &report.status {
             Some(Status::Tunnel(status)) => Some(status),
-            Some(Status::Ingress(_)) | None => None,
+            Some(Status::Ingress(_) | Status::Keeper(_)) | None => None,
         };
         if let Some(why) = status
             .and_then(|it| it.problem.as_ref())

@@ -2,7 +2,7 @@
 
 use api_compat::protocol::stream::Decoder;
 use flotilla_switch_protocol::agent::{self, Keys};
-use flotilla_switch_protocol::{ingress, tunnel};
+use flotilla_switch_protocol::{ingress, keeper, tunnel};
 use serde::Deserialize;
 
 /// The line that requests a report, after one that ends any partial line.
@@ -19,14 +19,17 @@ pub enum Status {
     Ingress(ingress::Status),
     /// That of a tunnel.
     Tunnel(tunnel::Status),
+    /// That of a keeper.
+    Keeper(keeper::Status),
 }
 
 impl Status {
     /// Returns the agent's public keys.
     pub fn keys(&self) -> Keys {
         match self {
-            Self::Ingress(status) => Keys {
-                current: status.key,
+            Self::Ingress(ingress::Status { key, .. })
+            | Self::Keeper(keeper::Status { key, .. }) => Keys {
+                current: *key,
                 next: None,
             },
             Self::Tunnel(status) => status.keys,
@@ -37,7 +40,15 @@ impl Status {
     pub fn of_ingress(report: &Report) -> Option<&ingress::Status> {
         match report.status.as_ref()? {
             Self::Ingress(status) => Some(status),
-            Self::Tunnel(_) => None,
+            Self::Tunnel(_) | Self::Keeper(_) => None,
+        }
+    }
+
+    /// Returns the status in the report of a keeper.
+    pub fn of_keeper(report: &Report) -> Option<&keeper::Status> {
+        match report.status.as_ref()? {
+            Self::Keeper(status) => Some(status),
+            Self::Ingress(_) | Self::Tunnel(_) => None,
         }
     }
 }

@@ -41,7 +41,7 @@ fn configurations(world: &World) -> Vec<wire::Configuration> {
     let plan = draft.finish(vec![certificate], PublicKey([0; 32]));
     let complete = |configuration| match configuration {
         Configuration::Ingress(ingress) => ingress.expand(),
-        Configuration::Tunnel(_) => panic!("not an ingress"),
+        Configuration::Tunnel(_) | Configuration::Keeper(_) => panic!("not an ingress"),
     };
     plan.into_values().map(complete).collect()
 }

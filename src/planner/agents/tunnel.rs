@@ -20,7 +20,7 @@ pub fn plan<'a>(
     let mut members: BTreeMap<NodeId, Vec<tunnel::Network>> = BTreeMap::new();
     for network in view.cluster.networks().filter(|it| it.is_encrypted()) {
         let addresses = addresses(view, network)?;
-        // A tunnel follows the node's first switch, which imports their image.
+        // A tunnel follows the node's first switch.
         let nodes = overlay::overlay_nodes(view, network).into_iter();
         for node in nodes
             .filter(|it| !view.is_listed(*it) || view.inventory.switches.on(*it).next().is_some())

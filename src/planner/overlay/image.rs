@@ -1,13 +1,16 @@
-//! The switch image: a single executable that is embedded in the manager, so no registry is needed.
+//! The images of switches and agents. Each is a single executable that is embedded in the manager, so no registry is
+//! needed.
 //!
 //! **Invariant**: the tag is a content hash, so a node that has the tag has the right image.
 
-use std::fmt::{self, Write};
-use std::sync::Arc;
+use std::fmt;
+use std::sync::{Arc, OnceLock};
 
 use api_compat::extensions::labels;
 use api_compat::protocol::query::Query;
 use api_compat::protocol::route::Operation;
+use bytes::Bytes;
+use flotilla_switch_protocol::agent::{AGENTS_MARKER, KEEPER_MARKER, Kind};
 use ring::digest::{SHA256, digest};
 
 const REPOSITORY: &str = "flotilla-switch";
@@ -15,14 +18,53 @@ const FILE: &str = "flotilla-switch";
 /// Number of bytes of the hash in the tag.
 const HASH_BYTES: usize = 8;
 
-/// A switch image that an engine can import.
-#[derive(Clone, PartialEq, Eq)]
+/// The programs that run on nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Program {
+    /// The switch.
+    Switch,
+    /// The ingress and the tunnel.
+    Agents,
+    /// The keeper.
+    Keeper,
+}
+
+impl Program {
+    /// Returns the program of an agent.
+    pub const fn of(kind: Kind) -> Self {
+        match kind {
+            Kind::Ingress | Kind::Tunnel => Self::Agents,
+            Kind::Keeper => Self::Keeper,
+        }
+    }
+
+    /// Returns the name of its executable.
+    pub const fn file_name(self) -> &'static str {
+        match self {
+            Self::Switch => "flotilla-switch",
+            Self::Agents => "flotilla-agents",
+            Self::Keeper => "flotilla-keeper",
+        }
+    }
+}
+
+/// An image that an engine can import.
+#[derive(Clone)]
 pub struct SwitchImage {
-    program: Arc<[u8]>,
-    /// The image tag.
-    tag: String,
+    program: Program,
+    executable: Bytes,
+    /// Computed at its first use, so that a manager does not read programs that no node needs.
+    tag: Arc<OnceLock<String>>,
     architecture: &'static str,
 }
+
+impl PartialEq for SwitchImage {
+    fn eq(&self, other: &Self) -> bool {
+        (self.program, &self.executable) == (other.program, &other.executable)
+    }
+}
+
+impl Eq for SwitchImage {}
 
 /// The file is not a valid switch executable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -30,38 +72,75 @@ pub struct SwitchImage {
 pub struct InvalidExecutable;
 
 impl SwitchImage {
-    /// Creates an image from an executable.
-    pub fn new(program: Arc<[u8]>) -> Result<Self, InvalidExecutable> {
-        let architecture = architecture(&program).ok_or(InvalidExecutable)?;
-        let hash = digest(&SHA256, &program);
-        let mut tag = String::new();
-        for byte in &hash.as_ref()[..HASH_BYTES] {
-            write!(tag, "{byte:02x}").expect("writing to a String cannot fail");
-        }
+    /// Creates an image from an executable, which may be any of the programs.
+    pub fn new(executable: Bytes) -> Result<Self, InvalidExecutable> {
+        let markers = [
+            (Program::Agents, AGENTS_MARKER),
+            (Program::Keeper, KEEPER_MARKER),
+        ];
+        let has = |marker: &str| memchr::memmem::find(&executable, marker.as_bytes()).is_some();
+        let found = markers.into_iter().find(|(_, marker)| has(marker));
+        Self::of(
+            found.map_or(Program::Switch, |(program, _)| program),
+            executable,
+        )
+    }
+
+    /// Creates the image of a known program.
+    pub fn of(program: Program, executable: Bytes) -> Result<Self, InvalidExecutable> {
         Ok(Self {
             program,
-            tag,
-            architecture,
+            architecture: architecture(&executable).ok_or(InvalidExecutable)?,
+            executable,
+            tag: Arc::default(),
         })
     }
 
-    /// Returns an amd64 image that holds only an ELF header, for engines that never run it.
+    /// Returns an amd64 switch that holds only an ELF header, for engines that never run it.
     #[cfg(any(test, feature = "testing"))]
     pub fn header_only() -> Self {
         let header = b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0\x02\0\x3e\0";
         Self::new(header[..].into()).expect("a valid ELF header")
     }
 
-    /// Returns the first of `images` that runs on this architecture.
-    pub fn for_node<'a>(images: &'a [Self], architecture: &str) -> Option<&'a Self> {
-        images
-            .iter()
-            .find(|image| image.architecture == architecture)
+    /// Returns such an image for each program.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn headers_only() -> Vec<Self> {
+        let image = |program| Self {
+            program,
+            ..Self::header_only()
+        };
+        [Program::Switch, Program::Agents, Program::Keeper]
+            .map(image)
+            .into()
+    }
+
+    /// Returns the first of `images` with this program that runs on this architecture.
+    pub fn for_node<'a>(
+        images: &'a [Self],
+        program: Program,
+        architecture: &str,
+    ) -> Option<&'a Self> {
+        let mut images = images.iter();
+        images.find(|image| (image.program, image.architecture) == (program, architecture))
+    }
+
+    /// Returns its program.
+    pub const fn program(&self) -> Program {
+        self.program
+    }
+
+    fn tag(&self) -> &str {
+        self.tag.get_or_init(|| {
+            let hash = digest(&SHA256, &self.executable);
+            let bytes = hash.as_ref()[..HASH_BYTES].iter();
+            bytes.map(|byte| format!("{byte:02x}")).collect()
+        })
     }
 
     /// Returns the image name, such as `flotilla-switch:0f3a…`.
     pub fn name(&self) -> String {
-        format!("{REPOSITORY}:{}", self.tag)
+        format!("{REPOSITORY}:{}", self.tag())
     }
 
     /// Returns the architecture, as named in image manifests.
@@ -74,11 +153,11 @@ impl SwitchImage {
         let mut query = Query::default();
         query.set("fromSrc", "-");
         query.set("repo", REPOSITORY);
-        query.set("tag", &self.tag);
+        query.set("tag", self.tag());
         let changes = format!(
             "ENTRYPOINT [\"/{FILE}\"]\nLABEL {}={}",
             labels::SWITCH,
-            self.tag
+            self.tag()
         );
         query.set("changes", &changes);
         format!("{}?{}", Operation::ImageCreate.target(&[]), query.encode())
@@ -86,7 +165,7 @@ impl SwitchImage {
 
     /// Returns the image's files as a tar archive.
     pub fn archive(&self) -> Vec<u8> {
-        archive(FILE, &self.program)
+        archive(FILE, &self.executable)
     }
 }
 
@@ -155,12 +234,12 @@ mod tests {
 
     #[test]
     fn a_node_gets_a_program_for_its_architecture() {
-        let mut other = SwitchImage::header_only().program.to_vec();
+        let mut other = SwitchImage::header_only().executable.to_vec();
         other[18..20].copy_from_slice(&[183, 0]);
         let other = SwitchImage::new(other.into()).expect("a program");
         let given = [other, SwitchImage::header_only()];
         let name = |architecture: &str| {
-            let image = SwitchImage::for_node(&given, architecture);
+            let image = SwitchImage::for_node(&given, Program::Switch, architecture);
             image.map(SwitchImage::name)
         };
         let own = SwitchImage::header_only();
@@ -172,12 +251,22 @@ mod tests {
     }
 
     #[test]
+    fn a_file_is_recognised_by_its_marker() {
+        let program = |marker: &str| {
+            let file = [&SwitchImage::header_only().executable, marker.as_bytes()].concat();
+            SwitchImage::new(file.into()).expect("a program").program()
+        };
+        let expected = [Program::Switch, Program::Agents, Program::Keeper];
+        assert_eq!(["", AGENTS_MARKER, KEEPER_MARKER].map(program), expected);
+    }
+
+    #[test]
     fn tag_is_a_content_hash() {
         let image = SwitchImage::header_only();
         assert_eq!(
             image.name().len(),
             "flotilla-switch:".len() + 2 * HASH_BYTES
         );
-        assert!(image.import().contains(&format!("&tag={}&", image.tag)));
+        assert!(image.import().contains(&format!("&tag={}&", image.tag())));
     }
 }

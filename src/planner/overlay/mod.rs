@@ -16,7 +16,7 @@ mod switch;
 
 pub use bridge::bridge;
 pub use flotilla_switch_protocol as protocol;
-pub use image::{InvalidExecutable, SwitchImage};
+pub use image::{InvalidExecutable, Program, SwitchImage};
 pub(crate) use problems::problem;
 pub use problems::{problems, warnings};
 pub use resolution::{Attached, Attachment, Plan, switch_resolver_count};

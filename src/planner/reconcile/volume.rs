@@ -24,7 +24,10 @@ pub fn missing_volumes(cluster: &Cluster, node: NodeId, has: impl Fn(&str) -> bo
                 ..
             }
         );
-        was_created && cluster.volume_users(volume.realm, name) == 0 && !has(name)
+        // Without its record, the standby copy could not be promoted.
+        let has_copy =
+            volume.protection.standby.is_some() || volume.protection.installing.is_some();
+        was_created && !has_copy && cluster.volume_users(volume.realm, name) == 0 && !has(name)
     };
     let gone = cluster.volumes_on(node).filter(|volume| is_gone(volume));
     let gone = gone.map(|volume| volume.spec.name.as_str());

@@ -5,10 +5,13 @@
 use std::time::Duration;
 
 use flotilla_model::NodeId;
-use flotilla_state::{DeferredJob, deferred, volume_moves};
+use flotilla_state::{DeferredJob, deferred, protection, volume_moves};
 
 use super::{Action, Job};
 use crate::view::View;
+
+/// Requeue interval while the destination has yet to put its copy in place.
+const INSTALLATION_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the actions for the volumes that leave a node, or have left it.
 pub(super) fn leaving(view: &View<'_>, node: NodeId) -> Vec<Action> {
@@ -29,6 +32,9 @@ pub(super) fn is_kept(view: &View<'_>, node: NodeId, job: &DeferredJob) -> bool 
 }
 
 fn kept_for(view: &View<'_>, node: NodeId, name: &str) -> Option<Duration> {
+    if protection::is_installing(view.cluster, name) {
+        return Some(INSTALLATION_POLL_INTERVAL);
+    }
     let until = volume_moves::source_copy_kept_until(view.cluster, node, name)?;
     let remaining = Duration::try_from(until.duration_since(view.now)).ok();
     remaining.filter(|remaining| !remaining.is_zero())

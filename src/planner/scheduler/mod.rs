@@ -76,7 +76,9 @@ pub use rescheduling::drain::next_to_leave;
 pub use rescheduling::gathering::{Separated, separation_warning};
 pub use rescheduling::image_copies::reschedulable_images;
 pub use rescheduling::image_copies::second_copy_target;
-pub use rescheduling::{Departure, Departures, NodeLossPlan, VolumeDeparture, WithVolumes};
+pub use rescheduling::{
+    Departure, Departures, NodeLossPlan, StandbyGroup, VolumeDeparture, WithVolumes,
+};
 pub use tasks::distribution::Distribution;
 pub use tasks::eligibility::constraints;
 pub use tasks::eligibility::unfit_for;

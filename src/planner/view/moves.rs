@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use api_compat::containers::create::{Create, Dependency, DependencyKind};
+use api_compat::volumes::protection::Options;
 use flotilla_model::inventory::{Container, Found, RunState};
-use flotilla_model::{NodeId, Placement, PortOrigin};
+use flotilla_model::{NodeId, Placement, PortOrigin, Realm};
 use flotilla_state::{connections, deferred, volume_moves};
 
 use super::View;
@@ -91,6 +92,18 @@ pub fn needs_exclusive(view: &View<'_>, wanted: &Create<'_>) -> bool {
         .filter(|need| need.kind != DependencyKind::VolumesFrom)
         .filter_map(|need| placement_of_needed(view, need))
         .any(|placement| placement.if_lost.exclusive.is_some())
+}
+
+/// Returns true if the container mounts a volume whose standby copy may be promoted while its node is off.
+pub fn mounts_fenced_volume(view: &View<'_>, wanted: &Create<'_>) -> bool {
+    wanted.volumes.iter().any(|mount| {
+        let given = |name: &str| mount.labels.iter().find(|it| it.0 == name).map(|it| &*it.1);
+        let options = match view.cluster.volume(Realm::DEFAULT, &mount.name) {
+            Some(record) => record.options(),
+            None => Options::parse(given).unwrap_or_default(),
+        };
+        options.replica.is_some() && options.has_fencing
+    })
 }
 
 /// Returns the placement of a needed container. Its client may know it by the ID that it had before a move.

@@ -13,9 +13,9 @@ use flotilla_state::is_full_for;
 use flotilla_switch_protocol::tunnel::{self, Encryption};
 
 use super::View;
-use crate::overlay::SwitchImage;
 use crate::overlay::protocol::configuration::{ENCRYPTED_FORMAT, FORMAT, MAX_SINGLE_ADDRESSES};
 use crate::overlay::protocol::{Configuration, Device, Member, Mode, Peer, Subnet};
+use crate::overlay::{Program, SwitchImage};
 use crate::view::{moves, name_resolution, networks, services};
 
 /// The UDP port between hosts, for all networks.
@@ -136,7 +136,7 @@ fn obstacle(
     node: &Node,
     unknown: Option<&Node>,
 ) -> Option<String> {
-    if let Some(why) = program_obstacle(view, node) {
+    if let Some(why) = program_obstacle(view, node, Program::Switch) {
         return Some(why);
     }
     let overlay = network.overlay.as_ref();
@@ -159,14 +159,14 @@ fn obstacle(
     ))
 }
 
-/// Returns why a node can run neither switches nor agents.
-pub fn program_obstacle(view: &View<'_>, node: &Node) -> Option<String> {
+/// Returns why a node cannot run a program.
+pub fn program_obstacle(view: &View<'_>, node: &Node, program: Program) -> Option<String> {
     let engine = &node.facts;
     let known = |text: &str| !text.is_empty();
     if known(&engine.os) && engine.os != "linux" {
         return Some(format!("its engine runs on {}", engine.os));
     }
-    if let Err(why) = switch_image(view, node) {
+    if let Err(why) = program_image(view, node, program) {
         return Some(why);
     }
     if has_security_option(&engine.info, "rootless") {
@@ -177,15 +177,25 @@ pub fn program_obstacle(view: &View<'_>, node: &Node) -> Option<String> {
 
 /// Returns the image of a node's switches, or the reason why there is none.
 pub fn switch_image<'a>(view: &'a View<'a>, node: &Node) -> Result<&'a SwitchImage, String> {
+    program_image(view, node, Program::Switch)
+}
+
+/// The same for any program.
+pub fn program_image<'a>(
+    view: &'a View<'a>,
+    node: &Node,
+    program: Program,
+) -> Result<&'a SwitchImage, String> {
     let (images, architecture) = (&view.settings.switch_images, &*node.facts.arch);
     let image = match architecture {
         // The engine has not reported it yet.
-        "" => images.last(),
-        known => SwitchImage::for_node(images, known),
+        "" => images.iter().rfind(|it| it.program() == program),
+        known => SwitchImage::for_node(images, program, known),
     };
     image.ok_or_else(|| {
         format!(
-            "it is an {architecture} machine, for which every manager needs `flotilla serve --switch-image FILE`"
+            "it is an {architecture} machine, for which every manager needs `flotilla serve --switch-image FILE` with {}",
+            program.file_name()
         )
     })
 }

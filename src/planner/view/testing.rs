@@ -127,7 +127,7 @@ impl World {
             prefix_names: false,
             configured_names: BTreeMap::new(),
             has_ingress: false,
-            switch_images: vec![SwitchImage::header_only()],
+            switch_images: SwitchImage::headers_only(),
         };
         let mut world = Self {
             cluster: Cluster::new(),

@@ -121,27 +121,50 @@ fn volume_spec(view: &View<'_>, node: NodeId, name: &str) -> Option<VolumeSpec> 
     record.or_else(|| view.inventory.node(node)?.volumes.spec(name))
 }
 
+/// Returns a container's volumes that have a standby, or should have one.
+pub fn replicated(view: &View<'_>, placement: &Placement) -> BTreeSet<String> {
+    let seen = placement.container.and_then(|id| view.inventory.get(&id));
+    let besides = seen
+        .iter()
+        .flat_map(|seen| seen.volumes.iter())
+        .map(AsRef::as_ref);
+    let names = placement.volumes.iter().map(String::as_str).chain(besides);
+    let records = names.filter_map(|name| view.cluster.volume(placement.realm, name));
+    let records = records.filter(|it| it.is_replicated() && it.primary() == Some(placement.node));
+    records.map(|it| it.spec.name.clone()).collect()
+}
+
 /// Describes the first volume that pins a container to its node.
 pub fn pinned_by(view: &View<'_>, placement: &Placement) -> Option<String> {
+    pinned_by_other(view, placement, &BTreeSet::new())
+}
+
+/// The same without these volumes.
+pub fn pinned_by_other(
+    view: &View<'_>,
+    placement: &Placement,
+    except: &BTreeSet<String>,
+) -> Option<String> {
     let seen = placement.container;
     let seen = seen.and_then(|id| view.inventory.get(&id));
     // An observed container may have volumes that its create did not name: those of its image or of another
     // container.
     let besides = seen.iter().flat_map(|seen| seen.volumes.iter());
     let named = placement.volumes.iter().map(String::as_str);
-    let mut all = named.chain(besides.map(AsRef::as_ref));
-    all.find_map(|name| {
-        if let Some(record) = view.cluster.volume(placement.realm, name) {
-            return record.location.bound().map(|_| format!("volume {name}"));
-        }
-        if is_anonymous(name) {
-            return Some("an anonymous volume".to_owned());
-        }
-        let spec = view.inventory.node(placement.node)?.volumes.spec(name)?;
-        (spec.kind() == VolumeKind::OneNode).then(|| format!("volume {name}"))
-    })
-    .or_else(|| {
-        let is_known = placement.if_lost.has_anonymous_volumes;
-        is_known.then(|| "an anonymous volume".to_owned())
-    })
+    let all = named.chain(besides.map(AsRef::as_ref));
+    all.filter(|name| !except.contains(*name))
+        .find_map(|name| {
+            if let Some(record) = view.cluster.volume(placement.realm, name) {
+                return record.location.bound().map(|_| format!("volume {name}"));
+            }
+            if is_anonymous(name) {
+                return Some("an anonymous volume".to_owned());
+            }
+            let spec = view.inventory.node(placement.node)?.volumes.spec(name)?;
+            (spec.kind() == VolumeKind::OneNode).then(|| format!("volume {name}"))
+        })
+        .or_else(|| {
+            let is_known = placement.if_lost.has_anonymous_volumes;
+            is_known.then(|| "an anonymous volume".to_owned())
+        })
 }

@@ -4,7 +4,7 @@
 
 use api_compat::protocol::error::ApiError;
 use flotilla_transport::BoxError;
-use futures_util::stream;
+use futures_util::TryStreamExt as _;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode};
 use http_body::Frame;
@@ -20,15 +20,9 @@ pub(super) async fn send(proxy: &Proxy, transport: Transport) -> Outcome {
     let managers = super::managers::managers(proxy)?;
     let begun = managers.backup().await;
     let source = begun.map_err(|error| ApiError::unavailable(error.to_string()))?;
-    let parts = stream::unfold(Some(source), |source| async move {
-        let mut source = source?;
-        match source.next().await {
-            Ok(bytes) => Some((Ok(Frame::data(bytes?)), Some(source))),
-            Err(error) => {
-                tracing::error!(%error, "backup failed");
-                Some((Err(BoxError::from(error)), None))
-            }
-        }
+    let parts = source.into_stream().map_ok(Frame::data).map_err(|error| {
+        tracing::error!(%error, "backup failed");
+        BoxError::from(error)
     });
     let mut reply = reply::status(StatusCode::OK);
     let kind = HeaderValue::from_static("application/octet-stream");
@@ -37,7 +31,7 @@ pub(super) async fn send(proxy: &Proxy, transport: Transport) -> Outcome {
     Ok(reply)
 }
 
-fn check(transport: Transport) -> Result<(), ApiError> {
+pub(super) fn check(transport: Transport) -> Result<(), ApiError> {
     match transport {
         Transport::Unix | Transport::Tls => Ok(()),
         Transport::Loopback | Transport::Tcp | Transport::Browser | Transport::Manager => {

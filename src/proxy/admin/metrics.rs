@@ -34,6 +34,8 @@ pub(crate) fn respond(proxy: &Proxy, query: Option<&str>) -> Outcome {
             .services()
             .filter_map(|one| proxy.manager.autoscaler.explain_scaling(one));
         scaled.for_each(|decision| gauges.scaling(&decision));
+        let volumes = proxy.manager.protector.list(true);
+        volumes.iter().for_each(|volume| gauges.volume(volume));
     }
     let text = proxy.manager.metrics.text(gauges);
     let text = text.map_err(|_| ApiError::internal("the metrics cannot be written"))?;

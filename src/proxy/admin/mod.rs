@@ -12,6 +12,7 @@ mod managers;
 pub(crate) mod metrics;
 mod move_status;
 mod networks;
+mod protection;
 mod render;
 mod requests;
 mod rotation;
@@ -96,6 +97,22 @@ pub(super) async fn respond(
     outcome.unwrap_or_else(|error| reply::error(&for_client(error, is_from_manager)))
 }
 
+/// Rejects a request that would send the cluster key to a place of the client's choice, unless the client could download
+/// a backup. The manager that the client has reached checks it.
+pub(super) fn check_transport<B>(
+    request: &Request<B>,
+    transport: Transport,
+) -> Result<(), ApiError> {
+    match lookup(request.method(), request.uri().path()) {
+        Some(Operation::Protection(routes::Protection::SetRepository))
+            if transport != Transport::Manager =>
+        {
+            backup::check(transport)
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Returns true if the request removes a manager or node that this manager knows.
 pub(super) fn removes_known_member(proxy: &Proxy, method: &Method, path: &str) -> bool {
     match lookup(method, path) {
@@ -170,6 +187,9 @@ async fn perform(
         }
         Operation::VolumeMove(volume) => volume_moves::show(proxy, &volume),
         Operation::StopVolumeMove(volume) => volume_moves::stop(proxy, &volume, caller).await,
+        Operation::Protection(operation) => {
+            Box::pin(protection::perform(proxy, operation, body, caller)).await
+        }
         Operation::Rotate(kind, name) => {
             rotation::rotate(
                 proxy,

@@ -31,6 +31,7 @@ pub(super) enum Operation {
     MoveVolume(String),
     VolumeMove(String),
     StopVolumeMove(String),
+    Protection(Protection),
     Rotate(Kind, String),
     Certificates,
     Sign,
@@ -42,6 +43,21 @@ pub(super) enum Operation {
     RemoveManager(String),
     Networks,
     Network(String),
+}
+
+/// The requests about backups and standby copies. The text is a volume, or a job's ID.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Protection {
+    List,
+    Protect(String),
+    BackUp(String),
+    Snapshots(String),
+    Restore(String),
+    Promote(String),
+    Job(String),
+    Repository,
+    SetRepository,
+    ForgetRepository,
 }
 
 /// Maps a method and a path to an operation.
@@ -74,15 +90,35 @@ pub(super) fn lookup(method: &Method, path: &str) -> Option<Operation> {
             _ => None,
         };
     }
+    if path == admin_api::REPOSITORY {
+        return Some(Operation::Protection(match method.as_str() {
+            "GET" => Protection::Repository,
+            "POST" => Protection::SetRepository,
+            "DELETE" => Protection::ForgetRepository,
+            _ => return None,
+        }));
+    }
+    if let Some(rest) = path.strip_prefix(admin_api::VOLUME_JOBS) {
+        let job = name(rest.strip_prefix('/')?).filter(|_| method == Method::GET)?;
+        return Some(Operation::Protection(Protection::Job(job)));
+    }
+    if path == admin_api::VOLUMES {
+        return (method == Method::GET).then_some(Operation::Protection(Protection::List));
+    }
     if let Some(rest) = path.strip_prefix(admin_api::VOLUMES) {
-        let volume = rest.strip_prefix('/')?.strip_suffix("/move")?;
-        let volume = name(volume).filter(|_| !volume.is_empty() && !volume.contains('/'))?;
-        return match method.as_str() {
-            "POST" => Some(Operation::MoveVolume(volume)),
-            "GET" => Some(Operation::VolumeMove(volume)),
-            "DELETE" => Some(Operation::StopVolumeMove(volume)),
-            _ => None,
-        };
+        let (volume, verb) = rest.strip_prefix('/')?.split_once('/')?;
+        let volume = name(volume).filter(|_| !volume.is_empty())?;
+        return Some(match (method.as_str(), verb) {
+            ("POST", "move") => Operation::MoveVolume(volume),
+            ("GET", "move") => Operation::VolumeMove(volume),
+            ("DELETE", "move") => Operation::StopVolumeMove(volume),
+            ("POST", "protect") => Operation::Protection(Protection::Protect(volume)),
+            ("POST", "backup") => Operation::Protection(Protection::BackUp(volume)),
+            ("GET", "snapshots") => Operation::Protection(Protection::Snapshots(volume)),
+            ("POST", "restore") => Operation::Protection(Protection::Restore(volume)),
+            ("POST", "promote") => Operation::Protection(Protection::Promote(volume)),
+            _ => return None,
+        });
     }
     for (kind, files) in [
         (Kind::Secret, admin_api::SECRETS),

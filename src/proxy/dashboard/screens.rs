@@ -57,6 +57,8 @@ pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Ga
         )),
         "volumes" => Ok(lists::volumes(
             &visitor.get("/volumes").await?,
+            &visitor.get::<Vec<_>>(admin_api::VOLUMES).await?,
+            flotilla_runtime::clock::now(),
             search,
             role,
         )),

@@ -84,6 +84,11 @@ impl Proxy {
             return reply;
         }
         if admin::is_admin_path(uri.path()) {
+            if let Err(error) = admin::check_transport(&request, peer.transport) {
+                let mut reply = reply::error(&error);
+                identity.put(reply.headers_mut());
+                return reply;
+            }
             let is_change = !request.method().is_safe();
             let mut is_repeated = false;
             let elsewhere =

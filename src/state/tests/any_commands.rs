@@ -5,6 +5,7 @@ use flotilla_model::{Overlay, Sealed};
 use super::images::defer_image;
 use super::volumes::{remove_volume, volume_spec};
 use super::*;
+use crate::protection::ProtectionStep;
 
 /// Returns the CPU time of this thread in nanoseconds, exact to some milliseconds. Other work on the machine does not
 /// count.
@@ -165,6 +166,16 @@ fn any_command() -> impl Strategy<Value = Command> {
             volumes: Some(request(100 + number)),
         }),
         1 => Just(Command::RaiseFeatureLevel { level: MOVES }),
+        1 => Just(Command::RaiseFeatureLevel { level: FEATURE_LEVEL }),
+        4 => (0u8..3, prop::option::of(on()), 0u8..4).prop_map(|(name, node, kind)| {
+            // At the time zero, the first pairing is 1.
+            protection::step(&format!("v{name}"), match kind {
+                0 => ProtectionStep::Seal { pairing: 1, seal: 0 },
+                1 => ProtectionStep::Installed(1),
+                _ => ProtectionStep::SetStandby { previous: None, node },
+            })
+        }),
+        2 => (0u8..3).prop_map(|name| protection::promote(&format!("v{name}"), 0, Vec::new())),
         1 => (0u8..4).prop_map(add_node),
         1 => (0u8..4, 1u64..9).prop_map(|(number, gib)| {
             report(number, Resources::new(4_000_000_000, gib * GIB))

@@ -8,6 +8,7 @@ mod images;
 mod managers;
 mod moves;
 mod networks;
+mod protection;
 mod restarts;
 mod services;
 mod superseded;

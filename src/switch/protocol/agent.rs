@@ -1,4 +1,5 @@
-//! The messages between a manager and a node agent: the [ingress](crate::ingress) or the [tunnel](crate::tunnel).
+//! The messages between a manager and a node agent: the [ingress](crate::ingress), the [tunnel](crate::tunnel) or the
+//! [keeper](crate::keeper).
 //!
 //! As with a switch, they are JSON lines on the container's standard input and output, unknown fields are ignored, and
 //! new fields need a default. An agent responds to each request with a [`Report`].
@@ -11,6 +12,10 @@ use serde::{Deserialize, Serialize};
 
 /// The maximum length of a request line.
 pub const MAX_LINE_BYTES: usize = 32 << 20;
+/// Text in the executable of the ingress and the tunnel, by which a manager recognises it.
+pub const AGENTS_MARKER: &str = "\0flotilla program: agents\0";
+/// The same for the keeper.
+pub const KEEPER_MARKER: &str = "\0flotilla program: keeper\0";
 
 /// The kinds of agents. A node has at most one active agent of each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -20,17 +25,20 @@ pub enum Kind {
     Ingress,
     /// Carries the encrypted overlay networks.
     Tunnel,
+    /// Copies volumes to standby nodes and to the backup repository.
+    Keeper,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 2] = [Self::Ingress, Self::Tunnel];
+    pub const ALL: [Self; 3] = [Self::Ingress, Self::Tunnel, Self::Keeper];
 
     /// Returns the subcommand that runs the agent. Its arguments are the cluster's ID and the agent's generation.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Ingress => "ingress",
             Self::Tunnel => "tunnel",
+            Self::Keeper => "keeper",
         }
     }
 
@@ -114,7 +122,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// A public key: X25519 for the tunnel, Ed25519 for the ingress.
+/// A public key: X25519 for the tunnel, Ed25519 for the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PublicKey(#[serde(with = "hex")] pub [u8; 32]);
 

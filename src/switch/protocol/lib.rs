@@ -4,6 +4,8 @@ pub mod agent;
 pub mod clients;
 pub mod configuration;
 pub mod ingress;
+pub mod keeper;
+pub mod lease;
 pub mod port_check;
 pub mod subnet;
 pub mod tunnel;

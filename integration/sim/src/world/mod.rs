@@ -415,7 +415,7 @@ impl World {
             prefix_names: false,
             configured_names: Default::default(),
             has_ingress: false,
-            switch_images: vec![SwitchImage::header_only()],
+            switch_images: SwitchImage::headers_only(),
         };
         let log = flotilla_control::Log {
             store,

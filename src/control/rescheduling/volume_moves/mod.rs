@@ -6,6 +6,7 @@
 //! | transfer the images to the new node | the same |
 //! | stop the containers | the same |
 //! | copy each volume, and compare | the same: what has arrived so far is removed, and the copy restarts |
+//! | instead, if the new node is a volume's standby: send the last changes | the same |
 //! | commit: volumes and containers are on the new node | the containers are recreated from their create specs |
 //! | the former node removes containers and volumes | the same |
 //!
@@ -26,10 +27,14 @@ use std::time::Duration;
 
 use dashmap::DashMap;
 use flotilla_engine::{Host, ListKind, StartOutcome};
-use flotilla_model::{Caller, NodeId, Realm, RequestId, VolumeMove, VolumeMovePhase, VolumeSpec};
+use flotilla_model::{
+    Caller, NodeId, Placement, Realm, RequestId, VolumeMove, VolumeMovePhase, VolumeSpec,
+};
+use flotilla_planner::overlay::protocol::keeper::Job;
 use flotilla_planner::scheduler::{Departures, NodeLossPlan, VolumeDeparture, WithVolumes};
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::either;
+use flotilla_state::protection::{self, ProtectionStep};
 use flotilla_state::{Cluster, Command, MoveReason, volume_moves};
 use futures_util::future::{BoxFuture, join_all};
 use http::StatusCode;
@@ -217,22 +222,32 @@ impl Rescheduler {
         let leaving = there
             .filter(|placement| volume_moves::open_volume_move_of(&cluster, placement).is_some());
         for placement in leaving {
-            let seen = placement.container;
-            let seen = seen.and_then(|id| self.core.fleet.inventory.get(&id));
-            let Some((name, id)) = seen.and_then(|seen| seen.image()) else {
-                continue;
-            };
-            let named = self.core.image(&name);
-            let is_same = named.is_some_and(|image| image.id == id || image.ids.contains(&id));
-            let image = if is_same { &name } else { &id };
-            self.images
-                .ensure_image(image, to, &self.core.as_caller())
-                .await?;
+            self.transfer_image(placement, to).await?;
         }
         Ok(())
     }
 
-    fn host_of(&self, node: NodeId) -> Result<Arc<Host>, Error> {
+    /// Gives a node the image of a container.
+    pub(crate) async fn transfer_image(
+        &self,
+        placement: &Placement,
+        to: &Arc<Host>,
+    ) -> Result<(), Error> {
+        let seen = placement.container;
+        let seen = seen.and_then(|id| self.core.fleet.inventory.get(&id));
+        let Some((name, id)) = seen.and_then(|seen| seen.image()) else {
+            return Ok(());
+        };
+        let named = self.core.image(&name);
+        let is_same = named.is_some_and(|image| image.id == id || image.ids.contains(&id));
+        let image = if is_same { &name } else { &id };
+        self.images
+            .ensure_image(image, to, &self.core.as_caller())
+            .await
+            .map(drop)
+    }
+
+    pub(crate) fn host_of(&self, node: NodeId) -> Result<Arc<Host>, Error> {
         let gone = || Error::Conflict("the node has just left the cluster".to_owned());
         let host = self.core.fleet.host(&node).ok_or_else(gone)?;
         host.ready()?;
@@ -353,6 +368,62 @@ impl Rescheduler {
         users: &users::Users,
         progress: &Arc<Progress>,
     ) -> Result<(), String> {
+        let flushed = self
+            .flush(term, moving)
+            .await
+            .map_err(|error| error.to_string())?;
+        let rest = VolumeMove {
+            volumes: &moving.volumes - &flushed,
+            ..moving.clone()
+        };
+        if !rest.volumes.is_empty() {
+            self.copy_archives(&rest, [from, to], progress).await?;
+        }
+        to.reread(ListKind::Volumes).await;
+        if users::of(from, &moving.volumes).await? != *users {
+            return Err(format!(
+                "a container that mounts them has run on {} meanwhile",
+                from.info.name
+            ));
+        }
+        let switched = self.switch_over(term, moving, &flushed).await;
+        switched.map_err(|error| error.to_string())
+    }
+
+    /// Sends the last changes of the volumes whose standby is the destination, and returns those volumes.
+    async fn flush(&self, term: &Term, moving: &VolumeMove) -> Result<BTreeSet<String>, Error> {
+        let cluster = self.core.cluster();
+        let pairing = |name: &String| {
+            let standby =
+                protection::standby_of(&cluster, name).filter(|it| it.node == moving.to)?;
+            Some((name.clone(), standby.pairing))
+        };
+        let pairings: BTreeMap<_, _> = moving.volumes.iter().filter_map(pairing).collect();
+        let volumes: BTreeSet<_> = pairings.keys().cloned().collect();
+        if !volumes.is_empty() {
+            self.core
+                .run_on_keeper(term, moving.from, Job::Flush(volumes.clone()))
+                .await?;
+        }
+        for (name, pairing) in pairings {
+            let step = ProtectionStep::Flushed {
+                pairing,
+                id: moving.id,
+            };
+            self.core
+                .commit_in(term, Command::ProtectVolume { name, step })
+                .await?;
+        }
+        Ok(volumes)
+    }
+
+    /// Copies volumes through the manager.
+    async fn copy_archives(
+        &self,
+        moving: &VolumeMove,
+        [from, to]: [&Arc<Host>; 2],
+        progress: &Arc<Progress>,
+    ) -> Result<(), String> {
         let failed =
             |host: &Host, error: flotilla_engine::Error| format!("{}: {error}", host.info.name);
         // A former leader may have left helpers behind.
@@ -376,15 +447,7 @@ impl Rescheduler {
             let copied = copy::copy(&source, &target, number, progress).await;
             copied.map_err(|why| format!("volume {volume}: {why}"))?;
         }
-        to.reread(ListKind::Volumes).await;
-        if users::of(from, &moving.volumes).await? != *users {
-            return Err(format!(
-                "a container that mounts them has run on {} meanwhile",
-                from.info.name
-            ));
-        }
-        let switched = self.switch_over(term, moving).await;
-        switched.map_err(|error| error.to_string())
+        Ok(())
     }
 
     /// Stops the containers of a move. Returns the users of its volumes, none of which runs.
@@ -430,7 +493,12 @@ impl Rescheduler {
     }
 
     /// Commits that volumes and containers are on the new node.
-    async fn switch_over(&self, term: &Term, moving: &VolumeMove) -> Result<(), Error> {
+    async fn switch_over(
+        &self,
+        term: &Term,
+        moving: &VolumeMove,
+        flushed: &BTreeSet<String>,
+    ) -> Result<(), Error> {
         let until_unchanged = self.until_unchanged(term, moving);
         let _ = tokio::time::timeout(CHANGE_TIMEOUT, until_unchanged).await;
         let create_specs = self.specs_on(moving.from).await;
@@ -449,6 +517,15 @@ impl Rescheduler {
             if departure.volumes != moving.volumes {
                 let joined = "other containers with other volumes belong to them by now";
                 return Err(Error::Conflict(joined.to_owned()));
+            }
+            let has_copy = |name: &String| {
+                protection::standby_of(cluster, name)
+                    .is_some_and(|it| it.flushed == Some(moving.id))
+            };
+            if !flushed.iter().all(has_copy) {
+                return Err(Error::Conflict(
+                    "the standby has changed meanwhile".to_owned(),
+                ));
             }
             // A container that is being removed would be recreated.
             let mut leaving = departure.containers.iter();

@@ -12,6 +12,7 @@ use flotilla_model::encryption::KEY_BYTES;
 use flotilla_model::{BlobId, ClusterId};
 use flotilla_runtime::clock;
 use flotilla_state::Cluster;
+use futures_util::Stream;
 use raft_store::{Blob, Machine as _, Store};
 
 use super::{Part, Writer};
@@ -49,6 +50,13 @@ impl Source {
             pending: Vec::new(),
             state: None,
         }
+    }
+
+    /// Returns the chunks. They end at the first error.
+    pub fn into_stream(self) -> impl Stream<Item = io::Result<Bytes>> {
+        let next =
+            |mut source: Self| async move { Ok(source.next().await?.map(|it| (it, source))) };
+        futures_util::stream::try_unfold(self, next)
     }
 
     /// Returns the next chunk, or `None` at the end.

@@ -38,9 +38,9 @@ impl<'a> CreateRequest<'a> {
         version: ApiVersion,
         is_single_node: bool,
     ) -> Result<Self, ApiError> {
-        if moves::needs_exclusive(view, &wanted) {
-            // It depends on an exclusive container. Its engine would try to restart it before the cluster has restarted
-            // that one, and give up.
+        // An engine would restart a dependent of an exclusive container before the cluster has restarted that one, and
+        // give up. After a reboot, it would also restart a writer whose volume has been promoted elsewhere.
+        if moves::needs_exclusive(view, &wanted) || moves::mounts_fenced_volume(view, &wanted) {
             let restarts = body.restart_policy().filter(|it| *it != RestartPolicy::No);
             wanted.exclusive = wanted.exclusive.or(restarts);
         }

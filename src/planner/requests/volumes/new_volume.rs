@@ -83,6 +83,9 @@ fn spec(
         labels,
     };
     check_driver(view, &spec)?;
+    if spec.has_protection_labels() {
+        spec.check_protectable().map_err(ApiError::bad_parameter)?;
+    }
     Ok(spec)
 }
 

@@ -32,6 +32,8 @@ pub(super) struct CreateSpec {
     /// The binds that the cluster serves.
     pub(super) files: Vec<FileMount>,
     pub(super) is_removed_at_exit: bool,
+    /// Its label makes it exclusive.
+    pub(super) is_exclusive: bool,
 }
 
 impl CreateSpec {
@@ -59,6 +61,7 @@ impl CreateSpec {
             role: Role::of(&wanted),
             files: FileMount::all(&wanted),
             is_removed_at_exit: wanted.auto_remove,
+            is_exclusive: wanted.exclusive.is_some(),
         })
     }
 }

@@ -7,6 +7,7 @@
 //! | `groups.rs` | containers that must stay together |
 //! | `gathering.rs` | unstarted containers that follow their project |
 //! | `volumes.rs` | volumes that move with them |
+//! | `standbys.rs` | where work with a standby copy continues |
 //! | `readiness.rs` | which groups leave now |
 //! | `drain.rs` | the pace of a drain |
 //! | `image_copies.rs` | spare copies of images |
@@ -23,6 +24,7 @@ pub(crate) mod gathering;
 mod groups;
 pub(crate) mod image_copies;
 mod readiness;
+mod standbys;
 mod volumes;
 mod workload;
 
@@ -41,11 +43,12 @@ use create_spec::CreateSpec;
 use groups::together;
 
 pub(super) use groups::Group;
+pub use standbys::StandbyGroup;
 pub use volumes::{VolumeDeparture, WithVolumes};
 pub(super) use workload::{Workload, single_host_networks};
 
 /// The node that is lost or drained, and the stored create bodies of its containers.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct NodeLossPlan {
     pub(super) node: NodeId,
     because: MoveReason,
@@ -131,7 +134,12 @@ impl NodeLossPlan {
         let node = view.cluster.node(self.node)?;
         let can_be_stopped = self.because == MoveReason::Planned && view.is_up(self.node);
         let is_known = can_be_stopped || node.confirmed_lost;
-        let may_run = placement.needs_fencing() && !is_known;
+        // The lease covers a container that is exclusive only because of its volume.
+        let is_labelled = |it: &CreateSpec| it.is_exclusive;
+        let is_covered = self.is_for_standbys()
+            && (view.is_up(self.node)
+                || !self.specs.get(&placement.request).is_some_and(is_labelled));
+        let may_run = placement.needs_fencing() && !is_known && !is_covered;
         may_run.then(|| exclusive_conflict_message("it", node.name.as_str()))
     }
 
@@ -232,7 +240,9 @@ impl Scheduler {
                 Err(why) => loss.stranded.extend(why.stranded),
             }
         }
-        if plan.because == MoveReason::Planned {
+        if plan.because == MoveReason::Lost {
+            self.add_failovers(view, plan, &mut loss);
+        } else {
             loss.movable.extend(leaving(view, plan.node));
             loss.stranded.extend(awaiting_fencing(view, plan.node));
         }
@@ -297,7 +307,11 @@ impl Scheduler {
             for near in &mut workload.request.affinities {
                 near.nodes.remove(&node);
             }
-            workload.pin_volumes(view);
+            if plan.is_for_standbys() {
+                workload.prepare_for_standby(view);
+            } else {
+                workload.pin_volumes(view);
+            }
         }
         let groups = together(workloads).into_iter().map(Group::of);
         let mut groups: Vec<_> = groups.collect();

@@ -19,6 +19,8 @@ pub enum WithVolumes {
     Stay,
     /// Volumes move with their containers.
     Leave,
+    /// Volumes with a standby copy continue there, and the others stay.
+    OnStandby,
     /// A user requested moving this volume, regardless of its containers' rescheduling policies.
     Requested {
         /// The volume.
@@ -55,6 +57,10 @@ impl NodeLossPlan {
         matches!(self.volumes, WithVolumes::Requested { .. })
     }
 
+    pub(super) fn is_for_standbys(&self) -> bool {
+        self.volumes == WithVolumes::OnStandby
+    }
+
     /// Returns the volumes that a container takes along, or the reason why it cannot leave with its data.
     pub(super) fn volumes_of(
         &self,
@@ -64,6 +70,11 @@ impl NodeLossPlan {
         match self.volumes {
             WithVolumes::Stay => {
                 volumes::pinned_by(view, placement).map_or(Ok(BTreeSet::new()), Err)
+            }
+            WithVolumes::OnStandby => {
+                let replicated = volumes::replicated(view, placement);
+                let pinned = volumes::pinned_by_other(view, placement, &replicated);
+                pinned.map_or(Ok(replicated), Err)
             }
             WithVolumes::Leave | WithVolumes::Requested { .. } => {
                 volumes::volumes_to_take(view, placement)

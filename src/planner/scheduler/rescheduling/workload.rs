@@ -20,6 +20,7 @@ use super::NodeLossPlan;
 use super::create_spec::observed_spec;
 use crate::scheduler::affinities::{self, PendingContainer};
 use crate::scheduler::{Pin, Request, Scheduler, pins};
+use crate::view::volumes::replicated;
 use crate::view::{View, images, networks};
 
 /// A container of the lost node, and its needs on another one.
@@ -118,10 +119,9 @@ impl Scheduler {
             };
             tied.or_else(unseen).or_else(path).or_else(written)
         };
-        let requested = placement
-            .if_lost
-            .own_policy
-            .filter(|_| !plan.is_requested());
+        let requested = placement.if_lost.own_policy.filter(|it| {
+            !(plan.is_requested() || (plan.is_for_standbys() && *it == OnNodeLoss::Hold))
+        });
         let has_label = |name: &str| spec.labels.iter().any(|(key, _)| key == name);
         let tie = match requested {
             // A hook's data is its service's, so the service's container decides for both.
@@ -130,6 +130,10 @@ impl Scheduler {
             Some(OnNodeLoss::Move) => {
                 match volume_moves::open_volume_move_of(view.cluster, placement) {
                     Some(_) if plan.because == MoveReason::Lost => data(),
+                    // An empty volume would take the place of the standby copy.
+                    _ if !plan.is_for_standbys() && !replicated(view, placement).is_empty() => {
+                        data()
+                    }
                     _ => None,
                 }
             }
@@ -143,9 +147,13 @@ impl Scheduler {
             let runs = seen.state.is_up() || (is_unobserved && !placement.belongs_to_task());
             placement.holds_resources && (runs || waits_for_restart || waits)
         });
-        let volumes = volumes.unwrap_or_default();
+        let volumes = match plan.is_for_standbys() {
+            true => replicated(view, placement),
+            false => volumes.unwrap_or_default(),
+        };
         let leaves_with_data = plan.is_requested() || !volumes.is_empty();
         let ends = is_running && spec.is_removed_at_exit && leaves_with_data;
+        let is_disposable = plan.is_for_standbys() || replicated(view, placement).is_empty();
         let of_origin = |origin: PortOrigin| {
             let claims = placement.ports.iter();
             let claims = claims.filter(move |claim| claim.origin == origin);
@@ -210,7 +218,7 @@ impl Scheduler {
             volumes,
             stays: tie
                 .map(|what| match (plan.because, requested) {
-                    (MoveReason::Lost, None | Some(OnNodeLoss::Hold)) => format!(
+                    (MoveReason::Lost, None | Some(OnNodeLoss::Hold)) if is_disposable => format!(
                         "{what} is on that node only, and it has no label {}=move",
                         labels::ON_NODE_LOSS
                     ),
@@ -234,7 +242,7 @@ impl Scheduler {
                 })
                 .or_else(|| plan.wait_reason(view, placement)),
             lacks: match plan.because {
-                MoveReason::Lost if view.still_serves(placement) => {
+                MoveReason::Lost if view.still_serves(placement) && !plan.is_for_standbys() => {
                     Some("it still accepts connections on a published port".to_owned())
                 }
                 MoveReason::Lost | MoveReason::Planned => {

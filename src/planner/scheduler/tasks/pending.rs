@@ -19,6 +19,7 @@ use flotilla_model::{
 use flotilla_state::{Cluster, Reservation};
 
 use super::volumes::with_own_volumes;
+use crate::overlay::Program;
 use crate::routing::is_encrypted;
 use crate::scheduler::tasks::{ports, sockets};
 use crate::scheduler::{self, CreateInput, Pin, Random, Scheduler, Unplaceable, constraints};
@@ -262,7 +263,7 @@ impl Waiting {
         if self.spec.has_ingress_ports() && is_encrypted(view.cluster, &self.service) {
             let has_relay = |node: &NodeId| {
                 let seen = view.inventory.node(*node);
-                seen.is_none_or(|it| program_obstacle(view, it).is_none())
+                seen.is_none_or(|it| program_obstacle(view, it, Program::Agents).is_none())
             };
             if !nodes().all(|node| has_relay(&node)) {
                 pins.push(Pin {

@@ -89,6 +89,7 @@ async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         && !cluster.volumes().any(|volume| is_unbound(volume))
         && !superseded::has_superseded_volumes(&cluster)
         && host.volumes().with_files.is_empty()
+        && !host.volumes().has_keepers
         && let Ok(response) = host.call(call.clone()).await
     {
         return Ok(reply::pass_through(response));

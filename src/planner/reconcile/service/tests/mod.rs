@@ -57,7 +57,7 @@ impl World {
                 prefix_names: false,
                 configured_names: BTreeMap::new(),
                 has_ingress: false,
-                switch_images: vec![SwitchImage::header_only()],
+                switch_images: SwitchImage::headers_only(),
             },
             now: Timestamp::from_second(1_000).expect("a time"),
             tasks_created: 0,

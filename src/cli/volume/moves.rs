@@ -5,17 +5,16 @@
 use std::io::Write;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::Args;
 use flotilla_model::admin_api::{VOLUMES, VolumeMove, VolumeMoveRequest, VolumeMoveState};
 use flotilla_runtime::clock;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::address::Target;
+use super::move_text::{progress, summary};
 use crate::client::Client;
-use crate::command::{Error, with_client};
+use crate::command::Error;
 use crate::progress::Progress;
-use crate::volume_text::{progress, summary};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Minimum interval between printed byte counts.
@@ -23,28 +22,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to wait for the containers to start on their new node.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The arguments of `flotilla volume`.
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES, arg_required_else_help = true)]
-pub struct Volume {
-    #[command(flatten)]
-    target: Target,
-
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Debug, Subcommand)]
-enum Command {
-    /// Move a volume and the containers that mount it to another node
-    ///
-    /// The containers are stopped while the data is copied and verified. Their dependencies move too: other volumes,
-    /// and containers in the same network. On failure, they restart on the original node.
-    Move(Move),
-}
-
-#[derive(Debug, Args)]
-struct Move {
+pub(super) struct Move {
     /// Volume name, or NODE/NAME
     volume: String,
 
@@ -65,25 +44,8 @@ struct Move {
     stop: bool,
 }
 
-const EXAMPLES: &str = "\
-Examples:
-  Preview a move, then run it:
-    flotilla volume move data host2 --dry-run
-    flotilla volume move data host2
-
-  Drain a node, including its volumes:
-    flotilla node drain host1 --with-volumes --wait";
-
-impl Volume {
-    /// Runs the command and prints to `out`.
-    pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
-        let Command::Move(request) = self.command;
-        with_client(&self.target, async |client| request.run(client, out).await)
-    }
-}
-
 impl Move {
-    async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
+    pub(super) async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         let name = utf8_percent_encode(&self.volume, NON_ALPHANUMERIC);
         let path = format!("{VOLUMES}/{name}/move");
         let Some(node) = self.node else {

@@ -1,0 +1,158 @@
+//! Runs a container or a task on a volume with a standby copy, under partitions, power cuts and crashes.
+//!
+//! **Invariant**: once a promoted copy has a writer, the former data never has one again.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use flotilla_runtime::clock;
+use futures_util::future::LocalBoxFuture;
+use http::Method;
+use raft_store::sim::SeededRng;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use crate::agents::{in_small_world, require};
+use crate::client::Client;
+use crate::focus::one_of;
+use crate::keepers::{Keepers, VOLUME, writers};
+use crate::seed::{heal, millis, rates};
+use crate::steps::Crash;
+
+const STEP: Duration = Duration::from_millis(100);
+const SETTLE_TIME: Duration = Duration::from_secs(120);
+
+#[derive(Clone, Default)]
+struct Shared(Arc<Mutex<Keepers>>);
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, Keepers> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Simulates one seed, and returns the violations.
+pub fn failover_under_faults(seed: u64) -> LocalBoxFuture<'static, Vec<String>> {
+    Box::pin(in_small_world(seed, run))
+}
+
+async fn run(client: &Client, rng: &mut SeededRng) -> Result<(), String> {
+    let (world, keepers) = (&client.world, Shared::default());
+    let (hosts, shared, start) = (world.hosts.clone(), keepers.clone(), clock::instant());
+    world.spawn(async move {
+        loop {
+            shared
+                .lock()
+                .step(&hosts, clock::instant().duration_since(start));
+            sleep(STEP).await;
+        }
+    });
+    deploy(client, rng).await?;
+    sleep(SETTLE_TIME / 4).await;
+
+    // Neither the loss of the manager nor that of the standby stops the writer.
+    world.set_downtime(Duration::from_secs(30));
+    world.crash(Crash::PowerLoss);
+    writes_steadily(&keepers, "without a manager").await?;
+    world.set_downtime(Duration::from_secs(2));
+    sleep(SETTLE_TIME / 4).await;
+    let primary = only_writer(client)?;
+    keepers.lock().isolated.insert(primary);
+    writes_steadily(&keepers, "without a standby").await?;
+    keepers.lock().isolated.clear();
+    sleep(SETTLE_TIME / 4).await;
+
+    keepers.lock().isolated.insert(primary);
+    world.hosts[primary].cut(true);
+    sleep(SETTLE_TIME / 4).await;
+    require(keepers.lock().promotions == 1, "the copy was not promoted")?;
+
+    for _ in 0..12 {
+        heal(world);
+        keepers.lock().isolated.clear();
+        let rates = rates(rng, false);
+        world.hosts.iter().for_each(|host| host.set_rates(rates));
+        sleep(millis(rng, 20_000)).await;
+        for _ in 0..3 {
+            inject_fault(client, &keepers, rng).await;
+            sleep(millis(rng, 9000)).await;
+        }
+    }
+    heal(world);
+    keepers.lock().isolated.clear();
+    sleep(SETTLE_TIME).await;
+    let violations = Vec::from_iter(keepers.lock().violations.clone());
+    require(violations.is_empty(), &violations.join("\n"))?;
+    only_writer(client)?;
+    writes_steadily(&keepers, "after the faults").await
+}
+
+async fn deploy(client: &Client, rng: &mut SeededRng) -> Result<(), String> {
+    client.init_swarm(1).await;
+    require(client.enable_overlay().await, "the nodes got no addresses")?;
+    let labels = json!({"com.flotilla.replica": "1s", "com.flotilla.failover": "auto"});
+    let mounts = json!([{"Type": "volume", "Source": VOLUME, "Target": "/v"}]);
+    let (command, policy) = (["sleep", "100000"], json!({"Name": "always"}));
+    let task = json!({"ContainerSpec": {"Image": "busybox", "Args": command, "Mounts": mounts}});
+    let container = json!({"Image": "busybox", "Cmd": command, "HostConfig": {"Mounts": mounts, "RestartPolicy": policy}});
+    let mut requests = vec![("/volumes/create", json!({"Name": VOLUME, "Labels": labels}))];
+    requests.extend(match rng.below(2) {
+        0 => vec![(
+            "/services/create",
+            json!({"Name": "db", "TaskTemplate": task}),
+        )],
+        _ => vec![
+            ("/containers/create?name=db", container),
+            ("/containers/db/start", Value::Null),
+        ],
+    });
+    for (path, body) in requests {
+        let reply = client.send(Method::POST, path, body).await;
+        require(reply.is(201) || reply.is(204), &reply.summary())?;
+    }
+    Ok(())
+}
+
+async fn inject_fault(client: &Client, keepers: &Shared, rng: &mut SeededRng) {
+    let (world, any) = (&client.world, one_of(rng, &[0, 1, 2]));
+    let number = one_of(rng, &[any, only_writer(client).unwrap_or(any)]);
+    let host = &world.hosts[number];
+    match rng.below(8) {
+        0 => host.power_off(),
+        1 => host.cut(true),
+        2 => drop(keepers.lock().isolated.insert(number)),
+        3 | 4 => {
+            keepers.lock().isolated.insert(number);
+            host.cut(true);
+        }
+        5 => world.begin_term().await,
+        6 => {
+            let path = format!("/flotilla/v1/volumes/{VOLUME}/promote");
+            client.send(Method::POST, &path, json!({})).await;
+        }
+        _ => world
+            .steps
+            .crash_at(world.steps.taken() + 1 + rng.below(60), Crash::PowerLoss, 0),
+    }
+}
+
+/// Returns the number of the host with the only writer.
+fn only_writer(client: &Client) -> Result<usize, String> {
+    let hosts = client.world.hosts.iter().enumerate();
+    let all: Vec<_> = hosts
+        .flat_map(|(number, host)| writers(host).map(move |_| number))
+        .collect();
+    match all[..] {
+        [only] => Ok(only),
+        _ => Err(format!("the hosts with writers are {all:?}")),
+    }
+}
+
+async fn writes_steadily(keepers: &Shared, when: &str) -> Result<(), String> {
+    let (before, steps) = (keepers.lock().writes, 250);
+    sleep(STEP * steps + STEP / 2).await;
+    require(
+        keepers.lock().writes >= before + u64::from(steps),
+        &format!("writes stopped {when}"),
+    )
+}

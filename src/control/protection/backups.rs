@@ -1,0 +1,276 @@
+//! Backs up and restores volumes.
+//!
+//! **Invariant**: a restored volume gets its data only after all of it has been read and checked.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_engine::ListKind;
+use flotilla_model::admin_api::{Snapshot, VolumeJob};
+use flotilla_model::{Caller, NodeId, RequestId};
+use flotilla_planner::overlay::protocol::keeper::{
+    self, Content, INBOX, Installation, Job, Outcome, Repository, own_volume,
+};
+use flotilla_planner::protection::backups::{self, Restore, Target, has_passed};
+use flotilla_runtime::clock;
+use flotilla_state::protection::{ProtectionStep, RepositoryStep};
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use jiff::Timestamp;
+
+use super::repository::unexpected;
+use super::{Protector, primary_of, record};
+use crate::Error;
+use crate::leader::term::Term;
+
+/// The shortest interval at which scheduled backups include the cluster's state.
+const STATE_INTERVAL: Duration = Duration::from_hours(1);
+const PRUNE_INTERVAL: Duration = Duration::from_hours(24);
+/// The number of chunks of the state that are sent to a node at once. Each has 1 MiB at most.
+const STATE_CHUNKS: usize = 32;
+
+impl Protector {
+    /// Begins to back up a volume.
+    pub async fn back_up(
+        self: &Arc<Self>,
+        name: String,
+        caller: &Caller,
+    ) -> Result<VolumeJob, Error> {
+        self.ensure_recorded(&name, caller).await?;
+        let (this, term) = (Arc::clone(self), self.core.term());
+        self.begin_operation(async move {
+            let snapshots = this.back_up_now(&term, &name, true).await?;
+            Ok((snapshots, None))
+        })
+        .await
+    }
+
+    /// Begins to restore a snapshot.
+    pub async fn restore(
+        self: &Arc<Self>,
+        request: Restore,
+        caller: Caller,
+    ) -> Result<VolumeJob, Error> {
+        let target = self
+            .core
+            .view(|view| request.target(view))
+            .map_err(Error::Conflict)?;
+        let (this, term) = (Arc::clone(self), self.core.term());
+        self.begin_operation(async move {
+            let snapshot = this.restore_now(&term, &request, &target, &caller).await?;
+            let node = this.core.view(|view| view.node_name(target.node));
+            Ok((vec![snapshot], Some(format!("{node}/{}", target.name))))
+        })
+        .await
+    }
+
+    /// Lists the snapshots of a volume, oldest first.
+    pub async fn snapshots(&self, name: String) -> Result<Vec<Snapshot>, Error> {
+        let repository = self.open_repository()?;
+        let (node, term) = (self.node_for(&repository.location)?, self.core.term());
+        snapshots_in(
+            self.core
+                .run_on_keeper(&term, node, Job::List(repository, name))
+                .await?,
+        )
+    }
+
+    /// Backs up a volume with those that share its pause. Trial restores and the repository's upkeep follow when they
+    /// are due. Their failures are shown with the volume.
+    pub(super) async fn back_up_now(
+        &self,
+        term: &Term,
+        name: &str,
+        is_manual: bool,
+    ) -> Result<Vec<Snapshot>, Error> {
+        let (volume, repository) = (record(&self.core.cluster(), name)?, self.open_repository()?);
+        volume.checked_options().map_err(Error::Conflict)?;
+        let (node, began) = (primary_of(&volume)?, clock::now());
+        let job = Job::Backup(
+            repository.clone(),
+            self.core.view(|view| backups::sources(view, &volume)),
+        );
+        // It keeps the keeper on the node for the later steps.
+        let backup = self.core.start_on_keeper(term, node, job)?;
+        let snapshots = snapshots_in(backup.outcome().await?)?;
+        for Snapshot { volume, .. } in &snapshots {
+            self.commit_step(term, volume, ProtectionStep::BackedUp(began))
+                .await?;
+        }
+        let upkeep = self.keep_up(term, node, &repository, is_manual).await;
+        for Snapshot { volume, .. } in &snapshots {
+            let verified = self.verify_if_due(term, node, &repository, volume).await;
+            let failures = [
+                verified
+                    .err()
+                    .map(|why| format!("the trial restore has failed: {why}")),
+                upkeep.clone().err(),
+            ];
+            let failures: Vec<_> = failures.into_iter().flatten().collect();
+            failures
+                .iter()
+                .for_each(|why| tracing::warn!(volume, "{why}"));
+            term.protection
+                .aftermath
+                .lock()
+                .insert(volume.clone(), failures);
+        }
+        let failure = term
+            .protection
+            .aftermath
+            .lock()
+            .get(name)
+            .and_then(|it| it.first().cloned());
+        match failure.filter(|_| is_manual) {
+            Some(why) => Err(Error::Conflict(format!(
+                "the volume was backed up, but {why}"
+            ))),
+            None => Ok(snapshots),
+        }
+    }
+
+    async fn verify_if_due(
+        &self,
+        term: &Term,
+        node: NodeId,
+        repository: &Repository,
+        name: &str,
+    ) -> Result<(), Error> {
+        let volume = record(&self.core.cluster(), name)?;
+        if !volume
+            .options()
+            .verify
+            .is_some_and(|it| has_passed(clock::now(), volume.protection.verified, it))
+        {
+            return Ok(());
+        }
+        self.core
+            .run_on_keeper(term, node, Job::Verify(repository.clone(), name.to_owned()))
+            .await?;
+        self.commit_step(term, name, ProtectionStep::Verified).await
+    }
+
+    async fn keep_up(
+        &self,
+        term: &Term,
+        node: NodeId,
+        repository: &Repository,
+        is_manual: bool,
+    ) -> Result<(), String> {
+        let _turn = term.protection.upkeep.lock().await;
+        let (stored, now) = (
+            self.stored_repository().map_err(|it| it.to_string())?,
+            clock::now(),
+        );
+        if stored.has_state && (is_manual || has_passed(now, stored.state_saved, STATE_INTERVAL)) {
+            let saved = self.save_state(term, node, repository).await;
+            saved.map_err(|why| format!("the backup of the cluster's state has failed: {why}"))?;
+        }
+        if has_passed(now, stored.pruned, PRUNE_INTERVAL) {
+            let pruned = async {
+                self.core
+                    .run_on_keeper(term, node, Job::Prune(repository.clone()))
+                    .await?;
+                self.step_repository(term, RepositoryStep::Pruned).await
+            };
+            pruned
+                .await
+                .map_err(|why| format!("pruning the repository has failed: {why}"))?;
+        }
+        Ok(())
+    }
+
+    async fn save_state(
+        &self,
+        term: &Term,
+        node: NodeId,
+        repository: &Repository,
+    ) -> Result<(), Error> {
+        let Some(source) = self.state_source.get() else {
+            return Ok(());
+        };
+        let prefix = RequestId::from_bytes(clock::random_bytes()).to_string();
+        let parts = source.0()
+            .try_chunks(STATE_CHUNKS)
+            .enumerate()
+            .map(|(number, chunks)| {
+                let chunks = chunks.map_err(|error| Error::Conflict(error.1.to_string()))?;
+                Ok((format!("{INBOX}/{prefix}-{number:08}"), chunks.concat()))
+            });
+        let (host, volume) = (
+            self.rescheduler.host_of(node)?,
+            own_volume(&self.core.cluster_id().to_string()),
+        );
+        self.files.write_to_volume(&host, &volume, parts).await?;
+        let job = Job::SaveState(repository.clone(), prefix, backups::state_retention());
+        self.core.run_on_keeper(term, node, job).await?;
+        self.step_repository(term, RepositoryStep::StateSaved).await
+    }
+
+    async fn restore_now(
+        &self,
+        term: &Term,
+        request: &Restore,
+        target: &Target,
+        caller: &Caller,
+    ) -> Result<Snapshot, Error> {
+        let job = Job::Restore(
+            self.open_repository()?,
+            request.volume.clone(),
+            request.snapshot.clone(),
+        );
+        let restored = self.core.start_on_keeper(term, target.node, job)?;
+        let Outcome::Restored(snapshot, labels) = restored.outcome().await? else {
+            return Err(unexpected());
+        };
+        // No container gets the volume between its creation and its data.
+        let _guard = self.volumes.lock_for_removal(target.node).await;
+        let again = Restore {
+            to: Some(target.name.clone()),
+            node: Some(target.node),
+            overwrite: target.overwrite,
+            ..request.clone()
+        };
+        self.core
+            .view(|view| again.target(view))
+            .map_err(Error::Conflict)?;
+        let spec = self
+            .core
+            .view(|view| request.spec(view, &target.name, labels));
+        let installation = Installation {
+            volume: target.name.clone(),
+            labels: spec.labels.clone().unwrap_or_default(),
+            content: Content::Restored {
+                job: restored.id.clone(),
+                overwrite: target.overwrite,
+            },
+        };
+        self.core
+            .run_on_keeper(term, target.node, Job::Install(installation))
+            .await?;
+        self.rescheduler
+            .host_of(target.node)?
+            .reread(ListKind::Volumes)
+            .await;
+        self.volumes
+            .add_volume(spec, Some(target.node), caller)
+            .await?;
+        Ok(describe(snapshot))
+    }
+}
+
+fn snapshots_in(outcome: Outcome) -> Result<Vec<Snapshot>, Error> {
+    match outcome {
+        Outcome::Snapshots(snapshots) => Ok(snapshots.into_iter().map(describe).collect()),
+        _ => Err(unexpected()),
+    }
+}
+
+fn describe(snapshot: keeper::Snapshot) -> Snapshot {
+    Snapshot {
+        id: snapshot.id,
+        volume: snapshot.volume,
+        time: Timestamp::from_millisecond(snapshot.time_millis).unwrap_or_default(),
+        bytes: snapshot.bytes,
+        added_bytes: snapshot.added_bytes,
+    }
+}

@@ -1,0 +1,245 @@
+//! Backs up volumes, and keeps their standby copies. The keepers on the nodes move the data. See
+//! `docs/architecture/volumes.md`.
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | `rounds` | the leader's loop |
+//! | `standbys` | choosing them, and installing promoted copies |
+//! | `promotion` | failover |
+//! | `repository` | setting it, and opening it for jobs |
+//! | `backups` | backups and restores |
+//! | `operations` | those that clients wait for |
+
+mod backups;
+mod operations;
+mod promotion;
+mod repository;
+mod rounds;
+mod standbys;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+use std::{fmt, io};
+
+use api_compat::protocol::error::ApiError;
+use bytes::Bytes;
+use flotilla_model::admin_api::VolumeStatus;
+use flotilla_model::{Caller, NodeId, Realm, RequestId, Volume};
+use flotilla_planner::protection::{Statuses, Work, status};
+use flotilla_planner::view::{View, is_anonymous, volumes};
+use flotilla_runtime::clock;
+use flotilla_state::protection::{self, ProtectionStep};
+use flotilla_state::{Cluster, Command};
+use futures_util::stream::BoxStream;
+use parking_lot::Mutex;
+
+use crate::leader::log::Proposal;
+use crate::leader::term::Term;
+use crate::{Core, Error, Files, InProgress, Rescheduler, Volumes};
+
+/// Produces what `flotilla backup` writes.
+pub struct StateSource(pub Box<dyn Fn() -> BoxStream<'static, io::Result<Bytes>> + Send + Sync>);
+
+impl fmt::Debug for StateSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("StateSource")
+    }
+}
+
+/// Protects the data of volumes.
+#[derive(Debug)]
+pub struct Protector {
+    core: Arc<Core>,
+    volumes: Arc<Volumes>,
+    files: Arc<Files>,
+    rescheduler: Arc<Rescheduler>,
+    state_source: OnceLock<StateSource>,
+}
+
+/// What one term knows about protected volumes.
+#[derive(Debug, Default)]
+pub(crate) struct ProtectionState {
+    attempts: Mutex<BTreeMap<Work, rounds::Attempt>>,
+    /// The volumes that are being promoted.
+    promoting: InProgress<String>,
+    /// Why volumes could not be promoted now.
+    obstacles: Mutex<BTreeMap<String, String>>,
+    /// Since when another node has been a better standby for each volume.
+    misplaced: Mutex<BTreeMap<String, Instant>>,
+    /// Why the last trial restore of each volume, or the upkeep after its backup, has failed.
+    aftermath: Mutex<BTreeMap<String, Vec<String>>>,
+    /// Held while the cluster's state is saved or the repository is pruned.
+    upkeep: tokio::sync::Mutex<()>,
+    operations: operations::Operations,
+}
+
+impl Protector {
+    pub(crate) fn new(
+        core: &Arc<Core>,
+        volumes: &Arc<Volumes>,
+        files: &Arc<Files>,
+        rescheduler: &Arc<Rescheduler>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            core: Arc::clone(core),
+            volumes: Arc::clone(volumes),
+            files: Arc::clone(files),
+            rescheduler: Arc::clone(rescheduler),
+            state_source: OnceLock::new(),
+        })
+    }
+
+    /// Sets where backups of the cluster's state come from. Call it only once.
+    pub fn set_state_source(&self, source: StateSource) {
+        let registered = self.state_source.set(source);
+        debug_assert!(registered.is_ok(), "callback registered twice");
+    }
+
+    /// Returns the volumes that can be protected, or only those that are. Only the leader knows about their copies.
+    pub fn list(&self, only_protected: bool) -> Vec<VolumeStatus> {
+        let term = self.core.term();
+        self.with_statuses(&term, |view, statuses| {
+            let is_listed = |it: &&Arc<Volume>| {
+                it.is_protected()
+                    || (it.spec.check_protectable().is_ok() && !is_anonymous(&it.spec.name))
+            };
+            let volumes: Vec<_> = match only_protected {
+                true => protection::volumes(view.cluster).collect(),
+                false => view.cluster.volumes().filter(is_listed).collect(),
+            };
+            volumes
+                .iter()
+                .map(|it| status_of(&term, view, statuses, it))
+                .collect()
+        })
+    }
+
+    /// Overrides labels of a volume. An empty value ends an override.
+    pub async fn protect(
+        &self,
+        name: &str,
+        changes: &BTreeMap<String, String>,
+        caller: &Caller,
+    ) -> Result<VolumeStatus, Error> {
+        self.ensure_recorded(name, caller).await?;
+        let (term, request) = (
+            self.core.term(),
+            RequestId::from_bytes(clock::random_bytes()),
+        );
+        let decide = |cluster: &Arc<Cluster>| {
+            let before = record(cluster, name)?;
+            let mut after = Volume::clone(&before);
+            after.protection.overrides.extend(changes.clone());
+            after
+                .protection
+                .overrides
+                .retain(|_, value| !value.trim().is_empty());
+            let invalid = |why| Error::Rejected(ApiError::bad_parameter(why));
+            let step = ProtectionStep::SetOverrides {
+                changes_fencing: after.checked_options().map_err(invalid)?.has_fencing
+                    != before.options().has_fencing,
+                overrides: after.protection.overrides,
+            };
+            let name = name.to_owned();
+            Ok::<_, Error>((
+                Proposal::new(
+                    request,
+                    caller.clone(),
+                    Command::ProtectVolume { name, step },
+                ),
+                (),
+            ))
+        };
+        term.log.decide(decide).await?;
+        // Failures with the former options must not delay the next attempt.
+        term.protection
+            .attempts
+            .lock()
+            .retain(|_, it| it.is_running);
+        self.with_statuses(&term, |view, statuses| {
+            Ok(status_of(
+                &term,
+                view,
+                statuses,
+                &*record(view.cluster, name)?,
+            ))
+        })
+    }
+
+    /// Gives a record to a volume that was created on its engine.
+    async fn ensure_recorded(&self, name: &str, caller: &Caller) -> Result<(), Error> {
+        let found = self.core.view(|view| {
+            let holders = volumes::volume_holders(view, name);
+            let node = holders
+                .first()
+                .filter(|_| holders.len() == 1 && record(view.cluster, name).is_err())?;
+            Some((node.volumes.spec(name)?, node.info.id))
+        });
+        match found {
+            Some((spec, node)) => self.volumes.add_volume(spec, Some(node), caller).await,
+            None => Ok(()),
+        }
+    }
+
+    fn with_statuses<T>(&self, term: &Term, read: impl FnOnce(&View<'_>, &Statuses) -> T) -> T {
+        self.core
+            .view(|view| read(view, &term.agents.keeper_statuses(view)))
+    }
+
+    async fn commit_step(
+        &self,
+        term: &Term,
+        name: &str,
+        step: ProtectionStep,
+    ) -> Result<(), Error> {
+        let name = name.to_owned();
+        self.core
+            .commit_in(term, Command::ProtectVolume { name, step })
+            .await
+            .map(drop)
+    }
+}
+
+fn status_of(term: &Term, view: &View<'_>, statuses: &Statuses, volume: &Volume) -> VolumeStatus {
+    let (name, state) = (&volume.spec.name, &term.protection);
+    let installation = volume
+        .protection
+        .installing
+        .map(|it| Work::Install(name.clone(), it));
+    let choice = volume
+        .primary()
+        .filter(|_| volume.is_replicated() && volume.protection.standby.is_none());
+    let own = [Work::BackUp(name.clone()), Work::FailOver(name.clone())].into_iter();
+    let own = own
+        .chain(installation)
+        .chain(choice.map(Work::ChooseStandbys));
+    let mut failures: Vec<_> = own
+        .filter_map(|it| state.attempts.lock().get(&it)?.error.clone())
+        .collect();
+    let obstacle = state.obstacles.lock().get(name).cloned();
+    let obstacle = obstacle.filter(|_| volume.protection.standby.is_some());
+    failures.extend(obstacle.map(|why| format!("its copy cannot be promoted: {why}")));
+    failures.extend(
+        state
+            .aftermath
+            .lock()
+            .get(name)
+            .cloned()
+            .unwrap_or_default(),
+    );
+    status::of(view, statuses, volume, failures)
+}
+
+fn record(cluster: &Cluster, name: &str) -> Result<Arc<Volume>, Error> {
+    let missing = || Error::Rejected(ApiError::not_found(format!("get {name}: no such volume")));
+    cluster
+        .volume(Realm::DEFAULT, name)
+        .cloned()
+        .ok_or_else(missing)
+}
+
+fn primary_of(volume: &Volume) -> Result<NodeId, Error> {
+    let why = || Error::Conflict(format!("volume {} is on no node yet", volume.spec.name));
+    volume.primary().ok_or_else(why)
+}

@@ -1,0 +1,280 @@
+//! Continues volumes on their standby copies.
+//!
+//! | step | after a crash |
+//! | --- | --- |
+//! | commit a seal: the standby grants no more leases | the next leader unseals, and decides again |
+//! | wait until the standby reports that the lease has expired | the same |
+//! | commit: volumes and containers are on the standby | the next leader installs the copies |
+//! | the standby installs the copies, then creates the containers | repeated |
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_model::admin_api::Promotion;
+use flotilla_model::{Caller, NodeId, RequestId, Volume};
+use flotilla_planner::overlay::protocol::lease::{LEASE, MARGIN};
+use flotilla_planner::protection::{Statuses, failover};
+use flotilla_planner::scheduler::{Departures, NodeLossPlan, StandbyGroup};
+use flotilla_planner::view::View;
+use flotilla_runtime::clock;
+use flotilla_state::protection::ProtectionStep;
+use flotilla_state::{Cluster, Command, MoveReason};
+
+use super::{Protector, primary_of, record};
+use crate::Error;
+use crate::leader::term::Term;
+use crate::rescheduling::evacuation::loss_plan;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// Timeout for the fence. The standby's keeper may restart once.
+const FENCE_TIMEOUT: Duration = LEASE.saturating_add(MARGIN).saturating_mul(3);
+
+/// A promotion that can begin.
+struct Candidate {
+    group: StandbyGroup,
+    from: NodeId,
+    to: NodeId,
+}
+
+impl Protector {
+    /// Promotes the copy of a volume, with those that must follow it.
+    pub async fn promote(
+        &self,
+        name: &str,
+        is_dry_run: bool,
+        caller: &Caller,
+    ) -> Result<Promotion, Error> {
+        let term = self.core.term();
+        term.ensure_current()?;
+        let volume = record(&self.core.cluster(), name)?;
+        self.with_statuses(&term, |view, statuses| {
+            failover::check_needed(view, statuses, &volume)?;
+            failover::usable_copy(view, statuses, &volume)
+        })
+        .map_err(Error::Conflict)?;
+        let candidate = self.candidate(&term, name).await?;
+        if is_dry_run {
+            return self.describe(&term, &candidate);
+        }
+        let promotion = self
+            .fence_and_switch(&term, &candidate, MoveReason::Planned, caller)
+            .await?;
+        for name in &candidate.group.volumes {
+            self.volumes.until_installed(name).await?;
+        }
+        Ok(promotion)
+    }
+
+    pub(super) async fn fail_over(&self, term: &Term, name: &str) -> Result<(), Error> {
+        let candidate = self.candidate(term, name).await?;
+        let volumes = &candidate.group.volumes;
+        // Each volume of the group is due, and the first one acts for all.
+        if volumes
+            .iter()
+            .any(|it| term.protection.promoting.contains(it))
+        {
+            return Ok(());
+        }
+        self.check_all(term, &candidate, |view, statuses, volume| {
+            let why = || {
+                format!(
+                    "it fails over with volume {}, which waits",
+                    volume.spec.name
+                )
+            };
+            failover::is_due(view, statuses, volume)
+                .then_some(())
+                .ok_or_else(why)
+        })?;
+        let caller = self.core.as_caller();
+        self.fence_and_switch(term, &candidate, MoveReason::Lost, &caller)
+            .await
+            .map(drop)
+    }
+
+    async fn candidate(&self, term: &Term, name: &str) -> Result<Candidate, Error> {
+        let cluster = self.core.cluster();
+        let from = primary_of(&*record(&cluster, name)?)?;
+        let plan = self
+            .rescheduler
+            .node_loss_plan(from, MoveReason::Lost)
+            .await;
+        let (group, to) = self.group_of(term, &cluster, &plan, name)?;
+        Ok(Candidate { group, from, to })
+    }
+
+    fn group_of(
+        &self,
+        term: &Term,
+        cluster: &Arc<Cluster>,
+        plan: &NodeLossPlan,
+        name: &str,
+    ) -> Result<(StandbyGroup, NodeId), Error> {
+        let groups = self.core.schedule_on(term, cluster, |scheduler, view| {
+            scheduler.standby_groups(view, plan, Some(name))
+        });
+        let group = groups.into_iter().next();
+        let why = match group.and_then(|it| Some((it.current?, it))) {
+            Some((
+                _,
+                StandbyGroup {
+                    obstacle: Some(why),
+                    ..
+                },
+            )) => why,
+            Some((to, group)) => return Ok((group, to)),
+            None => "it has no standby".to_owned(),
+        };
+        Err(Error::Conflict(format!(
+            "volume {name} cannot be promoted: {why}"
+        )))
+    }
+
+    fn check_all<T>(
+        &self,
+        term: &Term,
+        candidate: &Candidate,
+        check: impl Fn(&View<'_>, &Statuses, &Volume) -> Result<T, String>,
+    ) -> Result<Vec<T>, Error> {
+        self.with_statuses(term, |view, statuses| {
+            let one = |name: &String| {
+                check(view, statuses, &*record(view.cluster, name)?).map_err(Error::Conflict)
+            };
+            candidate.group.volumes.iter().map(one).collect()
+        })
+    }
+
+    fn describe(&self, term: &Term, candidate: &Candidate) -> Result<Promotion, Error> {
+        let (copies, now) = (
+            self.check_all(term, candidate, failover::usable_copy)?,
+            clock::now(),
+        );
+        let taken = copies
+            .iter()
+            .map(|it| now.checked_sub(it.age.unwrap_or_default()).unwrap_or(now));
+        let [from, to] =
+            [candidate.from, candidate.to].map(|it| self.core.view(|view| view.node_name(it)));
+        Ok(Promotion {
+            volumes: candidate.group.volumes.iter().cloned().zip(taken).collect(),
+            loss_seconds: copies
+                .iter()
+                .map(failover::loss)
+                .max()
+                .unwrap_or_default()
+                .as_secs_f64(),
+            from,
+            to,
+            containers: candidate.group.running.clone(),
+        })
+    }
+
+    /// With `Lost`, gives up if the node returns. After a failure, the leader's loop removes the seals.
+    async fn fence_and_switch(
+        &self,
+        term: &Term,
+        candidate: &Candidate,
+        because: MoveReason,
+        caller: &Caller,
+    ) -> Result<Promotion, Error> {
+        let volumes = &candidate.group.volumes;
+        let _marks: Vec<_> = volumes
+            .iter()
+            .map(|it| term.protection.promoting.mark(it.clone()))
+            .collect();
+        self.describe(term, candidate)?;
+        let (seal, cluster) = (
+            u64::from_le_bytes(clock::random_bytes()),
+            self.core.cluster(),
+        );
+        for name in volumes {
+            let pairing = record(&cluster, name)?
+                .protection
+                .standby
+                .map_or(0, |it| it.pairing);
+            self.commit_step(term, name, ProtectionStep::Seal { pairing, seal })
+                .await?;
+        }
+        let deadline = clock::deadline(FENCE_TIMEOUT);
+        let is_ready = |view: &View<'_>, statuses: &Statuses, volume: &Volume| {
+            let from = view.node_name(candidate.from);
+            match failover::is_ready(view, statuses, volume, seal) {
+                _ if because == MoveReason::Lost && view.is_up(candidate.from) => {
+                    Err(format!("node {from} is back"))
+                }
+                false if clock::instant() >= deadline => Err(format!(
+                    "the standby has not confirmed that node {from} is fenced"
+                )),
+                is_ready => Ok(is_ready),
+            }
+        };
+        while self.check_all(term, candidate, is_ready)?.contains(&false) {
+            term.ensure_current()?;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let promotion = self.describe(term, candidate)?;
+        self.switch(term, candidate, seal, because, caller).await?;
+        let Promotion {
+            from,
+            to,
+            loss_seconds,
+            ..
+        } = &promotion;
+        tracing::warn!(
+            ?volumes,
+            from,
+            to,
+            loss_seconds,
+            "standby copies were promoted"
+        );
+        Ok(promotion)
+    }
+
+    async fn switch(
+        &self,
+        term: &Term,
+        candidate: &Candidate,
+        seal: u64,
+        because: MoveReason,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let (from, volumes) = (candidate.from, &candidate.group.volumes);
+        let specs = self.rescheduler.specs_on(from).await;
+        let plan = loss_plan(from, MoveReason::Lost, &specs);
+        // The standby may be about to remove an earlier volume with one of these names.
+        let _guard = self.volumes.lock_for_creation(candidate.to).await;
+        let decide = |cluster: &Arc<Cluster>| {
+            let changed = || {
+                Error::Conflict("the containers of the volume have changed meanwhile".to_owned())
+            };
+            let (group, _) =
+                self.group_of(term, cluster, &plan, volumes.first().ok_or_else(changed)?)?;
+            let is_busy = group
+                .containers
+                .iter()
+                .any(|it| term.busy.contains(&it.request));
+            let departures = Departures {
+                leaving: vec![group.containers],
+                ..Departures::default()
+            };
+            let id = Some(RequestId::from_bytes(clock::random_bytes()));
+            let proposal =
+                self.rescheduler
+                    .moves(cluster, MoveReason::Planned, &departures, &specs, id);
+            let mut proposal = proposal
+                .filter(|_| group.volumes == *volumes && !is_busy)
+                .ok_or_else(changed)?;
+            let Command::Move { moves, .. } = proposal.command else {
+                return Err(changed());
+            };
+            proposal.caller = caller.clone();
+            proposal.command = Command::PromoteVolumes {
+                volumes: group.volumes,
+                seal,
+                because,
+                moves,
+            };
+            Ok((proposal, ()))
+        };
+        term.log.decide(decide).await.map(drop)
+    }
+}

@@ -1,0 +1,126 @@
+//! Sets the repository for backups, and opens it for jobs.
+//!
+//! **Invariant**: the state has its credentials and its key only in encrypted form, and never its password.
+
+use api_compat::protocol::error::ApiError;
+use flotilla_model::admin_api::{self, RepositoryRequest};
+use flotilla_model::{BackupRepository, NodeId, Sealed};
+use flotilla_planner::overlay::protocol::agent::Secret;
+use flotilla_planner::overlay::protocol::keeper::{Job, Location, Outcome, Repository};
+use flotilla_planner::protection::backups;
+use flotilla_runtime::clock;
+use flotilla_state::Command;
+use flotilla_state::protection::{self, RepositoryStep};
+
+use super::Protector;
+use crate::Error;
+use crate::leader::term::Term;
+
+const CONTEXT: &[u8] = b"backup repository";
+
+impl Protector {
+    /// Describes the repository.
+    pub fn repository(&self) -> Result<admin_api::Repository, Error> {
+        let stored = self.stored_repository()?;
+        Ok(admin_api::Repository {
+            location: stored.location,
+            has_state: stored.has_state,
+            last_state_backup: stored.state_saved,
+        })
+    }
+
+    /// Opens or creates a repository, and uses it from now on.
+    pub async fn set_repository(&self, request: &RepositoryRequest) -> Result<(), Error> {
+        let invalid = |why: String| Error::Rejected(ApiError::bad_parameter(why));
+        let (term, text) = (self.core.term(), request.location.trim());
+        let keys = request
+            .access_key
+            .as_deref()
+            .zip(request.secret_key.as_deref());
+        let location = self
+            .core
+            .view(|view| backups::parse_location(view, text, keys, request.region.as_deref()));
+        let location = location.map_err(invalid)?;
+        if request.password.is_empty() {
+            return Err(invalid("the repository needs a password".to_owned()));
+        }
+        let job = Job::Connect(location.clone(), Secret(request.password.clone()));
+        let Outcome::Key(key) = self
+            .core
+            .run_on_keeper(&term, self.node_for(&location)?, job)
+            .await?
+        else {
+            return Err(unexpected());
+        };
+        let node = node_of(&location);
+        let plain = serde_json::to_vec(&Repository { location, key }).map_err(Error::Outcome)?;
+        let new = BackupRepository {
+            location: text.to_owned(),
+            node,
+            access: Sealed::new(self.core.seal.seal(CONTEXT, clock::random_bytes(), &plain)),
+            has_state: !request.no_state,
+            state_saved: None,
+            pruned: Some(clock::now()),
+        };
+        self.step_repository(&term, RepositoryStep::Set(Some(new)))
+            .await?;
+        term.protection
+            .attempts
+            .lock()
+            .retain(|_, it| it.is_running);
+        Ok(())
+    }
+
+    /// Stops using the repository. Its data stays.
+    pub async fn forget_repository(&self) -> Result<(), Error> {
+        self.step_repository(&self.core.term(), RepositoryStep::Set(None))
+            .await
+    }
+
+    pub(super) async fn step_repository(
+        &self,
+        term: &Term,
+        step: RepositoryStep,
+    ) -> Result<(), Error> {
+        self.core
+            .commit_in(term, Command::StepRepository { step })
+            .await
+            .map(drop)
+    }
+
+    pub(super) fn stored_repository(&self) -> Result<BackupRepository, Error> {
+        let why = "no repository is set for backups: see `flotilla volume repository --help`";
+        let stored = protection::repository(&self.core.cluster()).cloned();
+        stored.ok_or_else(|| Error::Rejected(ApiError::not_found(why)))
+    }
+
+    pub(super) fn open_repository(&self) -> Result<Repository, Error> {
+        let plain = self
+            .core
+            .seal
+            .open(CONTEXT, self.stored_repository()?.access.as_bytes());
+        let plain = plain.map_err(|why| {
+            Error::Conflict(format!("the repository's key cannot be read: {why}"))
+        })?;
+        serde_json::from_slice(&plain).map_err(Error::Outcome)
+    }
+
+    /// Returns the node for a job that needs only the repository.
+    pub(super) fn node_for(&self, location: &Location) -> Result<NodeId, Error> {
+        node_of(location).map_or_else(
+            || self.core.view(backups::any_node).map_err(Error::Conflict),
+            Ok,
+        )
+    }
+}
+
+fn node_of(location: &Location) -> Option<NodeId> {
+    match location {
+        Location::Directory { node, .. } => node.parse().ok(),
+        Location::S3(_) => None,
+    }
+}
+
+pub(super) fn unexpected() -> Error {
+    Error::Conflict("the keeper has sent an unexpected result".to_owned())
+}

@@ -1,0 +1,121 @@
+//! The leader's loop. It starts the work that is due, and retries after failures.
+//!
+//! **Invariant**: slow work, such as a backup, delays no other.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use flotilla_model::Backoff;
+use flotilla_planner::protection::{Work, decide, next_step};
+use flotilla_runtime::clock;
+use flotilla_state::protection;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+
+use super::{Protector, record};
+use crate::Error;
+use crate::leader::term::Term;
+
+const ROUND_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval at which the standbys of a node's volumes are reviewed.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(15);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
+/// Each attempt may pause the volume's writers.
+const BACKUP_RETRY: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_mins(15));
+
+/// The attempts at work that is due.
+#[derive(Debug)]
+pub(super) struct Attempt {
+    pub(super) is_running: bool,
+    pub(super) error: Option<String>,
+    delay: Duration,
+    next: Instant,
+}
+
+impl Protector {
+    /// Does the leader's background work. Never returns.
+    pub(crate) async fn maintain(self: Arc<Self>, term: Arc<Term>) {
+        let (this, term) = (&*self, &*term);
+        let mut running = FuturesUnordered::new();
+        loop {
+            if running.is_empty() {
+                this.core
+                    .until_state(|it| protection::volumes(it).next().is_some())
+                    .await;
+            }
+            for work in this.start_due(term) {
+                running.push(async move {
+                    let result = this.perform(term, &work).await;
+                    end(term, &work, result);
+                });
+            }
+            tokio::select! {
+                biased;
+                Some(()) = running.next() => {}
+                () = tokio::time::sleep(ROUND_INTERVAL) => {}
+            }
+        }
+    }
+
+    fn start_due(&self, term: &Term) -> Vec<Work> {
+        let is_promoting = |name: &String| term.protection.promoting.contains(name);
+        let due = self.with_statuses(term, |view, statuses| decide(view, statuses, is_promoting));
+        let (mut attempts, now) = (term.protection.attempts.lock(), clock::instant());
+        attempts.retain(|work, it| it.is_running || due.contains(work));
+        let start = |work: &Work| {
+            let attempt = attempts.entry(work.clone()).or_insert(Attempt {
+                is_running: false,
+                error: None,
+                delay: Duration::ZERO,
+                next: now,
+            });
+            attempt.next <= now && !std::mem::replace(&mut attempt.is_running, true)
+        };
+        due.into_iter().filter(start).collect()
+    }
+
+    async fn perform(&self, term: &Term, work: &Work) -> Result<(), Error> {
+        match work {
+            Work::Record(name) => {
+                let step = self.with_statuses(term, |view, statuses| {
+                    next_step(statuses, &*record(view.cluster, name).ok()?)
+                });
+                // A promotion marks a volume before it seals it.
+                match step.filter(|_| !term.protection.promoting.contains(name)) {
+                    Some(step) => self.commit_step(term, name, step).await,
+                    None => Ok(()),
+                }
+            }
+            Work::ChooseStandbys(node) => self.choose_standbys(term, *node).await.map(drop),
+            Work::ReviewStandbys(node) | Work::SendImages(node) => {
+                self.review_standbys(term, *node).await
+            }
+            Work::FailOver(name) => self.fail_over(term, name).await,
+            Work::Install(name, pairing) => self.install(term, name, *pairing).await,
+            Work::BackUp(name) => self.back_up_now(term, name, false).await.map(drop),
+        }
+    }
+}
+
+fn end(term: &Term, work: &Work, result: Result<(), Error>) {
+    let mut attempts = term.protection.attempts.lock();
+    let Some(attempt) = attempts.get_mut(work) else {
+        return;
+    };
+    let error = result.err().map(|error| match work {
+        Work::BackUp(_) => format!("the backup has failed: {error}"),
+        _ => error.to_string(),
+    });
+    if let Some(error) = error.as_ref().filter(|_| error != attempt.error) {
+        tracing::warn!(?work, error, "failed to protect a volume");
+    }
+    let longer = |backoff: Backoff| backoff.after(attempt.delay).max(backoff.initial);
+    attempt.delay = match (work, &error) {
+        (Work::ReviewStandbys(_) | Work::SendImages(_), _) => REVIEW_INTERVAL,
+        (Work::BackUp(_), Some(_)) => longer(BACKUP_RETRY),
+        (_, Some(_)) => longer(RETRY),
+        (_, None) => ROUND_INTERVAL,
+    };
+    (attempt.is_running, attempt.error, attempt.next) =
+        (false, error, clock::deadline(attempt.delay));
+}

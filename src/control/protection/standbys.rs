@@ -1,0 +1,130 @@
+//! Chooses standby nodes, gives them the images that they would need, and installs promoted copies.
+
+use std::time::Duration;
+
+use flotilla_engine::ListKind;
+use flotilla_model::NodeId;
+use flotilla_planner::overlay::protocol::keeper::{Content, Installation, Job};
+use flotilla_planner::protection::{copy_of, keeper_obstacle};
+use flotilla_planner::scheduler::StandbyGroup;
+use flotilla_runtime::clock;
+use flotilla_state::MoveReason;
+use flotilla_state::protection::ProtectionStep;
+
+use super::{Protector, record};
+use crate::Error;
+use crate::leader::term::Term;
+
+/// How long a standby is kept although the work fits only elsewhere. A new one needs a full copy.
+const PATIENCE: Duration = Duration::from_mins(5);
+
+impl Protector {
+    /// Gives each of a node's replicated volumes the best standby.
+    pub(super) async fn choose_standbys(
+        &self,
+        term: &Term,
+        node: NodeId,
+    ) -> Result<Vec<StandbyGroup>, Error> {
+        if let Some(why) = self.core.view(|view| keeper_obstacle(view, node)) {
+            return Err(Error::Conflict(why));
+        }
+        let plan = self
+            .rescheduler
+            .node_loss_plan(node, MoveReason::Lost)
+            .await;
+        let cluster = self.core.cluster();
+        let groups = self.core.schedule_on(term, &cluster, |scheduler, view| {
+            scheduler.standby_groups(view, &plan, None)
+        });
+        for group in &groups {
+            let unavailable =
+                || Error::Conflict("no other node can keep a standby copy".to_owned());
+            let node = self.target(term, group).ok_or_else(unavailable)?;
+            for name in &group.volumes {
+                let volume = record(&cluster, name)?;
+                let before = volume.protection.standby;
+                if before.map(|it| it.node) != Some(node) && volume.options().replica.is_some() {
+                    let (previous, node) = (before.map(|it| it.pairing), Some(node));
+                    self.commit_step(term, name, ProtectionStep::SetStandby { previous, node })
+                        .await?;
+                    continue;
+                }
+                let mut obstacles = term.protection.obstacles.lock();
+                obstacles.remove(name);
+                obstacles.extend(group.obstacle.clone().map(|why| (name.clone(), why)));
+            }
+        }
+        Ok(groups)
+    }
+
+    pub(super) async fn review_standbys(&self, term: &Term, node: NodeId) -> Result<(), Error> {
+        let mut result = Ok(());
+        for group in self.choose_standbys(term, node).await? {
+            let Some(host) = group
+                .current
+                .and_then(|it| self.rescheduler.host_of(it).ok())
+            else {
+                continue;
+            };
+            let cluster = self.core.cluster();
+            let is_moved = |request| {
+                group
+                    .containers
+                    .iter()
+                    .any(|it| it.request == request && it.to.is_some())
+            };
+            for placement in cluster.placements_on(node) {
+                if is_moved(placement.request) || group.running.contains(&placement.name) {
+                    result = result.and(self.rescheduler.transfer_image(placement, &host).await);
+                }
+            }
+        }
+        result
+    }
+
+    /// Returns the node that a group's standby should be now.
+    fn target(&self, term: &Term, group: &StandbyGroup) -> Option<NodeId> {
+        let first = group.volumes.first()?;
+        let mut misplaced = term.protection.misplaced.lock();
+        if group.current.is_none() || group.current == group.best {
+            misplaced.remove(first);
+            return group.best;
+        }
+        let since = *misplaced
+            .entry(first.clone())
+            .or_insert_with(clock::instant);
+        drop(misplaced);
+        let has_no_copy = self.with_statuses(term, |view, statuses| {
+            let copy = record(view.cluster, first)
+                .ok()
+                .and_then(|it| copy_of(statuses, &it));
+            copy.is_some_and(|it| it.age.is_none())
+        });
+        match has_no_copy || clock::instant() >= since + PATIENCE {
+            true => group.best,
+            false => group.current,
+        }
+    }
+
+    /// Makes a promoted copy the content of its volume.
+    pub(super) async fn install(&self, term: &Term, name: &str, pairing: u64) -> Result<(), Error> {
+        let volume = record(&self.core.cluster(), name)?;
+        let Some(node) = volume.location.bound() else {
+            return Ok(());
+        };
+        let installation = Installation {
+            volume: name.to_owned(),
+            labels: volume.spec.labels.clone().unwrap_or_default(),
+            content: Content::Copy(pairing),
+        };
+        self.core
+            .run_on_keeper(term, node, Job::Install(installation))
+            .await?;
+        self.rescheduler
+            .host_of(node)?
+            .reread(ListKind::Volumes)
+            .await;
+        self.commit_step(term, name, ProtectionStep::Installed(pairing))
+            .await
+    }
+}

@@ -1,0 +1,183 @@
+//! Starts the keeper's threads, and reports their state.
+//!
+//! **Invariant**: only one keeper at a time uses the keeper's volume.
+
+use std::fs::File;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use std::{io, process, thread};
+
+use flotilla_agent::identity::Identity;
+use flotilla_agent::{Agent, Inheritance, Notifier};
+use flotilla_switch_protocol::agent::{Kind, PublicKey};
+use flotilla_switch_protocol::keeper::{Configuration, Status, own_volume};
+use parking_lot::Mutex;
+use rustix::rand::{GetRandomFlags, getrandom};
+
+use crate::context::{Context, spawn};
+use crate::host::{Host, files, own_file};
+use crate::replica::{fence, rounds};
+use crate::tree::remove_all;
+use crate::{backup, jobs, server};
+
+/// The interval at which rounds and jobs are started.
+const TICK: Duration = Duration::from_millis(100);
+/// The interval at which leftovers are deleted.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The keeper.
+pub struct Keeper {
+    key: PublicKey,
+    configuration: Arc<Mutex<Arc<Configuration>>>,
+    /// Set once the predecessor has exited.
+    context: Arc<OnceLock<Arc<Context>>>,
+}
+
+impl Agent for Keeper {
+    const KIND: Kind = Kind::Keeper;
+    type Configuration = Configuration;
+    type Status = Option<Status>;
+
+    fn start(configuration: &Configuration, _: Inheritance, _: Notifier) -> io::Result<Self> {
+        let seed = seed()?;
+        let identity = Identity::new(&seed)?;
+        let keeper = Self {
+            key: identity.key,
+            configuration: Arc::new(Mutex::new(Arc::new(configuration.clone()))),
+            context: Arc::default(),
+        };
+        let (shared, slot) = (
+            Arc::clone(&keeper.configuration),
+            Arc::clone(&keeper.context),
+        );
+        let (lock, volume) = (
+            File::create(own_file("lock"))?,
+            own_volume(&configuration.cluster),
+        );
+        thread::Builder::new().spawn(move || {
+            let result = lock.lock().and_then(|()| {
+                let context = Context {
+                    seed,
+                    identity,
+                    host: Host::open(volume),
+                    configuration: shared,
+                    problem: Mutex::default(),
+                    fence: fence::Fence::open(),
+                    grants: crate::replica::grants::Grants::open(),
+                    rounds: rounds::Rounds::default(),
+                    jobs: jobs::Jobs::default(),
+                    store: OnceLock::new(),
+                    stages: Default::default(),
+                };
+                run(slot.get_or_init(|| Arc::new(context)))
+            });
+            // The engine restarts it.
+            eprintln!("flotilla-keeper: {result:?}");
+            process::exit(1);
+        })?;
+        Ok(keeper)
+    }
+
+    fn configure(&mut self, configuration: &Configuration) {
+        *self.configuration.lock() = Arc::new(configuration.clone());
+    }
+
+    fn status(&self) -> Option<Status> {
+        let context = self.context.get()?;
+        let (store, configuration) = (context.store.get(), context.configuration());
+        let problem = context.problem.lock().clone();
+        // Without the store, an empty status would look like that of an idle keeper.
+        (store.is_some() || problem.is_some()).then(|| Status {
+            key: self.key,
+            problem,
+            primaries: context.rounds.status(context, &configuration),
+            copies: store.map_or_else(Default::default, |store| {
+                context.grants.status(&configuration, store.generations())
+            }),
+            jobs: context.jobs.status(),
+        })
+    }
+
+    fn inheritance(&self) -> io::Result<Inheritance> {
+        Ok(Inheritance::default())
+    }
+
+    /// Exits, which releases the lock and the port. The engine restarts the container, and it then stays idle.
+    fn retire(&mut self) {
+        self.terminate();
+        process::exit(0);
+    }
+
+    fn terminate(&mut self) {
+        if let Some(context) = self.context.get() {
+            std::mem::forget(context.host.freezer.end_pauses());
+        }
+    }
+}
+
+fn run(context: &Arc<Context>) -> io::Result<()> {
+    spawn(context, |it| fence::enforce(it))?;
+    spawn(context, |it| fence::watch_writers(it))?;
+    spawn(context, server::run)?;
+    spawn(context, |it| clean_up(it))?;
+    loop {
+        fence::start_renewals(context)?;
+        rounds::start_due(context)?;
+        jobs::start_new(context)?;
+        thread::sleep(TICK);
+    }
+}
+
+fn clean_up(context: &Context) {
+    let mut failure = None;
+    loop {
+        let result = delete_leftovers(context).and(context.host.start_stopped());
+        let before = std::mem::replace(&mut failure, result.err().map(|it| it.to_string()));
+        let mut problem = context.problem.lock();
+        if problem.is_none() || *problem == before {
+            problem.clone_from(&failure);
+        }
+        drop(problem);
+        thread::sleep(CLEANUP_INTERVAL);
+    }
+}
+
+/// Deletes the copies and stages that are no longer needed.
+fn delete_leftovers(context: &Context) -> io::Result<()> {
+    let store = context.store()?;
+    for volume in &context.configuration().discarded {
+        store.discard(volume, || {
+            context.configuration().discarded.contains(volume)
+        })?;
+    }
+    for purpose in [rounds::STAGES, backup::STAGES, backup::RESTORED] {
+        for name in files::names_in(&own_file(purpose)) {
+            let path = format!("{purpose}/{name}");
+            let (claim, wanted) = (
+                context.stages.try_take(path.clone()),
+                context.configuration(),
+            );
+            let is_needed = match purpose {
+                rounds::STAGES => wanted.primaries.contains_key(&name),
+                backup::STAGES => wanted.backed_up.contains(&name),
+                _ => wanted.jobs.contains_key(&name),
+            };
+            if claim.is_some() && !is_needed {
+                remove_all(&own_file(&path))?;
+            }
+        }
+    }
+    store.complete_commits()
+}
+
+/// Returns the private key, and creates it at the first start.
+fn seed() -> io::Result<[u8; 32]> {
+    let file = own_file("key.json");
+    if let Some(seed) = files::load(&file) {
+        return Ok(seed);
+    }
+    let mut seed = [0; 32];
+    getrandom(&mut seed, GetRandomFlags::empty())?;
+    files::save(&file, &seed)?;
+    Ok(seed)
+}

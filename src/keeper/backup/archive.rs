@@ -1,0 +1,215 @@
+//! Writes snapshots.
+//!
+//! **Invariant**: a snapshot has every entry of its stage, and older ones are deleted only after it is saved.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_switch_protocol::keeper::{Retention, Snapshot, Source};
+use rustic_core::jiff::Timestamp;
+use rustic_core::jiff::tz::TimeZone;
+use rustic_core::repofile::SnapshotFile;
+use rustic_core::{
+    BackupOptions, IndexedIdsStatus, LocalSource, ReadSource, ReadSourceEntry, RusticResult,
+};
+use serde::{Deserialize, Serialize};
+
+use super::checksum::Checksum;
+use super::repository::{Repository, describe, path_of};
+use super::storage::Backend;
+use crate::host::clock;
+use crate::stage::Stage;
+use crate::tree::manifest::Reader;
+
+/// The directory and file of the cluster's state in snapshots.
+const STATE_PATH: &str = "/cluster";
+const STATE_FILE: &str = "state";
+
+/// A captured volume.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Staged {
+    tree: PathBuf,
+    manifest: PathBuf,
+    /// When the volume had this content, since 1970.
+    time: Duration,
+}
+
+impl Staged {
+    pub(super) fn of(stage: &Stage, time: Duration) -> Self {
+        Self {
+            tree: stage.tree(),
+            manifest: stage.manifest(),
+            time,
+        }
+    }
+}
+
+/// The description of a volume's snapshot, as JSON.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Description {
+    pub(super) checksum: Option<String>,
+    pub(super) labels: BTreeMap<String, String>,
+}
+
+pub(super) fn save_volume(
+    repository: Repository,
+    volume: &str,
+    source: &Source,
+    staged: &Staged,
+) -> io::Result<Snapshot> {
+    let checksum = Checksum::of(Reader::open(&staged.manifest)?)?;
+    let description = Description {
+        checksum: Some(checksum.text()),
+        labels: source.labels.clone(),
+    };
+    let snapshot = SnapshotFile {
+        description: Some(serde_json::to_string(&description)?),
+        ..draft(&repository, staged.time)?
+    };
+    let (repository, path) = (repository.map(|it| it.to_indexed_ids())?, path_of(volume));
+    let saved = save(&repository, &staged.tree, &path, snapshot)?;
+    // The snapshot also has its root and the directory of all volumes.
+    let counted = saved
+        .summary
+        .as_ref()
+        .map(|it| it.total_files_processed + it.total_dirs_processed);
+    if counted != Some(checksum.entries + 2) {
+        let deleted = repository.inner.delete_snapshots(&[saved.id]);
+        deleted.map_err(|it| repository.backend.explain(it))?;
+        return Err(super::repository::damaged(
+            "a new snapshot lacked files, and was deleted",
+        ));
+    }
+    if let Some(retention) = source.retention {
+        repository.forget(&path, retention)?;
+    }
+    Ok(describe(&saved, volume))
+}
+
+/// Saves the cluster's state, which consists of `parts`. They are joined in the directory `scratch`.
+pub(super) fn save_state(
+    repository: Repository,
+    parts: &[PathBuf],
+    scratch: &Path,
+    retention: Retention,
+) -> io::Result<()> {
+    if parts.is_empty() {
+        return Err(io::Error::other("the cluster's state did not arrive"));
+    }
+    fs::create_dir_all(scratch)?;
+    let mut options = File::options();
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let mut whole = options
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .open(scratch.join(STATE_FILE))?;
+    for part in parts {
+        io::copy(&mut File::open(part)?, &mut whole)?;
+    }
+    let snapshot = draft(&repository, clock::wall())?;
+    let repository = repository.map(|it| it.to_indexed_ids())?;
+    save(&repository, scratch, STATE_PATH, snapshot)?;
+    repository.forget(STATE_PATH, retention)
+}
+
+fn draft(repository: &Repository, time: Duration) -> io::Result<SnapshotFile> {
+    let time = Timestamp::UNIX_EPOCH
+        .checked_add(time)
+        .map_err(io::Error::other)?;
+    Ok(SnapshotFile {
+        time: time.to_zoned(TimeZone::UTC),
+        hostname: repository.host_name.clone(),
+        ..SnapshotFile::default()
+    })
+}
+
+fn save(
+    repository: &Repository<IndexedIdsStatus>,
+    tree: &Path,
+    path: &str,
+    snapshot: SnapshotFile,
+) -> io::Result<SnapshotFile> {
+    let backend = &repository.backend;
+    let options = BackupOptions::default()
+        .as_path(PathBuf::from(path))
+        .no_scan(true);
+    let (saving, filter) = (options.ignore_save_opts, &options.ignore_filter_opts);
+    // A source omits its own directory, whose owner and mode are needed too.
+    let parent = tree.parent().unwrap_or(tree);
+    let saved = LocalSource::new(saving, &options.excludes, filter, &[parent]).and_then(|files| {
+        let source = Strict(
+            Tree {
+                files,
+                root: tree.to_owned(),
+                name: Path::new(path).file_name().unwrap_or_default().to_owned(),
+            },
+            Arc::clone(backend),
+        );
+        repository
+            .inner
+            .archive(&options, &source, snapshot, &[tree.to_owned()])
+    });
+    saved.map_err(|it| backend.explain(it))
+}
+
+/// The entries of `files` from `root` down. The snapshot calls the root `name`.
+struct Tree {
+    files: LocalSource,
+    root: PathBuf,
+    name: OsString,
+}
+
+/// A source whose errors fail the job. `rustic_core` only skips such files.
+struct Strict<T>(T, Arc<Backend>);
+
+type Entries = Box<dyn Iterator<Item = RusticResult<ReadSourceEntry<Strict<File>>>> + Send>;
+
+impl ReadSource for Strict<Tree> {
+    type Open = Strict<File>;
+    type Iter = Entries;
+
+    fn size(&self) -> RusticResult<Option<u64>> {
+        Ok(None)
+    }
+
+    fn entries(&self) -> Entries {
+        let Self(Tree { files, root, name }, backend) = self;
+        let (tree, root, name, backend) = (
+            root.clone(),
+            root.clone(),
+            name.clone(),
+            Arc::clone(backend),
+        );
+        let entries = files.entries();
+        let entries =
+            entries.filter(move |it| it.as_ref().map_or(true, |it| it.path.starts_with(&tree)));
+        Box::new(entries.map(move |entry| {
+            let failed = |why: String| backend.fail(format!("cannot read the stage: {why}"));
+            let ReadSourceEntry { path, mut node, .. } =
+                entry.map_err(|it| failed(it.display_log()))?;
+            if path == root {
+                node.name = name.to_string_lossy().into_owned();
+            }
+            let file = node.is_file().then(|| File::open(&path)).transpose();
+            let file = file.map_err(|it| failed(it.to_string()))?;
+            let open = file.map(|file| Strict(file, Arc::clone(&backend)));
+            Ok(ReadSourceEntry { path, node, open })
+        }))
+    }
+}
+
+impl Read for Strict<File> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if let Some(failure) = self.1.failure.get() {
+            return Err(io::Error::other(failure.clone()));
+        }
+        let read = self.0.read(buffer);
+        read.inspect_err(|error| drop(self.1.fail(format!("cannot read the stage: {error}"))))
+    }
+}

@@ -1,0 +1,258 @@
+//! Backups in restic's format.
+//!
+//! The repository is used by a *worker*: a child process that runs one job. Its memory is returned when it ends, and
+//! its failure cannot interrupt fencing.
+//!
+//! | module | subject |
+//! | --- | --- |
+//! | `repository` | opening it, and listing and deleting snapshots |
+//! | `archive`, `restore` | writing and reading snapshots |
+//! | `checksum` | what a snapshot must contain |
+//! | `storage`, `s3`, `remote` | where its files are |
+
+mod archive;
+mod checksum;
+pub(crate) mod remote;
+mod repository;
+mod restore;
+mod s3;
+pub(crate) mod storage;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, thread};
+
+use flotilla_agent::identity::Identity;
+use flotilla_switch_protocol::keeper::{INBOX, Job, Location, Outcome, Peer, Source};
+use rustix::process::{Signal, set_parent_process_death_signal};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use serde::{Deserialize, Serialize};
+
+use self::archive::Staged;
+use self::repository::Repository;
+use self::storage::{Directory, Storage};
+use crate::capture::{Stages, capture};
+use crate::context::Context;
+use crate::host::{clock, files, own_file};
+use crate::jobs;
+use crate::replica::store::TREE;
+use crate::tree::{IdMap, remove_all};
+
+/// The subcommand that runs a worker.
+pub const WORKER_COMMAND: &str = "worker";
+/// The directory of the stages.
+pub(crate) const STAGES: &str = "backup-stages";
+/// The directory of restored snapshots, by job.
+pub(crate) const RESTORED: &str = "restored";
+/// The claim that jobs take turns on if nobody is waiting for their data.
+const BACKGROUND: &str = "background";
+/// The file that marks a complete restore, with its outcome.
+const COMPLETE: &str = "outcome.json";
+/// A worker has buffers for each CPU that it may use.
+const MAX_CPUS: usize = 2;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The input of a worker.
+#[derive(Serialize, Deserialize)]
+struct Order {
+    job: Job,
+    /// The host name in snapshots. Each cluster deletes only its own.
+    host_name: String,
+    /// This keeper's private key and the repository's node, if that is another one.
+    remote: Option<([u8; 32], Peer)>,
+    staged: BTreeMap<String, Staged>,
+    /// The directory that a restore fills, and the mapping of its owners.
+    target: Option<(PathBuf, IdMap)>,
+}
+
+/// Runs a job that uses the repository.
+pub(crate) fn run(context: &Context, id: &str, job: &Job) -> io::Result<Outcome> {
+    let configuration = context.configuration();
+    let remote = match job.location() {
+        Some(Location::Directory { node, .. }) if *node != configuration.node => {
+            Some((context.seed, context.peer(node)?))
+        }
+        _ => None,
+    };
+    let mut order = Order {
+        job: job.clone(),
+        host_name: format!("flotilla-{:.8}", configuration.cluster),
+        remote,
+        staged: BTreeMap::new(),
+        target: None,
+    };
+    let is_urgent = matches!(job, Job::Connect(..) | Job::List(..) | Job::Restore(..));
+    let _turn = (!is_urgent).then(|| context.stages.take([BACKGROUND.to_owned()]));
+    match job {
+        Job::Backup(_, sources) => {
+            let _claim = context
+                .stages
+                .take(sources.keys().map(|it| format!("{STAGES}/{it}")));
+            check_wanted(context, id)?;
+            order.staged = stage(context, sources)?;
+            work(context, id, &order)
+        }
+        Job::Restore(..) => {
+            let _claim = context.stages.take([format!("{RESTORED}/{id}")]);
+            let directory = context.host.beside_volumes(RESTORED)?.join(id);
+            if let Some(outcome) = files::load(&directory.join(COMPLETE)) {
+                return Ok(outcome);
+            }
+            remove_all(&directory)?;
+            fs::create_dir_all(directory.join(TREE))?;
+            order.target = Some((directory.join(TREE), context.host.ids()?));
+            let outcome = work(context, id, &order)?;
+            files::sync_file_system(&directory)?;
+            files::save(&directory.join(COMPLETE), &outcome).map(|()| outcome)
+        }
+        Job::SaveState(..) => {
+            let outcome = work(context, id, &order);
+            // It contains the cluster's key.
+            remove_all(&own_file(INBOX)).and(outcome)
+        }
+        _ => work(context, id, &order),
+    }
+}
+
+fn stage(
+    context: &Context,
+    sources: &BTreeMap<String, Source>,
+) -> io::Result<BTreeMap<String, Staged>> {
+    let (host, mut stages) = (&context.host, Stages::new());
+    for name in sources.keys() {
+        stages.insert(name.clone(), host.stage(STAGES, name, &host.volume(name)?)?);
+    }
+    let options = sources.iter().map(|(name, it)| (&**name, &it.consistency));
+    let captured = capture(host, &mut stages, &options.collect())?;
+    let time = clock::wall().saturating_sub(clock::since(captured.moment));
+    let staged = stages
+        .into_iter()
+        .map(|(name, it)| (name, Staged::of(&it, time)));
+    Ok(staged.collect())
+}
+
+/// Runs a worker, and kills it if the job is cancelled or its server has changed.
+fn work(context: &Context, id: &str, order: &Order) -> io::Result<Outcome> {
+    check_wanted(context, id)?;
+    let mut command = Command::new("/proc/self/exe");
+    command.arg(WORKER_COMMAND).env("MALLOC_ARENA_MAX", "2");
+    let mut worker = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let (input, output) = (worker.stdin.take(), worker.stdout.take());
+    thread::scope(|scope| {
+        let exchange = scope.spawn(|| {
+            input
+                .ok_or(io::ErrorKind::BrokenPipe)?
+                .write_all(&serde_json::to_vec(order)?)?;
+            let output = io::BufReader::new(output.ok_or(io::ErrorKind::BrokenPipe)?);
+            io::Result::<Result<Outcome, String>>::Ok(serde_json::from_reader(output)?)
+        });
+        let has_server = |(_, peer): &(_, Peer)| {
+            jobs::server(&context.configuration(), &order.job).as_ref() == Some(peer)
+        };
+        while !exchange.is_finished()
+            && check_wanted(context, id).is_ok()
+            && order.remote.iter().all(has_server)
+        {
+            thread::sleep(POLL_INTERVAL);
+        }
+        worker.kill()?;
+        let status = worker.wait()?;
+        match exchange.join() {
+            Ok(Ok(result)) => result.map_err(io::Error::other),
+            _ => Err(io::Error::other(format!(
+                "the keeper's worker ended with {status}"
+            ))),
+        }
+    })
+}
+
+fn check_wanted(context: &Context, id: &str) -> io::Result<()> {
+    match context.configuration().jobs.contains_key(id) {
+        true => Ok(()),
+        false => Err(io::Error::other("the job was cancelled")),
+    }
+}
+
+/// Runs the job on standard input, and writes its result to standard output.
+pub fn run_worker() -> io::Result<()> {
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    limit_cpus()?;
+    let order: Order = serde_json::from_reader(io::stdin().lock())?;
+    let result = storage(&order).and_then(|storage| execute(&order, storage));
+    let result = result.map_err(|error| error.to_string());
+    io::stdout().write_all(&serde_json::to_vec(&result)?)?;
+    io::stdout().flush()
+}
+
+fn limit_cpus() -> io::Result<()> {
+    let (allowed, mut chosen) = (sched_getaffinity(None)?, CpuSet::new());
+    let cpus = (0..CpuSet::MAX_CPU)
+        .rev()
+        .filter(|cpu| allowed.is_set(*cpu));
+    cpus.take(MAX_CPUS).for_each(|cpu| chosen.set(cpu));
+    Ok(sched_setaffinity(None, &chosen)?)
+}
+
+fn storage(order: &Order) -> io::Result<Arc<dyn Storage>> {
+    Ok(match (order.job.location(), &order.remote) {
+        (_, Some((seed, peer))) => {
+            Arc::new(remote::Remote::new(Identity::new(seed)?, peer.clone()))
+        }
+        (Some(Location::S3(bucket)), _) => Arc::new(s3::S3::new(bucket)?),
+        (Some(Location::Directory { path, .. }), _) => Arc::new(Directory(files::of_host(path))),
+        (None, None) => return Err(io::ErrorKind::InvalidInput.into()),
+    })
+}
+
+fn execute(order: &Order, storage: Arc<dyn Storage>) -> io::Result<Outcome> {
+    let open = |it: &flotilla_switch_protocol::keeper::Repository| {
+        Repository::open(Arc::clone(&storage), &it.key, &order.host_name)
+    };
+    match (&order.job, &order.target) {
+        (Job::Connect(_, password), _) => repository::connect(storage, password).map(Outcome::Key),
+        (Job::Backup(repository, sources), _) => {
+            let staged = sources.iter().zip(order.staged.values());
+            let save = |((volume, source), staged): ((&String, _), _)| {
+                archive::save_volume(open(repository)?, volume, source, staged)
+            };
+            staged
+                .map(save)
+                .collect::<io::Result<_>>()
+                .map(Outcome::Snapshots)
+        }
+        (Job::SaveState(repository, prefix, retention), _) => {
+            let inbox = own_file(INBOX);
+            let parts = files::names_in(&inbox)
+                .into_iter()
+                .filter(|it| it.starts_with(prefix));
+            let parts: Vec<_> = parts.map(|name| inbox.join(name)).collect();
+            archive::save_state(open(repository)?, &parts, &inbox.join("whole"), *retention)?;
+            Ok(Outcome::Done)
+        }
+        (Job::List(repository, volume), _) => {
+            open(repository)?.list(volume).map(Outcome::Snapshots)
+        }
+        (Job::Restore(repository, volume, snapshot), Some((target, ids))) => restore::restore(
+            open(repository)?,
+            volume,
+            snapshot.as_deref(),
+            (target, *ids),
+        ),
+        (Job::Verify(repository, volume), _) => {
+            restore::verify(open(repository)?, volume).map(|()| Outcome::Done)
+        }
+        (Job::Prune(repository), _) => open(repository)?.prune().map(|()| Outcome::Done),
+        (Job::Restore(..) | Job::Flush(_) | Job::Install(_), _) => {
+            Err(io::ErrorKind::InvalidInput.into())
+        }
+    }
+}

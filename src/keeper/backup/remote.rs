@@ -1,0 +1,132 @@
+//! A repository in a directory of another node: both ends of the connection. That node sees only encrypted files.
+
+use std::io::{self, Read as _, Write as _};
+use std::thread;
+use std::time::Duration;
+
+use flotilla_agent::identity::Identity;
+use flotilla_switch_protocol::keeper::Peer;
+use parking_lot::Mutex;
+
+use super::storage::{Directory, MAX_FILE_BYTES, Operation, Range, Storage};
+use crate::host::files;
+use crate::link::{Link, Request};
+
+/// The attempts for one operation. The other node may be restarting, or may not know this node's key yet.
+const ATTEMPTS: u32 = 6;
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// The client.
+pub(super) struct Remote {
+    identity: Identity,
+    peer: Peer,
+    link: Mutex<Option<Link>>,
+}
+
+impl Remote {
+    pub(super) fn new(identity: Identity, peer: Peer) -> Self {
+        Self {
+            identity,
+            peer,
+            link: Mutex::default(),
+        }
+    }
+
+    fn call(&self, operation: Operation, parts: &[&[u8]]) -> io::Result<Vec<u8>> {
+        let (request, mut kept, mut attempt) = (Request::Storage(operation), self.link.lock(), 0);
+        loop {
+            let link = kept
+                .take()
+                .map_or_else(|| Link::connect(&self.identity, &self.peer), Ok);
+            let result = link.and_then(|mut link| {
+                let response = exchange(&mut link, &request, parts)?;
+                *kept = Some(link);
+                Ok(response)
+            });
+            attempt += 1;
+            let of_node = |why| io::Error::other(format!("node {}: {why}", self.peer.name));
+            match result {
+                Ok(response) => return response.map_err(of_node),
+                Err(error) if attempt == ATTEMPTS => return Err(error),
+                Err(_) => thread::sleep(RETRY_DELAY * 2_u32.pow(attempt - 1)),
+            }
+        }
+    }
+}
+
+impl Storage for Remote {
+    fn create(&self) -> io::Result<()> {
+        Err(io::Error::other("only its own node creates a directory"))
+    }
+
+    fn list(&self, path: &str) -> io::Result<Vec<(String, u64)>> {
+        let listed = self.call(Operation::List(path.to_owned()), &[])?;
+        postcard::from_bytes(&listed).map_err(io::Error::other)
+    }
+
+    fn read(&self, path: &str, range: Range) -> io::Result<Vec<u8>> {
+        self.call(Operation::Read(path.to_owned(), range), &[])
+    }
+
+    fn write(&self, path: &str, parts: &[&[u8]]) -> io::Result<()> {
+        let length = parts.iter().map(|it| it.len() as u64).sum();
+        self.call(Operation::Write(path.to_owned(), length), parts)
+            .map(drop)
+    }
+
+    fn remove(&self, path: &str) -> io::Result<()> {
+        self.call(Operation::Remove(path.to_owned()), &[]).map(drop)
+    }
+}
+
+/// Carries out an operation in the host's `directory`.
+pub(crate) fn serve(
+    link: &mut Link,
+    operation: Operation,
+    directory: Option<String>,
+) -> io::Result<()> {
+    // The client tries again, by which time this node may have its configuration.
+    let storage = Directory(files::of_host(directory.ok_or(io::ErrorKind::NotFound)?));
+    let result = match operation {
+        Operation::List(path) => storage
+            .list(&path)
+            .and_then(|it| postcard::to_stdvec(&it).map_err(io::Error::other)),
+        Operation::Read(path, range) => storage.read(&path, range),
+        Operation::Write(path, length) => {
+            let bytes = read_bytes(link, length)?;
+            storage.write(&path, &[&bytes]).map(|()| Vec::new())
+        }
+        Operation::Remove(path) => storage.remove(&path).map(|()| Vec::new()),
+    };
+    match result {
+        Ok(bytes) => {
+            link.respond(&Ok(bytes.len() as u64))?;
+            link.write_all(&bytes)?;
+            link.flush()
+        }
+        Err(error) => link.respond::<u64>(&Err(error)),
+    }
+}
+
+fn exchange(
+    link: &mut Link,
+    request: &Request,
+    parts: &[&[u8]],
+) -> io::Result<Result<Vec<u8>, String>> {
+    link.send(request)?;
+    parts.iter().try_for_each(|part| link.write_all(part))?;
+    link.flush()?;
+    match link.response()? {
+        Ok(length) => read_bytes(link, length).map(Ok),
+        Err(why) => Ok(Err(why)),
+    }
+}
+
+fn read_bytes(link: &mut Link, length: u64) -> io::Result<Vec<u8>> {
+    if length > MAX_FILE_BYTES {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    let mut bytes = vec![0; length as usize];
+    link.read_exact(&mut bytes)?;
+    Ok(bytes)
+}

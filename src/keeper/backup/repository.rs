@@ -1,0 +1,184 @@
+//! Opens a repository, and lists and deletes its snapshots.
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use flotilla_switch_protocol::agent::Secret;
+use flotilla_switch_protocol::keeper::{Retention, Snapshot};
+use rustic_core::jiff::Zoned;
+use rustic_core::repofile::SnapshotFile;
+use rustic_core::{
+    ConfigOptions, Credentials, KeepOptions, KeyOptions, OpenStatus, PruneOptions,
+    RepositoryBackends, RepositoryOptions, RusticError,
+};
+
+use super::storage::{Backend, Storage};
+
+/// The directory of the volumes in snapshots.
+const VOLUMES: &str = "/volumes/";
+/// The size of a new repository's packs. A worker holds several in memory.
+const PACK_SIZE: &str = "8MiB";
+
+/// An open repository.
+pub(super) struct Repository<S = OpenStatus> {
+    pub(super) inner: rustic_core::Repository<S>,
+    pub(super) backend: Arc<Backend>,
+    pub(super) host_name: String,
+}
+
+/// Returns the path of a volume in its snapshots.
+pub(super) fn path_of(volume: &str) -> String {
+    format!("{VOLUMES}{volume}")
+}
+
+/// Opens a repository with its password, or creates it if there is none. Returns its master key.
+pub(super) fn connect(storage: Arc<dyn Storage>, password: &Secret) -> io::Result<Secret> {
+    let (unopened, backend) = unopened(storage)?;
+    let (credentials, failed) = (Credentials::password(&password.0), |it| backend.explain(it));
+    let opened = match unopened.config_id().map_err(failed)? {
+        Some(_) => unopened.open(&credentials),
+        None if backend.storage.list("snapshots")?.is_empty() => {
+            let mut options = ConfigOptions::default();
+            options.set_datapack_size = PACK_SIZE.parse().ok();
+            options.set_datapack_size_limit = options.set_datapack_size;
+            unopened.init(&credentials, &KeyOptions::default(), &options)
+        }
+        None => return Err(damaged("it has snapshots but no `config` file")),
+    };
+    Ok(Secret(serde_json::to_string(
+        &opened.map_err(failed)?.key(),
+    )?))
+}
+
+impl Repository {
+    pub(super) fn open(
+        storage: Arc<dyn Storage>,
+        key: &Secret,
+        host_name: &str,
+    ) -> io::Result<Self> {
+        let (unopened, backend) = unopened(storage)?;
+        if unopened
+            .config_id()
+            .map_err(|it| backend.explain(it))?
+            .is_none()
+        {
+            return Err(io::Error::other(
+                "the repository is missing: restore it, or create another one with `flotilla volume repository`",
+            ));
+        }
+        let credentials = Credentials::Masterkey(serde_json::from_str(&key.0)?);
+        Ok(Self {
+            inner: unopened
+                .open(&credentials)
+                .map_err(|it| backend.explain(it))?,
+            backend,
+            host_name: host_name.to_owned(),
+        })
+    }
+
+    pub(super) fn list(&self, volume: &str) -> io::Result<Vec<Snapshot>> {
+        let snapshots = self.snapshots(&path_of(volume))?;
+        Ok(snapshots.iter().map(|it| describe(it, volume)).collect())
+    }
+
+    /// Deletes unused data. It is only marked at first, because a backup in progress may refer to it.
+    pub(super) fn prune(&self) -> io::Result<()> {
+        let options = PruneOptions::default();
+        let plan = self.inner.prune_plan(&options);
+        let pruned = plan.and_then(|plan| self.inner.prune(&options, plan));
+        pruned.map_err(|it| self.backend.explain(it))
+    }
+}
+
+impl<S: rustic_core::Open> Repository<S> {
+    /// Returns the snapshots of a path from all clusters, oldest first.
+    pub(super) fn snapshots(&self, path: &str) -> io::Result<Vec<SnapshotFile>> {
+        let found = self
+            .inner
+            .get_matching_snapshots(|it| it.paths.contains(path));
+        let mut found = found.map_err(|it| self.backend.explain(it))?;
+        found.sort_by_key(|it| it.time.timestamp());
+        Ok(found)
+    }
+
+    /// Deletes this cluster's snapshots of a path that the retention does not keep.
+    pub(super) fn forget(&self, path: &str, retention: Retention) -> io::Result<()> {
+        let mut own = self.snapshots(path)?;
+        own.retain(|it| it.hostname == self.host_name);
+        let mut keep = KeepOptions::default();
+        keep.keep_last = Some(retention.last.max(1).into());
+        keep.keep_hourly = Some(retention.hourly.into());
+        keep.keep_daily = Some(retention.daily.into());
+        keep.keep_weekly = Some(retention.weekly.into());
+        keep.keep_monthly = Some(retention.monthly.into());
+        keep.keep_yearly = Some(retention.yearly.into());
+        let deleted = keep.apply(own, &Zoned::now()).and_then(|verdicts| {
+            let expired = verdicts.iter().filter(|it| !it.keep);
+            let expired: Vec<_> = expired.map(|it| it.snapshot.id).collect();
+            self.inner.delete_snapshots(&expired)
+        });
+        deleted.map_err(|it| self.backend.explain(it))
+    }
+
+    /// Changes the state of the repository, for example by reading its index.
+    pub(super) fn map<T>(
+        self,
+        change: impl FnOnce(
+            rustic_core::Repository<S>,
+        ) -> Result<rustic_core::Repository<T>, Box<RusticError>>,
+    ) -> io::Result<Repository<T>> {
+        Ok(Repository {
+            inner: change(self.inner).map_err(|it| self.backend.explain(it))?,
+            backend: self.backend,
+            host_name: self.host_name,
+        })
+    }
+}
+
+impl Backend {
+    /// Converts an error. If the storage has failed, that is the cause.
+    #[expect(clippy::boxed_local, reason = "rustic_core boxes its errors")]
+    pub(super) fn explain(&self, error: Box<RusticError>) -> io::Error {
+        if let Some(failure) = self.failure.get() {
+            return io::Error::other(failure.clone());
+        }
+        if error.is_incorrect_password() {
+            return io::Error::other("wrong password for the repository");
+        }
+        let text = error.display_log();
+        damaged(
+            text.trim_start_matches("Error: ")
+                .lines()
+                .next()
+                .unwrap_or_default(),
+        )
+    }
+}
+
+pub(super) fn damaged(why: &str) -> io::Error {
+    io::Error::other(format!(
+        "the repository is damaged (`restic check` finds out more): {why}"
+    ))
+}
+
+pub(super) fn describe(snapshot: &SnapshotFile, volume: &str) -> Snapshot {
+    let summary = snapshot.summary.as_ref();
+    Snapshot {
+        id: snapshot.id.to_hex().to_string(),
+        volume: volume.to_owned(),
+        time_millis: snapshot.time.timestamp().as_millisecond(),
+        bytes: summary.map_or(0, |it| it.total_bytes_processed),
+        added_bytes: summary.map_or(0, |it| it.data_added_packed),
+    }
+}
+
+fn unopened(storage: Arc<dyn Storage>) -> io::Result<(rustic_core::Repository<()>, Arc<Backend>)> {
+    let backend = Arc::new(Backend {
+        storage,
+        failure: OnceLock::new(),
+    });
+    let backends = RepositoryBackends::new(Arc::clone(&backend) as _, None);
+    let options = RepositoryOptions::default().no_cache(true);
+    let repository = rustic_core::Repository::new(&options, &backends);
+    Ok((repository.map_err(|it| backend.explain(it))?, backend))
+}

@@ -1,0 +1,199 @@
+//! Reads snapshots: into a directory, or only to check them.
+//!
+//! **Invariant**: a snapshot with a checksum is accepted only if its content matches.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use flotilla_switch_protocol::keeper::Outcome;
+use rustic_core::repofile::{BlobType, Node, NodeType, SnapshotFile};
+use rustic_core::{IndexedFullStatus, RusticResult};
+use rustix::fs::FileType;
+
+use super::archive::Description;
+use super::checksum::Checksum;
+use super::repository::{Repository, damaged, describe, path_of};
+use crate::tree::{
+    Attributes, BLOCK_BYTES, Block, Entry, IdMap, Kind, Space, TreePath, TreeWriter,
+};
+
+/// The bits that Go's file modes have for set-user-ID, set-group-ID and sticky, with those of Unix.
+const SPECIAL_BITS: [(u32, u32); 3] = [(1 << 23, 0o4000), (1 << 22, 0o2000), (1 << 20, 0o1000)];
+
+/// Restores the snapshot whose ID starts with `wanted`, or the latest one, into an empty directory.
+pub(super) fn restore(
+    repository: Repository,
+    volume: &str,
+    wanted: Option<&str>,
+    (target, ids): (&Path, IdMap),
+) -> io::Result<Outcome> {
+    let mut all = repository.snapshots(&path_of(volume))?;
+    all.retain(|it| it.id.to_hex().starts_with(wanted.unwrap_or_default()));
+    let snapshot = match (all.pop(), wanted) {
+        (Some(_), Some(id)) if !all.is_empty() => Err(format!("several snapshots start with {id}")),
+        (Some(snapshot), _) => Ok(snapshot),
+        (None, Some(id)) => Err(format!("volume {volume} has no snapshot {id}")),
+        (None, None) => Err(format!("volume {volume} has no snapshots")),
+    };
+    let snapshot = snapshot.map_err(io::Error::other)?;
+    let output = (TreeWriter::open(target, ids)?, Space::of(target)?);
+    let labels = read(repository, volume, &snapshot, Some(output))?.labels;
+    Ok(Outcome::Restored(describe(&snapshot, volume), labels))
+}
+
+/// Reads this cluster's latest snapshot of a volume.
+pub(super) fn verify(repository: Repository, volume: &str) -> io::Result<()> {
+    let mut all = repository.snapshots(&path_of(volume))?.into_iter();
+    let latest = all.rfind(|it| it.hostname == repository.host_name);
+    let latest = latest.ok_or_else(|| damaged("the volume's snapshots are gone"))?;
+    read(repository, volume, &latest, None).map(drop)
+}
+
+fn read(
+    repository: Repository,
+    volume: &str,
+    snapshot: &SnapshotFile,
+    output: Option<(TreeWriter, Space)>,
+) -> io::Result<Description> {
+    let mut reader = SnapshotReader {
+        repository: repository.map(|it| it.to_indexed())?,
+        output,
+        checksum: Checksum::default(),
+        links: BTreeMap::new(),
+    };
+    let root = reader
+        .repository
+        .inner
+        .node_from_snapshot_and_path(snapshot, &path_of(volume));
+    reader.visit(&reader.checked(root)?, &TreePath::default())?;
+    reader
+        .output
+        .as_mut()
+        .map_or(Ok(()), |(tree, _)| tree.close())?;
+    let description = snapshot.description.as_deref().unwrap_or_default();
+    let description: Description = serde_json::from_str(description).unwrap_or_default();
+    match &description.checksum {
+        Some(expected) if *expected != reader.checksum.text() => {
+            Err(damaged("a snapshot does not match its checksum"))
+        }
+        _ => Ok(description),
+    }
+}
+
+struct SnapshotReader {
+    repository: Repository<IndexedFullStatus>,
+    output: Option<(TreeWriter, Space)>,
+    checksum: Checksum,
+    /// The first path of each file with several names, by device and inode.
+    links: BTreeMap<(u64, u64), TreePath>,
+}
+
+impl SnapshotReader {
+    fn visit(&mut self, node: &Node, path: &TreePath) -> io::Result<()> {
+        let entry = Entry {
+            path: path.clone(),
+            kind: self.kind(node, path),
+            attributes: attributes(node),
+        };
+        self.checksum.add_entry(path)?;
+        if let Some((tree, _)) = &mut self.output {
+            tree.put(&entry, true)?;
+        }
+        if matches!(entry.kind, Kind::File { .. }) {
+            return self.read_file(node, path);
+        }
+        let Some(subtree) = &node.subtree else {
+            return Ok(());
+        };
+        let mut children = self.checked(self.repository.inner.get_tree(subtree))?.nodes;
+        // The order of a manifest decides which name of a file is the first.
+        children.sort_by_cached_key(|it| it.name().into_owned());
+        let mut children = children.iter();
+        children.try_for_each(|child| self.visit(child, &path.join(child.name().as_bytes())))
+    }
+
+    fn kind(&mut self, node: &Node, path: &TreePath) -> Kind {
+        let special = |file_type: FileType, device| Kind::Special {
+            file_type: file_type.as_raw_mode(),
+            device,
+        };
+        let (meta, file) = (
+            &node.meta,
+            Kind::File {
+                size: node.meta.size,
+            },
+        );
+        match node.node_type {
+            NodeType::Dir => Kind::Directory,
+            NodeType::File if meta.links > 1 => {
+                let inode = self.links.entry((meta.device_id, meta.inode));
+                match inode.or_insert_with(|| path.clone()) {
+                    first if first == path => file,
+                    first => Kind::HardLink(first.clone()),
+                }
+            }
+            NodeType::File => file,
+            NodeType::Symlink { .. } => {
+                Kind::Symlink(node.node_type.to_link().as_os_str().as_bytes().to_vec())
+            }
+            NodeType::Dev { device } => special(FileType::BlockDevice, device),
+            NodeType::Chardev { device } => special(FileType::CharacterDevice, device),
+            NodeType::Fifo => special(FileType::Fifo, 0),
+            NodeType::Socket => special(FileType::Socket, 0),
+        }
+    }
+
+    fn read_file(&mut self, node: &Node, path: &TreePath) -> io::Result<()> {
+        let (mut index, mut pending) = (0, Vec::new());
+        for id in node.content.iter().flatten() {
+            let blob = self.repository.inner.cat_blob(BlobType::Data, &id.to_hex());
+            pending.extend_from_slice(&self.checked(blob)?);
+            let whole = pending.len() - pending.len() % BLOCK_BYTES;
+            for data in pending[..whole].chunks(BLOCK_BYTES) {
+                self.write(path, index, data)?;
+                index += 1;
+            }
+            pending.drain(..whole);
+        }
+        self.write(path, index, &pending)
+    }
+
+    fn write(&mut self, path: &TreePath, index: u64, data: &[u8]) -> io::Result<()> {
+        let Some(block) = Block::of(index, data) else {
+            return Ok(());
+        };
+        if let Some((tree, space)) = &mut self.output {
+            space.spend(data.len() as u64)?;
+            tree.write(index, data)?;
+        }
+        self.checksum.add_block(path, block)
+    }
+
+    fn checked<T>(&self, result: RusticResult<T>) -> io::Result<T> {
+        result.map_err(|it| self.repository.backend.explain(it))
+    }
+}
+
+fn attributes(node: &Node) -> Attributes {
+    let (meta, mode) = (&node.meta, node.meta.mode.unwrap_or(0o700));
+    let special = SPECIAL_BITS.iter().filter(|(go, _)| mode & go != 0);
+    let nanos = meta.mtime.unwrap_or_default().as_nanosecond();
+    let extended = meta
+        .extended_attributes
+        .iter()
+        .filter(|it| it.name != "security.selinux");
+    let extended =
+        extended.map(|it| (it.name.clone().into(), it.value.clone().unwrap_or_default()));
+    Attributes {
+        permissions: special.fold(mode & 0o777, |all, (_, unix)| all | unix),
+        user: meta.uid.unwrap_or_default(),
+        group: meta.gid.unwrap_or_default(),
+        modified: (
+            nanos.div_euclid(1_000_000_000) as i64,
+            nanos.rem_euclid(1_000_000_000) as u32,
+        ),
+        extended: extended.collect(),
+    }
+}

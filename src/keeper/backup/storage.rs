@@ -1,0 +1,233 @@
+//! The files of a repository.
+//!
+//! **Invariant**: after any error, no index or snapshot is written. `rustic_core` would otherwise save a snapshot without
+//! the files that failed.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Seek as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use rustic_core::{
+    BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::host::files;
+use crate::tree::{Space, remove_all};
+
+/// The limit for one file, which is held in memory. restic's packs have 128 MiB at most.
+pub(super) const MAX_FILE_BYTES: u64 = 256 << 20;
+const CONFIG: &str = "config";
+const PACKS: &str = "data";
+const DIRECTORIES: [&str; 5] = [PACKS, "index", "keys", "locks", "snapshots"];
+
+/// An offset and a length.
+pub(super) type Range = Option<(u32, u32)>;
+
+/// A place for files. Paths are relative to the repository.
+pub(crate) trait Storage: Send + Sync + 'static {
+    /// Prepares it for a new repository.
+    fn create(&self) -> io::Result<()>;
+    /// Returns the names and sizes of the files below a directory, or of one file.
+    fn list(&self, path: &str) -> io::Result<Vec<(String, u64)>>;
+    fn read(&self, path: &str, range: Range) -> io::Result<Vec<u8>>;
+    /// Writes a file durably, as a whole or not at all.
+    fn write(&self, path: &str, parts: &[&[u8]]) -> io::Result<()>;
+    fn remove(&self, path: &str) -> io::Result<()>;
+}
+
+/// A call of [`Storage`] on another node.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Operation {
+    List(String),
+    Read(String, Range),
+    /// This many bytes follow.
+    Write(String, u64),
+    Remove(String),
+}
+
+/// A repository in a local directory.
+pub(super) struct Directory(pub(super) PathBuf);
+
+impl Directory {
+    /// Fails for a path that no repository has. Other nodes choose these paths.
+    fn path(&self, path: &str) -> io::Result<PathBuf> {
+        let mut names = path.split('/');
+        let is_valid = names
+            .next()
+            .is_some_and(|it| it == CONFIG || DIRECTORIES.contains(&it))
+            && names.all(|it| !it.is_empty() && it.bytes().all(|it| it.is_ascii_hexdigit()));
+        match is_valid {
+            true => Ok(self.0.join(path)),
+            false => Err(io::Error::other(format!("invalid path: {path:?}"))),
+        }
+    }
+}
+
+impl Storage for Directory {
+    fn create(&self) -> io::Result<()> {
+        let mut builder = fs::DirBuilder::new();
+        builder.recursive(true).mode(0o700);
+        DIRECTORIES
+            .iter()
+            .try_for_each(|it| builder.create(self.0.join(it)))?;
+        files::sync_file_system(&self.0)
+    }
+
+    fn list(&self, path: &str) -> io::Result<Vec<(String, u64)>> {
+        let (mut found, mut rest) = (Vec::new(), vec![self.path(path)?]);
+        while let Some(path) = rest.pop() {
+            match fs::metadata(&path) {
+                Ok(it) if it.is_dir() => {
+                    for entry in fs::read_dir(path)? {
+                        rest.push(entry?.path());
+                    }
+                }
+                Ok(it) => found.extend(
+                    path.file_name()
+                        .map(|name| (name.display().to_string(), it.len())),
+                ),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(found)
+    }
+
+    fn read(&self, path: &str, range: Range) -> io::Result<Vec<u8>> {
+        let (mut file, mut bytes) = (File::open(self.path(path)?)?, Vec::new());
+        let (offset, length) = range.unwrap_or((0, u32::MAX));
+        file.seek(io::SeekFrom::Start(offset.into()))?;
+        file.take(MAX_FILE_BYTES.min(length.into()))
+            .read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn write(&self, path: &str, parts: &[&[u8]]) -> io::Result<()> {
+        let file = self.path(path)?;
+        if path.starts_with(PACKS) {
+            Space::of(&self.0)?.require(parts.iter().map(|it| it.len() as u64).sum())?;
+        }
+        if let Some(parent) = file.parent().filter(|it| !it.exists()) {
+            fs::create_dir_all(parent)?;
+            files::sync_parent(parent)?;
+        }
+        files::write_durably(&file, parts)
+    }
+
+    fn remove(&self, path: &str) -> io::Result<()> {
+        let file = self.path(path)?;
+        match file.is_dir() {
+            true => Err(io::ErrorKind::IsADirectory.into()),
+            false => remove_all(&file),
+        }
+    }
+}
+
+/// Storage as `rustic_core` uses it.
+pub(super) struct Backend {
+    pub(super) storage: Arc<dyn Storage>,
+    /// The first error of the job.
+    pub(super) failure: OnceLock<String>,
+}
+
+impl Backend {
+    pub(super) fn fail(&self, why: String) -> Box<RusticError> {
+        RusticError::new(ErrorKind::Backend, self.failure.get_or_init(|| why))
+    }
+
+    fn checked<T>(&self, verb: &str, path: &str, result: io::Result<T>) -> RusticResult<T> {
+        result
+            .map_err(|error| self.fail(format!("cannot {verb} {path} in the repository: {error}")))
+    }
+
+    fn check_healthy(&self) -> RusticResult<()> {
+        self.failure
+            .get()
+            .map_or(Ok(()), |why| Err(self.fail(why.clone())))
+    }
+}
+
+impl ReadBackend for Backend {
+    fn location(&self) -> String {
+        "repository".to_owned()
+    }
+
+    fn list_with_size(&self, kind: FileType) -> RusticResult<Vec<(Id, u32)>> {
+        let listed = self.checked("list", kind.dirname(), self.storage.list(kind.dirname()))?;
+        let file = |(name, size): (String, u64)| {
+            let id = match kind {
+                FileType::Config => (name == CONFIG).then(Id::default),
+                _ => name.parse().ok(),
+            };
+            Some((id?, size.try_into().ok()?))
+        };
+        Ok(listed.into_iter().filter_map(file).collect())
+    }
+
+    fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
+        let path = path_of(kind, id);
+        self.checked(
+            "read",
+            &path,
+            self.storage.read(&path, None).map(Bytes::from),
+        )
+    }
+
+    fn read_partial(
+        &self,
+        kind: FileType,
+        id: &Id,
+        _cacheable: bool,
+        offset: u32,
+        length: u32,
+    ) -> RusticResult<Bytes> {
+        let path = path_of(kind, id);
+        let read = self.storage.read(&path, Some((offset, length)));
+        let read = read.and_then(|bytes| match bytes.len() == length as usize {
+            true => Ok(bytes.into()),
+            false => Err(io::Error::other("the file is truncated")),
+        });
+        self.checked("read", &path, read)
+    }
+
+    fn warmup_path(&self, kind: FileType, id: &Id) -> String {
+        path_of(kind, id)
+    }
+}
+
+impl WriteBackend for Backend {
+    fn create(&self) -> RusticResult<()> {
+        let created = self.storage.create();
+        created.map_err(|error| self.fail(format!("cannot create the repository: {error}")))
+    }
+
+    fn write_bytes(&self, kind: FileType, id: &Id, _: bool, bytes: BytesList) -> RusticResult<()> {
+        self.check_healthy()?;
+        let (path, parts) = (path_of(kind, id), bytes.slice().iter().map(|it| &it[..]));
+        self.checked(
+            "write",
+            &path,
+            self.storage.write(&path, &parts.collect::<Vec<_>>()),
+        )
+    }
+
+    fn remove(&self, kind: FileType, id: &Id, _cacheable: bool) -> RusticResult<()> {
+        self.check_healthy()?;
+        let path = path_of(kind, id);
+        self.checked("remove", &path, self.storage.remove(&path))
+    }
+}
+
+fn path_of(kind: FileType, id: &Id) -> String {
+    let hex = id.to_hex();
+    let name = hex.as_str();
+    match kind {
+        FileType::Config => CONFIG.to_owned(),
+        FileType::Pack => format!("{PACKS}/{name:.2}/{name}"),
+        _ => format!("{}/{name}", kind.dirname()),
+    }
+}

@@ -1,0 +1,176 @@
+//! Backs up trees to a repository in a directory, and restores them.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use std::{fs, io};
+
+use flotilla_switch_protocol::agent::Secret;
+use flotilla_switch_protocol::keeper::{Consistency, Outcome, Retention, Snapshot, Source};
+use proptest::prelude::*;
+use rustic_core::repofile::MasterKey;
+use rustic_core::{ConfigOptions, Credentials, KeyOptions, RepositoryBackends, RepositoryOptions};
+
+use super::archive::{Staged, save_volume};
+use super::repository::Repository;
+use super::restore::{restore, verify};
+use super::storage::{Backend, Directory, Range, Storage};
+use crate::host::clock;
+use crate::tree::IdMap;
+use crate::tree::tests::{Fixture, describe, rounds};
+
+/// A directory in which the write with this number fails.
+struct Failing(Directory, AtomicUsize);
+
+impl Storage for Failing {
+    fn create(&self) -> io::Result<()> {
+        self.0.create()
+    }
+
+    fn list(&self, path: &str) -> io::Result<Vec<(String, u64)>> {
+        self.0.list(path)
+    }
+
+    fn read(&self, path: &str, range: Range) -> io::Result<Vec<u8>> {
+        self.0.read(path, range)
+    }
+
+    fn write(&self, path: &str, parts: &[&[u8]]) -> io::Result<()> {
+        match self.1.fetch_sub(1, Ordering::Relaxed) {
+            0 => Err(io::ErrorKind::StorageFull.into()),
+            _ => self.0.write(path, parts),
+        }
+    }
+
+    fn remove(&self, path: &str) -> io::Result<()> {
+        self.0.remove(path)
+    }
+}
+
+struct Setup {
+    fixture: Fixture,
+    path: PathBuf,
+    key: Secret,
+}
+
+impl Setup {
+    /// Creates a repository without a password, whose derivation takes long.
+    fn new() -> Self {
+        let (fixture, key) = (Fixture::new(), MasterKey::default());
+        let path = fixture.directory.path().join("repository");
+        let backend = Backend {
+            storage: Arc::new(Directory(path.clone())),
+            failure: Default::default(),
+        };
+        let backends = RepositoryBackends::new(Arc::new(backend), None);
+        let new =
+            rustic_core::Repository::new(&RepositoryOptions::default().no_cache(true), &backends);
+        let credentials = Credentials::Masterkey(key.clone());
+        new.unwrap()
+            .init(
+                &credentials,
+                &KeyOptions::default(),
+                &ConfigOptions::default(),
+            )
+            .unwrap();
+        let key = Secret(serde_json::to_string(&key).unwrap());
+        Self { fixture, path, key }
+    }
+
+    fn open(&self, failing_write: usize) -> Repository {
+        let storage = Failing(Directory(self.path.clone()), failing_write.into());
+        Repository::open(Arc::new(storage), &self.key, "cluster").unwrap()
+    }
+
+    fn back_up(&mut self, failing_write: usize) -> io::Result<Snapshot> {
+        self.fixture.capture();
+        let source = Source {
+            consistency: Consistency::Pause(Duration::ZERO),
+            retention: Some(Retention {
+                last: 2,
+                ..Retention::default()
+            }),
+            labels: BTreeMap::new(),
+        };
+        let staged = Staged::of(&self.fixture.stage, clock::wall());
+        save_volume(self.open(failing_write), "data", &source, &staged)
+    }
+
+    fn restored(&self) -> BTreeMap<PathBuf, String> {
+        let target = tempfile::tempdir().unwrap();
+        let outcome = restore(
+            self.open(usize::MAX),
+            "data",
+            None,
+            (target.path(), IdMap::default()),
+        );
+        assert!(matches!(outcome, Ok(Outcome::Restored(..))), "{outcome:?}");
+        describe(target.path())
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(12))]
+
+    #[test]
+    fn a_restore_equals_the_volume(rounds in rounds()) {
+        let mut setup = Setup::new();
+        for edits in &rounds {
+            edits.iter().for_each(|it| it.apply(&setup.fixture.volume));
+            setup.back_up(usize::MAX).unwrap();
+            prop_assert_eq!(setup.restored(), describe(&setup.fixture.volume));
+        }
+        prop_assert_eq!(setup.open(0).list("data").unwrap().len(), rounds.len().min(2));
+    }
+}
+
+#[test]
+fn a_failed_write_leaves_the_last_snapshot() {
+    let mut setup = Setup::new();
+    fs::write(setup.fixture.volume.join("file"), "old").unwrap();
+    setup.back_up(usize::MAX).unwrap();
+    let before = setup.restored();
+    // A backup writes a pack of data, a pack of trees, an index and a snapshot.
+    for write in 0..4 {
+        fs::write(setup.fixture.volume.join("file"), format!("new {write}")).unwrap();
+        let error = setup.back_up(write).unwrap_err().to_string();
+        assert!(error.contains("no storage space"), "{error}");
+        assert_eq!(setup.restored(), before);
+    }
+}
+
+#[test]
+fn a_trial_restore_finds_damage() {
+    let mut setup = Setup::new();
+    fs::write(setup.fixture.volume.join("file"), "content").unwrap();
+    setup.back_up(usize::MAX).unwrap();
+    verify(setup.open(0), "data").unwrap();
+    for (name, _) in Directory(setup.path.clone()).list("data").unwrap() {
+        let pack = setup.path.join(format!("data/{name:.2}/{name}"));
+        let intact = fs::read(&pack).unwrap();
+        let flipped = [&[!intact[0]], &intact[1..]].concat();
+        for damaged in [&flipped, &intact[..5]] {
+            fs::write(&pack, damaged).unwrap();
+            let error = verify(setup.open(0), "data").unwrap_err().to_string();
+            assert!(
+                error.contains("damaged") || error.contains("truncated"),
+                "{error}"
+            );
+        }
+        fs::write(&pack, intact).unwrap();
+    }
+}
+
+#[test]
+fn other_nodes_reach_only_the_files_of_a_repository() {
+    let storage = Directory(Path::new("/nowhere").to_owned());
+    for path in ["", "/etc/passwd", "data/../../etc", "keys/", "other"] {
+        let error = storage.read(path, None).unwrap_err();
+        assert!(
+            error.to_string().contains("invalid path"),
+            "{path}: {error}"
+        );
+    }
+}

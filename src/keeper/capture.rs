@@ -1,0 +1,197 @@
+//! Copies volumes to their stages as they were at one moment.
+//!
+//! Passes run beside the writers until one finds no change, or until little is left. Then the writers are frozen for a
+//! last pass. The result is what `kill -9` would have left.
+//!
+//! **Invariant**: a pause ends at its budget, even if a read or write hangs.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::thread;
+use std::time::Duration;
+
+use flotilla_switch_protocol::keeper::Consistency;
+
+use crate::host::engine::Writer;
+use crate::host::freezer::Reason;
+use crate::host::{Host, clock, probes};
+use crate::stage::Stage;
+use crate::tree::scan::SETTLING_TIME;
+
+/// The most passes beside the writers.
+const MAX_PASSES: usize = 4;
+/// No pause is attempted if the last pass took this many times the budget.
+const HOPELESS: u32 = 4;
+/// The limit for freezing containers that the cluster has restarted during a stop.
+const STOP_BUDGET: Duration = Duration::from_secs(3600);
+
+/// The stages of volumes that share a pause, by name.
+pub(crate) type Stages = BTreeMap<String, Stage>;
+
+/// The result of a capture.
+pub(crate) struct Capture {
+    /// The moment at which the volumes had the content of their stages, on the monotonic clock.
+    pub(crate) moment: Duration,
+    pub(crate) pause: Duration,
+}
+
+/// Captures volumes. If their options differ, a stop wins over a pause, and the smallest budget applies.
+pub(crate) fn capture(
+    host: &Host,
+    stages: &mut Stages,
+    options: &BTreeMap<&str, &Consistency>,
+) -> io::Result<Capture> {
+    let (mut budget, mut stops) = (None::<Duration>, false);
+    for (volume, consistency) in options {
+        match consistency {
+            Consistency::Pause(own) => budget = Some(budget.map_or(*own, |it| it.min(*own))),
+            Consistency::Stop => stops = true,
+            Consistency::Hook(command) => run_hook(host, volume, command)?,
+        }
+    }
+    let capture = match (stops, budget) {
+        (true, _) => with_stop(host, stages)?,
+        (false, Some(budget)) => with_pause(host, stages, budget)?,
+        (false, None) => pass(stages, false)?.capture,
+    };
+    stages.values_mut().try_for_each(Stage::seal)?;
+    Ok(capture)
+}
+
+/// The result of a pass over all volumes.
+struct Progress {
+    capture: Capture,
+    is_quiet: bool,
+    /// The time that the pass would have taken in a pause.
+    cost: Duration,
+}
+
+fn pass(stages: &mut Stages, is_paused: bool) -> io::Result<Progress> {
+    let (moment, mut changes, mut flushing) = (clock::monotonic(), 0, Duration::ZERO);
+    for stage in stages.values_mut() {
+        let findings = stage.update(is_paused)?;
+        changes += findings.changes;
+        flushing += findings.flushing;
+    }
+    Ok(Progress {
+        capture: Capture {
+            moment,
+            pause: Duration::ZERO,
+        },
+        is_quiet: changes == 0,
+        cost: clock::since(moment).saturating_sub(flushing),
+    })
+}
+
+/// Makes passes beside the writers for as long as that shortens the pause.
+fn converge(stages: &mut Stages, budget: Duration) -> io::Result<Progress> {
+    let mut last = pass(stages, false)?;
+    for _ in 1..MAX_PASSES {
+        if last.is_quiet {
+            break;
+        }
+        thread::sleep(SETTLING_TIME.saturating_sub(clock::since(last.capture.moment)));
+        let before = std::mem::replace(&mut last, pass(stages, false)?).cost;
+        if last.cost < budget / 4 || last.cost > before * 3 / 4 {
+            break;
+        }
+    }
+    Ok(last)
+}
+
+fn with_pause(host: &Host, stages: &mut Stages, budget: Duration) -> io::Result<Capture> {
+    let progress = converge(stages, budget)?;
+    if progress.is_quiet {
+        return Ok(progress.capture);
+    }
+    let writers = host.writers(stages.keys())?;
+    if !writers.is_empty() && progress.cost > budget.saturating_mul(HOPELESS) {
+        return Err(over_budget(progress.cost, budget));
+    }
+    probes::wait_for_gap(&host.engine, &writers, budget.min(progress.cost * HOPELESS));
+    frozen_pass(host, stages, &writers, budget)
+}
+
+fn with_stop(host: &Host, stages: &mut Stages) -> io::Result<Capture> {
+    let progress = converge(stages, Duration::ZERO)?;
+    if progress.is_quiet {
+        return Ok(progress.capture);
+    }
+    let (writers, started) = (host.writers(stages.keys())?, clock::monotonic());
+    let capture = host.while_stopped(&writers, || {
+        let restarted = host.writers(stages.keys())?;
+        frozen_pass(host, stages, &restarted, STOP_BUDGET)
+    })?;
+    Ok(Capture {
+        pause: clock::since(started),
+        ..capture
+    })
+}
+
+fn frozen_pass(
+    host: &Host,
+    stages: &mut Stages,
+    writers: &[Writer],
+    budget: Duration,
+) -> io::Result<Capture> {
+    let reason = &Reason::copy();
+    let (finished, waiting) = sync_channel::<()>(0);
+    let started = clock::monotonic();
+    let (result, is_late) = thread::scope(|scope| {
+        let timer = thread::Builder::new().spawn_scoped(scope, move || {
+            let is_late = waiting.recv_timeout(budget) == Err(RecvTimeoutError::Timeout);
+            host.freezer.thaw(reason);
+            is_late
+        });
+        let timer = match timer {
+            Ok(timer) => timer,
+            Err(error) => return (Err(error), false),
+        };
+        let frozen = host.freezer.freeze(reason, writers);
+        if timer.is_finished() {
+            host.freezer.thaw(reason);
+        }
+        host.freezer.wait(reason);
+        let result = frozen.and_then(|()| pass(stages, true));
+        let result = result.map(|progress| (progress, host.freezer.are_frozen(writers)));
+        drop(finished);
+        (result, timer.join().unwrap_or(true))
+    });
+    // The timer may have fired before the freeze began.
+    host.freezer.thaw(reason);
+    let (pause, (progress, stayed_frozen)) = (clock::since(started), result?);
+    if is_late && !writers.is_empty() {
+        return Err(over_budget(pause, budget));
+    }
+    let now = host.writers(stages.keys())?;
+    if !stayed_frozen || now.iter().any(|it| !writers.contains(it)) {
+        let why = "a container that writes to the volume started or ended during the copy";
+        return Err(io::Error::new(io::ErrorKind::Interrupted, why));
+    }
+    Ok(Capture {
+        pause: if writers.is_empty() {
+            Duration::ZERO
+        } else {
+            pause
+        },
+        ..progress.capture
+    })
+}
+
+fn run_hook(host: &Host, volume: &str, command: &str) -> io::Result<()> {
+    let writers = host.writers([volume])?;
+    // The oldest one is the database rather than a one-off job.
+    let writer = writers.iter().min_by_key(|it| it.created);
+    let missing = || io::Error::other("the hook cannot run: no container has the volume open");
+    host.engine.exec(writer.ok_or_else(missing)?, command)
+}
+
+fn over_budget(needed: Duration, budget: Duration) -> io::Error {
+    let why = format!(
+        "a consistent copy needs a pause of about {needed:.1?}, and the budget is {budget:?}: raise it with \
+         `--consistency pause,budget=TIME`, use `--consistency stop`, or back up a dump with `--backup-hook` (see \
+         `flotilla volume protect --help`)"
+    );
+    io::Error::new(io::ErrorKind::QuotaExceeded, why)
+}

@@ -1,0 +1,98 @@
+//! The state that the keeper's threads share.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::{Arc, OnceLock};
+use std::thread;
+
+use flotilla_agent::identity::Identity;
+use flotilla_switch_protocol::keeper::{Configuration, Peer};
+use parking_lot::{Condvar, Mutex};
+
+use crate::host::Host;
+use crate::jobs::Jobs;
+use crate::replica::fence::Fence;
+use crate::replica::grants::Grants;
+use crate::replica::rounds::Rounds;
+use crate::replica::store::Store;
+
+/// The keeper's state.
+pub(crate) struct Context {
+    /// The private key, which workers need too.
+    pub(crate) seed: [u8; 32],
+    pub(crate) identity: Identity,
+    pub(crate) host: Host,
+    pub(crate) configuration: Arc<Mutex<Arc<Configuration>>>,
+    pub(crate) problem: Mutex<Option<String>>,
+    pub(crate) fence: Fence,
+    pub(crate) grants: Grants,
+    pub(crate) rounds: Rounds,
+    pub(crate) jobs: Jobs,
+    pub(crate) store: OnceLock<Store>,
+    /// The stages in use, by path in the keeper's volume.
+    pub(crate) stages: Claims,
+}
+
+impl Context {
+    pub(crate) fn configuration(&self) -> Arc<Configuration> {
+        Arc::clone(&self.configuration.lock())
+    }
+
+    pub(crate) fn peer(&self, node: &str) -> io::Result<Peer> {
+        let peer = self.configuration().peers.get(node).cloned();
+        peer.ok_or_else(|| io::Error::other("the other node's keeper has not started yet"))
+    }
+
+    /// Returns the standby copies. That needs a response from the engine once.
+    pub(crate) fn store(&self) -> io::Result<&Store> {
+        if let Some(store) = self.store.get() {
+            return Ok(store);
+        }
+        let (directory, ids) = (self.host.beside_volumes("")?, self.host.ids()?);
+        Ok(self.store.get_or_init(|| Store::open(directory, ids)))
+    }
+}
+
+/// Runs `work` on a new thread.
+pub(crate) fn spawn(
+    context: &Arc<Context>,
+    work: impl FnOnce(&Arc<Context>) + Send + 'static,
+) -> io::Result<()> {
+    let context = Arc::clone(context);
+    thread::Builder::new()
+        .spawn(move || work(&context))
+        .map(drop)
+}
+
+/// Names of which each has one user at a time.
+#[derive(Default)]
+pub(crate) struct Claims {
+    taken: Mutex<BTreeSet<String>>,
+    released: Condvar,
+}
+
+/// Releases its names when it is dropped.
+pub(crate) struct Claim<'a>(&'a Claims, BTreeSet<String>);
+
+impl Claims {
+    /// Waits until all names are free, and takes them at once.
+    pub(crate) fn take(&self, names: impl IntoIterator<Item = String>) -> Claim<'_> {
+        let (names, mut taken) = (BTreeSet::from_iter(names), self.taken.lock());
+        self.released
+            .wait_while(&mut taken, |it| !it.is_disjoint(&names));
+        taken.extend(names.iter().cloned());
+        Claim(self, names)
+    }
+
+    pub(crate) fn try_take(&self, name: String) -> Option<Claim<'_>> {
+        let is_free = self.taken.lock().insert(name.clone());
+        is_free.then(|| Claim(self, BTreeSet::from([name])))
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.0.taken.lock().retain(|name| !self.1.contains(name));
+        self.0.released.notify_all();
+    }
+}

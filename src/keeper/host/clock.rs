@@ -1,0 +1,40 @@
+//! The host's clocks.
+
+use std::fs;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use rustix::time::{ClockId, DynamicClockId, Timespec, clock_gettime, clock_gettime_dynamic};
+
+/// Returns the time since the boot, including suspension. All processes of one boot agree on it.
+pub(crate) fn monotonic() -> Duration {
+    let since_boot = clock_gettime_dynamic(DynamicClockId::Boottime);
+    duration(since_boot.unwrap_or_else(|_| clock_gettime(ClockId::Monotonic)))
+}
+
+pub(crate) fn since(moment: Duration) -> Duration {
+    monotonic().saturating_sub(moment)
+}
+
+/// Returns the time since 1970.
+pub(crate) fn wall() -> Duration {
+    duration(clock_gettime(ClockId::Realtime))
+}
+
+/// Identifies the current boot: the kernel's ID, and the start time of the first process for hosts that share a kernel.
+pub(crate) fn boot() -> &'static str {
+    static BOOT: LazyLock<String> = LazyLock::new(|| {
+        let read = |path| fs::read_to_string(path).unwrap_or_default();
+        let (kernel, init) = (
+            read("/proc/sys/kernel/random/boot_id"),
+            read("/proc/1/stat"),
+        );
+        let started = init.rsplit(')').next().and_then(|it| it.split(' ').nth(20));
+        format!("{} {}", kernel.trim(), started.unwrap_or_default())
+    });
+    &BOOT
+}
+
+fn duration(time: Timespec) -> Duration {
+    time.try_into().unwrap_or_default()
+}

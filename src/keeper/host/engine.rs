@@ -1,0 +1,195 @@
+//! The few requests that the keeper sends to its node's engine.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::io::{self, BufRead as _, BufReader, Read, Write as _};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::{files, freezer};
+
+const SOCKET: &str = "/var/run/docker.sock";
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for a stop, and for a hook without output.
+const LONG_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How much of a failed hook's output is reported.
+const OUTPUT_BYTES: usize = 500;
+const TASK_LABEL: &str = "com.docker.swarm.task.id";
+
+/// The node's engine.
+pub(crate) struct Engine;
+
+/// One run of a container that can write to a volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Writer {
+    pub(crate) id: String,
+    pub(crate) name: String,
+    /// Seconds since 1970.
+    pub(crate) created: i64,
+    pub(crate) pid: u64,
+    pub(crate) cgroup: PathBuf,
+    /// Its service replaces it if it stops.
+    pub(crate) is_task: bool,
+    pub(crate) is_removed_at_exit: bool,
+}
+
+impl Engine {
+    /// Returns the host's path of a volume, or `None` if there is no such volume.
+    pub(crate) fn mount_point(&self, volume: &str) -> io::Result<Option<PathBuf>> {
+        let found = optional(self.json("GET", &format!("/volumes/{volume}"), None))?;
+        Ok(found.and_then(|it| Some(it["Mountpoint"].as_str()?.into())))
+    }
+
+    /// Creates a volume unless it exists, and returns the host's path of it.
+    pub(crate) fn ensure_volume(
+        &self,
+        volume: &str,
+        labels: &BTreeMap<String, String>,
+    ) -> io::Result<PathBuf> {
+        let body = json!({"Name": volume, "Labels": labels});
+        let created = self.json("POST", "/volumes/create", Some(body))?;
+        let has_options = created["Options"]
+            .as_object()
+            .is_some_and(|it| !it.is_empty());
+        let path = created["Mountpoint"].as_str();
+        let path = path.filter(|_| created["Driver"] == "local" && !has_options);
+        let foreign = || io::Error::other(format!("volume {volume} is not a plain local volume"));
+        path.map(PathBuf::from).ok_or_else(foreign)
+    }
+
+    /// Returns the running containers that can write to a volume at `mount_point`. Those in `known` are not inspected
+    /// again.
+    pub(crate) fn writers(
+        &self,
+        volume: &str,
+        mount_point: &Path,
+        known: &[Writer],
+    ) -> io::Result<Vec<Writer>> {
+        let mut target = "/containers/json?filters=".to_owned();
+        for byte in json!({"volume": [volume]}).to_string().bytes() {
+            write!(target, "%{byte:02x}").map_err(io::Error::other)?;
+        }
+        let listed = self.json("GET", &target, None)?;
+        // A container with a project's data directory mounts the volume read-only, and binds a path inside it.
+        let can_write = |mount: &Value| {
+            let source = Path::new(mount["Source"].as_str().unwrap_or_default());
+            mount["RW"] == true && (mount["Name"] == volume || source.starts_with(mount_point))
+        };
+        let mut writers = Vec::new();
+        for item in elements(&listed).filter(|it| elements(&it["Mounts"]).any(can_write)) {
+            let mut same = known.iter().filter(|it| item["Id"] == it.id);
+            match same.find(|it| freezer::is_alive(it)) {
+                Some(writer) => writers.push(writer.clone()),
+                None => writers.extend(self.writer(item)?),
+            }
+        }
+        Ok(writers)
+    }
+
+    /// Sends `start`, `stop` or `kill` to a container. It may be gone, or be in that state already.
+    pub(crate) fn order(&self, id: &str, verb: &str) -> io::Result<()> {
+        match self.send(
+            "POST",
+            &format!("/containers/{id}/{verb}"),
+            None,
+            LONG_TIMEOUT,
+        ) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | CONFLICT) => Ok(()),
+            other => other.map(drop),
+        }
+    }
+
+    /// Runs a shell command in a container. Fails unless it exits with 0.
+    pub(crate) fn exec(&self, container: &Writer, command: &str) -> io::Result<()> {
+        let body = json!({"Cmd": ["sh", "-c", command], "AttachStdout": true, "AttachStderr": true, "Tty": true});
+        let target = format!("/containers/{}/exec", container.id);
+        let created = self.json("POST", &target, Some(body))?;
+        let id = created["Id"].as_str().unwrap_or_default();
+        let body = Some(json!({"Tty": true}));
+        let mut stream = self.send("POST", &format!("/exec/{id}/start"), body, LONG_TIMEOUT)?;
+        let mut output = Vec::new();
+        while (&mut stream).take(1 << 16).read_to_end(&mut output)? > 0 {
+            output.drain(..output.len().saturating_sub(OUTPUT_BYTES));
+        }
+        match &self.json("GET", &format!("/exec/{id}/json"), None)?["ExitCode"] {
+            code if *code == 0 => Ok(()),
+            code => Err(io::Error::other(format!(
+                "the hook exited with {code} in container {}: {}",
+                container.name,
+                String::from_utf8_lossy(&output).trim().escape_debug()
+            ))),
+        }
+    }
+
+    /// Returns the details of a container, unless it is gone.
+    pub(super) fn inspect(&self, id: &str) -> io::Result<Option<Value>> {
+        optional(self.json("GET", &format!("/containers/{id}/json"), None))
+    }
+
+    fn writer(&self, item: &Value) -> io::Result<Option<Writer>> {
+        let id = item["Id"].as_str().unwrap_or_default();
+        let details = self.inspect(id)?.unwrap_or_default();
+        let pid = details["State"]["Pid"].as_u64().unwrap_or_default();
+        let name = details["Name"].as_str().unwrap_or_default();
+        Ok(freezer::cgroup_of(pid, id)?.map(|cgroup| Writer {
+            id: id.to_owned(),
+            name: name.trim_start_matches('/').to_owned(),
+            created: item["Created"].as_i64().unwrap_or_default(),
+            pid,
+            cgroup,
+            is_task: item["Labels"][TASK_LABEL].is_string(),
+            is_removed_at_exit: details["HostConfig"]["AutoRemove"] == true,
+        }))
+    }
+
+    fn json(&self, method: &str, target: &str, body: Option<Value>) -> io::Result<Value> {
+        let response = self.send(method, target, body, TIMEOUT)?;
+        Ok(serde_json::from_reader(response)?)
+    }
+
+    /// Returns the body of a successful response. With HTTP/1.0, it ends with the connection.
+    fn send(
+        &self,
+        method: &str,
+        target: &str,
+        body: Option<Value>,
+        timeout: Duration,
+    ) -> io::Result<BufReader<UnixStream>> {
+        let unreachable = |error| io::Error::other(format!("the engine at {SOCKET}: {error}"));
+        let body = body.map(|it| it.to_string()).unwrap_or_default();
+        let request = format!(
+            "{method} {target} HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        let mut stream = UnixStream::connect(files::of_host(SOCKET)).map_err(unreachable)?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.write_all(request.as_bytes()).map_err(unreachable)?;
+        let (mut response, mut head) = (BufReader::new(stream), String::new());
+        while response.read_line(&mut head).map_err(unreachable)? > "\r\n".len() {}
+        let kind = match head.split(' ').nth(1).and_then(|it| it.parse().ok()) {
+            Some(200..400_u16) => return Ok(response),
+            Some(404) => io::ErrorKind::NotFound,
+            Some(409) => CONFLICT,
+            _ => io::ErrorKind::Other,
+        };
+        let error: Value = serde_json::from_reader(response).unwrap_or_default();
+        let message = error["message"].as_str().unwrap_or("invalid response");
+        Err(io::Error::new(kind, format!("the engine: {message}")))
+    }
+}
+
+const CONFLICT: io::ErrorKind = io::ErrorKind::ResourceBusy;
+
+fn optional(result: io::Result<Value>) -> io::Result<Option<Value>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+fn elements(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}

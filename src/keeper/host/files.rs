@@ -1,0 +1,126 @@
+//! Paths of the host, and the keeper's own files.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Component, Path, PathBuf};
+
+use flotilla_switch_protocol::keeper::HOST_DIRECTORY;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The kernel's limit for links in one path.
+const MAX_LINKS: usize = 40;
+
+/// Returns where the container has a path of its host. Absolute links are resolved as on the host.
+pub(crate) fn of_host(path: impl AsRef<Path>) -> PathBuf {
+    resolve(Path::new(HOST_DIRECTORY), path.as_ref())
+}
+
+fn resolve(root: &Path, path: &Path) -> PathBuf {
+    let (mut resolved, mut rest, mut links) = (root.to_owned(), path.to_owned(), 0);
+    loop {
+        let mut components = rest.components();
+        let Some(first) = components.next() else {
+            return resolved;
+        };
+        let mut after = components.as_path().to_owned();
+        match first {
+            Component::RootDir => root.clone_into(&mut resolved),
+            Component::ParentDir if resolved != root => drop(resolved.pop()),
+            Component::Normal(name) => match fs::read_link(resolved.join(name)) {
+                Ok(target) if links < MAX_LINKS => (after, links) = (target.join(after), links + 1),
+                _ => resolved.push(name),
+            },
+            _ => {}
+        }
+        rest = after;
+    }
+}
+
+/// Reads a JSON file. Returns `None` if it is missing or damaged.
+pub(crate) fn load<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    serde_json::from_slice(&fs::read(path).ok()?).ok()
+}
+
+/// Replaces a JSON file. The new content survives a power cut.
+pub(crate) fn save(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    write_durably(path, &[&serde_json::to_vec(value)?])
+}
+
+/// Replaces a JSON file that only this boot needs. It never waits for the disk.
+pub(crate) fn save_volatile(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    // One write in place. A rename or a truncation would make ext4 flush the file, and might need free space.
+    let mut text = serde_json::to_vec(value)?;
+    let mut options = File::options();
+    let mut file = options.write(true).create(true).open(path)?;
+    text.resize(text.len().max(file.metadata()?.len() as usize), b' ');
+    file.write_all(&text)
+}
+
+/// Replaces a file, which only its owner can read. After a power cut it has either its old or its new content.
+pub(crate) fn write_durably(path: &Path, parts: &[&[u8]]) -> io::Result<()> {
+    let new = path.with_added_extension("new");
+    let mut options = File::options();
+    options.write(true).create(true).truncate(true).mode(0o600);
+    let written = options.open(&new).and_then(|mut file| {
+        parts.iter().try_for_each(|part| file.write_all(part))?;
+        file.sync_all()
+    });
+    written.inspect_err(|_| drop(fs::remove_file(&new)))?;
+    fs::rename(new, path)?;
+    sync_parent(path)
+}
+
+/// Makes the creation, removal or renaming of an entry survive a power cut.
+pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
+    File::open(path.parent().unwrap_or(path))?.sync_all()
+}
+
+/// Makes all writes to the file system of `path` survive a power cut.
+pub(crate) fn sync_file_system(path: &Path) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(File::open(path)?)?)
+}
+
+/// Returns the names in a directory, which may be missing.
+pub(crate) fn names_in(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut names: Vec<_> = entries
+        .filter_map(|it| it.file_name().into_string().ok())
+        .collect();
+    names.sort();
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn links_are_resolved_within_the_host() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        fs::create_dir(root.join("var")).unwrap();
+        symlink("/run", root.join("var/run")).unwrap();
+        symlink("../../../srv", root.join("var/up")).unwrap();
+        symlink("loop", root.join("loop")).unwrap();
+        for (path, expected) in [
+            ("/var/run/docker.sock", "run/docker.sock"),
+            ("/var/up/backups", "srv/backups"),
+            ("/../loop", "loop"),
+        ] {
+            assert_eq!(resolve(root, Path::new(path)), root.join(expected));
+        }
+    }
+
+    #[test]
+    fn a_volatile_file_can_shrink() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for value in [vec![1, 2, 3], vec![4]] {
+            save_volatile(file.path(), &value).unwrap();
+            assert_eq!(load(file.path()), Some(value));
+        }
+    }
+}

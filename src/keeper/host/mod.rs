@@ -1,0 +1,156 @@
+//! The node on which the keeper runs. Its container shares the host's processes, cgroups and files.
+
+pub(crate) mod clock;
+pub(crate) mod engine;
+pub(crate) mod files;
+pub(crate) mod freezer;
+pub(crate) mod probes;
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::{fs, io};
+
+use flotilla_switch_protocol::keeper::STATE_DIRECTORY;
+use parking_lot::Mutex;
+
+use self::engine::{Engine, Writer};
+use self::freezer::Freezer;
+use crate::stage::Stage;
+use crate::tree::IdMap;
+
+/// The containers that the keeper has stopped and has yet to start.
+const STOPPED: &str = "stopped.json";
+
+/// The node.
+pub(crate) struct Host {
+    pub(crate) engine: Engine,
+    pub(crate) freezer: Freezer,
+    own_volume: String,
+    /// The host's path of that volume.
+    mount_point: OnceLock<PathBuf>,
+    stopped: Mutex<BTreeSet<String>>,
+}
+
+/// A volume of the node.
+pub(crate) struct Volume {
+    pub(crate) directory: PathBuf,
+    /// Changes if the volume is removed and created again.
+    pub(crate) identity: String,
+}
+
+/// Returns the path of a file in the keeper's volume.
+pub(crate) fn own_file(name: &str) -> PathBuf {
+    Path::new(STATE_DIRECTORY).join(name)
+}
+
+impl Host {
+    pub(crate) fn open(own_volume: String) -> Self {
+        Self {
+            engine: Engine,
+            freezer: Freezer::open(own_file("frozen.json")),
+            own_volume,
+            mount_point: OnceLock::new(),
+            stopped: Mutex::new(files::load(&own_file(STOPPED)).unwrap_or_default()),
+        }
+    }
+
+    /// Returns a path in the keeper's volume from which entries can be renamed or cloned into other volumes. That does
+    /// not work between two mounts of one file system.
+    pub(crate) fn beside_volumes(&self, name: &str) -> io::Result<PathBuf> {
+        Ok(files::of_host(self.mount_point()?).join(name))
+    }
+
+    /// Returns the mapping of owners. With `userns-remap`, the engine's directory is named `USER.GROUP`.
+    pub(crate) fn ids(&self) -> io::Result<IdMap> {
+        let root = self.mount_point()?.ancestors().nth(3);
+        let ids = root.and_then(|root| {
+            let (user, group) = root.file_name()?.to_str()?.split_once('.')?;
+            let (user, group) = (user.parse().ok()?, group.parse().ok()?);
+            Some(IdMap { user, group })
+        });
+        Ok(ids.unwrap_or_default())
+    }
+
+    pub(crate) fn volume(&self, name: &str) -> io::Result<Volume> {
+        let missing = || io::Error::other(format!("volume {name} is missing on its node"));
+        let directory = files::of_host(self.engine.mount_point(name)?.ok_or_else(missing)?);
+        let outer = fs::metadata(directory.join(".."))?;
+        let born = outer
+            .created()
+            .ok()
+            .and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
+        Ok(Volume {
+            directory,
+            identity: format!("{} {}", outer.ino(), born.unwrap_or_default().as_nanos()),
+        })
+    }
+
+    /// Opens a volume's stage in the directory `purpose`.
+    pub(crate) fn stage(&self, purpose: &str, name: &str, volume: &Volume) -> io::Result<Stage> {
+        let marker = format!("{} {}", clock::boot(), volume.identity);
+        let source = (volume.directory.clone(), self.ids()?);
+        Stage::open(self.beside_volumes(purpose)?.join(name), source, marker)
+    }
+
+    /// Returns the running containers that can write to any of the volumes.
+    pub(crate) fn writers(
+        &self,
+        volumes: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> io::Result<Vec<Writer>> {
+        let mut all = Vec::new();
+        for volume in volumes {
+            let mut own = self.writers_of(volume.as_ref(), &all)?;
+            own.retain(|it| !all.contains(it));
+            all.extend(own);
+        }
+        Ok(all)
+    }
+
+    /// The same for one volume. `known` saves requests.
+    pub(crate) fn writers_of(&self, volume: &str, known: &[Writer]) -> io::Result<Vec<Writer>> {
+        let volumes = self.mount_point()?.ancestors().nth(2);
+        let directory = volumes.unwrap_or(Path::new("/")).join(volume);
+        self.engine.writers(volume, &directory, known)
+    }
+
+    /// Stops containers, runs `work`, and starts them again. One that would be removed keeps running.
+    pub(crate) fn while_stopped<T>(
+        &self,
+        writers: &[Writer],
+        work: impl FnOnce() -> io::Result<T>,
+    ) -> io::Result<T> {
+        let writers = || writers.iter().filter(|it| !it.is_removed_at_exit);
+        let mut stopped = self.stopped.lock();
+        stopped.extend(writers().filter(|it| !it.is_task).map(|it| it.id.clone()));
+        files::save(&own_file(STOPPED), &*stopped)?;
+        let result = writers().try_for_each(|it| self.engine.order(&it.id, "stop"));
+        let result = result.and_then(|()| work());
+        drop(stopped);
+        self.start_stopped().and(result)
+    }
+
+    /// Starts the containers that this keeper or an earlier one has stopped, unless a copy still needs them stopped.
+    pub(crate) fn start_stopped(&self) -> io::Result<()> {
+        let Some(mut stopped) = self.stopped.try_lock().filter(|it| !it.is_empty()) else {
+            return Ok(());
+        };
+        let mut result = Ok(());
+        stopped.retain(|id| {
+            let started = self.engine.order(id, "start");
+            started.map_err(|error| result = Err(error)).is_err()
+        });
+        files::save(&own_file(STOPPED), &*stopped).and(result)
+    }
+
+    fn mount_point(&self) -> io::Result<&Path> {
+        if let Some(known) = self.mount_point.get() {
+            return Ok(known);
+        }
+        let found = self.engine.mount_point(&self.own_volume)?;
+        let foreign = || io::Error::other("another engine listens at /var/run/docker.sock");
+        let found = found.ok_or_else(foreign)?;
+        Ok(self.mount_point.get_or_init(|| found))
+    }
+}

@@ -1,0 +1,96 @@
+//! Makes a standby copy or a restored snapshot the content of a volume, by renaming its directory.
+//!
+//! **Invariant**: a volume's earlier content is deleted only by a restore that was told to overwrite it.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::{fs, io};
+
+use flotilla_switch_protocol::keeper::{Content, Installation};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+
+use crate::backup::RESTORED;
+use crate::context::Context;
+use crate::host::{clock, files, own_file};
+use crate::replica::store::TREE;
+
+/// The pairing of the last copy that was installed for each volume.
+const INSTALLED: &str = "installed";
+/// The inode of a restored tree, which shows whether it is in its volume already.
+const INODE: &str = "inode.json";
+
+pub(crate) fn install(context: &Context, installation: &Installation) -> io::Result<()> {
+    match &installation.content {
+        Content::Copy(pairing) => install_copy(context, installation, *pairing),
+        Content::Restored { job, overwrite } => {
+            let _claim = context.stages.take([format!("{RESTORED}/{job}")]);
+            let directory = context.host.beside_volumes(RESTORED)?.join(job);
+            install_restored(context, installation, &directory, *overwrite)
+        }
+    }
+}
+
+fn install_copy(context: &Context, installation: &Installation, pairing: u64) -> io::Result<()> {
+    let (Installation { volume, labels, .. }, engine) = (installation, &context.host.engine);
+    let record = own_file(INSTALLED).join(volume);
+    context.store()?.consume(volume, pairing, |copy| {
+        if copy.join(TREE).exists() {
+            let target = files::of_host(engine.ensure_volume(volume, labels)?);
+            if !is_empty(&target) {
+                check_unused(context, volume)?;
+                let name = format!("{volume}.superseded-{}", clock::wall().as_secs());
+                let aside = engine.ensure_volume(&name, &BTreeMap::new())?;
+                fs::rename(&target, files::of_host(aside))?;
+            }
+            fs::rename(copy.join(TREE), &target)?;
+            files::sync_parent(&target)?;
+        }
+        fs::create_dir_all(own_file(INSTALLED))?;
+        files::save(&record, &pairing)
+    })?;
+    match files::load(&record) == Some(pairing) {
+        true => Ok(()),
+        false => Err(io::Error::other("the standby copy is gone")),
+    }
+}
+
+fn install_restored(
+    context: &Context,
+    Installation { volume, labels, .. }: &Installation,
+    directory: &Path,
+    overwrite: bool,
+) -> io::Result<()> {
+    let (tree, record) = (directory.join(TREE), directory.join(INODE));
+    let inode = match files::load(&record) {
+        Some(inode) => inode,
+        None => fs::metadata(&tree)?.ino(),
+    };
+    files::save(&record, &inode)?;
+    let target = files::of_host(context.host.engine.ensure_volume(volume, labels)?);
+    if fs::metadata(&target)?.ino() == inode {
+        return Ok(());
+    }
+    check_unused(context, volume)?;
+    match (is_empty(&target), overwrite) {
+        (true, _) => fs::rename(&tree, &target)?,
+        (false, true) => renameat_with(CWD, &tree, CWD, &target, RenameFlags::EXCHANGE)?,
+        (false, false) => return Err(io::Error::other(format!("volume {volume} is not empty"))),
+    }
+    files::sync_parent(&target)
+}
+
+/// Fails if a container would keep writing to the volume's earlier directory.
+fn check_unused(context: &Context, volume: &str) -> io::Result<()> {
+    match context.host.writers([volume])?.first() {
+        Some(writer) => Err(io::Error::other(format!(
+            "container {} is using volume {volume}: stop it first",
+            writer.name
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn is_empty(directory: &Path) -> bool {
+    fs::read_dir(directory).map_or(true, |mut entries| entries.next().is_none())
+}

@@ -1,0 +1,36 @@
+//! The keeper: the agent that copies a node's volumes to standby nodes and to a restic repository. See
+//! `docs/architecture/volumes.md`.
+//!
+//! ```text
+//! volume ── capture ──▶ stage ──┬── changed blocks ──▶ journal ──▶ standby copy ── install ──▶ volume
+//!                               └── restic ──▶ repository ── restore ──────────────┘
+//! ```
+//!
+//! | module | subject |
+//! | --- | --- |
+//! | `tree` | Directory trees: manifests, scans and differences |
+//! | `host` | The node's engine, cgroups, clock and files |
+//! | `stage`, `capture` | A consistent local copy |
+//! | `link`, `server` | Connections between keepers |
+//! | `replica` | Standby copies and fencing |
+//! | `backup` | The restic repository |
+//! | `jobs`, `install` | Work that the leader requests |
+//! | `agent`, `context` | Startup, and the state that the threads share |
+//!
+//! **Invariant**: the keeper may be killed at any moment. That never damages a volume or its last good copy.
+
+mod agent;
+mod backup;
+mod capture;
+mod context;
+mod host;
+mod install;
+mod jobs;
+mod link;
+mod replica;
+mod server;
+mod stage;
+mod tree;
+
+pub use agent::Keeper;
+pub use backup::{WORKER_COMMAND, run_worker};

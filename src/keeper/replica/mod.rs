@@ -1,0 +1,21 @@
+//! Standby copies.
+//!
+//! | on the volume's node | on the standby | subject |
+//! | --- | --- | --- |
+//! | `rounds` | | when a copy is due |
+//! | `sender` | `receiver`, `store` | a generation: the content of volumes at one moment |
+//! | `fence` | `grants` | the [lease](flotilla_switch_protocol::lease) |
+//!
+//! ```text
+//! sender:   Generation(offers)            for each volume: wants manifest?              changes   age
+//! receiver:                     digests                                    [manifest]                   done
+//! ```
+
+pub(crate) mod fence;
+pub(crate) mod grants;
+pub(crate) mod receiver;
+pub(crate) mod rounds;
+mod sender;
+pub(crate) mod store;
+#[cfg(test)]
+mod tests;

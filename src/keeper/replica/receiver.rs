@@ -1,0 +1,71 @@
+//! Receives a generation on the standby.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::time::Duration;
+
+use super::store::{Offer, Store, Transaction};
+use crate::host::clock;
+use crate::link::Link;
+use crate::tree::frame;
+
+/// After an error, input is discarded for this long. Closing at once would reset the connection, and could lose the
+/// response.
+const LINGER: Duration = Duration::from_millis(200);
+
+/// Handles the rest of a request. `is_expected` returns true if the sender may update a volume under a pairing.
+pub(crate) fn receive(
+    store: &Store,
+    link: &mut Link,
+    offers: &[Offer],
+    is_expected: impl Fn(&str, u64) -> bool,
+) -> io::Result<()> {
+    let check = || match offers
+        .iter()
+        .find(|it| !is_expected(&it.volume, it.pairing))
+    {
+        Some(offer) => Err(io::Error::other(format!(
+            "it does not expect volume {}",
+            offer.volume
+        ))),
+        None => Ok(()),
+    };
+    let result = check().and_then(|()| {
+        let transaction = store.begin(offers, link.socket.try_clone().ok())?;
+        // The copy may have been promoted during the wait for the previous transaction.
+        check()?;
+        transfer(transaction, link)
+    });
+    link.respond(
+        &result
+            .as_ref()
+            .map(drop)
+            .map_err(|it| io::Error::other(it.to_string())),
+    )?;
+    match result {
+        Ok(transaction) => transaction.apply(),
+        Err(error) => {
+            link.set_timeout(LINGER)?;
+            let _ = io::copy(&mut link.take(16 << 20), &mut io::sink());
+            Err(error)
+        }
+    }
+}
+
+fn transfer<'a>(mut transaction: Transaction<'a>, link: &mut Link) -> io::Result<Transaction<'a>> {
+    let digests = transaction.digests();
+    link.respond(&Ok(&digests))?;
+    for number in 0..digests.len() {
+        let wants_manifest: bool = frame::read(link)?;
+        if wants_manifest {
+            let mut manifest = File::open(transaction.manifest(number))?;
+            link.respond(&Ok(manifest.metadata()?.len()))?;
+            io::copy(&mut manifest, link)?;
+            io::Write::flush(link)?;
+        }
+        transaction.receive(number, link)?;
+    }
+    let age: Duration = frame::read(link)?;
+    transaction.commit(clock::wall().saturating_sub(age))?;
+    Ok(transaction)
+}

@@ -1,0 +1,378 @@
+//! The standby copies on a node's disk.
+//!
+//! | path | content |
+//! | --- | --- |
+//! | `copies/VOLUME/tree` | the files |
+//! | `copies/VOLUME/manifest`, `generation.json` | their description; without the second, the copy is incomplete |
+//! | `copies/VOLUME/journal`, `manifest.next` | the changes of the next generation |
+//! | `commits/VOLUME.json` | the generations whose journals are complete, and must be applied |
+//!
+//! **Invariant**: after [`Store::complete_commits`], the volumes of a transaction have either all its changes or none.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, BufReader, BufWriter, Read, Write as _};
+use std::net::{Shutdown, TcpStream};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::context::{Claim, Claims};
+use crate::host::files;
+use crate::tree::manifest::{Digest, Reader, Writer};
+use crate::tree::{IdMap, Space, TreeWriter, delta, remove_all};
+
+pub(crate) const TREE: &str = "tree";
+const MANIFEST: &str = "manifest";
+const NEXT_MANIFEST: &str = "manifest.next";
+const JOURNAL: &str = "journal";
+const GENERATION: &str = "generation.json";
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// A volume in a generation that a keeper begins to send.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Offer {
+    pub(crate) volume: String,
+    pub(crate) pairing: u64,
+    /// See [`crate::host::Volume::identity`].
+    pub(crate) identity: String,
+}
+
+/// The description of a complete copy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Generation {
+    pub(crate) pairing: u64,
+    identity: String,
+    digest: Digest,
+    /// When the volume had this content, since 1970 on this node's clock.
+    pub(crate) taken: Duration,
+}
+
+type Commit = BTreeMap<String, Generation>;
+
+/// The copies of a node.
+pub(crate) struct Store {
+    directory: PathBuf,
+    ids: IdMap,
+    /// Each copy on disk, with its last committed generation.
+    generations: Mutex<BTreeMap<String, Option<Generation>>>,
+    claims: Claims,
+    /// The connections that are sending volumes.
+    senders: Mutex<BTreeMap<String, TcpStream>>,
+}
+
+impl Store {
+    pub(crate) fn open(directory: PathBuf, ids: IdMap) -> Self {
+        let store = Self {
+            directory,
+            ids,
+            generations: Mutex::default(),
+            claims: Claims::default(),
+            senders: Mutex::default(),
+        };
+        for volume in files::names_in(&store.directory.join("copies")) {
+            let generation = files::load(&store.path(&volume).join(GENERATION));
+            store.generations.lock().insert(volume, generation);
+        }
+        store
+            .commits()
+            .for_each(|(_, commit)| store.publish(commit));
+        store
+    }
+
+    pub(crate) fn generations(&self) -> BTreeMap<String, Option<Generation>> {
+        self.generations.lock().clone()
+    }
+
+    /// Begins a transaction. A later user of the volumes closes `sender` instead of waiting for it.
+    pub(crate) fn begin(
+        &self,
+        offers: &[Offer],
+        sender: Option<TcpStream>,
+    ) -> io::Result<Transaction<'_>> {
+        let claim = self.claim(offers.iter().map(|it| &*it.volume))?;
+        let mut parts = Vec::new();
+        for offer in offers {
+            let before = self
+                .generations
+                .lock()
+                .entry(offer.volume.clone())
+                .or_default()
+                .clone();
+            if before
+                .as_ref()
+                .is_some_and(|it| it.pairing == offer.pairing && it.identity != offer.identity)
+            {
+                return Err(io::Error::other(format!(
+                    "volume {0} was created again on its node, so its copy is kept: use it with `flotilla volume \
+                     promote {0}`, or turn the replica off and on again",
+                    offer.volume
+                )));
+            }
+            if let Some(sender) = &sender {
+                let sender = sender.try_clone()?;
+                self.senders.lock().insert(offer.volume.clone(), sender);
+            }
+            parts.push(Part {
+                offer: offer.clone(),
+                before: before.map(|it| it.digest),
+                after: None,
+            });
+        }
+        Ok(Transaction {
+            store: self,
+            parts,
+            space: 0,
+            committed: None,
+            _claim: claim,
+        })
+    }
+
+    /// Runs `work` on the directory of a complete copy, which is gone afterwards. Returns `None` if there is no such copy.
+    pub(crate) fn consume<T>(
+        &self,
+        volume: &str,
+        pairing: u64,
+        work: impl FnOnce(&Path) -> io::Result<T>,
+    ) -> io::Result<Option<T>> {
+        let _claim = self.claim([volume])?;
+        let generation = self.generations.lock().get(volume).cloned().flatten();
+        if generation.is_none_or(|it| it.pairing != pairing) {
+            return Ok(None);
+        }
+        let result = work(&self.path(volume))?;
+        self.delete(volume).map(|()| Some(result))
+    }
+
+    /// Deletes a copy if `is_wanted` still returns true once nothing else uses it.
+    pub(crate) fn discard(&self, volume: &str, is_wanted: impl Fn() -> bool) -> io::Result<()> {
+        if !self.generations.lock().contains_key(volume) {
+            return Ok(());
+        }
+        let _claim = self.claim([volume])?;
+        match is_wanted() {
+            true => self.delete(volume),
+            false => Ok(()),
+        }
+    }
+
+    /// Applies the commits that an interrupted or failed transaction has left.
+    pub(crate) fn complete_commits(&self) -> io::Result<()> {
+        for (file, commit) in self.commits() {
+            let _claim = self.claims.take(commit.keys().cloned());
+            if files::load(&file).as_ref() == Some(&commit) {
+                self.apply(&file, &commit)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes copies for exclusive use, with all committed changes applied.
+    fn claim<'a>(&self, volumes: impl IntoIterator<Item = &'a str>) -> io::Result<Claim<'_>> {
+        let volumes: Vec<_> = volumes.into_iter().map(str::to_owned).collect();
+        loop {
+            for sender in volumes
+                .iter()
+                .filter_map(|it| self.senders.lock().remove(it))
+            {
+                // It may be closed already.
+                let _ = sender.shutdown(Shutdown::Both);
+            }
+            let claim = self.claims.take(volumes.iter().cloned());
+            let mut commits = self.commits();
+            if !commits.any(|(_, commit)| volumes.iter().any(|it| commit.contains_key(it))) {
+                return Ok(claim);
+            }
+            drop(claim);
+            self.complete_commits()?;
+        }
+    }
+
+    fn commits(&self) -> impl Iterator<Item = (PathBuf, Commit)> {
+        let directory = self.directory.join("commits");
+        let names = files::names_in(&directory).into_iter();
+        names
+            .filter(|it| it.ends_with(".json"))
+            .filter_map(move |name| {
+                let file = directory.join(name);
+                files::load(&file).map(|commit| (file, commit))
+            })
+    }
+
+    fn apply(&self, file: &Path, commit: &Commit) -> io::Result<()> {
+        for (volume, generation) in commit {
+            let path = self.path(volume);
+            if path.join(JOURNAL).exists() {
+                let journal = File::open(path.join(JOURNAL))?;
+                let mut journal = BufReader::with_capacity(BUFFER_BYTES, journal);
+                delta::replay(
+                    &mut journal,
+                    &mut TreeWriter::open(&path.join(TREE), self.ids)?,
+                )?;
+                files::sync_file_system(&path)?;
+                fs::remove_file(path.join(JOURNAL))?;
+            }
+            if path.join(NEXT_MANIFEST).exists() {
+                fs::rename(path.join(NEXT_MANIFEST), path.join(MANIFEST))?;
+            }
+            files::save(&path.join(GENERATION), generation)?;
+        }
+        fs::remove_file(file)?;
+        files::sync_parent(file)
+    }
+
+    fn publish(&self, commit: Commit) {
+        let generations = commit.into_iter().map(|(volume, it)| (volume, Some(it)));
+        self.generations.lock().extend(generations);
+    }
+
+    fn delete(&self, volume: &str) -> io::Result<()> {
+        let path = self.path(volume);
+        if path.exists() {
+            remove_all(&path.join(GENERATION))?;
+            files::sync_parent(&path.join(GENERATION))?;
+            self.generations.lock().insert(volume.to_owned(), None);
+            remove_all(&path)?;
+        }
+        self.generations.lock().remove(volume);
+        Ok(())
+    }
+
+    fn path(&self, volume: &str) -> PathBuf {
+        self.directory.join("copies").join(volume)
+    }
+}
+
+/// The arrival of one generation. Dropping it before its commit leaves the copies as they were.
+pub(crate) struct Transaction<'a> {
+    store: &'a Store,
+    parts: Vec<Part>,
+    /// The most disk space that applying the journals may take.
+    space: u64,
+    committed: Option<(PathBuf, Commit)>,
+    _claim: Claim<'a>,
+}
+
+struct Part {
+    offer: Offer,
+    before: Option<Digest>,
+    after: Option<Digest>,
+}
+
+impl Transaction<'_> {
+    /// Returns the digests of the copies, in the order of the offers.
+    pub(crate) fn digests(&self) -> Vec<Option<Digest>> {
+        self.parts.iter().map(|it| it.before).collect()
+    }
+
+    pub(crate) fn manifest(&self, number: usize) -> PathBuf {
+        self.store
+            .path(&self.parts[number].offer.volume)
+            .join(MANIFEST)
+    }
+
+    /// Receives the changes of one volume. A first copy needs no journal, since there is nothing to damage.
+    pub(crate) fn receive(&mut self, number: usize, input: &mut impl Read) -> io::Result<()> {
+        let part = &mut self.parts[number];
+        let path = self.store.path(&part.offer.volume);
+        if part.before.is_none() {
+            remove_all(&path)?;
+            fs::create_dir_all(path.join(TREE))?;
+        }
+        let (new, mut space) = (
+            Writer::create(&path.join(NEXT_MANIFEST))?,
+            Space::of(&path)?,
+        );
+        let digest = if part.before.is_none() {
+            let mut tree = TreeWriter::open(&path.join(TREE), self.store.ids)?;
+            delta::receive(Reader::default(), new, input, |change, data| {
+                space.spend(change.space())?;
+                change.apply(data, &mut tree)
+            })?
+        } else {
+            let mut journal =
+                BufWriter::with_capacity(BUFFER_BYTES, File::create(path.join(JOURNAL))?);
+            let base = Reader::open(&path.join(MANIFEST))?;
+            let digest = delta::receive(base, new, input, |change, data| {
+                self.space += change.space();
+                if !data.is_empty() {
+                    space.spend(change.space())?;
+                }
+                change.write(data, &mut journal)
+            })?;
+            journal.flush()?;
+            digest
+        };
+        part.after = Some(digest);
+        Ok(())
+    }
+
+    /// Makes the generation durable. Its content is from the time `taken`.
+    pub(crate) fn commit(&mut self, taken: Duration) -> io::Result<()> {
+        let (store, mut commit) = (self.store, Commit::new());
+        for Part {
+            offer,
+            before,
+            after,
+        } in &self.parts
+        {
+            let path = store.path(&offer.volume);
+            match before {
+                _ if before == after => discard_changes(&path)?,
+                None => files::sync_file_system(&path)?,
+                Some(_) => {
+                    Space::of(&path)?.require(self.space)?;
+                    File::open(path.join(JOURNAL))?.sync_all()?;
+                    File::open(path.join(NEXT_MANIFEST))?.sync_all()?;
+                }
+            }
+            files::sync_parent(&path.join(JOURNAL))?;
+            let generation = Generation {
+                pairing: offer.pairing,
+                identity: offer.identity.clone(),
+                digest: after.ok_or(io::ErrorKind::UnexpectedEof)?,
+                taken,
+            };
+            commit.insert(offer.volume.clone(), generation);
+        }
+        let first = commit.keys().next().ok_or(io::ErrorKind::InvalidInput)?;
+        let file = store.directory.join(format!("commits/{first}.json"));
+        fs::create_dir_all(store.directory.join("commits"))?;
+        files::sync_parent(&store.directory.join("commits"))?;
+        let saved = files::save(&file, &commit);
+        // Even after an error, the file may exist. The journals must then stay.
+        if file.exists() {
+            store.publish(commit.clone());
+            self.committed = Some((file, commit));
+        }
+        saved
+    }
+
+    /// Applies the committed generation to the copies.
+    pub(crate) fn apply(self) -> io::Result<()> {
+        let committed = self.committed.as_ref();
+        committed.map_or(Ok(()), |(file, commit)| self.store.apply(file, commit))
+    }
+}
+
+impl Drop for Transaction<'_> {
+    fn drop(&mut self) {
+        for Part { offer, before, .. } in &self.parts {
+            self.store.senders.lock().remove(&offer.volume);
+            let path = self.store.path(&offer.volume);
+            // This only frees space. The next transaction starts afresh anyway.
+            let _ = match (&self.committed, before) {
+                (Some(_), _) => Ok(()),
+                (None, Some(_)) => discard_changes(&path),
+                (None, None) => remove_all(&path),
+            };
+        }
+    }
+}
+
+fn discard_changes(path: &Path) -> io::Result<()> {
+    remove_all(&path.join(JOURNAL))?;
+    remove_all(&path.join(NEXT_MANIFEST))
+}

@@ -1,0 +1,132 @@
+//! Sends random trees to a store, with broken streams and crashes.
+
+use std::fs;
+use std::io::Read as _;
+use std::net::TcpListener;
+use std::path::Path;
+use std::time::Duration;
+
+use proptest::prelude::*;
+
+use super::store::{Offer, Store, TREE};
+use crate::tree::manifest::Reader;
+use crate::tree::tests::{Fixture, describe, rounds};
+use crate::tree::{BLOCK_BYTES, IdMap, Tree, TreeWriter, delta};
+
+fn offer(identity: &str) -> [Offer; 1] {
+    [Offer {
+        volume: "data".to_owned(),
+        pairing: 1,
+        identity: identity.to_owned(),
+    }]
+}
+
+fn open(directory: &Path) -> Store {
+    let store = Store::open(directory.to_owned(), IdMap::default());
+    store.complete_commits().unwrap();
+    store
+}
+
+/// Returns the changes from the copy in `standby` to the volume.
+fn changes(fixture: &mut Fixture, standby: &Path) -> Vec<u8> {
+    fixture.capture();
+    let base = Reader::open(&standby.join("copies/data/manifest")).unwrap_or_default();
+    let (stage, mut bytes) = (&fixture.stage, Vec::new());
+    let manifests = (base, Reader::open(&stage.manifest()).unwrap());
+    let content = (Tree::open(&stage.tree()).unwrap(), stage.digest());
+    delta::send(manifests, content, &mut bytes).unwrap();
+    bytes
+}
+
+fn deliver(store: &Store, mut bytes: &[u8]) -> std::io::Result<()> {
+    let mut transaction = store.begin(&offer("first"), None)?;
+    transaction.receive(0, &mut bytes)?;
+    transaction.commit(Duration::ZERO)?;
+    transaction.apply()
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn a_generation_arrives_whole_or_not_at_all(rounds in rounds(), cut: prop::sample::Index) {
+        let mut fixture = Fixture::new();
+        let standby = fixture.directory.path().join("standby");
+        let copy = standby.join("copies/data").join(TREE);
+        deliver(&open(&standby), &changes(&mut fixture, &standby)).unwrap();
+        for edits in rounds {
+            let before = describe(&copy);
+            edits.iter().for_each(|it| it.apply(&fixture.volume));
+            let bytes = changes(&mut fixture, &standby);
+            let cut = cut.index(bytes.len());
+            let mut flipped = bytes.clone();
+            flipped[cut] ^= 0x10;
+            for broken in [&bytes[..cut], &flipped] {
+                prop_assert!(deliver(&open(&standby), broken).is_err());
+                prop_assert_eq!(&describe(&copy), &before);
+            }
+
+            // The standby crashes after the commit, in the middle of applying the journal.
+            let store = open(&standby);
+            let mut transaction = store.begin(&offer("first"), None).unwrap();
+            transaction.receive(0, &mut &bytes[..]).unwrap();
+            transaction.commit(Duration::ZERO).unwrap();
+            drop(transaction);
+            let mut tree = TreeWriter::open(&copy, IdMap::default()).unwrap();
+            prop_assert!(delta::replay(&mut &bytes[..cut], &mut tree).is_err());
+            open(&standby);
+            prop_assert_eq!(describe(&copy), describe(&fixture.volume));
+        }
+    }
+}
+
+#[test]
+fn only_changed_blocks_are_sent() {
+    let mut fixture = Fixture::new();
+    let (standby, file) = (
+        fixture.directory.path().join("standby"),
+        fixture.volume.join("table"),
+    );
+    let mut content = vec![1; 40 * BLOCK_BYTES];
+    fs::write(&file, &content).unwrap();
+    deliver(&open(&standby), &changes(&mut fixture, &standby)).unwrap();
+    assert!(changes(&mut fixture, &standby).len() < 32);
+    content[7 * BLOCK_BYTES] = 2;
+    fs::write(&file, &content).unwrap();
+    let sent = changes(&mut fixture, &standby).len();
+    assert!((BLOCK_BYTES..BLOCK_BYTES + 200).contains(&sent), "{sent}");
+}
+
+#[test]
+fn a_recreated_volume_does_not_replace_the_copy() {
+    let mut fixture = Fixture::new();
+    let standby = fixture.directory.path().join("standby");
+    let store = open(&standby);
+    deliver(&store, &changes(&mut fixture, &standby)).unwrap();
+    let refused = store.begin(&offer("second"), None).err().unwrap();
+    assert!(
+        refused.to_string().contains("was created again"),
+        "{refused}"
+    );
+    assert!(store.consume("data", 2, |_| Ok(())).unwrap().is_none());
+    assert!(store.consume("data", 1, |_| Ok(())).unwrap().is_some());
+    assert!(open(&standby).generations().is_empty());
+}
+
+#[test]
+fn a_promotion_does_not_wait_for_a_silent_sender() {
+    let directory = tempfile::tempdir().unwrap();
+    let (store, listener) = (
+        open(directory.path()),
+        TcpListener::bind("127.0.0.1:0").unwrap(),
+    );
+    let mut socket = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let transaction = store
+        .begin(&offer("first"), socket.try_clone().ok())
+        .unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| store.consume("data", 1, |_| Ok(())).unwrap());
+        assert_eq!(socket.read(&mut [0]).unwrap(), 0);
+        drop(transaction);
+    });
+}

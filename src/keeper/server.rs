@@ -1,0 +1,101 @@
+//! Serves other keepers.
+//!
+//! **Invariant**: each request is checked against the current configuration, so a removed node loses its access at once.
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use flotilla_switch_protocol::keeper::{Configuration, PORT, Standby};
+
+use crate::backup::remote;
+use crate::context::{Context, spawn};
+use crate::link::{Link, Request};
+use crate::replica::receiver;
+use crate::tree::frame;
+
+/// The limit for connections whose keys are not known yet.
+const MAX_HANDSHAKES: usize = 64;
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Accepts connections for ever.
+pub(crate) fn run(context: &Arc<Context>) {
+    let addresses = [
+        SocketAddr::from((Ipv6Addr::UNSPECIFIED, PORT)),
+        SocketAddr::from((Ipv4Addr::UNSPECIFIED, PORT)),
+    ];
+    let listener = loop {
+        match TcpListener::bind(&addresses[..]) {
+            Ok(listener) => break listener,
+            Err(error) => {
+                *context.problem.lock() = Some(format!("cannot use TCP port {PORT}: {error}"));
+                thread::sleep(RETRY_DELAY);
+            }
+        }
+    };
+    *context.problem.lock() = None;
+    let handshakes = Arc::new(());
+    for socket in listener.incoming() {
+        match socket {
+            Ok(socket) if Arc::strong_count(&handshakes) <= MAX_HANDSHAKES => {
+                let permit = Arc::clone(&handshakes);
+                // The other keeper reports a failure.
+                let _ = spawn(context, move |context| drop(serve(context, socket, permit)));
+            }
+            Ok(_) => {}
+            Err(_) => thread::sleep(RETRY_DELAY),
+        }
+    }
+}
+
+fn serve(context: &Context, socket: TcpStream, permit: Arc<()>) -> io::Result<()> {
+    let mut link = Link::accept(&context.identity, socket)?;
+    drop(permit);
+    let key = link.key;
+    let sender = |configuration: &Configuration| {
+        let mut peers = configuration.peers.iter();
+        let found = peers.find(|(_, peer)| peer.key == key);
+        let unknown = || io::Error::from(io::ErrorKind::PermissionDenied);
+        found.map(|(node, _)| node.clone()).ok_or_else(unknown)
+    };
+    sender(&context.configuration())?;
+    loop {
+        let request = frame::read(&mut link)?;
+        let node = sender(&context.configuration())?;
+        match request {
+            Request::Leases(leases) => {
+                let grant = |(volume, pairing, epoch): &(String, u64, Option<u64>)| {
+                    context
+                        .grants
+                        .request(context, &node, volume, *pairing, *epoch)
+                };
+                link.respond(&Ok(leases.iter().map(grant).collect::<Vec<_>>()))?;
+            }
+            Request::Generation(offers) => {
+                let is_expected = |volume: &str, pairing| {
+                    let configuration = context.configuration();
+                    standby_of(&configuration, &node, volume, pairing)
+                        .is_some_and(|it| it.seal.is_none())
+                };
+                return receiver::receive(context.store()?, &mut link, &offers, is_expected);
+            }
+            Request::Storage(operation) => {
+                let directory = context.configuration().served_directory.clone();
+                remote::serve(&mut link, operation, directory)?;
+            }
+        }
+    }
+}
+
+/// Returns the configuration of a standby copy, if `node` is its primary under this pairing.
+pub(crate) fn standby_of<'a>(
+    configuration: &'a Configuration,
+    node: &str,
+    volume: &str,
+    pairing: u64,
+) -> Option<&'a Standby> {
+    let standby = configuration.standbys.get(volume);
+    standby.filter(|it| it.primary == node && it.pairing == pairing)
+}

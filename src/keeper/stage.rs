@@ -1,0 +1,129 @@
+//! A stage: a local copy of a volume, which stays unchanged while it is sent.
+//!
+//! Nothing in it is flushed to disk, which keeps pauses short. It is therefore rebuilt after a reboot.
+//!
+//! **Invariant**: a stage that has its marker matches its manifest.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::tree::manifest::{Digest, Reader, Writer};
+use crate::tree::scan::{self, Findings, Pass};
+use crate::tree::{IdMap, Space, Tree, TreeWriter, remove_all};
+
+const MARKER: &str = "valid";
+const MANIFEST: &str = "manifest";
+const NEXT_MANIFEST: &str = "manifest.next";
+const TREE: &str = "tree";
+
+/// The stage of one volume.
+pub(crate) struct Stage {
+    directory: PathBuf,
+    /// The volume's directory.
+    source: PathBuf,
+    ids: IdMap,
+    marker: String,
+    can_clone: bool,
+    findings: Findings,
+}
+
+impl Stage {
+    /// Opens the stage in a directory. It is emptied unless it was left with the same `marker`.
+    pub(crate) fn open(
+        directory: PathBuf,
+        (source, ids): (PathBuf, IdMap),
+        marker: String,
+    ) -> io::Result<Self> {
+        let found = fs::read_to_string(directory.join(MARKER)).ok();
+        if found.as_ref() != Some(&marker) || !directory.join(MANIFEST).exists() {
+            remove_all(&directory)?;
+            fs::create_dir_all(directory.join(TREE))?;
+            Writer::create(&directory.join(MANIFEST))?.finish()?;
+            fs::write(directory.join(MARKER), &marker)?;
+        }
+        Ok(Self {
+            can_clone: has_reflinks(&directory)?,
+            directory,
+            source,
+            ids,
+            marker,
+            findings: Findings::default(),
+        })
+    }
+
+    /// Makes one pass over the volume. A failure deletes the stage, which frees its space.
+    pub(crate) fn update(&mut self, is_paused: bool) -> io::Result<Findings> {
+        fs::remove_file(self.directory.join(MARKER))?;
+        let result = self.pass(is_paused).and_then(|findings| {
+            self.replace_manifest()?;
+            fs::write(self.directory.join(MARKER), &self.marker)?;
+            Ok(findings)
+        });
+        self.findings = result.inspect_err(|_| self.discard())?;
+        Ok(self.findings)
+    }
+
+    /// Completes the manifest after the last pass.
+    pub(crate) fn seal(&mut self) -> io::Result<()> {
+        if std::mem::take(&mut self.findings.has_clones) {
+            let (old, new) = self.manifests()?;
+            self.findings.digest = scan::hash_clones(old, new, Tree::open(&self.tree())?)?;
+            self.replace_manifest()?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn discard(&self) {
+        // Without its marker, the rest is deleted at the next use.
+        let _ = fs::remove_file(self.directory.join(MARKER));
+        let _ = remove_all(&self.directory);
+    }
+
+    pub(crate) const fn digest(&self) -> Digest {
+        self.findings.digest
+    }
+
+    pub(crate) fn tree(&self) -> PathBuf {
+        self.directory.join(TREE)
+    }
+
+    pub(crate) fn manifest(&self) -> PathBuf {
+        self.directory.join(MANIFEST)
+    }
+
+    /// Returns the path of a file that lasts as long as the stage.
+    pub(crate) fn file(&self, name: &str) -> PathBuf {
+        self.directory.join(name)
+    }
+
+    fn pass(&self, is_paused: bool) -> io::Result<Findings> {
+        let (old, new) = self.manifests()?;
+        let pass = Pass {
+            old,
+            new,
+            copy: TreeWriter::open(&self.tree(), IdMap::default())?,
+            space: Space::of(&self.directory)?,
+            ids: self.ids,
+            can_clone: self.can_clone,
+            is_paused,
+        };
+        pass.run(&Tree::open(&self.source)?)
+    }
+
+    fn manifests(&self) -> io::Result<(Reader, Writer)> {
+        let next = Writer::create(&self.file(NEXT_MANIFEST))?;
+        Ok((Reader::open(&self.manifest())?, next))
+    }
+
+    fn replace_manifest(&self) -> io::Result<()> {
+        // ext4 flushes a file that is renamed over another one.
+        fs::remove_file(self.manifest())?;
+        fs::rename(self.file(NEXT_MANIFEST), self.manifest()).inspect_err(|_| self.discard())
+    }
+}
+
+fn has_reflinks(directory: &Path) -> io::Result<bool> {
+    let clone = File::create(directory.join("clone"))?;
+    Ok(rustix::fs::ioctl_ficlone(clone, File::open(directory.join(MARKER))?).is_ok())
+}

@@ -1,0 +1,198 @@
+//! The difference between two manifests, as a stream of changes with their data. A journal is such a stream in a file.
+//!
+//! **Invariant**: [`receive`] succeeds only if the changes turn the receiver's tree into exactly the sender's.
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::unix::fs::FileExt as _;
+
+use serde::{Deserialize, Serialize};
+
+use super::frame::{self, invalid};
+use super::manifest::{Digest, Reader, Source, Writer};
+use super::scan::ENTRY_BYTES;
+use super::{BLOCK_BYTES, Block, Entry, Kind, Tree, TreePath, TreeWriter, length_of};
+
+/// A change. Standby nodes store these, so their layout must not change.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Change {
+    Remove(TreePath),
+    Put {
+        entry: Entry,
+        is_new: bool,
+    },
+    /// A block of the last file. This many bytes of data follow.
+    Write(Block, u32),
+    /// A block of the last file that is now zeros.
+    Punch(u64),
+    /// The digest of the resulting manifest.
+    End(Digest),
+}
+
+impl Change {
+    pub(crate) fn write(&self, data: &[u8], to: &mut impl Write) -> io::Result<()> {
+        frame::write(to, self)?;
+        to.write_all(data)
+    }
+
+    /// Returns the most disk space that it may take.
+    pub(crate) fn space(&self) -> u64 {
+        match self {
+            Self::Put { .. } => ENTRY_BYTES,
+            Self::Write(_, length) => u64::from(*length),
+            Self::Remove(_) | Self::Punch(_) | Self::End(_) => 0,
+        }
+    }
+
+    pub(crate) fn apply(&self, data: &[u8], to: &mut TreeWriter) -> io::Result<()> {
+        match self {
+            Self::Remove(path) => to.remove(path),
+            Self::Put { entry, is_new } => to.put(entry, *is_new),
+            Self::Write(block, _) => to.write(block.index, data),
+            Self::Punch(index) => to.punch(*index),
+            Self::End(_) => to.close(),
+        }
+    }
+
+    /// Reads a change, and its data into `data`.
+    fn read(from: &mut impl Read, data: &mut Vec<u8>) -> io::Result<Self> {
+        let change = frame::read(from)?;
+        let Self::Write(block, length) = change else {
+            data.clear();
+            return Ok(change);
+        };
+        data.resize((length as usize).min(BLOCK_BYTES), 0);
+        from.read_exact(data)?;
+        match data.len() == length as usize && Block::of(block.index, data) == Some(block) {
+            true => Ok(change),
+            false => Err(invalid("a block does not match its hash")),
+        }
+    }
+}
+
+/// Writes the changes from `base` to `current`, which describes `tree` and has this digest.
+pub(crate) fn send(
+    (mut base, mut current): (Reader, Reader),
+    (mut tree, digest): (Tree, Digest),
+    to: &mut impl Write,
+) -> io::Result<()> {
+    let mut buffer = vec![0; BLOCK_BYTES];
+    loop {
+        let next = current.entry_if(|_| true)?.map(|(entry, _)| entry);
+        let is_gone = |old: &Entry| next.as_ref().is_none_or(|next| old.path < next.path);
+        while let Some((old, _)) = base.entry_if(is_gone)? {
+            Change::Remove(old.path).write(&[], to)?;
+        }
+        let Some(entry) = next else {
+            return Change::End(digest).write(&[], to);
+        };
+        let old = base.entry_if(|old| old.path == entry.path)?;
+        let old = old.filter(|(old, _)| old.kind.can_become(&entry.kind));
+        let mut put = Some(Change::Put {
+            entry: entry.clone(),
+            is_new: old.is_none(),
+        });
+        // An entry is sent only if it differs, or before its first changed block.
+        let mut emit = |change: Option<Change>, data: &[u8]| {
+            put.take().map_or(Ok(()), |put| put.write(&[], to))?;
+            change.map_or(Ok(()), |change| change.write(data, to))
+        };
+        if old.is_none_or(|(old, _)| old != entry) {
+            emit(None, &[])?;
+        }
+        let Kind::File { size } = entry.kind else {
+            continue;
+        };
+        let mut file: Option<File> = None;
+        while let Some(block) = current.block_if(|_| true)? {
+            while let Some(old) = base.block_if(|index| index < block.index)? {
+                emit(Some(Change::Punch(old.index)), &[])?;
+            }
+            if base.block_if(|index| index == block.index)? != Some(block) {
+                let open = file.take().map_or_else(|| tree.read(&entry.path), Ok)?;
+                let data = &mut buffer[..length_of(block.index, size)];
+                let offset = super::offset_of(block.index);
+                file.insert(open).read_exact_at(data, offset)?;
+                if Block::of(block.index, data) != Some(block) {
+                    return Err(invalid(format!("the staged {} is damaged", entry.path)));
+                }
+                emit(Some(Change::Write(block, data.len() as u32)), data)?;
+            }
+        }
+        while let Some(old) = base.block_if(|_| true)? {
+            emit(Some(Change::Punch(old.index)), &[])?;
+        }
+    }
+}
+
+/// Reads the changes to `base`, passes each to `each`, and writes the resulting manifest. Returns its digest.
+pub(crate) fn receive(
+    mut base: Reader,
+    mut new: Writer,
+    from: &mut impl Read,
+    mut each: impl FnMut(&Change, &[u8]) -> io::Result<()>,
+) -> io::Result<Digest> {
+    let mut data = Vec::new();
+    // True while the next blocks of `base` belong to the last entry of `new`.
+    let mut has_blocks = false;
+    loop {
+        let change = Change::read(from, &mut data)?;
+        let path = match &change {
+            Change::Write(Block { index, .. }, _) | Change::Punch(index) => {
+                if has_blocks {
+                    new.copy_blocks(&mut base, *index)?;
+                    base.block_if(|old| old == *index)?;
+                }
+                if let Change::Write(block, _) = change {
+                    new.block(block)?;
+                }
+                each(&change, &data)?;
+                continue;
+            }
+            Change::Remove(path)
+            | Change::Put {
+                entry: Entry { path, .. },
+                ..
+            } => Some(path),
+            Change::End(_) => None,
+        };
+        if std::mem::take(&mut has_blocks) {
+            new.copy_blocks(&mut base, u64::MAX)?;
+        }
+        while let Some((old, _)) = base.entry_if(|old| path.is_none_or(|it| old.path < *it))? {
+            new.entry(&old, Source::default())?;
+            new.copy_blocks(&mut base, u64::MAX)?;
+        }
+        let old = base.entry_if(|old| Some(&old.path) == path)?;
+        match &change {
+            Change::Put { entry, is_new } => {
+                let fits = old.is_some_and(|(old, _)| old.kind.can_become(&entry.kind));
+                if !entry.path.is_valid() || !(*is_new || fits) {
+                    return Err(invalid(format!("invalid change of {}", entry.path)));
+                }
+                has_blocks = !is_new;
+                new.entry(entry, Source::default())?;
+            }
+            Change::End(expected) => {
+                return match new.finish()? == *expected {
+                    true => each(&change, &[]).map(|()| *expected),
+                    false => Err(invalid("the changes do not fit the standby copy")),
+                };
+            }
+            Change::Remove(_) | Change::Write(..) | Change::Punch(_) => {}
+        }
+        each(&change, &[])?;
+    }
+}
+
+/// Applies a journal.
+pub(crate) fn replay(journal: &mut impl Read, tree: &mut TreeWriter) -> io::Result<()> {
+    let mut data = Vec::new();
+    loop {
+        let change = Change::read(journal, &mut data)?;
+        change.apply(&data, tree)?;
+        if matches!(change, Change::End(_)) {
+            return Ok(());
+        }
+    }
+}

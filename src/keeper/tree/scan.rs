@@ -1,0 +1,348 @@
+//! One pass over a volume, which brings a copy and its manifest up to date.
+//!
+//! A file is read only if its change time differs from the last pass. Three kinds of writes leave that time unchanged:
+//!
+//! | write | remedy |
+//! | --- | --- |
+//! | in the same clock tick as the previous one | a recent time is not trusted |
+//! | through a memory map, to a page that is already dirty | the file is flushed before it is read |
+//! | still in progress | seeking to the data waits for it |
+//!
+//! **Invariant**: if a pass finds no change, the copy equals the volume at the start of that pass.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd as _, BorrowedFd};
+use std::os::unix::fs::FileExt as _;
+use std::time::Duration;
+
+use rustix::fs::{self, AtFlags, FileType, OFlags, SeekFrom, Stat};
+use rustix::io::Errno;
+
+use super::directory::{names, open};
+use super::manifest::{Digest, Reader, Source, Stamp, Writer};
+use super::{
+    Attributes, BLOCK_BYTES, Block, Entry, IdMap, Kind, Space, Tree, TreePath, TreeWriter,
+    length_of, offset_of,
+};
+use crate::host::clock;
+
+/// How old a change time must be to be trusted. The kernel's clock ticks at least every 10 ms.
+pub(crate) const SETTLING_TIME: Duration = Duration::from_millis(50);
+/// The same for file systems that store whole seconds.
+const COARSE_SETTLING_TIME: Duration = Duration::from_secs(2);
+/// Each level holds a file descriptor.
+const MAX_DEPTH: usize = 500;
+/// The magic number of tmpfs, which never flushes pages, and so misses writes through memory maps.
+const TMPFS: fs::FsWord = 0x0102_1994;
+/// The space that is accounted for a new entry.
+pub(super) const ENTRY_BYTES: u64 = 4096;
+
+/// The input and output of a pass.
+pub(crate) struct Pass {
+    /// The manifest of the copy so far.
+    pub(crate) old: Reader,
+    pub(crate) new: Writer,
+    pub(crate) copy: TreeWriter,
+    pub(crate) space: Space,
+    /// The mapping of the volume's owners.
+    pub(crate) ids: IdMap,
+    /// The file system has reflinks.
+    pub(crate) can_clone: bool,
+    /// The writers are paused, so there is no time to flush files. The next pass reads those files again.
+    pub(crate) is_paused: bool,
+}
+
+/// The result of a pass.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Findings {
+    /// The number of entries that may have changed.
+    pub(crate) changes: u64,
+    /// The time spent on flushing, which a paused pass saves.
+    pub(crate) flushing: Duration,
+    /// Some files are listed without their blocks. See [`hash_clones`].
+    pub(crate) has_clones: bool,
+    pub(crate) digest: Digest,
+}
+
+struct Scan {
+    pass: Pass,
+    findings: Findings,
+    is_in_memory: bool,
+    /// The first path of each file with several names, by device and inode.
+    links: BTreeMap<(u64, u64), TreePath>,
+    buffer: Vec<u8>,
+}
+
+impl Pass {
+    pub(crate) fn run(self, volume: &Tree) -> io::Result<Findings> {
+        let mut scan = Scan {
+            pass: self,
+            findings: Findings::default(),
+            is_in_memory: fs::fstatfs(volume.root())?.f_type == TMPFS,
+            links: BTreeMap::new(),
+            buffer: vec![0; BLOCK_BYTES],
+        };
+        scan.visit(volume.root(), b".", TreePath::default(), 0)?;
+        scan.remove_while(|_| true)?;
+        scan.pass.copy.close()?;
+        scan.findings.digest = scan.pass.new.finish()?;
+        Ok(scan.findings)
+    }
+}
+
+impl Scan {
+    fn visit(
+        &mut self,
+        at: BorrowedFd<'_>,
+        name: &[u8],
+        path: TreePath,
+        depth: usize,
+    ) -> io::Result<()> {
+        self.remove_while(|old| *old < path)?;
+        let with_path = |error: io::Error| match error.kind() {
+            io::ErrorKind::StorageFull => error,
+            kind => io::Error::new(kind, format!("{path}: {error}")),
+        };
+        let Some(directory) = self.update(at, name, &path).map_err(with_path)? else {
+            return Ok(());
+        };
+        if depth == MAX_DEPTH {
+            let why = format!("directories are nested more than {MAX_DEPTH} deep");
+            return Err(io::Error::other(why));
+        }
+        for name in names(directory.as_fd()).map_err(with_path)? {
+            let name = name.to_bytes();
+            self.visit(directory.as_fd(), name, path.join(name), depth + 1)?;
+        }
+        Ok(())
+    }
+
+    fn remove_while(&mut self, is_gone: impl Fn(&TreePath) -> bool) -> io::Result<()> {
+        while let Some((old, _)) = self.pass.old.entry_if(|it| is_gone(&it.path))? {
+            self.findings.changes += 1;
+            self.pass.copy.remove(&old.path)?;
+        }
+        Ok(())
+    }
+
+    /// Updates one entry. Returns it if it is a directory.
+    fn update(
+        &mut self,
+        at: BorrowedFd<'_>,
+        name: &[u8],
+        path: &TreePath,
+    ) -> io::Result<Option<File>> {
+        let now = clock::wall();
+        let Some((stat, kind)) = self.examine(at, name, path)? else {
+            self.findings.changes += 1;
+            return Ok(None);
+        };
+        let old = self.pass.old.entry_if(|it| it.path == *path)?;
+        let same = old
+            .as_ref()
+            .filter(|(old, source)| source.stamp == Some(stamp(&stat)) && old.kind == kind);
+        let needs_file = match kind {
+            Kind::Directory => true,
+            Kind::File { .. } => same.is_none(),
+            _ => false,
+        };
+        let file = match needs_file.then(|| reopen(at, name, &stat)).transpose()? {
+            Some(None) => {
+                self.findings.changes += 1;
+                self.links.retain(|_, first| first != path);
+                return self.pass.copy.remove(path).map(|()| None);
+            }
+            opened => opened.flatten(),
+        };
+        let is_directory = kind == Kind::Directory;
+        if let Some((entry, source)) = same {
+            self.findings.has_clones |= source.is_unhashed;
+            self.pass.new.entry(entry, *source)?;
+            self.pass.new.copy_blocks(&mut self.pass.old, u64::MAX)?;
+        } else {
+            self.findings.changes += 1;
+            let attributes = match kind {
+                Kind::HardLink(_) => Attributes::default(),
+                _ => Attributes::read(&stat, file.as_ref().map(File::as_fd), self.pass.ids)?,
+            };
+            let entry = Entry {
+                path: path.clone(),
+                kind,
+                attributes,
+            };
+            let stamp = Some(stamp(&stat)).filter(|it| has_settled(*it, now));
+            self.copy(&entry, old, file.as_ref(), stamp)?;
+        }
+        Ok(file.filter(|_| is_directory))
+    }
+
+    /// Returns `None` if the entry has just been removed or replaced.
+    fn examine(
+        &mut self,
+        at: BorrowedFd<'_>,
+        name: &[u8],
+        path: &TreePath,
+    ) -> io::Result<Option<(Stat, Kind)>> {
+        let Some(stat) = unless_gone(fs::statat(at, name, AtFlags::SYMLINK_NOFOLLOW))? else {
+            return Ok(None);
+        };
+        let file = Kind::File {
+            size: stat.st_size as u64,
+        };
+        let kind = match FileType::from_raw_mode(stat.st_mode) {
+            FileType::Directory => Some(Kind::Directory),
+            FileType::RegularFile if stat.st_nlink > 1 => {
+                let inode = self.links.entry((stat.st_dev, stat.st_ino));
+                match inode.or_insert_with(|| path.clone()) {
+                    first if first == path => Some(file),
+                    first => Some(Kind::HardLink(first.clone())),
+                }
+            }
+            FileType::RegularFile => Some(file),
+            FileType::Symlink => unless_gone(fs::readlinkat(at, name, Vec::new()))?
+                .map(|target| Kind::Symlink(target.into_bytes())),
+            other => Some(Kind::Special {
+                file_type: other.as_raw_mode(),
+                device: stat.st_rdev,
+            }),
+        };
+        Ok(kind.map(|kind| (stat, kind)))
+    }
+
+    fn copy(
+        &mut self,
+        entry: &Entry,
+        old: Option<(Entry, Source)>,
+        file: Option<&File>,
+        stamp: Option<Stamp>,
+    ) -> io::Result<()> {
+        let pass = &mut self.pass;
+        let old = old.filter(|(old, _)| old.kind.can_become(&entry.kind));
+        pass.space.spend(ENTRY_BYTES)?;
+        pass.copy.put(entry, old.is_none())?;
+        let mut source = Source {
+            stamp,
+            is_unhashed: false,
+        };
+        let (&Kind::File { size }, Some(file)) = (&entry.kind, file) else {
+            return pass.new.entry(entry, source);
+        };
+        if pass.is_paused || self.is_in_memory {
+            source.stamp = None;
+        } else {
+            let started = clock::monotonic();
+            file.sync_data()?;
+            self.findings.flushing += clock::since(started);
+        }
+        if pass.can_clone {
+            source.is_unhashed = pass.copy.clone_from(file)?;
+            self.findings.has_clones |= source.is_unhashed;
+            while pass.old.block_if(|_| true)?.is_some() {}
+        }
+        pass.new.entry(entry, source)?;
+        match source.is_unhashed {
+            true => Ok(()),
+            false => self.copy_blocks(file, size),
+        }
+    }
+
+    fn copy_blocks(&mut self, file: &File, size: u64) -> io::Result<()> {
+        let pass = &mut self.pass;
+        read_blocks(file, size, &mut self.buffer, |block, data| {
+            while let Some(old) = pass.old.block_if(|index| index < block.index)? {
+                pass.copy.punch(old.index)?;
+            }
+            let old = pass.old.block_if(|index| index == block.index)?;
+            if old.is_none() {
+                pass.space.spend(data.len() as u64)?;
+            }
+            if old != Some(block) {
+                pass.copy.write(block.index, data)?;
+            }
+            pass.new.block(block)
+        })?;
+        while let Some(old) = pass.old.block_if(|_| true)? {
+            pass.copy.punch(old.index)?;
+        }
+        Ok(())
+    }
+}
+
+/// Completes a manifest with the blocks of the files that were cloned into `copy`.
+pub(crate) fn hash_clones(mut old: Reader, mut new: Writer, mut copy: Tree) -> io::Result<Digest> {
+    let mut buffer = vec![0; BLOCK_BYTES];
+    while let Some((entry, mut source)) = old.entry_if(|_| true)? {
+        let is_unhashed = std::mem::take(&mut source.is_unhashed);
+        new.entry(&entry, source)?;
+        match entry.kind {
+            Kind::File { size } if is_unhashed => {
+                let file = copy.read(&entry.path)?;
+                read_blocks(&file, size, &mut buffer, |block, _| new.block(block))?;
+            }
+            _ => new.copy_blocks(&mut old, u64::MAX)?,
+        }
+    }
+    new.finish()
+}
+
+/// Calls `each` with the blocks of a file that are not all zeros. Holes are not read.
+fn read_blocks(
+    file: &File,
+    size: u64,
+    buffer: &mut [u8],
+    mut each: impl FnMut(Block, &[u8]) -> io::Result<()>,
+) -> io::Result<()> {
+    let (mut index, mut hole) = (0, 0);
+    while offset_of(index) < size {
+        if offset_of(index) >= hole {
+            let start = match fs::seek(file, SeekFrom::Data(offset_of(index))) {
+                Err(Errno::NXIO) => break,
+                start => start?,
+            };
+            index = start / BLOCK_BYTES as u64;
+            hole = fs::seek(file, SeekFrom::Hole(start)).unwrap_or(size);
+        }
+        let data = &mut buffer[..length_of(index, size)];
+        match file.read_exact_at(data, offset_of(index)) {
+            // It has just been truncated, which the next pass sees.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break,
+            read => read?,
+        }
+        if let Some(block) = Block::of(index, data) {
+            each(block, data)?;
+        }
+        index += 1;
+    }
+    Ok(())
+}
+
+/// Opens the entry that `stat` describes. Returns `None` if its name now refers to another one.
+fn reopen(at: BorrowedFd<'_>, name: &[u8], stat: &Stat) -> io::Result<Option<File>> {
+    let Some(file) = unless_gone(open(at, name, OFlags::RDONLY))? else {
+        return Ok(None);
+    };
+    let identity = |it: &Stat| (it.st_ino, FileType::from_raw_mode(it.st_mode));
+    Ok((identity(&fs::fstat(&file)?) == identity(stat)).then(|| file.into()))
+}
+
+fn unless_gone<T>(result: Result<T, Errno>) -> io::Result<Option<T>> {
+    match result {
+        Err(Errno::NOENT | Errno::LOOP | Errno::INVAL | Errno::NXIO) => Ok(None),
+        other => Ok(Some(other?)),
+    }
+}
+
+fn stamp(stat: &Stat) -> Stamp {
+    (stat.st_ino, stat.st_ctime, stat.st_ctime_nsec as u32)
+}
+
+/// Returns true if a write after `now` gives the file another change time.
+fn has_settled((_, seconds, nanos): Stamp, now: Duration) -> bool {
+    let needed = match nanos {
+        0 => COARSE_SETTLING_TIME,
+        _ => SETTLING_TIME,
+    };
+    Duration::new(seconds.try_into().unwrap_or(0), nanos).abs_diff(now) > needed
+}

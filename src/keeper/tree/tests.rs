@@ -1,0 +1,201 @@
+//! The checker: describes trees without the keeper's code, and changes them at random.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, lchown, symlink};
+use std::path::{Path, PathBuf};
+
+use proptest::prelude::*;
+use rustix::fs::{CWD, FileType, Mode, XattrFlags, lgetxattr, lsetxattr, mknodat};
+
+use super::scan::SETTLING_TIME;
+use super::{BLOCK_BYTES, IdMap, TreePath};
+use crate::stage::Stage;
+
+const ATTRIBUTE: &str = "user.test";
+
+/// Describes every entry of a tree: type, mode, owner, time, attribute, content, and the first name of its inode.
+pub(crate) fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
+    let (mut all, mut first_names, mut rest) =
+        (BTreeMap::new(), BTreeMap::new(), vec![PathBuf::new()]);
+    while let Some(relative) = rest.pop() {
+        let path = root.join(&relative);
+        let meta = fs::symlink_metadata(&path).unwrap();
+        let mut content = DefaultHasher::new();
+        if meta.is_dir() {
+            let names = fs::read_dir(&path)
+                .unwrap()
+                .map(|it| it.unwrap().file_name());
+            let mut children: Vec<_> = names.map(|name| relative.join(name)).collect();
+            children.sort();
+            rest.extend(children);
+        } else if meta.is_file() {
+            fs::read(&path).unwrap().hash(&mut content);
+            first_names
+                .entry(meta.ino())
+                .or_insert(relative.clone())
+                .hash(&mut content);
+        } else {
+            fs::read_link(&path).ok().hash(&mut content);
+        }
+        let mut value = [0; 8];
+        let value = lgetxattr(&path, ATTRIBUTE, &mut value).ok().map(|_| value);
+        let (mode, owner, time) = (
+            meta.mode(),
+            (meta.uid(), meta.gid()),
+            meta.modified().unwrap(),
+        );
+        all.insert(
+            relative,
+            format!("{mode:o} {owner:?} {time:?} {value:?} {}", content.finish()),
+        );
+    }
+    all
+}
+
+/// A change to a tree. One that does not fit the tree has no effect.
+#[derive(Debug, Clone)]
+pub(crate) struct Edit(u8, PathBuf, PathBuf, u64, u8);
+
+impl Edit {
+    pub(crate) fn apply(&self, root: &Path) {
+        let Self(kind, path, other, position, value) = self;
+        let (path, other) = (root.join(path), root.join(other));
+        let is_direct = |it: &Path| {
+            it.parent()
+                .is_some_and(|at| at.canonicalize().is_ok_and(|real| real == at))
+        };
+        if !is_direct(&path) || !is_direct(&other) {
+            return;
+        }
+        let is_file = |it: &Path| fs::symlink_metadata(it).map(|it| it.is_file());
+        let open = || match is_file(&path) {
+            Ok(false) => Err(std::io::ErrorKind::InvalidInput.into()),
+            _ => File::options()
+                .write(true)
+                .create(true)
+                .truncate(false)
+                .open(&path),
+        };
+        let _ = match kind {
+            0..4 => {
+                open().and_then(|it| it.write_all_at(&vec![*value; 9000 << (value % 5)], *position))
+            }
+            4 => open().and_then(|it| it.write_all_at(&vec![0; 2 * BLOCK_BYTES], *position)),
+            5 => open().and_then(|it| it.set_len(*position)),
+            6 | 7 => fs::create_dir(&path),
+            8 => fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)),
+            9 => fs::rename(&path, &other),
+            10 | 11 if is_file(&path).unwrap_or(false) => fs::hard_link(&path, &other),
+            12 => symlink(&other, &path),
+            13 => mknodat(CWD, &path, FileType::Fifo, Mode::RWXU, 0).map_err(Into::into),
+            14 if !path.is_symlink() => fs::set_permissions(
+                &path,
+                fs::Permissions::from_mode(0o700 | (u32::from(*value) * 0o21)),
+            ),
+            15 => lchown(&path, Some(u32::from(*value)), Some(70)),
+            _ => lsetxattr(&path, ATTRIBUTE, &[*value], XattrFlags::empty()).map_err(Into::into),
+        };
+    }
+}
+
+/// Returns edits for several rounds. Few names make them collide, and the names test the order of paths.
+pub(crate) fn rounds() -> impl Strategy<Value = Vec<Vec<Edit>>> {
+    let name = prop::sample::select(vec![&b"a"[..], b"a b", b"a\"\xff", b"b"]);
+    let path = prop::collection::vec(name.prop_map(std::ffi::OsStr::from_bytes), 1..3);
+    let path = path.prop_map(PathBuf::from_iter);
+    let edit = (
+        0..17_u8,
+        path.clone(),
+        path,
+        0..4 * BLOCK_BYTES as u64,
+        any::<u8>(),
+    );
+    let edit = edit.prop_map(|(kind, path, other, at, value)| Edit(kind, path, other, at, value));
+    prop::collection::vec(prop::collection::vec(edit, 0..25), 1..6)
+}
+
+/// A volume and its stage in a temporary directory.
+pub(crate) struct Fixture {
+    pub(crate) volume: PathBuf,
+    pub(crate) stage: Stage,
+    pub(crate) directory: tempfile::TempDir,
+}
+
+impl Fixture {
+    pub(crate) fn new() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let volume = directory.path().canonicalize().unwrap().join("volume");
+        fs::create_dir(&volume).unwrap();
+        let source = (volume.clone(), IdMap::default());
+        let stage = Stage::open(directory.path().join("stage"), source, "boot".into()).unwrap();
+        Self {
+            volume,
+            stage,
+            directory,
+        }
+    }
+
+    /// Brings the stage up to date, and returns the number of changes.
+    pub(crate) fn capture(&mut self) -> u64 {
+        let changes = self.stage.update(false).unwrap().changes;
+        self.stage.seal().unwrap();
+        changes
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn a_pass_makes_the_stage_equal_to_the_volume(rounds in rounds()) {
+        let mut fixture = Fixture::new();
+        for (number, edits) in rounds.iter().enumerate() {
+            edits.iter().for_each(|it| it.apply(&fixture.volume));
+            if number == 1 {
+                // Only then are unchanged files skipped in the next round.
+                std::thread::sleep(SETTLING_TIME + SETTLING_TIME / 5);
+            }
+            fixture.capture();
+            prop_assert_eq!(describe(&fixture.stage.tree()), describe(&fixture.volume));
+        }
+    }
+
+    #[test]
+    fn passes_beside_a_writer_converge(rounds in rounds()) {
+        let mut fixture = Fixture::new();
+        let volume = fixture.volume.clone();
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                rounds.iter().flatten().cycle().take(400).for_each(|it| it.apply(&volume));
+            });
+            while !writer.is_finished() {
+                fixture.stage.update(false).unwrap();
+            }
+        });
+        fixture.stage.update(true).unwrap();
+        prop_assert_eq!(describe(&fixture.stage.tree()), describe(&volume));
+    }
+}
+
+#[test]
+fn holes_are_neither_read_nor_filled() {
+    let mut fixture = Fixture::new();
+    let file = File::create(fixture.volume.join("sparse")).unwrap();
+    file.write_all_at(b"end", 1 << 40).unwrap();
+    fixture.capture();
+    let copy = fs::metadata(fixture.stage.tree().join("sparse")).unwrap();
+    assert_eq!(copy.len(), (1 << 40) + 3);
+    assert!(copy.blocks() < 1000, "{} blocks", copy.blocks());
+}
+
+#[test]
+fn paths_cannot_leave_a_tree() {
+    let root = TreePath::default();
+    assert!(root.is_valid() && root.join(b"a").join(b"..b").is_valid());
+    for name in [&b".."[..], b".", b"a/b", b"/", b"a\0"] {
+        assert!(!root.join(b"a").join(name).is_valid(), "{name:?}");
+    }
+}

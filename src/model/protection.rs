@@ -1,0 +1,136 @@
+//! What the cluster records about the backups and standby copies of volumes.
+
+use std::collections::BTreeMap;
+
+use api_compat::extensions::labels;
+use api_compat::volumes::protection::Options;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    LOCAL_DRIVER, NodeId, RequestId, Sealed, Volume, VolumeKind, VolumeLocation, VolumeSpec,
+};
+
+/// The protection of one volume.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Protection {
+    /// Values that replace its [labels](labels::PROTECTION), which cannot change.
+    pub overrides: BTreeMap<String, String>,
+    /// The node that keeps a copy.
+    pub standby: Option<Standby>,
+    /// The pairing of a promoted copy that its node has yet to turn into the volume. No container is created until then.
+    pub installing: Option<u64>,
+    /// When its last backup began.
+    pub backed_up: Option<Timestamp>,
+    /// When a trial restore last succeeded.
+    pub verified: Option<Timestamp>,
+}
+
+/// The node that keeps a copy of a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standby {
+    /// The node.
+    pub node: NodeId,
+    /// Distinguishes its copy from those of earlier standbys.
+    pub pairing: u64,
+    /// The epoch of the [lease](flotilla_switch_protocol::lease).
+    pub epoch: u64,
+    /// Identifies the attempt to promote the copy, during which no lease is granted.
+    pub seal: Option<u64>,
+    /// The volume move for which the copy has all data.
+    pub flushed: Option<RequestId>,
+}
+
+/// Where backups go.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupRepository {
+    /// Its location, as the user wrote it.
+    pub location: String,
+    /// The node, if it is a directory.
+    pub node: Option<NodeId>,
+    /// Its address, credentials and key.
+    pub access: Sealed,
+    /// The cluster's state is backed up too.
+    pub has_state: bool,
+    /// When that last happened.
+    pub state_saved: Option<Timestamp>,
+    /// When unused data was last deleted.
+    pub pruned: Option<Timestamp>,
+}
+
+impl Protection {
+    /// Returns true if nothing is recorded.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl VolumeSpec {
+    /// Fails unless the volume is an ordinary directory of one node.
+    pub fn check_protectable(&self) -> Result<(), String> {
+        let has_options = self.options.as_ref().is_some_and(|it| !it.is_empty());
+        if self.kind() == VolumeKind::OneNode && self.driver == LOCAL_DRIVER && !has_options {
+            return Ok(());
+        }
+        Err(format!(
+            "volume {} cannot have backups or a standby copy: that needs the local driver without options, and no label {}",
+            self.name,
+            labels::VOLUME
+        ))
+    }
+
+    /// Returns true if it has a label that protects it.
+    pub fn has_protection_labels(&self) -> bool {
+        let mut names = self.labels.iter().flat_map(BTreeMap::keys);
+        names.any(|name| labels::PROTECTION.contains(&&**name))
+    }
+}
+
+impl Volume {
+    /// Returns true if it has, or has had, any protection.
+    pub fn is_protected(&self) -> bool {
+        !self.protection.is_empty() || self.spec.has_protection_labels()
+    }
+
+    /// Returns the effective value of a [label](labels::PROTECTION).
+    pub fn option(&self, label: &str) -> Option<&str> {
+        let own = || self.spec.labels.as_ref()?.get(label);
+        self.protection
+            .overrides
+            .get(label)
+            .or_else(own)
+            .map(String::as_str)
+    }
+
+    /// Returns its options, or why they have no effect.
+    pub fn checked_options(&self) -> Result<Options, String> {
+        self.spec.check_protectable()?;
+        Options::parse(|label| self.option(label))
+    }
+
+    /// Returns the options in effect.
+    pub fn options(&self) -> Options {
+        let checked = self.is_protected().then(|| self.checked_options().ok());
+        checked.flatten().unwrap_or_default()
+    }
+
+    /// Returns true if it has a standby, or should have one.
+    pub fn is_replicated(&self) -> bool {
+        self.protection.standby.is_some() || self.options().replica.is_some()
+    }
+
+    /// Returns its node, if its data is there.
+    pub fn primary(&self) -> Option<NodeId> {
+        let is_created = matches!(
+            self.location,
+            VolumeLocation::On {
+                is_created: true,
+                ..
+            }
+        );
+        self.location
+            .bound()
+            .filter(|_| is_created && self.protection.installing.is_none())
+    }
+}

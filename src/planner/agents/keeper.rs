@@ -1,0 +1,151 @@
+//! Plans the keeper of each node that has a protected volume, a standby copy or a job.
+//!
+//! **Invariant**: a keeper is removed only after it has reported that it holds nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use flotilla_model::{NodeId, Realm, Volume};
+use flotilla_state::{protection, superseded};
+use flotilla_switch_protocol::agent::Kind;
+use flotilla_switch_protocol::keeper::{Configuration, Job, Location, Peer, Primary, Standby};
+
+use super::Plan;
+use super::ingress::remote_address;
+use crate::protection::{Statuses, consistency, copy_of, pause_groups};
+use crate::view::{View, volumes};
+
+/// The jobs in progress by ID, each with its node.
+pub type Jobs = BTreeMap<String, (NodeId, Job)>;
+
+#[derive(Default)]
+struct Draft {
+    nodes: BTreeMap<NodeId, Configuration>,
+    /// The pairs of nodes that exchange data.
+    links: BTreeSet<[NodeId; 2]>,
+}
+
+impl Draft {
+    fn on(&mut self, node: NodeId) -> &mut Configuration {
+        self.nodes.entry(node).or_default()
+    }
+}
+
+/// Returns the plan.
+pub fn plan(view: &View<'_>, statuses: &Statuses, jobs: &Jobs) -> Plan {
+    let mut draft = Draft::default();
+    add_volumes(view, &mut draft);
+    for (id, (node, job)) in jobs {
+        draft.on(*node).jobs.insert(id.clone(), job.clone());
+        if let Some(Location::Directory { node: server, path }) = job.location()
+            && let Ok(server) = server.parse()
+            && server != *node
+        {
+            draft.on(server).served_directory = Some(path.clone());
+            draft.links.insert([*node, server]);
+        }
+    }
+    for node in view
+        .inventory
+        .switches
+        .all_agents(Kind::Keeper)
+        .map(|it| it.host.id)
+    {
+        if statuses.get(&node).is_none_or(|it| !it.is_idle()) {
+            draft.on(node);
+        }
+    }
+    for [a, b] in std::mem::take(&mut draft.links) {
+        draft.on(a).peers.extend(peer(view, b));
+        draft.on(b).peers.extend(peer(view, a));
+    }
+    let complete = |(node, mut own): (NodeId, Configuration)| {
+        (own.cluster, own.node) = (view.settings.cluster.to_string(), node.to_string());
+        let superseded = superseded::superseded_volumes_on(view.cluster, node);
+        own.superseded = superseded.map(str::to_owned).collect();
+        let copies = statuses
+            .get(&node)
+            .into_iter()
+            .flat_map(|it| it.copies.keys());
+        own.discarded = copies
+            .filter(|it| is_obsolete(view, statuses, node, it))
+            .cloned()
+            .collect();
+        (node, super::Configuration::Keeper(own))
+    };
+    draft.nodes.into_iter().map(complete).collect()
+}
+
+/// Returns the interval at which the leader needs reports, if that is shorter than usual.
+pub fn poll_interval(configuration: &Configuration) -> Option<Duration> {
+    let is_sealed = configuration.standbys.values().any(|it| it.seal.is_some());
+    if is_sealed || !configuration.jobs.is_empty() {
+        return Some(Duration::from_millis(150));
+    }
+    let has_leases = !(configuration.primaries.is_empty() && configuration.standbys.is_empty());
+    has_leases.then_some(Duration::from_secs(1))
+}
+
+fn add_volumes(view: &View<'_>, draft: &mut Draft) {
+    let server = protection::repository(view.cluster).map(|it| it.node);
+    let groups = pause_groups(view, |it| it.protection.standby.is_some());
+    for volume in protection::volumes(view.cluster) {
+        let (name, options) = (&volume.spec.name, volume.options());
+        let Some(node) = volume.primary() else {
+            continue;
+        };
+        if let Some(server) = server.filter(|_| options.backup.is_some()) {
+            draft.on(node).backed_up.insert(name.clone());
+            if let Some(server) = server {
+                draft.on(server);
+            }
+        }
+        let Some(standby) = volume.protection.standby else {
+            continue;
+        };
+        let group = groups.get(name).and_then(BTreeSet::first).unwrap_or(name);
+        let primary = Primary {
+            standby: standby.node.to_string(),
+            pairing: standby.pairing,
+            epoch: options.has_fencing.then_some(standby.epoch),
+            group: group.clone(),
+            interval: options.replica.unwrap_or(Duration::from_hours(1)),
+            consistency: consistency(&options),
+        };
+        let copy = Standby {
+            primary: node.to_string(),
+            pairing: standby.pairing,
+            epoch: standby.epoch,
+            seal: standby.seal,
+        };
+        draft.on(node).primaries.insert(name.clone(), primary);
+        draft.on(standby.node).standbys.insert(name.clone(), copy);
+        draft.links.insert([node, standby.node]);
+    }
+}
+
+fn peer(view: &View<'_>, id: NodeId) -> Option<(String, Peer)> {
+    let node = view.cluster.node(id)?;
+    let peer = Peer {
+        name: node.name.to_string(),
+        address: remote_address(view, id).unwrap_or_default().to_owned(),
+        key: node.keys.get(&Kind::Keeper)?.keys.current,
+    };
+    Some((id.to_string(), peer))
+}
+
+/// Returns true if a node's copy of a volume can be deleted: the volume is gone, or its data is safe elsewhere.
+fn is_obsolete(view: &View<'_>, statuses: &Statuses, node: NodeId, name: &str) -> bool {
+    let Some(volume) = view.cluster.volume(Realm::DEFAULT, name) else {
+        // The record may be lost, and the volume may be on a node that is down.
+        let is_complete = view.cluster.nodes().all(|it| view.is_observable(it.id));
+        return is_complete && volumes::volume_holders(view, name).is_empty();
+    };
+    let has_newer = |volume: &Volume| copy_of(statuses, volume).is_some_and(|it| it.age.is_some());
+    match volume.protection.standby {
+        Some(standby) => standby.node != node && has_newer(volume),
+        None => volume.primary().is_some_and(|primary| {
+            view.is_observable(primary) && (primary == node || !volume.is_replicated())
+        }),
+    }
+}

@@ -1,0 +1,271 @@
+//! Decides when backups are due, what they contain, and where a snapshot is restored.
+//!
+//! **Invariant**: a restore replaces a volume's data only if the request says so.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use api_compat::extensions::labels;
+use api_compat::volumes::create::check_local_name;
+use api_compat::volumes::protection::{BackupSchedule, Options};
+use flotilla_model::{NodeId, Realm, Volume, VolumeSpec};
+use flotilla_state::protection;
+use flotilla_switch_protocol::agent::{Kind, Secret};
+use flotilla_switch_protocol::keeper::{Bucket, Consistency, Location, Retention, Source};
+use jiff::Timestamp;
+
+use super::{consistency, keeper_obstacle, pause_groups};
+use crate::requests::volumes::lookup::find;
+use crate::view::{View, volumes};
+
+const DEFAULT_REGION: &str = "us-east-1";
+
+/// Returns one volume of each group whose backup is due.
+pub(super) fn due(view: &View<'_>) -> BTreeSet<String> {
+    let all = protection::volumes(view.cluster)
+        .filter(|_| protection::repository(view.cluster).is_some());
+    let due: Vec<_> = all.filter(|it| is_due(view, it)).collect();
+    if due.is_empty() {
+        return BTreeSet::new();
+    }
+    let groups = pause_groups(view, |it| it.options().backup.is_some());
+    due.iter()
+        .filter_map(|it| groups.get(&it.spec.name)?.first().cloned())
+        .collect()
+}
+
+fn is_due(view: &View<'_>, volume: &Volume) -> bool {
+    let last = volume.protection.backed_up;
+    volume
+        .primary()
+        .is_some_and(|node| view.is_observable(node))
+        && match volume.options().backup {
+            None => false,
+            Some(BackupSchedule::Every(interval)) => has_passed(view.now, last, interval),
+            Some(BackupSchedule::Cron(cron)) => {
+                cron.due(last.unwrap_or(volume.created), view.now).is_some()
+            }
+        }
+}
+
+/// Returns true if something has never happened, or at least `interval` ago.
+pub fn has_passed(now: Timestamp, last: Option<Timestamp>, interval: Duration) -> bool {
+    last.is_none_or(|last| last.checked_add(interval).is_ok_and(|next| next <= now))
+}
+
+/// Returns the volumes of a backup: this one, and those with scheduled backups that share its pause.
+pub fn sources(view: &View<'_>, volume: &Volume) -> BTreeMap<String, Source> {
+    let name = &volume.spec.name;
+    let mut groups = pause_groups(view, |it| {
+        it.spec.name == *name || it.options().backup.is_some()
+    });
+    let group = groups
+        .remove(name)
+        .unwrap_or_else(|| BTreeSet::from([name.clone()]));
+    let source = |name: String| {
+        let volume = view.cluster.volume(Realm::DEFAULT, &name)?;
+        let (options, mut labels) = (
+            volume.options(),
+            volume.spec.labels.clone().unwrap_or_default(),
+        );
+        labels.extend(volume.protection.overrides.clone());
+        let source = Source {
+            consistency: options
+                .hook
+                .clone()
+                .map_or_else(|| consistency(&options), Consistency::Hook),
+            retention: options.keep.map(retention),
+            labels,
+        };
+        Some((name, source))
+    };
+    group.into_iter().filter_map(source).collect()
+}
+
+/// Returns the retention of the cluster's state.
+pub fn state_retention() -> Retention {
+    Options::default().keep.map(retention).unwrap_or_default()
+}
+
+const fn retention([last, hourly, daily, weekly, monthly, yearly]: [u16; 6]) -> Retention {
+    Retention {
+        last,
+        hourly,
+        daily,
+        weekly,
+        monthly,
+        yearly,
+    }
+}
+
+/// Parses `s3:[http[s]://]HOST/BUCKET[/PREFIX]` or `NODE:/PATH`. `keys` are the access key's ID and its secret.
+pub fn parse_location(
+    view: &View<'_>,
+    text: &str,
+    keys: Option<(&str, &str)>,
+    region: Option<&str>,
+) -> Result<Location, String> {
+    let invalid = || {
+        format!("{text:?} is no repository: expected s3:https://HOST/BUCKET/PREFIX or NODE:/PATH")
+    };
+    let (kind, rest) = text.split_once(':').ok_or_else(invalid)?;
+    if !kind.eq_ignore_ascii_case("s3") {
+        let is_plain = rest.starts_with('/') && !rest.starts_with("//") && rest.len() > 1;
+        let path = Some(rest.to_owned())
+            .filter(|_| is_plain)
+            .ok_or_else(invalid)?;
+        let node = view.inventory.node_by_reference(kind);
+        let node = node
+            .ok_or_else(|| format!("No such node: {kind}"))?
+            .info
+            .id
+            .to_string();
+        return Ok(Location::Directory { node, path });
+    }
+    let (scheme, rest) = rest
+        .split_once("://")
+        .unwrap_or(("https", rest.trim_start_matches("//")));
+    let (scheme, mut parts) = (
+        scheme.to_ascii_lowercase(),
+        rest.split('/').filter(|it| !it.is_empty()),
+    );
+    let (host, name) = parts.next().zip(parts.next()).ok_or_else(invalid)?;
+    if !matches!(&*scheme, "http" | "https") || host.contains('@') {
+        return Err(
+            "an S3 address begins with https:// or http://, and has no credentials".to_owned(),
+        );
+    }
+    let missing = "S3 needs credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+    let (access_key, secret_key) = keys.ok_or(missing)?;
+    let of_amazon = host
+        .strip_prefix("s3.")
+        .and_then(|it| it.strip_suffix(".amazonaws.com"));
+    Ok(Location::S3(Bucket {
+        endpoint: format!("{scheme}://{host}"),
+        name: name.to_owned(),
+        prefix: parts.flat_map(|it| [it, "/"]).collect(),
+        region: region.or(of_amazon).unwrap_or(DEFAULT_REGION).to_owned(),
+        access_key: Secret(access_key.trim().to_owned()),
+        secret_key: Secret(secret_key.trim().to_owned()),
+    }))
+}
+
+/// Returns a node for a job that can run anywhere. One that has a keeper is best.
+pub fn any_node(view: &View<'_>) -> Result<NodeId, String> {
+    let nodes = view
+        .inventory
+        .nodes_by_name()
+        .into_iter()
+        .map(|it| it.info.id);
+    let able = nodes.filter(|node| keeper_obstacle(view, *node).is_none());
+    let best = able.min_by_key(|node| {
+        let is_active = view
+            .cluster
+            .node(*node)
+            .is_some_and(|it| it.is_schedulable());
+        (
+            !is_active,
+            view.inventory
+                .switches
+                .agents(*node, Kind::Keeper)
+                .is_empty(),
+        )
+    });
+    best.ok_or_else(|| "no node is up that can copy volumes".to_owned())
+}
+
+/// A request to restore a snapshot.
+#[derive(Debug, Clone, Default)]
+pub struct Restore {
+    /// The volume whose snapshot it is.
+    pub volume: String,
+    /// The start of the snapshot's ID. By default the latest one.
+    pub snapshot: Option<String>,
+    /// The volume to fill.
+    pub to: Option<String>,
+    /// The node of a new volume.
+    pub node: Option<NodeId>,
+    /// Replace the data of an existing volume.
+    pub overwrite: bool,
+}
+
+/// Where a snapshot is restored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Target {
+    /// The volume.
+    pub name: String,
+    /// Its node.
+    pub node: NodeId,
+    /// It exists there, and its data is replaced.
+    pub overwrite: bool,
+}
+
+impl Restore {
+    /// Chooses the target. By default it is a new volume, which has the original name if that is free.
+    pub fn target(&self, view: &View<'_>) -> Result<Target, String> {
+        let node_of = |name: &str| {
+            find(view, name)
+                .one(view, name)
+                .map_err(|it| it.error.message)
+        };
+        let source = node_of(&self.volume)?;
+        let name = match &self.to {
+            Some(name) => name.clone(),
+            None if self.overwrite || source.is_none() => self.volume.clone(),
+            None => format!(
+                "{}-restored-{}",
+                self.volume,
+                view.now.strftime("%Y%m%d-%H%M%S")
+            ),
+        };
+        check_local_name(&name).map_err(|it| it.message)?;
+        let (existing, record) = (node_of(&name)?, view.cluster.volume(Realm::DEFAULT, &name));
+        record.map_or(Ok(()), |it| it.spec.check_protectable())?;
+        if existing.is_some() && !self.overwrite {
+            return Err(format!(
+                "volume {name} exists: --overwrite replaces its data"
+            ));
+        }
+        if let Some((own, _)) = existing
+            .zip(self.node)
+            .filter(|(own, wanted)| own != wanted)
+        {
+            return Err(format!("volume {name} is on node {}", view.node_name(own)));
+        }
+        let node = existing
+            .or(self.node)
+            .or(source.filter(|it| view.is_up(*it)));
+        let node = node.map_or_else(|| any_node(view), Ok)?;
+        if existing.is_none() && volumes::has_any_volume(view, node, &name) {
+            let node = view.node_name(node);
+            return Err(format!(
+                "node {node} still has an earlier volume {name}: choose another --node"
+            ));
+        }
+        let overwrite = existing.is_some();
+        Ok(Target {
+            name,
+            node,
+            overwrite,
+        })
+    }
+
+    /// Returns the spec of the target. Under another name, it belongs to no project and has no backups of its own.
+    pub fn spec(
+        &self,
+        view: &View<'_>,
+        name: &str,
+        mut labels: BTreeMap<String, String>,
+    ) -> VolumeSpec {
+        if let Some(record) = view.cluster.volume(Realm::DEFAULT, name) {
+            return record.spec.clone();
+        }
+        let is_own =
+            |label: &str| label.starts_with("com.docker.") || label.starts_with(labels::PREFIX);
+        labels.retain(|label, _| name == self.volume || !is_own(label));
+        VolumeSpec {
+            labels: Some(labels),
+            ..VolumeSpec::plain(name)
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Decides when a standby copy may be promoted.
+//!
+//! **Invariant**: a copy is promoted only once the volume's node has stopped its writers, is confirmed to be off, or is
+//! reachable and can be told to remove them.
+
+use std::time::Duration;
+
+use flotilla_model::Volume;
+use flotilla_switch_protocol::keeper::CopyStatus;
+use flotilla_switch_protocol::lease::SILENCE;
+
+use super::{Statuses, copy_of};
+use crate::view::View;
+
+/// Returns true if a volume should continue on its copy without an operator.
+pub fn is_due(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> bool {
+    let is_lost = volume.primary().and_then(|node| view.lost_in(node)) == Some(Duration::ZERO);
+    is_lost && why_not_automatic(view, statuses, volume).is_none()
+}
+
+/// Returns why the volume of a lost node waits for an operator.
+pub(super) fn why_not_automatic(
+    view: &View<'_>,
+    statuses: &Statuses,
+    volume: &Volume,
+) -> Option<String> {
+    let name = &volume.spec.name;
+    let command = format!("`flotilla volume promote {name}` continues on its copy");
+    let copy = match usable_copy(view, statuses, volume) {
+        Ok(copy) => copy,
+        Err(why) => return Some(why),
+    };
+    match volume.options().max_loss {
+        None => Some(format!("it waits for its node; {command}")),
+        // Only the path to the leader is broken.
+        Some(_) if copy.silence < SILENCE => Some("its node still reaches the standby".to_owned()),
+        Some(limit) if loss(&copy) > limit => {
+            Some(format!("its copy is older than max-loss; {command} anyway"))
+        }
+        Some(_) => None,
+    }
+}
+
+/// Returns the period before the node fell silent whose writes the copy lacks.
+pub fn loss(copy: &CopyStatus) -> Duration {
+    copy.age.unwrap_or_default().saturating_sub(copy.silence)
+}
+
+/// Returns the status of a volume's copy, or why it cannot be promoted.
+pub fn usable_copy(
+    view: &View<'_>,
+    statuses: &Statuses,
+    volume: &Volume,
+) -> Result<CopyStatus, String> {
+    let name = &volume.spec.name;
+    let Some((node, standby)) = volume.primary().zip(volume.protection.standby) else {
+        return Err(format!("volume {name} has no standby copy"));
+    };
+    let (from, to) = (view.node_name(node), view.node_name(standby.node));
+    let Some(copy) = copy_of(statuses, volume) else {
+        return Err(format!(
+            "node {to}, the standby of volume {name}, does not respond"
+        ));
+    };
+    if copy.age.is_none() {
+        return Err(format!(
+            "the first copy of volume {name} on node {to} is not complete"
+        ));
+    }
+    let can_be_fenced = volume.options().has_fencing && copy.epoch == Some(standby.epoch);
+    if can_be_fenced || is_off(view, volume) || view.is_up(node) {
+        return Ok(copy);
+    }
+    Err(format!(
+        "node {from} may still write to volume {name}, because it is not fenced: if {from} is off, run `flotilla node \
+         confirm-lost {from}`"
+    ))
+}
+
+/// Fails if an operator should move the volume instead, which loses nothing.
+pub fn check_needed(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Result<(), String> {
+    let name = &volume.spec.name;
+    let Some((node, standby)) = volume.primary().zip(volume.protection.standby) else {
+        return Ok(());
+    };
+    let primary = statuses.get(&node).and_then(|it| it.primaries.get(name));
+    if !view.is_up(node) || primary.is_some_and(|it| it.error.is_some()) {
+        return Ok(());
+    }
+    Err(format!(
+        "volume {name} is available on node {}: `flotilla volume move {name} {}` loses no data",
+        view.node_name(node),
+        view.node_name(standby.node)
+    ))
+}
+
+/// Returns true once a copy with this seal may be promoted.
+pub fn is_ready(view: &View<'_>, statuses: &Statuses, volume: &Volume, seal: u64) -> bool {
+    let Some((copy, standby)) = usable_copy(view, statuses, volume)
+        .ok()
+        .zip(volume.protection.standby)
+    else {
+        return false;
+    };
+    let is_unfenced = copy.epoch != Some(standby.epoch);
+    copy.seal == Some(seal) && (copy.is_fenced || is_unfenced || is_off(view, volume))
+}
+
+fn is_off(view: &View<'_>, volume: &Volume) -> bool {
+    let node = volume.primary().and_then(|node| view.cluster.node(node));
+    node.is_some_and(|it| it.confirmed_lost)
+}

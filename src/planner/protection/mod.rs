@@ -1,0 +1,174 @@
+//! Decides the next steps for the backups and standby copies of volumes. See `docs/architecture/volumes.md`.
+//!
+//! | module | subject |
+//! | --- | --- |
+//! | [`failover`] | when a standby copy may be promoted |
+//! | [`backups`] | when backups are due, and where they are restored |
+//! | [`status`] | what operators see |
+
+pub mod backups;
+pub mod failover;
+pub mod status;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api_compat::volumes::protection::Options;
+use flotilla_model::{NodeId, Realm, Volume};
+use flotilla_state::protection::{self, ProtectionStep};
+use flotilla_switch_protocol::keeper::{Consistency, CopyStatus, Status};
+use flotilla_switch_protocol::lease::SILENCE;
+
+use crate::agents::ingress::remote_address;
+use crate::overlay::Program;
+use crate::view::{View, images, overlay};
+
+/// The latest reports of the keepers on reachable nodes.
+pub type Statuses = BTreeMap<NodeId, Status>;
+
+/// Work that takes time.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Work {
+    /// Commit [`next_step`] for a volume.
+    Record(String),
+    /// Choose the missing standbys for a node's volumes.
+    ChooseStandbys(NodeId),
+    /// Check that a node's work still fits on its standbys, and that they have its images.
+    ReviewStandbys(NodeId),
+    /// The same at once, because a standby lacks an image.
+    SendImages(NodeId),
+    /// Promote a volume's copy.
+    FailOver(String),
+    /// Make the promoted copy with this pairing the content of a volume.
+    Install(String, u64),
+    /// Back up a volume, with those that share its pause.
+    BackUp(String),
+}
+
+/// Returns the work that is due. `is_promoting` returns true for a volume that this leader is trying to promote.
+pub fn decide(
+    view: &View<'_>,
+    statuses: &Statuses,
+    is_promoting: impl Fn(&String) -> bool,
+) -> BTreeSet<Work> {
+    let mut all: BTreeSet<_> = backups::due(view).into_iter().map(Work::BackUp).collect();
+    for volume in protection::volumes(view.cluster) {
+        let name = &volume.spec.name;
+        if let Some(pairing) = volume.protection.installing {
+            all.insert(Work::Install(name.clone(), pairing));
+        }
+        let Some(node) = volume.primary().filter(|_| !is_promoting(name)) else {
+            continue;
+        };
+        if next_step(statuses, volume).is_some() {
+            all.insert(Work::Record(name.clone()));
+        } else if failover::is_due(view, statuses, volume) {
+            all.insert(Work::FailOver(name.clone()));
+        } else if view.is_observable(node) && volume.options().replica.is_some() {
+            all.insert(match volume.protection.standby {
+                Some(_) if missing_image(view, volume).is_some() => Work::SendImages(node),
+                Some(_) => Work::ReviewStandbys(node),
+                None => Work::ChooseStandbys(node),
+            });
+        }
+    }
+    all
+}
+
+/// Returns the change that a volume's record needs, provided that no promotion is in progress.
+pub fn next_step(statuses: &Statuses, volume: &Volume) -> Option<ProtectionStep> {
+    let standby = volume.protection.standby?;
+    if let Some(seal) = standby.seal {
+        return Some(ProtectionStep::Unseal(seal));
+    }
+    if volume.options().replica.is_none() {
+        let (previous, node) = (Some(standby.pairing), None);
+        return Some(ProtectionStep::SetStandby { previous, node });
+    }
+    // Its node reaches the leader but not the standby, so it may keep running.
+    let primary = statuses
+        .get(&volume.primary()?)?
+        .primaries
+        .get(&volume.spec.name)?;
+    let (epoch, silence) = primary.lease?;
+    (epoch == standby.epoch && silence >= SILENCE).then_some(ProtectionStep::EndEpoch(epoch))
+}
+
+/// Returns what a volume's standby reports. The age of a copy from an earlier pairing is left out.
+pub fn copy_of(statuses: &Statuses, volume: &Volume) -> Option<CopyStatus> {
+    let standby = volume.protection.standby?;
+    let copy = statuses.get(&standby.node)?.copies.get(&volume.spec.name)?;
+    Some(CopyStatus {
+        age: copy.age.filter(|_| copy.pairing == standby.pairing),
+        ..copy.clone()
+    })
+}
+
+/// Returns the name of an image that a volume's running containers need, and that its standby lacks.
+pub fn missing_image(view: &View<'_>, volume: &Volume) -> Option<String> {
+    let standby = view
+        .inventory
+        .node(volume.protection.standby?.node)
+        .filter(|it| it.is_up())?;
+    let has = |id: &str| standby.images.with_id(id).is_some();
+    let users = view.cluster.placements_on(volume.primary()?);
+    let mut users = users.filter(|it| it.holds_resources && it.volumes.contains(&volume.spec.name));
+    users.find_map(|placement| {
+        let (name, id) = view.inventory.get(&placement.container?)?.image()?;
+        let has_name = || {
+            standby.images.find(&name).is_some()
+                && (placement.belongs_to_task() || images::name_identifies_image(view, &name))
+        };
+        (!(has(&id) || has_name() || view.image_ids().all(&id).any(has))).then_some(name)
+    })
+}
+
+/// Returns why a node cannot run a keeper.
+pub fn keeper_obstacle(view: &View<'_>, node: NodeId) -> Option<String> {
+    let name = view.node_name(node);
+    let Some(seen) = view.inventory.node(node).filter(|it| it.is_up()) else {
+        return Some(format!("node {name} is down"));
+    };
+    let why = overlay::program_obstacle(view, seen, Program::Keeper)?;
+    Some(format!("node {name} cannot copy volumes: {why}"))
+}
+
+/// Returns why a node cannot exchange data with other keepers.
+pub fn peer_obstacle(view: &View<'_>, node: NodeId) -> Option<String> {
+    keeper_obstacle(view, node).or_else(|| {
+        let name = view.node_name(node);
+        let why = format!(
+            "other nodes cannot reach node {name}: run `flotilla node update {name} --address IP`"
+        );
+        remote_address(view, node).is_none().then_some(why)
+    })
+}
+
+/// Returns how a volume's copies are made consistent, without a hook.
+pub(crate) fn consistency(options: &Options) -> Consistency {
+    options.pause.map_or(Consistency::Stop, Consistency::Pause)
+}
+
+/// Returns, for each protected volume that `is_member` accepts, those that share a pause with it, because a container
+/// mounts both.
+pub(crate) fn pause_groups(
+    view: &View<'_>,
+    is_member: impl Fn(&Volume) -> bool,
+) -> BTreeMap<String, BTreeSet<String>> {
+    let members =
+        protection::volumes(view.cluster).filter(|it| it.primary().is_some() && is_member(it));
+    let names = members.map(|it| it.spec.name.clone());
+    let mut groups: BTreeMap<_, _> = names.map(|it| (it.clone(), BTreeSet::from([it]))).collect();
+    let node_of = |name: &String| view.cluster.volume(Realm::DEFAULT, name)?.primary();
+    let nodes: BTreeSet<_> = groups.keys().filter_map(node_of).collect();
+    let placements = nodes
+        .into_iter()
+        .flat_map(|node| view.cluster.placements_on(node));
+    for placement in placements.filter(|it| it.volumes.len() > 1) {
+        let joined = placement.volumes.iter().filter_map(|it| groups.get(it));
+        let joined: BTreeSet<_> = joined.flatten().cloned().collect();
+        groups.extend(joined.iter().map(|it| (it.clone(), joined.clone())));
+    }
+    groups
+}

@@ -1,0 +1,94 @@
+//! Describes how well a volume is protected.
+
+use api_compat::extensions::labels;
+use flotilla_model::Volume;
+use flotilla_model::admin_api::VolumeStatus;
+use flotilla_state::protection;
+
+use super::{Statuses, copy_of, failover, keeper_obstacle, missing_image};
+use crate::view::View;
+
+/// Returns a volume's status. `failures` are the reasons why the leader's work on it has failed.
+pub fn of(
+    view: &View<'_>,
+    statuses: &Statuses,
+    volume: &Volume,
+    failures: Vec<String>,
+) -> VolumeStatus {
+    let (name, own) = (&volume.spec.name, &volume.protection);
+    let primary = volume
+        .primary()
+        .and_then(|node| statuses.get(&node)?.primaries.get(name));
+    let round = primary.and_then(|it| it.round);
+    let option = |label: &str| {
+        Some((
+            label.strip_prefix(labels::PREFIX)?.to_owned(),
+            volume.option(label)?.to_owned(),
+        ))
+    };
+    let mut problems = problems(view, statuses, volume);
+    for why in primary
+        .and_then(|it| it.error.clone())
+        .into_iter()
+        .chain(failures)
+    {
+        if !problems.contains(&why) {
+            problems.push(why);
+        }
+    }
+    VolumeStatus {
+        name: name.clone(),
+        node: volume.location.bound().map(|node| view.node_name(node)),
+        options: labels::PROTECTION.into_iter().filter_map(option).collect(),
+        standby: own.standby.map(|it| view.node_name(it.node)),
+        copy_age_seconds: copy_of(statuses, volume)
+            .and_then(|it| it.age)
+            .map(|it| it.as_secs_f64()),
+        pause_seconds: round.map(|it| it.pause.as_secs_f64()),
+        sent_bytes: round.map(|it| it.sent_bytes),
+        last_backup: own.backed_up,
+        last_verified: own.verified,
+        problems,
+    }
+}
+
+fn problems(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Vec<String> {
+    let options = match volume.checked_options() {
+        Ok(options) => options,
+        Err(why) => return Vec::from_iter(volume.is_protected().then_some(why)),
+    };
+    let (node, standby) = (
+        volume.primary(),
+        volume.protection.standby.map(|it| it.node),
+    );
+    let mut all = Vec::new();
+    if options.backup.is_some() {
+        match protection::repository(view.cluster) {
+            None => all.push(
+                "backups need a repository: see `flotilla volume repository --help`".to_owned(),
+            ),
+            Some(it) if it.node.is_some() && it.node == node => {
+                all.push("the repository is on the volume's own node".to_owned());
+            }
+            Some(_) => {}
+        }
+    }
+    if options.max_loss.is_some() && options.replica.is_none() {
+        all.push("automatic failover needs the option replica".to_owned());
+    }
+    all.extend(
+        missing_image(view, volume)
+            .map(|it| format!("its standby does not have the image {it} yet")),
+    );
+    let is_in_use = options.backup.is_some() || options.replica.is_some();
+    for node in node.into_iter().chain(standby).filter(|_| is_in_use) {
+        let problem = statuses.get(&node).and_then(|it| it.problem.as_ref());
+        let problem =
+            problem.map(|why| format!("the keeper on node {}: {why}", view.node_name(node)));
+        all.extend(keeper_obstacle(view, node).or(problem));
+    }
+    if standby.is_some_and(|it| view.is_up(it)) && node.is_some_and(|it| view.cluster.is_down(it)) {
+        all.extend(failover::why_not_automatic(view, statuses, volume));
+    }
+    all
+}

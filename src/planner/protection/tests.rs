@@ -1,0 +1,258 @@
+//! When copies are promoted and deleted, and when backups are due.
+
+use std::time::Duration;
+
+use flotilla_model::{Resources, VolumeSpec};
+use flotilla_state::{Command, Reservation};
+use flotilla_switch_protocol::agent::PublicKey;
+use flotilla_switch_protocol::keeper::{Location, PrimaryStatus};
+use jiff::Timestamp;
+
+use super::*;
+use crate::view::testing::{World, node, reservation};
+
+const SEAL: u64 = 7;
+
+/// Volume `data` on node 1, with a standby on node 2.
+fn world(failover: &str) -> World {
+    let mut world = World::swarm(&[Resources::ZERO; 3]);
+    let labels = [
+        ("com.flotilla.replica", "10s"),
+        ("com.flotilla.failover", failover),
+    ];
+    let spec = VolumeSpec {
+        labels: Some(
+            labels
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .into(),
+        ),
+        ..VolumeSpec::plain("data")
+    };
+    let (on, is_created) = (Some(node(1)), true);
+    world.apply(Command::AddVolume {
+        spec,
+        on,
+        is_created,
+    });
+    let (name, previous, node) = ("data".to_owned(), None, Some(node(2)));
+    let step = ProtectionStep::SetStandby { previous, node };
+    world.apply(Command::ProtectVolume { name, step });
+    world
+}
+
+fn volume(world: &World) -> &Volume {
+    world.cluster.volume(Realm::DEFAULT, "data").unwrap()
+}
+
+fn idle() -> Status {
+    Status {
+        key: PublicKey([0; 32]),
+        problem: None,
+        primaries: BTreeMap::new(),
+        copies: BTreeMap::new(),
+        jobs: BTreeMap::new(),
+    }
+}
+
+/// Returns the report of a standby with a young copy whose node is fenced, after `change`.
+fn report(world: &World, change: fn(&mut CopyStatus)) -> Statuses {
+    let standby = volume(world).protection.standby.unwrap();
+    let mut copy = CopyStatus {
+        pairing: standby.pairing,
+        age: Some(Duration::from_secs(20)),
+        epoch: Some(standby.epoch),
+        silence: Duration::from_secs(10),
+        seal: Some(SEAL),
+        is_fenced: true,
+    };
+    change(&mut copy);
+    let copies = [("data".to_owned(), copy)].into();
+    [(node(2), Status { copies, ..idle() })].into()
+}
+
+type Change = fn(&mut CopyStatus);
+
+#[test]
+fn only_a_young_and_fenced_copy_is_promoted_automatically() {
+    let rows: [(&str, Change, Option<&str>); 8] = [
+        ("auto", |_| {}, None),
+        ("wait", |_| {}, Some("waits for its node")),
+        ("auto,max-loss=5s", |_| {}, Some("older than max-loss")),
+        // The time since the node fell silent loses no writes.
+        (
+            "auto",
+            |it| (it.age, it.silence) = (Some(Duration::from_hours(1)), Duration::from_hours(1)),
+            None,
+        ),
+        (
+            "auto",
+            |it| it.silence = Duration::ZERO,
+            Some("still reaches the standby"),
+        ),
+        ("auto", |it| it.pairing += 1, Some("is not complete")),
+        ("auto", |it| it.epoch = None, Some("confirm-lost")),
+        ("wait,fence=false", |_| {}, Some("confirm-lost")),
+    ];
+    for (number, (policy, change, expected)) in rows.into_iter().enumerate() {
+        let mut world = world(policy);
+        world.loses(1);
+        let statuses = report(&world, change);
+        let why = world.view(|view| failover::why_not_automatic(view, &statuses, volume(&world)));
+        let is_expected = match (&why, expected) {
+            (Some(why), Some(expected)) => why.contains(expected),
+            (why, expected) => why.is_none() && expected.is_none(),
+        };
+        assert!(is_expected, "row {number}: {why:?}");
+    }
+}
+
+#[test]
+fn a_promotion_waits_for_a_report_about_its_own_seal() {
+    let mut world = world("auto");
+    world.loses(1);
+    let rows: [(Change, bool); 4] = [
+        (|_| {}, true),
+        (|it| it.is_fenced = false, false),
+        (|it| it.seal = Some(SEAL - 1), false),
+        (|it| it.epoch = None, false),
+    ];
+    for (number, (change, expected)) in rows.into_iter().enumerate() {
+        let statuses = report(&world, change);
+        let is_ready = world.view(|view| failover::is_ready(view, &statuses, volume(&world), SEAL));
+        assert_eq!(is_ready, expected, "row {number}");
+    }
+}
+
+#[test]
+fn a_node_that_misses_only_its_standby_gets_a_new_epoch() {
+    let world = world("auto");
+    let epoch = volume(&world).protection.standby.unwrap().epoch;
+    for (lease, expected) in [
+        ((epoch, Duration::ZERO), None),
+        ((epoch, SILENCE), Some(ProtectionStep::EndEpoch(epoch))),
+        ((epoch - 1, SILENCE), None),
+    ] {
+        let primary = PrimaryStatus {
+            lease: Some(lease),
+            ..PrimaryStatus::default()
+        };
+        let primaries = [("data".to_owned(), primary)].into();
+        let statuses = [(
+            node(1),
+            Status {
+                primaries,
+                ..idle()
+            },
+        )]
+        .into();
+        assert_eq!(next_step(&statuses, volume(&world)), expected);
+    }
+}
+
+#[test]
+fn a_former_standby_keeps_its_copy_until_the_new_one_has_one() {
+    let world = world("auto");
+    let rows: [(Change, bool); 3] = [
+        (|_| {}, true),
+        (|it| it.age = None, false),
+        (|it| it.pairing += 1, false),
+    ];
+    for (change, is_discarded) in rows {
+        let mut statuses = report(&world, change);
+        statuses.insert(node(3), statuses[&node(2)].clone());
+        // A job keeps the third node in the plan.
+        let job = flotilla_switch_protocol::keeper::Job::Flush(BTreeSet::new());
+        let jobs = [(String::new(), (node(3), job))].into();
+        let plan = world.view(|view| crate::agents::keeper::plan(view, &statuses, &jobs));
+        let discards = |number| match &plan[&node(number)] {
+            crate::agents::Configuration::Keeper(own) => own.discarded.contains("data"),
+            other => panic!("{other:?}"),
+        };
+        assert_eq!([discards(2), discards(3)], [false, is_discarded]);
+    }
+}
+
+#[test]
+fn a_standby_without_the_image_is_reported() {
+    let mut world = world("auto");
+    let item = serde_json::json!({"Image": "it:1", "ImageID": "sha256:a"});
+    let reservation = Reservation {
+        new_volumes: Vec::new(),
+        ..reservation(1, 1, "db", &[], &["data"])
+    };
+    world.starts(reservation, item);
+    for (images, expected) in [("", Some("it:1")), ("b=it:1", Some("it:1")), ("a=", None)] {
+        world.lists_images(2, images);
+        let found = world.view(|view| missing_image(view, volume(&world)));
+        assert_eq!(found.as_deref(), expected, "{images}");
+    }
+}
+
+#[test]
+fn locations_are_written_as_for_restic() {
+    let parse = |text| {
+        world("wait").view(|view| backups::parse_location(view, text, Some(("id", "key")), None))
+    };
+    let Ok(Location::S3(bucket)) = parse("S3:s3.eu-west-1.amazonaws.com/bucket//a/b/") else {
+        panic!("no bucket");
+    };
+    let found = [bucket.endpoint, bucket.name, bucket.prefix, bucket.region];
+    assert_eq!(
+        found,
+        [
+            "https://s3.eu-west-1.amazonaws.com",
+            "bucket",
+            "a/b/",
+            "eu-west-1"
+        ]
+    );
+    assert!(matches!(
+        parse("host2:/srv/b"),
+        Ok(Location::Directory { .. })
+    ));
+    for invalid in [
+        "",
+        "/srv",
+        "host2:srv",
+        "host2:/",
+        "host9:/srv",
+        "s3:host",
+        "s3:ftp://host/b",
+        "s3:http://a:b@host/b",
+    ] {
+        assert!(parse(invalid).is_err(), "{invalid}");
+    }
+}
+
+#[test]
+fn a_restore_overwrites_only_on_request() {
+    let world = world("wait");
+    let target = |to: Option<&str>, overwrite| {
+        let request = backups::Restore {
+            volume: "data".to_owned(),
+            to: to.map(str::to_owned),
+            overwrite,
+            ..backups::Restore::default()
+        };
+        world
+            .view(|view| request.target(view))
+            .map(|it| (it.name, it.overwrite))
+    };
+    assert_eq!(
+        target(None, false),
+        Ok(("data-restored-19700101-000000".to_owned(), false))
+    );
+    assert_eq!(target(None, true), Ok(("data".to_owned(), true)));
+    assert!(target(Some("data"), false).is_err() && target(Some("../data"), false).is_err());
+}
+
+#[test]
+fn an_interval_begins_with_the_last_backup() {
+    let (at, hour) = (
+        |second| Timestamp::from_second(second).unwrap(),
+        Duration::from_hours(1),
+    );
+    let found =
+        [None, Some(at(0)), Some(at(1))].map(|last| backups::has_passed(at(3600), last, hour));
+    assert_eq!(found, [true, true, false]);
+}

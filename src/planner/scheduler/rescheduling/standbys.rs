@@ -1,0 +1,225 @@
+//! Decides where the work of volumes with a standby copy would continue.
+//!
+//! **Invariant**: the volumes of containers that stay together get one standby.
+
+use std::collections::BTreeSet;
+
+use flotilla_model::admin_api::{Loss, Moved};
+use flotilla_model::{NodeId, Realm};
+use flotilla_state::protection::{self, standby_of};
+
+use super::{Departure, Group, NodeLossPlan, WithVolumes, Workload};
+use crate::protection::peer_obstacle;
+use crate::scheduler::explain::dry_run::{Added, AddedByNode};
+use crate::scheduler::{Request, Scheduler};
+use crate::view::View;
+
+/// Volumes that are promoted together, with their containers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StandbyGroup {
+    /// The volumes.
+    pub volumes: BTreeSet<String>,
+    /// The standby of the first volume that has one.
+    pub current: Option<NodeId>,
+    /// The node that should be their standby: the current one if the work fits there, or if it fits nowhere.
+    pub best: Option<NodeId>,
+    /// Why they could not be promoted now.
+    pub obstacle: Option<String>,
+    /// The containers that would move to the current standby. Tasks are replaced by their services instead.
+    pub containers: Vec<Departure>,
+    /// The names of the containers and tasks that would run there.
+    pub running: Vec<String>,
+}
+
+impl Workload {
+    /// Adjusts a container for a promotion, which overrides its own policy.
+    pub(super) fn prepare_for_standby(&mut self, view: &View<'_>) {
+        let Some(placement) = self.placement.and_then(|it| view.cluster.placement(it)) else {
+            return;
+        };
+        if self.is_removed_at_exit || (placement.belongs_to_task() && !placement.holds_resources) {
+            (self.request, self.affinities) = (Request::default(), Vec::new());
+            (self.stays, self.lacks, self.is_running) = (None, None, false);
+            return;
+        }
+        if placement.belongs_to_task() {
+            let is_bound = |name: &&String| {
+                let volume = view.cluster.volume(placement.realm, name);
+                !self.volumes.contains(*name)
+                    && volume.is_some_and(|it| it.location.bound().is_some())
+            };
+            let other = placement.volumes.iter().find(is_bound);
+            self.stays = other.map(|name| format!("volume {name} is on that node only"));
+        }
+        // A standby is often chosen between the create and the start.
+        if placement.holds_resources {
+            self.request.claim = placement.claim;
+        }
+    }
+}
+
+impl Scheduler {
+    /// Returns the groups of a node's replicated volumes, or only that of one volume.
+    pub fn standby_groups(
+        &mut self,
+        view: &View<'_>,
+        plan: &NodeLossPlan,
+        only: Option<&str>,
+    ) -> Vec<StandbyGroup> {
+        let plan = &plan.clone().with_volumes(WithVolumes::OnStandby);
+        let groups = self.groups(view, plan, Vec::new()).into_iter();
+        let mut groups: Vec<_> = groups.map(|it| (it.volumes(), it)).collect();
+        for volume in protection::volumes(view.cluster) {
+            let name = &volume.spec.name;
+            let is_unused = groups.iter().all(|(volumes, _)| !volumes.contains(name));
+            if is_unused && volume.is_replicated() && volume.primary() == Some(plan.node) {
+                groups.push((BTreeSet::from([name.clone()]), Group::of(Vec::new())));
+            }
+        }
+        groups.retain(|(volumes, _)| only.map_or(!volumes.is_empty(), |it| volumes.contains(it)));
+        let mut added = AddedByNode::new();
+        let assign =
+            |(volumes, group)| self.assign_standby(view, plan.node, volumes, &group, &mut added);
+        groups.into_iter().map(assign).collect()
+    }
+
+    /// Corrects the simulated loss of a node for the work that has a standby copy.
+    pub(super) fn add_failovers(&mut self, view: &View<'_>, plan: &NodeLossPlan, loss: &mut Loss) {
+        if !protection::volumes(view.cluster)
+            .any(|it| it.primary() == Some(plan.node) && it.is_replicated())
+        {
+            return;
+        }
+        for group in self.standby_groups(view, plan, None) {
+            let mut records = group
+                .volumes
+                .iter()
+                .filter_map(|it| view.cluster.volume(Realm::DEFAULT, it));
+            let is_automatic = records.all(|it| it.options().max_loss.is_some());
+            let (node, volume) = (
+                view.node_names(group.current),
+                group.volumes.first().map_or("", |it| it),
+            );
+            let why = match &group.obstacle {
+                Some(why) => Some(format!("its standby copy cannot be promoted: {why}")),
+                None => (!is_automatic).then(|| {
+                    format!("it waits; `flotilla volume promote {volume}` continues on {node}")
+                }),
+            };
+            for stranded in loss
+                .stranded
+                .iter_mut()
+                .filter(|it| group.running.contains(&it.container))
+            {
+                stranded.why = why.clone().unwrap_or_default();
+            }
+            let movable = loss.stranded.extract_if(.., |it| {
+                why.is_none() && group.running.contains(&it.container)
+            });
+            loss.movable.extend(movable.map(|it| Moved {
+                container: it.container,
+                node: node.clone(),
+                volumes: group.volumes.iter().cloned().collect(),
+            }));
+        }
+    }
+
+    fn assign_standby(
+        &mut self,
+        view: &View<'_>,
+        from: NodeId,
+        volumes: BTreeSet<String>,
+        group: &Group,
+        added: &mut AddedByNode,
+    ) -> StandbyGroup {
+        let standby = |name: &String| Some(standby_of(view.cluster, name)?.node);
+        let current = volumes.iter().find_map(standby);
+        let is_able = |node: NodeId| node != from && peer_obstacle(view, node).is_none();
+        // If the only manager were lost with the standby, nobody could free the volume's node from its lease.
+        let managers: usize = view.cluster.nodes().map(|it| it.managers.len()).sum();
+        let is_safe = |node| {
+            managers > 2
+                || view
+                    .cluster
+                    .node(node)
+                    .is_some_and(|it| it.managers.is_empty())
+        };
+        let mut fit = |request: &Request, is_allowed: &dyn Fn(NodeId) -> bool| {
+            self.fit(view, request, added, |node| {
+                is_able(node) && is_allowed(node)
+            })
+        };
+        let there = fit(&group.request, &|node| Some(node) == current);
+        let best = there.clone().or_else(|_| fit(&group.request, &is_safe));
+        let best = best
+            .or_else(|_| fit(&group.request, &|_| true))
+            .ok()
+            .or(current);
+        let best = best.or_else(|| fit(&Request::default(), &|_| true).ok());
+        if let Some(node) = best {
+            added
+                .entry(node)
+                .or_default()
+                .add(Added::one(&group.request, ""));
+        }
+        let staying = group.members.iter().find_map(|member| {
+            let why = member.stays.as_ref().or(member.lacks.as_ref())?;
+            Some(format!("{} would have to move too, and {why}", member.name))
+        });
+        let apart = volumes
+            .iter()
+            .find(|it| current.is_none() || standby(it) != current);
+        let obstacle = apart.map(|name| format!("volume {name} has no copy with the others yet"));
+        let misfit = current.zip(there.err()).map(|(node, why)| {
+            peer_obstacle(view, node).unwrap_or_else(|| {
+                format!("the work does not fit on {}: {why}", view.node_name(node))
+            })
+        });
+        let departure = |member: &Workload| {
+            let placement = view.cluster.placement(member.placement?)?;
+            (!placement.belongs_to_task()).then(|| Departure {
+                request: placement.request,
+                to: current.filter(|_| !member.is_removed_at_exit),
+                is_needed: member.is_running,
+            })
+        };
+        StandbyGroup {
+            volumes,
+            current,
+            best,
+            obstacle: obstacle.or(staying).or(misfit),
+            containers: group.members.iter().filter_map(departure).collect(),
+            running: group.running().map(|it| it.name.clone()).collect(),
+        }
+    }
+
+    /// Chooses one of the allowed nodes for a request, as if all had its image.
+    fn fit(
+        &mut self,
+        view: &View<'_>,
+        request: &Request,
+        added: &AddedByNode,
+        is_allowed: impl Fn(NodeId) -> bool,
+    ) -> Result<NodeId, String> {
+        let all = self.nodes.for_request(view, request, None, None);
+        let others = all
+            .nodes()
+            .iter()
+            .map(|it| it.node)
+            .filter(|it| !is_allowed(*it));
+        let mut nodes = all.without(&others.collect()).into_owned();
+        nodes.change_all(|node| {
+            node.has_image = true;
+            added
+                .get(&node.node)
+                .into_iter()
+                .for_each(|it| it.apply(node));
+        });
+        let chosen = nodes.choose(request).map(|it| it.node);
+        chosen.map_err(|why| {
+            why.to_string()
+                .trim_start_matches("no node fits: ")
+                .to_owned()
+        })
+    }
+}

@@ -1,0 +1,125 @@
+//! The requests about backups and standby copies of volumes.
+
+use std::collections::BTreeMap;
+
+use api_compat::extensions::labels;
+use api_compat::protocol::error::ApiError;
+use api_compat::volumes::create::check_local_name;
+use bytes::Bytes;
+use flotilla_model::Caller;
+use flotilla_model::admin_api::{PromoteRequest, RestoreRequest};
+use flotilla_planner::files::stored::all_data;
+use flotilla_planner::protection::backups::Restore;
+use http::StatusCode;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::find;
+use super::requests::read_json;
+use super::routes::Protection;
+use crate::Proxy;
+use crate::forward::reply::{self, Outcome, from_manager};
+
+pub(super) async fn perform(
+    proxy: &Proxy,
+    operation: Protection,
+    body: &Bytes,
+    caller: Caller,
+) -> Outcome {
+    let (protector, name) = (&proxy.manager.protector, |it: String| {
+        volume_name(proxy, it)
+    });
+    match operation {
+        Protection::List => reply::ok_json(&protector.list(false)),
+        Protection::Protect(volume) => respond(
+            protector
+                .protect(&name(volume)?, &labels_in(body)?, &caller)
+                .await,
+        ),
+        Protection::BackUp(volume) => respond(protector.back_up(name(volume)?, &caller).await),
+        Protection::Snapshots(volume) => respond(protector.snapshots(name(volume)?).await),
+        Protection::Restore(volume) => {
+            let request: RestoreRequest = optional(body)?;
+            let restore = Restore {
+                volume: name(volume)?,
+                snapshot: request
+                    .snapshot
+                    .map(|it| it.trim().to_ascii_lowercase())
+                    .filter(|it| it != "latest"),
+                to: request.to,
+                node: request.node.map(|it| find(proxy, &it)).transpose()?,
+                overwrite: request.overwrite,
+            };
+            respond(protector.restore(restore, caller).await)
+        }
+        Protection::Promote(volume) => {
+            let request: PromoteRequest = optional(body)?;
+            respond(
+                protector
+                    .promote(&name(volume)?, request.dry_run, &caller)
+                    .await,
+            )
+        }
+        Protection::Job(id) => respond(protector.operation(&id).await),
+        Protection::Repository => respond(protector.repository()),
+        Protection::SetRepository => {
+            let set = protector.set_repository(&read_json(body)?).await;
+            respond(set.and_then(|()| protector.repository()))
+        }
+        Protection::ForgetRepository => {
+            protector.forget_repository().await.map_err(from_manager)?;
+            Ok(reply::status(StatusCode::NO_CONTENT))
+        }
+    }
+}
+
+fn respond(result: Result<impl Serialize, flotilla_control::Error>) -> Outcome {
+    reply::ok_json(&result.map_err(from_manager)?)
+}
+
+fn optional<T: DeserializeOwned + Default>(body: &Bytes) -> Result<T, ApiError> {
+    match body.is_empty() {
+        true => Ok(T::default()),
+        false => read_json(body),
+    }
+}
+
+/// Resolves the client's path of a data directory to its volume.
+fn volume_name(proxy: &Proxy, reference: String) -> Result<String, ApiError> {
+    if !reference.starts_with('/') {
+        check_local_name(&reference).map_err(|error| ApiError::bad_parameter(error.message))?;
+        return Ok(reference);
+    }
+    let mut found = proxy.manager.view(all_data);
+    found.retain(|it| it.origin.source == reference);
+    match &*found {
+        [data] => Ok(data.volume.clone()),
+        _ => Err(ApiError::not_found(format!(
+            "{reference} is not the path of exactly one data directory: use a name from `flotilla files ls`"
+        ))),
+    }
+}
+
+/// Reads options, which may lack the prefix of their labels.
+fn labels_in(body: &Bytes) -> Result<BTreeMap<String, String>, ApiError> {
+    let label = |(name, value): (String, String)| {
+        let label = format!(
+            "{}{}",
+            labels::PREFIX,
+            name.trim_start_matches(labels::PREFIX)
+        );
+        if labels::PROTECTION.contains(&&*label) {
+            return Ok((label, value));
+        }
+        let valid = labels::PROTECTION
+            .map(|it| it.trim_start_matches(labels::PREFIX))
+            .join(", ");
+        Err(ApiError::bad_parameter(format!(
+            "unknown option {name:?}: expected {valid}"
+        )))
+    };
+    read_json::<BTreeMap<String, String>>(body)?
+        .into_iter()
+        .map(label)
+        .collect()
+}

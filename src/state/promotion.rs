@@ -1,0 +1,125 @@
+//! The command that continues volumes on their standby.
+//!
+//! **Invariant**: the former data is superseded in the same commit, so it is never used or copied again by accident.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api_compat::swarm::task_state::TaskState;
+use flotilla_model::{NodeId, Owner, Placement, Realm};
+
+use crate::command::{Move, MoveReason};
+use crate::tombstones::{Cause, Tombstone};
+use crate::{
+    Change, Cluster, DeferredJob, Refusal, TaskStep, deferred, moves, placements, protection,
+    tasks, volume_moves,
+};
+
+pub(super) fn promote(
+    cluster: &mut Cluster,
+    volumes: &BTreeSet<String>,
+    seal: u64,
+    because: MoveReason,
+    moves: Vec<Move>,
+) -> Result<Change, Refusal> {
+    moves::atomically(cluster, moves, |cluster, moves| {
+        let mut nodes = None;
+        for name in volumes {
+            let moved = relocate(cluster, name, seal).filter(|pair| {
+                let is_back = because == MoveReason::Lost && !cluster.is_down(pair.0);
+                !is_back && *nodes.get_or_insert(*pair) == *pair
+            });
+            moved.ok_or_else(|| Refusal::StalePromotion {
+                volume: name.clone(),
+            })?;
+        }
+        let (from, _) = nodes.ok_or(Refusal::NoSuchVolumeMove)?;
+        let users = |cluster: &Cluster| -> Vec<_> {
+            let mounts =
+                |it: &&Arc<Placement>| it.volumes.iter().any(|name| volumes.contains(name));
+            cluster
+                .placements_on(from)
+                .filter(mounts)
+                .cloned()
+                .collect()
+        };
+        users(cluster)
+            .iter()
+            .for_each(|it| end_if_task(cluster, it));
+        let replaced: Vec<_> = moves.iter().map(|it| it.replaced).collect();
+        moves::replace_all(cluster, Realm::DEFAULT, MoveReason::Planned, moves, false)?;
+        for request in replaced {
+            if let Some(tombstone) = cluster.tombstone(request).cloned() {
+                let is_fenced = cluster.is_down(from);
+                cluster.tombstones.add(
+                    cluster.now,
+                    Tombstone {
+                        is_fenced,
+                        ..tombstone
+                    },
+                );
+            }
+        }
+        let left = users(cluster);
+        let mut mounted = left.iter().flat_map(|it| &it.volumes);
+        mounted
+            .find(|it| volumes.contains(*it))
+            .map_or(Ok(()), |volume| {
+                Err(Refusal::VolumeInUse {
+                    users: cluster.volume_users(Realm::DEFAULT, volume),
+                    volume: volume.clone(),
+                })
+            })
+    })
+}
+
+/// Binds a volume with this seal to its standby. Returns its former and its new node.
+fn relocate(cluster: &mut Cluster, name: &str, seal: u64) -> Option<(NodeId, NodeId)> {
+    let volume = Arc::clone(cluster.volume(Realm::DEFAULT, name)?);
+    let standby = volume
+        .protection
+        .standby
+        .filter(|it| it.seal == Some(seal))?;
+    let from = volume.primary()?;
+    if let Some(id) = volume_moves::volume_move_of(cluster, Realm::DEFAULT, name).map(|it| it.id) {
+        volume_moves::abort_volume_move(cluster, id, "its standby copy was promoted".to_owned())
+            .ok()?;
+        volume_moves::end_volume_move(cluster, id);
+    }
+    let name = name.to_owned();
+    cluster.deferred.remove(&(
+        standby.node,
+        DeferredJob::RemoveVolume { name: name.clone() },
+    ));
+    cluster.put_volume(protection::relocated(
+        &volume,
+        standby.node,
+        Some(standby.pairing),
+    ));
+    cluster.superseded_volumes.insert((from, name));
+    Some((from, standby.node))
+}
+
+/// Ends a task, so that its service replaces it. Its node removes the container.
+fn end_if_task(cluster: &mut Cluster, placement: &Placement) {
+    let Owner::Task { service, task, .. } = placement.owner else {
+        return;
+    };
+    let request = placement.request;
+    placements::end(cluster, request, Cause::RemovalDeferred);
+    deferred::defer(
+        cluster,
+        placement.node,
+        DeferredJob::RemoveContainer { request },
+    );
+    let ended = TaskStep::Ended {
+        task,
+        state: TaskState::Orphaned,
+        error: Some("the standby copy of its volume was promoted".to_owned()),
+        exit_code: None,
+        fails_update: false,
+        still_runs: false,
+        is_observed: false,
+    };
+    tasks::apply_step(cluster, service, ended);
+}

@@ -1,0 +1,213 @@
+//! Commands for the backups and standby copies of volumes. A step that was decided on an outdated state has no effect.
+//!
+//! **Invariant**: a sealed standby keeps its node and its epoch until it is promoted or unsealed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flotilla_model::{
+    BackupRepository, NodeId, Protection, Realm, RequestId, Standby, Volume, VolumeLocation,
+};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::{Change, Cluster, Refusal};
+
+/// A change to a volume's [`Protection`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ProtectionStep {
+    /// Replaces the values that override its labels.
+    SetOverrides {
+        /// The values.
+        overrides: BTreeMap<String, String>,
+        /// Fencing is turned on or off, so what the standby knows about the lease no longer counts.
+        changes_fencing: bool,
+    },
+    /// Chooses another standby, or none.
+    SetStandby {
+        /// The current pairing.
+        previous: Option<u64>,
+        /// The node.
+        node: Option<NodeId>,
+    },
+    /// Ends this epoch of the lease, which frees the volume's node from it.
+    EndEpoch(u64),
+    /// Begins an attempt to promote the copy.
+    Seal {
+        /// The copy.
+        pairing: u64,
+        /// The attempt.
+        seal: u64,
+    },
+    /// Abandons this attempt.
+    Unseal(u64),
+    /// The copy has all data for a volume move.
+    Flushed {
+        /// The copy.
+        pairing: u64,
+        /// The move.
+        id: RequestId,
+    },
+    /// The copy with this pairing has become the volume.
+    Installed(u64),
+    /// A backup that began at this time has succeeded.
+    BackedUp(Timestamp),
+    /// A trial restore has succeeded.
+    Verified,
+}
+
+/// A change to the [`BackupRepository`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RepositoryStep {
+    /// Replaces it. At another location, no volume has a backup yet.
+    Set(Option<BackupRepository>),
+    /// The cluster's state was backed up.
+    StateSaved,
+    /// Unused data was deleted.
+    Pruned,
+}
+
+/// Returns the volumes that have, or have had, any protection.
+pub fn volumes(cluster: &Cluster) -> impl Iterator<Item = &Arc<Volume>> {
+    let names = cluster.index.protected_volumes.iter();
+    names.filter_map(|name| cluster.volumes.get(name))
+}
+
+/// Returns the standby of a volume.
+pub fn standby_of(cluster: &Cluster, volume: &str) -> Option<Standby> {
+    cluster.volume(Realm::DEFAULT, volume)?.protection.standby
+}
+
+/// Returns true until a volume's promoted copy is in place.
+pub fn is_installing(cluster: &Cluster, volume: &str) -> bool {
+    let volume = cluster.volume(Realm::DEFAULT, volume);
+    volume.is_some_and(|it| it.protection.installing.is_some())
+}
+
+/// Returns where backups go.
+pub fn repository(cluster: &Cluster) -> Option<&BackupRepository> {
+    cluster.repository.as_deref()
+}
+
+pub(super) fn step(cluster: &mut Cluster, name: String, step: ProtectionStep) -> Change {
+    if let Some(volume) = cluster.volume(Realm::DEFAULT, &name) {
+        let mut volume = Volume::clone(volume);
+        let primary = volume.primary();
+        apply(cluster, primary, &mut volume.protection, step);
+        cluster.put_volume(volume);
+    }
+    Change::Volume(name)
+}
+
+fn apply(cluster: &Cluster, primary: Option<NodeId>, own: &mut Protection, step: ProtectionStep) {
+    // Based on the time, so that it also exceeds the numbers from before a promotion.
+    let now = u64::try_from(cluster.now.as_microsecond()).unwrap_or_default();
+    let next = now.max(own.standby.map_or(0, |it| it.epoch).saturating_add(1));
+    let (standby, pairing) = (own.standby, own.standby.map(|it| it.pairing));
+    let is_sealed = standby.is_some_and(|it| it.seal.is_some());
+    let mut edit = |is_current: bool, change: &dyn Fn(&mut Standby)| {
+        own.standby
+            .iter_mut()
+            .filter(|_| is_current)
+            .for_each(change);
+    };
+    match step {
+        ProtectionStep::SetOverrides {
+            overrides,
+            changes_fencing,
+        } => {
+            edit(changes_fencing, &|it| (it.epoch, it.seal) = (next, None));
+            own.overrides = overrides;
+        }
+        ProtectionStep::SetStandby { previous, node } => {
+            let is_valid =
+                |node| primary.is_some_and(|it| it != node) && cluster.node(node).is_some();
+            if previous == pairing && !is_sealed && node.is_none_or(is_valid) {
+                own.standby = node.map(|node| Standby {
+                    node,
+                    pairing: next,
+                    epoch: next,
+                    seal: None,
+                    flushed: None,
+                });
+            }
+        }
+        ProtectionStep::EndEpoch(epoch) => {
+            let is_current = standby.is_some_and(|it| it.epoch == epoch);
+            edit(is_current && !is_sealed, &|it| it.epoch = next);
+        }
+        ProtectionStep::Seal { pairing: of, seal } => {
+            edit(pairing == Some(of), &|it| it.seal = Some(seal));
+        }
+        ProtectionStep::Unseal(seal) => {
+            edit(standby.is_some_and(|it| it.seal == Some(seal)), &|it| {
+                it.seal = None
+            });
+        }
+        ProtectionStep::Flushed { pairing: of, id } => {
+            edit(pairing == Some(of), &|it| it.flushed = Some(id));
+        }
+        ProtectionStep::Installed(of) => own.installing = own.installing.filter(|it| *it != of),
+        ProtectionStep::BackedUp(at) => own.backed_up = own.backed_up.max(Some(at)),
+        ProtectionStep::Verified => own.verified = Some(cluster.now),
+    }
+}
+
+pub(super) fn step_repository(cluster: &mut Cluster, step: RepositoryStep) -> Change {
+    let (now, current) = (Some(cluster.now), cluster.repository.as_mut());
+    match step {
+        RepositoryStep::Set(new) => {
+            if current.map(|it| &it.location) != new.as_ref().map(|it| &it.location) {
+                edit_all(cluster, |it| (it.backed_up, it.verified) = (None, None));
+            }
+            cluster.repository = new.map(Arc::new);
+        }
+        RepositoryStep::StateSaved => current
+            .into_iter()
+            .for_each(|it| Arc::make_mut(it).state_saved = now),
+        RepositoryStep::Pruned => current
+            .into_iter()
+            .for_each(|it| Arc::make_mut(it).pruned = now),
+    }
+    Change::Repository
+}
+
+/// Returns a volume on another node, without a standby. `copy` is the pairing of the copy that becomes its content.
+pub(super) fn relocated(volume: &Volume, node: NodeId, copy: Option<u64>) -> Volume {
+    let mut moved = volume.clone();
+    moved.location = VolumeLocation::On {
+        node,
+        is_created: true,
+    };
+    (moved.protection.standby, moved.protection.installing) = (None, copy);
+    moved
+}
+
+/// Prepares the removal of a node. Fails if that would give up the only copy of a volume that can still be used.
+pub(super) fn forget_standbys_on(cluster: &mut Cluster, node: NodeId) -> Result<(), Refusal> {
+    for volume in volumes(cluster) {
+        if let Some((primary, standby)) = volume.primary().zip(volume.protection.standby)
+            && cluster.is_down(primary)
+            && (primary == node || standby.node == node)
+        {
+            let volume = volume.spec.name.clone();
+            return Err(Refusal::LastCopy { volume });
+        }
+    }
+    edit_all(cluster, |it| {
+        it.standby = it.standby.filter(|it| it.node != node)
+    });
+    Ok(())
+}
+
+fn edit_all(cluster: &mut Cluster, change: impl Fn(&mut Protection)) {
+    for mut volume in volumes(cluster)
+        .map(|it| Volume::clone(it))
+        .collect::<Vec<_>>()
+    {
+        change(&mut volume.protection);
+        cluster.put_volume(volume);
+    }
+}

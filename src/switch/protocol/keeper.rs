@@ -1,0 +1,341 @@
+//! The configuration and status of the keeper: the [agent](crate::agent) that copies a node's volumes to standby nodes
+//! and to a backup repository. Nodes are identified by their IDs, and volumes by their names.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::agent::{Partial, PublicKey, Secret};
+
+/// The TCP port between hosts.
+pub const PORT: u16 = 4796;
+/// Where the keeper's container has its host's root directory.
+pub const HOST_DIRECTORY: &str = "/host";
+/// Where it has the keeper's own volume.
+pub const STATE_DIRECTORY: &str = "/state";
+/// The prefix of that volume's name. Clients do not see it.
+const VOLUME_PREFIX: &str = "flotilla-keeper-";
+/// The directory in that volume to which the leader writes the input of [`Job::SaveState`].
+pub const INBOX: &str = "inbox";
+
+/// Returns the name of the volume in which a cluster's keeper stores its data.
+pub fn own_volume(cluster: &str) -> String {
+    format!("{VOLUME_PREFIX}{cluster:.8}")
+}
+
+/// Returns true for the name of such a volume.
+pub fn is_own_volume(name: &str) -> bool {
+    let cluster = name.strip_prefix(VOLUME_PREFIX);
+    cluster.is_some_and(|it| it.len() == 8 && it.bytes().all(|it| it.is_ascii_hexdigit()))
+}
+
+/// The desired state of a keeper.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Configuration {
+    /// The cluster.
+    pub cluster: String,
+    /// This node.
+    pub node: String,
+    /// The nodes that it exchanges data with.
+    pub peers: BTreeMap<String, Peer>,
+    /// Its volumes that have a standby.
+    pub primaries: BTreeMap<String, Primary>,
+    /// The volumes for which it is the standby.
+    pub standbys: BTreeMap<String, Standby>,
+    /// Its volumes whose standby was promoted. Their former writers must never run again.
+    pub superseded: BTreeSet<String>,
+    /// The standby copies to delete. A copy is never deleted merely because it is not mentioned.
+    pub discarded: BTreeSet<String>,
+    /// Its volumes that have scheduled backups.
+    pub backed_up: BTreeSet<String>,
+    /// The directory of the repository, if it is on this node.
+    pub served_directory: Option<String>,
+    /// The jobs, by ID. One that disappears is cancelled.
+    pub jobs: BTreeMap<String, Job>,
+}
+
+impl Partial for Configuration {
+    fn is_complete(&self) -> bool {
+        true
+    }
+
+    fn fill_from(&mut self, _previous: &Self) {}
+}
+
+/// Another node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Peer {
+    /// Its name, for messages.
+    pub name: String,
+    /// The address or DNS name of its host.
+    pub address: String,
+    /// Its keeper's key.
+    pub key: PublicKey,
+}
+
+/// A volume that is copied to a standby.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Primary {
+    /// The standby node.
+    pub standby: String,
+    /// Identifies this pairing of a volume and a standby.
+    pub pairing: u64,
+    /// The epoch of the [lease](crate::lease). `None` without fencing.
+    pub epoch: Option<u64>,
+    /// Volumes with the same group share a pause, and arrive together.
+    pub group: String,
+    /// The interval between rounds.
+    pub interval: Duration,
+    /// How the copy is made consistent.
+    pub consistency: Consistency,
+}
+
+/// A volume of another node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standby {
+    /// That node.
+    pub primary: String,
+    /// See [`Primary::pairing`].
+    pub pairing: u64,
+    /// The epoch of the [lease](crate::lease).
+    pub epoch: u64,
+    /// Identifies an attempt to promote the copy. While there is one, the other node gets no lease.
+    pub seal: Option<u64>,
+}
+
+/// How a copy is made consistent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Consistency {
+    /// The writers are paused, for this long at most.
+    Pause(Duration),
+    /// The writers are stopped, and started again.
+    Stop,
+    /// This shell command runs in a writer first, and nothing is paused.
+    Hook(String),
+}
+
+/// Where a repository is.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Location {
+    /// In a bucket.
+    S3(Bucket),
+    /// In a directory of a node.
+    Directory {
+        /// The node.
+        node: String,
+        /// The absolute path on its host.
+        path: String,
+    },
+}
+
+/// A place in an S3 bucket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bucket {
+    /// The server's URL, without a path.
+    pub endpoint: String,
+    /// The bucket's name.
+    pub name: String,
+    /// The prefix of all keys. It is empty or ends with a slash.
+    pub prefix: String,
+    /// The region.
+    pub region: String,
+    /// The access key's ID.
+    pub access_key: Secret,
+    /// The secret access key.
+    pub secret_key: Secret,
+}
+
+/// A restic repository.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Repository {
+    /// Where it is.
+    pub location: Location,
+    /// Its master key, as restic's JSON. The cluster does not keep the password.
+    pub key: Secret,
+}
+
+/// How many snapshots are kept, as with the `--keep-*` options of `restic forget`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retention {
+    /// The latest snapshots.
+    pub last: u16,
+    /// The last one of each of this many hours.
+    pub hourly: u16,
+    /// The same for days.
+    pub daily: u16,
+    /// The same for weeks.
+    pub weekly: u16,
+    /// The same for months.
+    pub monthly: u16,
+    /// The same for years.
+    pub yearly: u16,
+}
+
+/// Work that ends. It is safe to interrupt and to repeat.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Job {
+    /// Opens or creates a repository with a password. Results in [`Outcome::Key`].
+    Connect(Location, Secret),
+    /// Backs up volumes, which share a pause. Results in [`Outcome::Snapshots`].
+    Backup(Repository, BTreeMap<String, Source>),
+    /// Backs up the cluster's state, which is in the files with this prefix in [`INBOX`].
+    SaveState(Repository, String, Retention),
+    /// Lists the snapshots of a volume. Results in [`Outcome::Snapshots`], oldest first.
+    List(Repository, String),
+    /// Restores a volume's snapshot, by default the latest, to a directory that lasts as long as the job. Results in
+    /// [`Outcome::Restored`].
+    Restore(Repository, String, Option<String>),
+    /// Reads all of a volume's latest snapshot, and compares it with its checksum.
+    Verify(Repository, String),
+    /// Deletes data that no snapshot needs.
+    Prune(Repository),
+    /// Copies the current content of volumes to their standby.
+    Flush(BTreeSet<String>),
+    /// Makes data the content of a volume.
+    Install(Installation),
+}
+
+impl Job {
+    /// Returns the location of the repository that it uses.
+    pub const fn location(&self) -> Option<&Location> {
+        match self {
+            Self::Connect(location, _) => Some(location),
+            Self::Backup(repository, _)
+            | Self::SaveState(repository, ..)
+            | Self::List(repository, _)
+            | Self::Restore(repository, ..)
+            | Self::Verify(repository, _)
+            | Self::Prune(repository) => Some(&repository.location),
+            Self::Flush(_) | Self::Install(_) => None,
+        }
+    }
+}
+
+/// The options of one volume in a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Source {
+    /// How the copy is made consistent.
+    pub consistency: Consistency,
+    /// The snapshots to keep. `None` keeps all.
+    pub retention: Option<Retention>,
+    /// The volume's labels, which a restore needs.
+    pub labels: BTreeMap<String, String>,
+}
+
+/// The input of [`Job::Install`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Installation {
+    /// The volume. It is created if it is missing.
+    pub volume: String,
+    /// The labels of a new volume.
+    pub labels: BTreeMap<String, String>,
+    /// The data.
+    pub content: Content,
+}
+
+/// Data that is ready to be installed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Content {
+    /// The standby copy with this pairing. Earlier content of the volume moves to another volume.
+    Copy(u64),
+    /// The result of a [`Job::Restore`].
+    Restored {
+        /// That job's ID.
+        job: String,
+        /// Delete the volume's earlier content. Otherwise it must be empty.
+        overwrite: bool,
+    },
+}
+
+/// The status of a keeper.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Status {
+    /// Its public key.
+    pub key: PublicKey,
+    /// Why it cannot work, such as a port that is in use.
+    pub problem: Option<String>,
+    /// The volumes that it copies, or whose writers it has stopped.
+    pub primaries: BTreeMap<String, PrimaryStatus>,
+    /// The standby copies that it has or expects.
+    pub copies: BTreeMap<String, CopyStatus>,
+    /// The results of the jobs that have started; `None` while one runs.
+    pub jobs: BTreeMap<String, Option<Result<Outcome, String>>>,
+}
+
+impl Status {
+    /// Returns true if removing the keeper would lose nothing and leave nothing stopped.
+    pub fn is_idle(&self) -> bool {
+        self.primaries.is_empty() && self.copies.is_empty() && self.jobs.is_empty()
+    }
+}
+
+/// The status of a volume that is copied.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrimaryStatus {
+    /// The epoch in which the node obeys the lease, and the time since the last grant.
+    pub lease: Option<(u64, Duration)>,
+    /// Why the last round failed.
+    pub error: Option<String>,
+    /// The last round that succeeded.
+    pub round: Option<Round>,
+}
+
+/// The cost of a round.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Round {
+    /// How long the writers were paused or stopped.
+    pub pause: Duration,
+    /// The bytes sent to the standby.
+    pub sent_bytes: u64,
+}
+
+/// The status of a standby copy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyStatus {
+    /// See [`Primary::pairing`].
+    pub pairing: u64,
+    /// The time since the volume had this content. `None` until a copy is complete.
+    pub age: Option<Duration>,
+    /// The latest epoch in which the volume's node is known to obey the lease.
+    pub epoch: Option<u64>,
+    /// The time since the last grant.
+    pub silence: Duration,
+    /// The [seal](Standby::seal) that this status is based on.
+    pub seal: Option<u64>,
+    /// The volume's node has stopped its writers, and cannot resume them while that seal lasts.
+    pub is_fenced: bool,
+}
+
+/// The result of a job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Outcome {
+    /// There is nothing to report.
+    Done,
+    /// See [`Repository::key`].
+    Key(Secret),
+    /// Snapshots.
+    Snapshots(Vec<Snapshot>),
+    /// The snapshot that was restored, and the labels that its volume had.
+    Restored(Snapshot, BTreeMap<String, String>),
+}
+
+/// A snapshot in a repository.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Snapshot {
+    /// restic's ID.
+    pub id: String,
+    /// The volume.
+    pub volume: String,
+    /// When the volume had this content, in milliseconds since 1970.
+    pub time_millis: i64,
+    /// The size of its files.
+    pub bytes: u64,
+    /// The size that it added to the repository.
+    pub added_bytes: u64,
+}
