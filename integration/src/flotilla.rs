@@ -136,13 +136,19 @@ impl Flotilla {
     /// Starts a manager as a program of a lab host: in its network, and with its files in a directory that its engine
     /// sees too.
     pub fn start_as_program_of(host: &Host, engines: &[String]) -> Result<Self> {
+        let mut flotilla = Self::prepared_on(host, engines, &[])?;
+        flotilla.start_again()?;
+        Ok(flotilla)
+    }
+
+    /// Configures such a manager without starting it.
+    pub fn prepared_on(host: &Host, engines: &[String], arguments: &[&str]) -> Result<Self> {
         let mut dir = tempfile::Builder::new();
         let dir = dir.prefix("manager").tempdir_in(host.dir());
         let dir = dir.context("no directory for a manager")?;
         let data = dir.path().join("data");
-        let mut flotilla = Self::new_in(dir, data, engines, &[])?;
+        let mut flotilla = Self::new_in(dir, data, engines, arguments)?;
         flotilla.move_beside(host)?;
-        flotilla.start_again()?;
         Ok(flotilla)
     }
 

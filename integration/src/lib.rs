@@ -18,6 +18,8 @@
 //! * [`registry`]: a real registry next to a lab
 //! * [`releases`]: the programs of earlier releases
 //! * [`agents`]: the ingress and tunnel containers on the nodes
+//! * [`protection`]: protected volumes, and databases that write to them
+//! * [`s3`]: a real S3 server, and restic
 //! * [`web`]: clients of published ports
 //! * [`pebble`]: an ACME test CA
 //! * [`companion`]: any other server next to a lab
@@ -56,8 +58,10 @@ pub mod managers;
 pub mod outage;
 pub mod pebble;
 mod process;
+pub mod protection;
 pub mod registry;
 pub mod releases;
+pub mod s3;
 pub mod small_disk;
 pub mod wait;
 pub mod web;

@@ -43,6 +43,8 @@ pub struct Managers<'lab> {
     lab: &'lab Lab,
     all: Vec<Flotilla>,
     dockers: Vec<Docker>,
+    /// Their engines see their files.
+    are_programs: bool,
 }
 
 impl<'lab> Managers<'lab> {
@@ -55,12 +57,27 @@ impl<'lab> Managers<'lab> {
     pub fn start_with(
         lab: &'lab Lab,
         count: usize,
+        prepare: impl FnMut(usize, &mut Flotilla) -> Result<()>,
+    ) -> Result<Self> {
+        Self::start_any(lab, count, false, prepare)
+    }
+
+    /// Like [`Self::start`], but tasks can bind their sockets. See [`Flotilla::start_as_program_of`].
+    pub fn start_as_programs(lab: &'lab Lab, count: usize) -> Result<Self> {
+        Self::start_any(lab, count, true, |_, _| Ok(()))
+    }
+
+    fn start_any(
+        lab: &'lab Lab,
+        count: usize,
+        are_programs: bool,
         mut prepare: impl FnMut(usize, &mut Flotilla) -> Result<()>,
     ) -> Result<Self> {
         let mut managers = Self {
             lab,
             all: Vec::new(),
             dockers: Vec::new(),
+            are_programs,
         };
         for index in 0..count {
             let mut manager = managers.prepared(index)?;
@@ -88,6 +105,9 @@ impl<'lab> Managers<'lab> {
             Some(other) => arguments.extend(invitation(&self.unix(other))?),
         }
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+        if self.are_programs {
+            return Flotilla::prepared_on(host, &engines, &arguments);
+        }
         let mut manager = Flotilla::prepared(&engines, &arguments)?;
         manager.move_beside(host)?;
         Ok(manager)

@@ -8,6 +8,7 @@
 
 mod clients;
 mod sources;
+mod storage;
 mod strict_clients;
 
 use std::fs::{self, File};
@@ -21,6 +22,7 @@ use anyhow::{Context, Result, anyhow, bail};
 
 pub use clients::clients;
 
+pub use self::storage::{mkfs_xfs, restic, seaweedfs, stateful_images};
 pub use self::strict_clients::{openapi_document, strict_python};
 use crate::lab::network;
 use crate::process;
@@ -385,7 +387,10 @@ pub fn browser() -> Result<PathBuf, Unavailable> {
 }
 
 /// Returns the directory of a client library. Installs it if needed.
-fn client(name: &str, install: fn(&Path) -> Result<()>) -> Result<PathBuf, Unavailable> {
+fn client(
+    name: &str,
+    install: impl FnOnce(&Path) -> Result<()> + Send,
+) -> Result<PathBuf, Unavailable> {
     if let Some(reason) = impossible() {
         return Err(reason);
     }

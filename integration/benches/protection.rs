@@ -1,0 +1,232 @@
+//! Measures standby copies and backups on real engines. Arguments select parts; the default is all.
+
+#![expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
+
+use std::process::ExitCode;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use flotilla_model::admin_api::VolumeStatus;
+use integration::bench::{self, Table, time};
+use integration::cluster::Cluster;
+use integration::lab::{Host, Lab};
+use integration::protection::{self, Databases, KEEPER, TIMEOUT, postgres_image, status};
+use integration::{agents, harness, wait};
+
+/// Timeout for work on gigabytes.
+const LONG: Duration = Duration::from_mins(20);
+
+type Part = fn(&mut Table, &Lab, &Cluster) -> Result<()>;
+
+const PARTS: [(&str, Part); 4] = [
+    ("power", power_cuts),
+    ("ext4", |table, lab, cluster| {
+        pgbench(table, lab, cluster, "the lab's file system")
+    }),
+    ("reflinks", reflinks),
+    ("unchanged", unchanged),
+];
+
+fn main() -> ExitCode {
+    let selected: Vec<_> = std::env::args()
+        .skip(1)
+        .filter(|it| !it.starts_with('-'))
+        .collect();
+    bench::in_lab(3, |table, lab| {
+        let known = PARTS.map(|(name, _)| name);
+        ensure!(
+            selected.iter().all(|it| known.contains(&it.as_str())),
+            "the parts are {known:?}"
+        );
+        for (name, part) in PARTS {
+            if selected.is_empty() || selected.iter().any(|it| it == name) {
+                lab.recover()?;
+                let cluster = Cluster::over(lab)?;
+                part(table, lab, &cluster).map_err(|error| {
+                    anyhow!("{name}: {error:#}\n{}", agents::diagnostics(lab, &cluster))
+                })?;
+            }
+        }
+        Ok(())
+    })
+}
+
+fn power_cuts(table: &mut Table, lab: &Lab, cluster: &Cluster) -> Result<()> {
+    let databases = Databases::start(lab, cluster, "10s")?;
+    let (mut downtime, mut loss) = (0.0_f64, 0.0_f64);
+    for seconds in [7, 3, 0] {
+        let failover = databases.cut_power(Duration::from_secs(seconds))?;
+        (downtime, loss) = (downtime.max(failover.downtime), loss.max(failover.loss));
+    }
+    table.part(
+        "the worst of three power cuts, with replica=10s",
+        ["", "", "seconds"],
+    );
+    table.at_most("until the container runs again", "", "", downtime, 15.0);
+    table.at_most("writes lost", "", "", loss, 20.0);
+    Ok(())
+}
+
+/// Gives the first host's volumes an XFS, which lasts until its power is cut.
+fn reflinks(table: &mut Table, lab: &Lab, cluster: &Cluster) -> Result<()> {
+    let (host, mkfs) = (lab.host(0), integration::install::mkfs_xfs()?);
+    host.stop_engine()?;
+    host.shell(&format!(
+        "truncate -s 12G /tmp/xfs && {} -q /tmp/xfs && mount -o loop /tmp/xfs /var/lib/docker/volumes",
+        mkfs.display()
+    ))?;
+    host.start_engine()?;
+    host.wait_until_responsive()?;
+    cluster.wait_until_ready(3)?;
+    pgbench(table, lab, cluster, "XFS")?;
+    host.power_off()
+}
+
+/// `SECONDS_EACH` is the duration of each of the three runs: without, with and again without a copy.
+fn pgbench(table: &mut Table, lab: &Lab, cluster: &Cluster, file_system: &str) -> Result<()> {
+    let (seconds, docker) = (
+        harness::number("SECONDS_EACH", 120)?,
+        cluster.docker().clone().timeout(LONG),
+    );
+    lab.each(postgres_image)?;
+    cluster.ok("volume create host1/pg")?;
+    cluster.ok("run -d --name db -v pg:/var/lib/postgresql/data postgres:15")?;
+    cluster.wait_for_output("exec db psql -Atc 'select 1'", "1", TIMEOUT)?;
+    docker
+        .run(&["exec", "db", "pgbench", "-qi", "-s", "70"])?
+        .ok()?;
+    let rate = || -> Result<f64> {
+        cluster.ok("exec db psql -c checkpoint")?;
+        let output = docker
+            .run(&[
+                "exec",
+                "db",
+                "pgbench",
+                "-n",
+                "-c4",
+                &format!("-T{seconds}"),
+            ])?
+            .ok()?;
+        let rate = output
+            .split("tps = ")
+            .nth(1)
+            .and_then(|it| it.split(' ').next());
+        Ok(rate.context("no rate")?.parse()?)
+    };
+    let before = rate()?;
+    cluster.flotilla("volume protect pg --replica 1m")?.ok()?;
+    until_copied(cluster, "pg", |_| true)?;
+    let (mut pause, mut age) = (0.0_f64, 0.0_f64);
+    let protected = thread::scope(|scope| {
+        let run = scope.spawn(rate);
+        while !run.is_finished() {
+            thread::sleep(Duration::from_secs(2));
+            let status = status(&cluster.manager.unix(), "pg")?;
+            ensure!(status.problems.is_empty(), "{status:?}");
+            pause = pause.max(status.pause_seconds.unwrap_or_default());
+            age = age.max(status.copy_age_seconds.unwrap_or_default());
+        }
+        run.join().ok().context("a thread panicked")?
+    })?;
+    cluster.flotilla("volume protect pg --replica off")?.ok()?;
+    lab.each(agents::wait_until_removed)?;
+    let plain = f64::midpoint(before, rate()?);
+    table.part(
+        &format!("pgbench with 1 GiB on {file_system}"),
+        ["replica=1m", "unprotected", "result"],
+    );
+    let [one, other] = [protected, plain].map(|it| format!("{it:.0}"));
+    table.at_least(
+        "transactions a second",
+        &one,
+        &other,
+        protected / plain,
+        0.9,
+    );
+    table.row("longest pause", &time(pause), "", "");
+    table.row("greatest age of the copy", &time(age), "", "");
+    Ok(())
+}
+
+/// `GIBIBYTES` is the size of the volume.
+fn unchanged(table: &mut Table, lab: &Lab, cluster: &Cluster) -> Result<()> {
+    let size = harness::number("GIBIBYTES", 10)?;
+    cluster.ok("volume create host1/data")?;
+    let fill = format!(
+        "head -c 1048576 /dev/urandom >/tmp/seed; for n in $(seq {}); do cat /tmp/seed >/v/$n; done; touch /tmp/full; sleep 9999",
+        size * 1024
+    );
+    cluster.ok(&format!(
+        "run -d --name idle -v data:/v busybox sh -c '{fill}'"
+    ))?;
+    cluster.wait_for_output("exec idle ls /tmp/full", "/tmp/full", LONG)?;
+    cluster
+        .flotilla("volume protect data --replica 10s")?
+        .ok()?;
+    let first = until_copied(cluster, "data", |it| it.sent_bytes.is_some())?;
+    let next = until_copied(cluster, "data", |it| it.sent_bytes != first.sent_bytes)?;
+    let standby = lab.host_named(next.standby.as_deref().context("no standby")?)?;
+    table.part(
+        &format!("a round over {size} GiB without changes"),
+        ["", "", "result"],
+    );
+    table.at_most(
+        "seconds paused",
+        "",
+        "",
+        next.pause_seconds.context("no round")?,
+        0.0,
+    );
+    table.at_most(
+        "KiB sent",
+        "",
+        "",
+        next.sent_bytes.context("no round")? as f64 / 1024.0,
+        1024.0,
+    );
+    table.at_most(
+        "peak MB of the sender",
+        "",
+        "",
+        peak_megabytes(lab.host(0))?,
+        150.0,
+    );
+    table.at_most(
+        "peak MB of the receiver",
+        "",
+        "",
+        peak_megabytes(standby)?,
+        150.0,
+    );
+    Ok(())
+}
+
+fn until_copied(
+    cluster: &Cluster,
+    volume: &str,
+    condition: impl Fn(&VolumeStatus) -> bool,
+) -> Result<VolumeStatus> {
+    wait::until("a copy", LONG, || {
+        let status = protection::status(&cluster.manager.unix(), volume)?;
+        ensure!(
+            status.copy_age_seconds.is_some() && condition(&status),
+            "{status:?}"
+        );
+        Ok(Some(status))
+    })
+}
+
+fn peak_megabytes(host: &Host) -> Result<f64> {
+    let pid = host.docker(&[
+        "inspect",
+        "-f",
+        "{{.State.Pid}}",
+        &agents::only(host, KEEPER)?,
+    ])?;
+    let kibibytes: f64 = host
+        .shell(&format!("awk '/VmHWM/ {{print $2}}' /proc/{pid}/status"))?
+        .trim()
+        .parse()?;
+    Ok(kibibytes * 1024.0 / 1e6)
+}

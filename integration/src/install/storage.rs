@@ -1,0 +1,70 @@
+//! An S3 server, restic, and the images with which the protection of volumes is tested.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use super::{
+    Archive, INSTALL_TIMEOUT, OLD_SUITE, Unavailable, client, install_packages, locked, print_line,
+};
+use crate::process;
+
+/// The programs of the images, and the libraries that a minimal Debian lacks.
+const PACKAGES: &str = "busybox-static postgresql-15 postgresql-client-15 sqlite3 tzdata libpq5 libicu72 libxml2 \
+                        libldap-2.5-0 libsasl2-2 libgssapi-krb5-2 libkrb5-3 libk5crypto3 libkrb5support0 libkeyutils1 \
+                        libreadline8 libsqlite3-0 libssl3";
+
+/// Returns the path of SeaweedFS.
+pub fn seaweedfs() -> Result<PathBuf, Unavailable> {
+    let root = client("seaweedfs", |root| {
+        print_line("installing seaweedfs with micromamba");
+        if root.exists() {
+            fs::remove_dir_all(root)?;
+        }
+        let mut create = Command::new("micromamba");
+        create.args(["create", "--yes", "--quiet", "--channel=conda-forge"]);
+        create.arg("--prefix").arg(root).arg("seaweedfs=4.18");
+        process::succeed(&mut create, INSTALL_TIMEOUT).map(drop)
+    })?;
+    Ok(root.join("bin/weed"))
+}
+
+/// Returns the path of Debian's restic.
+pub fn restic() -> Result<PathBuf, Unavailable> {
+    let root = client("restic", |root| {
+        print_line("fetching restic (about 7 MB)");
+        fs::create_dir_all(root)?;
+        Archive::open(OLD_SUITE)?.unpack(&["restic"], root)
+    })?;
+    Ok(root.join("usr/bin/restic"))
+}
+
+/// Returns the directory with `postgres.tar` and `docker.tar`, the files of two images. See `storage.sh`.
+pub fn stateful_images() -> Result<PathBuf, Unavailable> {
+    let cli = super::clients()?.program("docker");
+    let cli = cli.map_err(|error| Unavailable(error.to_string()))?;
+    client("stateful-images", |root| {
+        print_line("fetching PostgreSQL and SQLite (about 40 MB)");
+        let (files, packages) = (
+            root.join("files"),
+            Vec::from_iter(PACKAGES.split_whitespace()),
+        );
+        fs::create_dir_all(&files)?;
+        Archive::open(OLD_SUITE)?.unpack(&packages, &files)?;
+        let mut make = Command::new("sh");
+        make.args(["-c", include_str!("storage.sh"), "image"]);
+        process::succeed(make.arg(root).arg(cli), INSTALL_TIMEOUT).map(drop)
+    })
+}
+
+/// Returns the path of `mkfs.xfs`, which the hosts of a lab have too.
+pub fn mkfs_xfs() -> Result<PathBuf, Unavailable> {
+    let program = PathBuf::from("/sbin/mkfs.xfs");
+    if !program.is_file() {
+        print_line("installing xfsprogs with apt-get");
+        let installed = locked(|| install_packages(&["xfsprogs"]));
+        installed
+            .map_err(|error| Unavailable(format!("xfsprogs cannot be installed: {error:#}")))?;
+    }
+    Ok(program)
+}

@@ -1,0 +1,101 @@
+//! A real S3 server next to a lab, and stock restic as its client.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use serde_json::json;
+use tempfile::TempDir;
+
+use crate::companion::Companion;
+use crate::lab::Lab;
+use crate::{flotilla, http, install, process, wait};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+const ACCESS_KEY: &str = "lab";
+const SECRET_KEY: &str = "secret-of-the-lab";
+/// The password of the repository.
+pub const PASSWORD: &str = "password of the lab";
+
+/// SeaweedFS with the empty bucket `backups`.
+#[derive(Debug)]
+pub struct S3 {
+    /// The repository, as restic and Flotilla name it.
+    pub location: String,
+    _server: Companion,
+    dir: TempDir,
+}
+
+impl S3 {
+    /// Starts the server at the lab's gateway.
+    pub fn start(lab: &Lab) -> Result<Self> {
+        let (dir, ip) = (tempfile::tempdir_in(lab.dir())?, lab.gateway());
+        let (path, log) = (dir.path().display(), dir.path().join("log"));
+        let credentials = json!([{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}]);
+        let actions = ["Admin", "Read", "Write", "List"];
+        let identity = json!({"name": "lab", "credentials": credentials, "actions": actions});
+        let settings = json!({ "identities": [identity] }).to_string();
+        fs::write(dir.path().join("s3.json"), settings)?;
+        // Each lab has its own address, so the default ports are free. The server's sockets go to a private /tmp.
+        let script = format!(
+            "mount -t tmpfs tmpfs /tmp && exec \"$0\" server -dir={path} -ip={ip} -ip.bind={ip} \
+             -master.telemetry=false -master.raftHashicorp -master.electionTimeout=1s -master.volumeSizeLimitMB=1024 \
+             -volume.max=100 -s3 -s3.port.iceberg=0 -s3.config={path}/s3.json"
+        );
+        let mut server = Command::new("unshare");
+        server.args(["--mount", "sh", "-c", &script]);
+        let server = Companion::start(server.arg(install::seaweedfs()?), &log)?;
+        let (filer, gateway) = (format!("tcp://{ip}:8888"), format!("tcp://{ip}:8333"));
+        let is_ready = || {
+            let written =
+                http::request(&filer, "PUT", "/buckets/backups/ready", b"ready", TIMEOUT)?;
+            Ok(written.status == 201 && http::get(&gateway, "/status", TIMEOUT)?.status == 200)
+        };
+        wait::until_true("the S3 server", TIMEOUT, is_ready)
+            .with_context(|| crate::lab::tail(&fs::read_to_string(&log).unwrap_or_default()))?;
+        Ok(Self {
+            location: format!("s3:http://{ip}:8333/backups/flotilla"),
+            _server: server,
+            dir,
+        })
+    }
+
+    /// Returns `flotilla volume repository` for the manager at this endpoint, with valid credentials.
+    pub fn repository_command(&self, manager: &str) -> Result<Command> {
+        let mut command = with_credentials(&flotilla::binary()?);
+        command.args(["volume", "repository", &self.location]);
+        command.env("FLOTILLA_HOST", manager);
+        Ok(command)
+    }
+
+    /// Makes it the repository of a cluster.
+    pub fn connect(&self, manager: &str) -> Result<()> {
+        process::succeed(&mut self.repository_command(manager)?, TIMEOUT).map(drop)
+    }
+
+    /// Returns the output of `restic <line>`, which runs in [`Self::dir`].
+    pub fn restic(&self, line: &str) -> Result<String> {
+        let mut restic = with_credentials(&install::restic()?);
+        restic.args(["--no-cache", "--repo", &self.location]);
+        restic.args(line.split(' ')).current_dir(self.dir());
+        process::succeed(&mut restic, TIMEOUT)
+    }
+
+    /// Returns a directory that lasts as long as the server.
+    #[must_use]
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+}
+
+fn with_credentials(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.env("NO_PROXY", "*").envs([
+        ("AWS_ACCESS_KEY_ID", ACCESS_KEY),
+        ("AWS_SECRET_ACCESS_KEY", SECRET_KEY),
+        ("RESTIC_PASSWORD", PASSWORD),
+    ]);
+    command
+}
