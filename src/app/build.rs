@@ -119,6 +119,8 @@ fn build(target: &str, linker: Option<(&str, &str)>) -> Option<Vec<Vec<u8>>> {
             .env("CARGO_ENCODED_RUSTFLAGS", "-Ctarget-feature=+crt-static")
             // Clippy's wrapper would only check the programs, not build them.
             .env_remove("RUSTC_WORKSPACE_WRAPPER");
+        // `ring` watches it, and would be rebuilt for each profile of the outer build.
+        cargo.env_remove("OUT_DIR");
         cargo
             .status()
             .expect("cargo starts")
