@@ -17,6 +17,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs PostgreSQL and SQLite, each with a client that moves amounts between accounts.
 const WRITERS: &str = r#"
+# Outside of a script, PostgreSQL has the process ID 1, which no other process can have taken after a crash.
+rm -f /var/lib/postgresql/data/postmaster.pid
 database &
 until pg_isready -q; do sleep 0.1; done
 [ -e /sqlite/db ] || { pgbench -qi && sqlite3 /sqlite/db "pragma journal_mode=wal;

@@ -1,7 +1,5 @@
 //! Backups and standby copies of volumes, with stock clients on real engines. `POWER_CUTS` sets the number of power cuts.
 
-#![expect(clippy::disallowed_methods, reason = "real engines run in real time")]
-
 mod backups;
 mod examples;
 mod replicas;
