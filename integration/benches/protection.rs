@@ -1,7 +1,5 @@
 //! Measures standby copies and backups on real engines. Arguments select parts; the default is all.
 
-#![expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
-
 use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
@@ -83,10 +81,11 @@ fn reflinks(table: &mut Table, lab: &Lab, cluster: &Cluster) -> Result<()> {
     host.power_off()
 }
 
-/// `SECONDS_EACH` is the duration of each of the three runs: without, with and again without a copy.
+/// `SECONDS_EACH` is the duration of each of the three runs: without, with and again without a copy. A round's pause is
+/// reported only when its transfer has ended, so a run needs several rounds.
 fn pgbench(table: &mut Table, lab: &Lab, cluster: &Cluster, file_system: &str) -> Result<()> {
     let (seconds, docker) = (
-        harness::number("SECONDS_EACH", 120)?,
+        harness::number("SECONDS_EACH", 180)?,
         cluster.docker().clone().timeout(LONG),
     );
     lab.each(postgres_image)?;
@@ -115,7 +114,9 @@ fn pgbench(table: &mut Table, lab: &Lab, cluster: &Cluster, file_system: &str) -
         Ok(rate.context("no rate")?.parse()?)
     };
     let before = rate()?;
-    cluster.flotilla("volume protect pg --replica 1m")?.ok()?;
+    cluster
+        .flotilla("volume protect pg --replica 1m --consistency pause,budget=10s")?
+        .ok()?;
     until_copied(cluster, "pg", |_| true)?;
     let (mut pause, mut age) = (0.0_f64, 0.0_f64);
     let protected = thread::scope(|scope| {
