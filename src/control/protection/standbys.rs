@@ -16,7 +16,7 @@ use crate::Error;
 use crate::leader::term::Term;
 
 /// How long a standby is kept although the work fits only elsewhere. A new one needs a full copy.
-const PATIENCE: Duration = Duration::from_mins(5);
+const MISFIT_TIMEOUT: Duration = Duration::from_mins(5);
 
 impl Protector {
     /// Gives each of a node's replicated volumes the best standby.
@@ -100,7 +100,7 @@ impl Protector {
                 .and_then(|it| copy_of(statuses, &it));
             copy.is_some_and(|it| it.age.is_none())
         });
-        match has_no_copy || clock::instant() >= since + PATIENCE {
+        match has_no_copy || clock::instant() >= since + MISFIT_TIMEOUT {
             true => group.best,
             false => group.current,
         }
