@@ -1,6 +1,6 @@
 //! The number of a lab and its owner. Two labs never share a network, and the lab of a dead owner is removed.
 //!
-//! **Invariant**: a lab's directory names its owner from the moment it exists.
+//! **Invariant**: a lab's directory names its owner for as long as it exists, to anyone who holds the lock.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -17,6 +17,9 @@ use crate::process::{self, Process};
 /// The possible second bytes of a lab's network. Engines do not assign these by themselves, and test cases use other
 /// subnets.
 const NUMBERS: std::ops::Range<u8> = 64..128;
+/// Held while a lab's directory appears or disappears, and while the directories are examined.
+const LOCK: &str = "labs.lock";
+const OWNER: &str = "owner";
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The exclusive right to one number, and the directory that records it.
@@ -29,7 +32,7 @@ pub(super) struct Claim {
 impl Claim {
     /// Removes the labs of dead owners, then takes a free number.
     pub(super) fn take() -> Result<Self> {
-        let _lock = install::lock("labs.lock")?;
+        let _lock = install::lock(LOCK)?;
         sweep_locked()?;
         let owner = Process::current()?;
         let taken = networks()?;
@@ -53,7 +56,7 @@ impl Claim {
             let partial = labs().join(format!("{number}.partial"));
             fs::create_dir_all(&partial)
                 .with_context(|| format!("cannot create {}", partial.display()))?;
-            fs::write(partial.join("owner"), owner.line())
+            fs::write(partial.join(OWNER), owner.line())
                 .context("cannot write the owner of the lab")?;
             fs::rename(&partial, &claim.dir)
                 .context("cannot put the lab's directory in its place")?;
@@ -87,12 +90,20 @@ impl Claim {
 
     /// Removes what the kernel does not remove by itself after the lab's processes have ended.
     pub(super) fn release(&self, keep: bool) -> Result<()> {
-        let kept = keep.then(|| {
-            install::lab_dir()
-                .join("kept")
-                .join(format!("{}-{}", self.number, std::process::id()))
-        });
-        remove(self.number, &self.dir, kept.as_deref())
+        remove_kernel_objects(self.number)?;
+        if !keep {
+            // This takes long, so it happens without the lock.
+            retry(|| remove_all_but_the_owner(&self.dir))
+                .with_context(|| format!("cannot empty {}", self.dir.display()))?;
+        }
+        let _lock = install::lock(LOCK)?;
+        if !keep {
+            return remove_directory(&self.dir);
+        }
+        let all = install::lab_dir().join("kept");
+        let kept = all.join(format!("{}-{}", self.number, std::process::id()));
+        fs::create_dir_all(all).context("cannot create the directory for kept labs")?;
+        fs::rename(&self.dir, &kept).with_context(|| format!("cannot keep {}", kept.display()))
     }
 }
 
@@ -123,7 +134,7 @@ fn networks() -> Result<String> {
 
 /// Removes the labs of dead owners. Returns their number.
 pub fn sweep() -> Result<usize> {
-    let _lock = install::lock("labs.lock")?;
+    let _lock = install::lock(LOCK)?;
     sweep_locked()
 }
 
@@ -143,7 +154,7 @@ fn sweep_locked() -> Result<usize> {
                 .with_context(|| format!("cannot remove {}", path.display()))?;
             continue;
         };
-        let owner = fs::read_to_string(path.join("owner"))
+        let owner = fs::read_to_string(path.join(OWNER))
             .ok()
             .and_then(|line| Process::parse(&line));
         if owner.is_some_and(Process::is_alive) {
@@ -158,13 +169,14 @@ fn sweep_locked() -> Result<usize> {
             // It may end by itself in between.
             drop(process.signal(Signal::KILL));
         }
-        remove(number, &path, None)?;
+        remove_kernel_objects(number)?;
+        remove_directory(&path)?;
         swept += 1;
     }
     Ok(swept)
 }
 
-fn remove(number: u8, dir: &Path, kept: Option<&Path>) -> Result<()> {
+fn remove_kernel_objects(number: u8) -> Result<()> {
     if Path::new("/sys/class/net").join(link(number)).exists() {
         // The kernel also removes it, together with the lab's network.
         drop(process::succeed(
@@ -173,12 +185,22 @@ fn remove(number: u8, dir: &Path, kept: Option<&Path>) -> Result<()> {
         ));
     }
     thaw(&group(number));
-    remove_groups(&group(number))?;
-    if let Some(kept) = kept {
-        fs::create_dir_all(kept.parent().unwrap_or(kept))
-            .context("cannot create the directory for kept labs")?;
-        return fs::rename(dir, kept).with_context(|| format!("cannot keep {}", kept.display()));
+    remove_groups(&group(number))
+}
+
+fn remove_all_but_the_owner(dir: &Path) -> std::io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            fs::remove_dir_all(entry.path())?;
+        } else if entry.file_name() != OWNER {
+            fs::remove_file(entry.path())?;
+        }
     }
+    Ok(())
+}
+
+fn remove_directory(dir: &Path) -> Result<()> {
     // The last mounts disappear a moment after the last process.
     retry(|| fs::remove_dir_all(dir)).with_context(|| format!("cannot remove {}", dir.display()))
 }
@@ -245,4 +267,31 @@ fn retry(mut work: impl FnMut() -> std::io::Result<()>) -> std::io::Result<()> {
         thread::sleep(Duration::from_millis(20));
     }
     work()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sweep_ignores_a_lab_that_is_ending() -> Result<()> {
+        if let Some(reason) = crate::lab::unavailable() {
+            eprintln!("skipped: {reason}");
+            return Ok(());
+        }
+        for _ in 0..5 {
+            let claim = Claim::take()?;
+            for number in 0..1000 {
+                fs::create_dir(claim.dir.join(number.to_string()))?;
+            }
+            thread::scope(|scope| {
+                let release = scope.spawn(|| claim.release(false));
+                while !release.is_finished() {
+                    sweep()?;
+                }
+                release.join().ok().context("a thread panicked")?
+            })?;
+        }
+        Ok(())
+    }
 }
