@@ -6,7 +6,9 @@
 //!
 //! **Invariant**: a directory with its final name is complete; an incomplete directory has another name.
 
+mod apt;
 mod clients;
+mod libraries;
 mod sources;
 mod storage;
 mod strict_clients;
@@ -22,6 +24,11 @@ use anyhow::{Context, Result, anyhow, bail};
 
 pub use clients::clients;
 
+use self::apt::{Archive, install_packages};
+pub use self::libraries::{
+    browser, docker_py, docker_py_5, dockerode, old_compose, testcontainers_node,
+    testcontainers_python,
+};
 pub use self::storage::{mkfs_xfs, restic, seaweedfs, stateful_images};
 pub use self::strict_clients::{openapi_document, strict_python};
 use crate::lab::network;
@@ -345,47 +352,6 @@ pub fn faketime() -> Result<PathBuf, Unavailable> {
     created.map_err(|error| Unavailable(format!("libfaketime cannot be installed: {error:#}")))
 }
 
-/// Returns the path of docker-compose 1.29.2, the last version in Python, in its own environment.
-pub fn old_compose() -> Result<PathBuf, Unavailable> {
-    let root = client("old-compose", install_old_compose)?;
-    Ok(root.join("bin/docker-compose"))
-}
-
-/// Returns the Python of an environment with docker-py 5.
-pub fn docker_py_5() -> Result<PathBuf, Unavailable> {
-    // It is a dependency of the old compose.
-    let root = client("old-compose", install_old_compose)?;
-    Ok(root.join("bin/python"))
-}
-
-/// Returns the Python of an environment with docker-py 7.
-pub fn docker_py() -> Result<PathBuf, Unavailable> {
-    let root = client("docker-py", install_docker_py)?;
-    Ok(root.join("bin/python"))
-}
-
-/// Returns a directory in which `node` finds dockerode 5.
-pub fn dockerode() -> Result<PathBuf, Unavailable> {
-    client("dockerode", install_dockerode)
-}
-
-/// Returns the Python of an environment with testcontainers 4.
-pub fn testcontainers_python() -> Result<PathBuf, Unavailable> {
-    let root = client("testcontainers-python", install_testcontainers_python)?;
-    Ok(root.join("bin/python"))
-}
-
-/// Returns a directory in which `node` finds testcontainers 10.
-pub fn testcontainers_node() -> Result<PathBuf, Unavailable> {
-    client("testcontainers-node", install_testcontainers_node)
-}
-
-/// Returns a directory in which `node` finds playwright-core and axe-core. `chromium-headless-shell` is on the path
-/// then.
-pub fn browser() -> Result<PathBuf, Unavailable> {
-    client("browser", install_browser)
-}
-
 /// Returns the directory of a client library. Installs it if needed.
 fn client(
     name: &str,
@@ -410,108 +376,6 @@ fn client(
 /// Marks a complete installation by pip or npm. Such a directory cannot be moved, so it has its final name from the
 /// start.
 const INSTALLED: &str = "installed";
-
-fn install_docker_py(root: &Path) -> Result<()> {
-    create_venv(root)?;
-    print_line("installing docker-py with pip");
-    pip(root, &["docker~=7.1"])
-}
-
-fn install_testcontainers_python(root: &Path) -> Result<()> {
-    create_venv(root)?;
-    print_line("installing testcontainers with pip");
-    pip(root, &["testcontainers~=4.15"])
-}
-
-fn install_dockerode(root: &Path) -> Result<()> {
-    print_line("installing dockerode with npm");
-    npm(root, &["dockerode@5", "tar-stream@3"])
-}
-
-fn install_testcontainers_node(root: &Path) -> Result<()> {
-    print_line("installing testcontainers with npm");
-    // The last version that Debian's Node can run.
-    npm(root, &["testcontainers@10"])
-}
-
-fn install_browser(root: &Path) -> Result<()> {
-    let machine = Engine { root: "/".into() };
-    if machine.program("chromium-headless-shell").is_err() {
-        print_line("installing chromium with apt-get");
-        install_packages(&["chromium-headless-shell", "fonts-liberation"])?;
-    }
-    print_line("installing playwright-core and axe-core with npm");
-    // Debian's Node can run this playwright. A newer axe may have new rules.
-    npm(root, &["playwright-core@1.56", "axe-core@4.14"])
-}
-
-fn npm(root: &Path, packages: &[&str]) -> Result<()> {
-    let machine = Engine { root: "/".into() };
-    if machine.program("node").is_err() || machine.program("npm").is_err() {
-        print_line("installing nodejs and npm with apt-get");
-        install_packages(&["nodejs", "npm"])?;
-    }
-    fs::create_dir_all(root).with_context(|| format!("cannot create {}", root.display()))?;
-    let mut npm = Command::new("npm");
-    // Its optional SSH dependencies would have to be compiled.
-    npm.args(["install", "--no-audit", "--no-fund", "--ignore-scripts"])
-        .args(["--omit=optional", "--prefix"])
-        .arg(root)
-        .args(packages);
-    process::succeed(&mut npm, INSTALL_TIMEOUT).map(drop)
-}
-
-fn install_old_compose(root: &Path) -> Result<()> {
-    create_venv(root)?;
-    print_line("installing docker-compose 1.29.2 with pip");
-    // It requires PyYAML below 6, which no longer builds. The newer version works too.
-    pip(
-        root,
-        &["--no-deps", "docker-compose==1.29.2", "docker==5.0.3"],
-    )?;
-    pip(
-        root,
-        &[
-            "setuptools<81",
-            "pyyaml<7",
-            "requests<2.32",
-            "urllib3<2",
-            "websocket-client<1",
-            "docopt<1",
-            "dockerpty<1",
-            "python-dotenv<1",
-            "distro<2",
-            "texttable<2",
-            "jsonschema<4",
-            "cached-property<2",
-            "paramiko<4",
-            "six<2",
-        ],
-    )
-}
-
-/// Creates an empty Python environment.
-fn create_venv(root: &Path) -> Result<()> {
-    // A minimal Debian has neither Python nor `venv`.
-    let mut venv_check = Command::new("python3");
-    venv_check.args(["-c", "import venv, ensurepip"]);
-    if process::succeed(&mut venv_check, COMMAND_TIMEOUT).is_err() {
-        print_line("installing python3-venv with apt-get");
-        install_packages(&["python3-venv"])?;
-    }
-    let mut venv = Command::new("python3");
-    process::succeed(
-        venv.args(["-m", "venv", "--clear"]).arg(root),
-        INSTALL_TIMEOUT,
-    )
-    .map(drop)
-}
-
-fn pip(root: &Path, packages: &[&str]) -> Result<()> {
-    let mut pip = Command::new(root.join("bin/pip"));
-    pip.args(["install", "-q", "--disable-pip-version-check"]);
-    process::succeed(pip.args(packages), INSTALL_TIMEOUT).map(drop)
-}
 
 fn prepare(version: EngineVersion) -> Result<Engine> {
     if version == EngineVersion::Current
@@ -618,34 +482,6 @@ fn install_tools() -> Result<()> {
     }
     print_line(&format!("installing {} with apt-get", missing.join(", ")));
     install_packages(&missing)
-}
-
-fn install_packages(packages: &[&str]) -> Result<()> {
-    let install = || {
-        let mut apt = apt_get(None);
-        apt.args(["install", "-y", "-q", "--no-install-recommends"])
-            .args(packages);
-        process::succeed(&mut apt, INSTALL_TIMEOUT)
-    };
-    // A fresh machine has empty package lists.
-    if install().is_err() {
-        process::succeed(apt_get(None).args(["update", "-q"]), INSTALL_TIMEOUT)?;
-        install().with_context(|| {
-            format!("install {} by hand, then try again", packages.join(" and "))
-        })?;
-    }
-    Ok(())
-}
-
-fn apt_get(config: Option<&Path>) -> Command {
-    let mut command = Command::new("apt-get");
-    command
-        .env("DEBIAN_FRONTEND", "noninteractive")
-        .env("LC_ALL", "C");
-    if let Some(config) = config {
-        command.env("APT_CONFIG", config);
-    }
-    command
 }
 
 fn unpack_current(root: &Path) -> Result<()> {
@@ -771,135 +607,6 @@ fn whole(root: &Path, fill: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     fill(&partial)?;
     fs::rename(&partial, root)
         .with_context(|| format!("cannot put {} in its place", root.display()))
-}
-
-/// A suite of the machine's package archive, with its own package lists.
-struct Archive {
-    suite: &'static str,
-    dir: PathBuf,
-    config: PathBuf,
-}
-
-impl Archive {
-    fn open(suite: &'static str) -> Result<Self> {
-        let dir = lab_dir().join("apt").join(suite);
-        let archive = Self {
-            suite,
-            config: dir.join("apt.conf"),
-            dir,
-        };
-        let fresh = archive.dir.join("fresh");
-        if fresh.is_file() {
-            return Ok(archive);
-        }
-        for part in ["sources", "lists/partial", "cache/archives/partial", "none"] {
-            fs::create_dir_all(archive.dir.join(part))
-                .context("cannot create the package directories")?;
-        }
-        let source = sources::derive(&machine_sources(), &codename()?, suite).ok_or_else(|| {
-            anyhow!(
-                "this machine has no package source of its Debian release to derive `{suite}` from"
-            )
-        })?;
-        fs::write(archive.dir.join("sources/suite.sources"), source)
-            .context("cannot write the package source")?;
-        let at = archive.dir.display();
-        let config = format!(
-            "Dir::Etc::SourceList \"/dev/null\";\nDir::Etc::SourceParts \"{at}/sources\";\n\
-             Dir::Etc::Preferences \"/dev/null\";\nDir::Etc::PreferencesParts \"{at}/none\";\n\
-             Dir::State::Lists \"{at}/lists\";\nDir::Cache \"{at}/cache\";\n\
-             Acquire::Languages \"none\";\nAcquire::Retries \"3\";\nAPT::Sandbox::User \"root\";\n"
-        );
-        fs::write(&archive.config, config).context("cannot write the package settings")?;
-        archive.read_lists()?;
-        fs::write(fresh, "").context("cannot mark the package lists")?;
-        Ok(archive)
-    }
-
-    fn read_lists(&self) -> Result<()> {
-        print_line(&format!("reading the package lists of {}", self.suite));
-        let mut update = apt_get(Some(&self.config));
-        process::succeed(
-            update.args(["update", "-q", "--error-on=any"]),
-            INSTALL_TIMEOUT,
-        )
-        .map(drop)
-    }
-
-    fn version(&self, package: &str) -> Result<Option<String>> {
-        let mut show = Command::new("apt-cache");
-        show.env("APT_CONFIG", &self.config)
-            .env("LC_ALL", "C")
-            .args(["policy", package]);
-        let text = process::succeed(&mut show, COMMAND_TIMEOUT)?;
-        let candidate = text
-            .lines()
-            .find_map(|line| line.trim().strip_prefix("Candidate:"));
-        Ok(candidate
-            .map(|version| version.trim().to_owned())
-            .filter(|version| version != "(none)"))
-    }
-
-    fn unpack(&self, packages: &[&str], root: &Path) -> Result<()> {
-        let debs = self.dir.join("debs");
-        if debs.exists() {
-            fs::remove_dir_all(&debs).context("cannot empty the download directory")?;
-        }
-        fs::create_dir_all(&debs).context("cannot create the download directory")?;
-        let fetch = || {
-            let mut download = apt_get(Some(&self.config));
-            process::succeed(
-                download
-                    .args(["download", "-q"])
-                    .args(packages)
-                    .current_dir(&debs),
-                INSTALL_TIMEOUT,
-            )
-        };
-        // Old lists refer to versions that no longer exist.
-        if fetch().is_err() {
-            self.read_lists()?;
-            fetch().with_context(|| format!("cannot fetch packages of {}", self.suite))?;
-        }
-        for deb in fs::read_dir(&debs).context("cannot read the download directory")? {
-            let deb = deb.context("cannot read the download directory")?.path();
-            process::succeed(
-                Command::new("dpkg").arg("-x").arg(&deb).arg(root),
-                INSTALL_TIMEOUT,
-            )?;
-        }
-        fs::remove_dir_all(&debs).context("cannot empty the download directory")
-    }
-}
-
-fn machine_sources() -> Vec<String> {
-    let mut paths: Vec<PathBuf> = fs::read_dir("/etc/apt/sources.list.d")
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path())
-        .filter(|path| {
-            path.extension()
-                .is_some_and(|kind| kind == "sources" || kind == "list")
-        })
-        .collect();
-    paths.sort();
-    paths.insert(0, "/etc/apt/sources.list".into());
-    paths
-        .iter()
-        .filter_map(|path| fs::read_to_string(path).ok())
-        .collect()
-}
-
-fn codename() -> Result<String> {
-    let release =
-        fs::read_to_string("/etc/os-release").context("this machine has no /etc/os-release")?;
-    let codename = release
-        .lines()
-        .find_map(|line| line.strip_prefix("VERSION_CODENAME="));
-    codename
-        .map(|name| name.trim_matches('"').to_owned())
-        .context("/etc/os-release names no release")
 }
 
 #[cfg(test)]

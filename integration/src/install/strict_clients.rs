@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
-use super::{Archive, NEW_SUITES, Unavailable, client, create_venv, pip, print_line};
+use super::libraries::{create_venv, pip};
+use super::{Archive, NEW_SUITES, Unavailable, client, print_line};
 
 /// Returns the OpenAPI document of the newest API version that Flotilla serves, as gzipped YAML.
 pub fn openapi_document() -> Result<PathBuf, Unavailable> {
