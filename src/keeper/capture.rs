@@ -23,7 +23,9 @@ use crate::tree::scan::SETTLING_TIME;
 const MAX_PASSES: usize = 4;
 /// No pause is attempted if the last pass took this many times the budget.
 const HOPELESS: u32 = 4;
-/// The limit for freezing containers that the cluster has restarted during a stop.
+/// No host compares more bytes in a second.
+const BYTES_PER_SECOND: f64 = 4e9;
+/// The limit for freezing the containers that a stop leaves running.
 const STOP_BUDGET: Duration = Duration::from_secs(3600);
 
 /// The stages of volumes that share a pause, by name.
@@ -101,7 +103,14 @@ fn converge(stages: &mut Stages, budget: Duration) -> io::Result<Progress> {
 }
 
 fn with_pause(host: &Host, stages: &mut Stages, budget: Duration) -> io::Result<Capture> {
-    let progress = converge(stages, budget)?;
+    let allow =
+        |stages: &mut Stages, bytes| stages.values_mut().for_each(|it| it.allowance = bytes);
+    allow(stages, (budget.as_secs_f64() * BYTES_PER_SECOND) as u64);
+    let mut progress = converge(stages, budget)?;
+    if !progress.is_quiet && progress.cost > budget && stages.values().any(|it| it.can_clone) {
+        allow(stages, 0);
+        progress = converge(stages, budget)?;
+    }
     if progress.is_quiet {
         return Ok(progress.capture);
     }

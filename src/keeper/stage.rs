@@ -24,7 +24,9 @@ pub(crate) struct Stage {
     source: PathBuf,
     ids: IdMap,
     marker: String,
-    can_clone: bool,
+    pub(crate) can_clone: bool,
+    /// See [`Pass::allowance`].
+    pub(crate) allowance: u64,
     findings: Findings,
 }
 
@@ -44,6 +46,7 @@ impl Stage {
         }
         Ok(Self {
             can_clone: has_reflinks(&directory)?,
+            allowance: 0,
             directory,
             source,
             ids,
@@ -106,6 +109,7 @@ impl Stage {
             space: Space::of(&self.directory)?,
             ids: self.ids,
             can_clone: self.can_clone,
+            allowance: self.allowance,
             is_paused,
         };
         pass.run(&Tree::open(&self.source)?)

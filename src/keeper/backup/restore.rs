@@ -166,7 +166,7 @@ impl SnapshotReader {
         };
         if let Some((tree, space)) = &mut self.output {
             space.spend(data.len() as u64)?;
-            tree.write(index, data)?;
+            tree.write_behind(index, data)?;
         }
         self.checksum.add_block(path, block)
     }

@@ -287,20 +287,18 @@ impl Transaction<'_> {
         );
         let digest = if part.before.is_none() {
             let mut tree = TreeWriter::open(&path.join(TREE), self.store.ids)?;
-            delta::receive(Reader::default(), new, input, |change, data| {
+            delta::receive(Reader::default(), new, input, |change, payload| {
                 space.spend(change.space())?;
-                change.apply(data, &mut tree)
+                change.apply(payload.data(), &mut tree)
             })?
         } else {
             let mut journal =
                 BufWriter::with_capacity(BUFFER_BYTES, File::create(path.join(JOURNAL))?);
             let base = Reader::open(&path.join(MANIFEST))?;
-            let digest = delta::receive(base, new, input, |change, data| {
+            let digest = delta::receive(base, new, input, |change, payload| {
                 self.space += change.space();
-                if !data.is_empty() {
-                    space.spend(change.space())?;
-                }
-                change.write(data, &mut journal)
+                space.spend(payload.encoded().len() as u64)?;
+                change.write(payload.encoded(), &mut journal)
             })?;
             journal.flush()?;
             digest

@@ -87,14 +87,18 @@ fn only_changed_blocks_are_sent() {
         fixture.directory.path().join("standby"),
         fixture.volume.join("table"),
     );
-    let mut content = vec![1; 40 * BLOCK_BYTES];
+    let random = |number: usize| xxhash_rust::xxh3::xxh3_64(&number.to_le_bytes()).to_le_bytes();
+    let mut content: Vec<_> = (0..5 * BLOCK_BYTES).flat_map(random).collect();
     fs::write(&file, &content).unwrap();
     deliver(&open(&standby), &changes(&mut fixture, &standby)).unwrap();
     assert!(changes(&mut fixture, &standby).len() < 32);
-    content[7 * BLOCK_BYTES] = 2;
+    content[7 * BLOCK_BYTES] ^= 1;
     fs::write(&file, &content).unwrap();
     let sent = changes(&mut fixture, &standby).len();
     assert!((BLOCK_BYTES..BLOCK_BYTES + 200).contains(&sent), "{sent}");
+    fs::write(&file, vec![1; content.len()]).unwrap();
+    let compressed = changes(&mut fixture, &standby).len();
+    assert!(compressed < content.len() / 10, "{compressed}");
 }
 
 #[test]

@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::frame::{self, invalid};
 use super::manifest::{Digest, Reader, Source, Writer};
+use super::payload::{Encoder, Encoding, Payload};
 use super::scan::ENTRY_BYTES;
+use super::writeback::Writeback;
 use super::{BLOCK_BYTES, Block, Entry, Kind, Tree, TreePath, TreeWriter, length_of};
 
 /// A change. Standby nodes store these, so their layout must not change.
@@ -21,8 +23,8 @@ pub(crate) enum Change {
         entry: Entry,
         is_new: bool,
     },
-    /// A block of the last file. This many bytes of data follow.
-    Write(Block, u32),
+    /// A block of the last file. Its data follows.
+    Write(Block, Encoding),
     /// A block of the last file that is now zeros.
     Punch(u64),
     /// The digest of the resulting manifest.
@@ -39,7 +41,7 @@ impl Change {
     pub(crate) fn space(&self) -> u64 {
         match self {
             Self::Put { .. } => ENTRY_BYTES,
-            Self::Write(_, length) => u64::from(*length),
+            Self::Write(_, encoding) => u64::from(encoding.length),
             Self::Remove(_) | Self::Punch(_) | Self::End(_) => 0,
         }
     }
@@ -48,25 +50,20 @@ impl Change {
         match self {
             Self::Remove(path) => to.remove(path),
             Self::Put { entry, is_new } => to.put(entry, *is_new),
-            Self::Write(block, _) => to.write(block.index, data),
+            Self::Write(block, _) => to.write_behind(block.index, data),
             Self::Punch(index) => to.punch(*index),
             Self::End(_) => to.close(),
         }
     }
 
-    /// Reads a change, and its data into `data`.
-    fn read(from: &mut impl Read, data: &mut Vec<u8>) -> io::Result<Self> {
+    /// Reads a change, and its data into `payload`.
+    fn read(from: &mut impl Read, payload: &mut Payload) -> io::Result<Self> {
         let change = frame::read(from)?;
-        let Self::Write(block, length) = change else {
-            data.clear();
-            return Ok(change);
-        };
-        data.resize((length as usize).min(BLOCK_BYTES), 0);
-        from.read_exact(data)?;
-        match data.len() == length as usize && Block::of(block.index, data) == Some(block) {
-            true => Ok(change),
-            false => Err(invalid("a block does not match its hash")),
+        match change {
+            Self::Write(block, encoding) => payload.read(from, block, encoding)?,
+            _ => payload.clear(),
         }
+        Ok(change)
     }
 }
 
@@ -76,7 +73,7 @@ pub(crate) fn send(
     (mut tree, digest): (Tree, Digest),
     to: &mut impl Write,
 ) -> io::Result<()> {
-    let mut buffer = vec![0; BLOCK_BYTES];
+    let (mut buffer, mut encoder) = (vec![0; BLOCK_BYTES], Encoder::new());
     loop {
         let next = current.entry_if(|_| true)?.map(|(entry, _)| entry);
         let is_gone = |old: &Entry| next.as_ref().is_none_or(|next| old.path < next.path);
@@ -103,7 +100,7 @@ pub(crate) fn send(
         let Kind::File { size } = entry.kind else {
             continue;
         };
-        let mut file: Option<File> = None;
+        let (mut file, mut writeback) = (None::<File>, Writeback::default());
         while let Some(block) = current.block_if(|_| true)? {
             while let Some(old) = base.block_if(|index| index < block.index)? {
                 emit(Some(Change::Punch(old.index)), &[])?;
@@ -112,11 +109,13 @@ pub(crate) fn send(
                 let open = file.take().map_or_else(|| tree.read(&entry.path), Ok)?;
                 let data = &mut buffer[..length_of(block.index, size)];
                 let offset = super::offset_of(block.index);
-                file.insert(open).read_exact_at(data, offset)?;
+                open.read_exact_at(data, offset)?;
+                writeback.advance(file.insert(open), offset, data.len())?;
                 if Block::of(block.index, data) != Some(block) {
                     return Err(invalid(format!("the staged {} is damaged", entry.path)));
                 }
-                emit(Some(Change::Write(block, data.len() as u32)), data)?;
+                let (encoding, bytes) = encoder.encode(data);
+                emit(Some(Change::Write(block, encoding)), bytes)?;
             }
         }
         while let Some(old) = base.block_if(|_| true)? {
@@ -130,13 +129,13 @@ pub(crate) fn receive(
     mut base: Reader,
     mut new: Writer,
     from: &mut impl Read,
-    mut each: impl FnMut(&Change, &[u8]) -> io::Result<()>,
+    mut each: impl FnMut(&Change, &Payload) -> io::Result<()>,
 ) -> io::Result<Digest> {
-    let mut data = Vec::new();
+    let mut payload = Payload::default();
     // True while the next blocks of `base` belong to the last entry of `new`.
     let mut has_blocks = false;
     loop {
-        let change = Change::read(from, &mut data)?;
+        let change = Change::read(from, &mut payload)?;
         let path = match &change {
             Change::Write(Block { index, .. }, _) | Change::Punch(index) => {
                 if has_blocks {
@@ -146,7 +145,7 @@ pub(crate) fn receive(
                 if let Change::Write(block, _) = change {
                     new.block(block)?;
                 }
-                each(&change, &data)?;
+                each(&change, &payload)?;
                 continue;
             }
             Change::Remove(path)
@@ -175,22 +174,22 @@ pub(crate) fn receive(
             }
             Change::End(expected) => {
                 return match new.finish()? == *expected {
-                    true => each(&change, &[]).map(|()| *expected),
+                    true => each(&change, &payload).map(|()| *expected),
                     false => Err(invalid("the changes do not fit the standby copy")),
                 };
             }
             Change::Remove(_) | Change::Write(..) | Change::Punch(_) => {}
         }
-        each(&change, &[])?;
+        each(&change, &payload)?;
     }
 }
 
 /// Applies a journal.
 pub(crate) fn replay(journal: &mut impl Read, tree: &mut TreeWriter) -> io::Result<()> {
-    let mut data = Vec::new();
+    let mut payload = Payload::default();
     loop {
-        let change = Change::read(journal, &mut data)?;
-        change.apply(&data, tree)?;
+        let change = Change::read(journal, &mut payload)?;
+        change.apply(payload.data(), tree)?;
         if matches!(change, Change::End(_)) {
             return Ok(());
         }

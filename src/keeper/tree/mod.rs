@@ -10,10 +10,12 @@ pub(crate) mod delta;
 mod directory;
 pub(crate) mod frame;
 pub(crate) mod manifest;
+mod payload;
 pub(crate) mod scan;
 mod space;
 #[cfg(test)]
 pub(crate) mod tests;
+mod writeback;
 mod writer;
 
 use std::fmt;

@@ -50,6 +50,9 @@ pub(crate) struct Pass {
     pub(crate) ids: IdMap,
     /// The file system has reflinks.
     pub(crate) can_clone: bool,
+    /// With reflinks, the most bytes of changed files that are compared. The rest are cloned, which is
+    /// quick, but makes the next write to each of their blocks slow.
+    pub(crate) allowance: u64,
     /// The writers are paused, so there is no time to flush files. The next pass reads those files again.
     pub(crate) is_paused: bool,
 }
@@ -222,6 +225,7 @@ impl Scan {
         let old = old.filter(|(old, _)| old.kind.can_become(&entry.kind));
         pass.space.spend(ENTRY_BYTES)?;
         pass.copy.put(entry, old.is_none())?;
+        let is_comparable = old.is_none_or(|(_, source)| !source.is_unhashed);
         let mut source = Source {
             stamp,
             is_unhashed: false,
@@ -236,7 +240,9 @@ impl Scan {
             file.sync_data()?;
             self.findings.flushing += clock::since(started);
         }
-        if pass.can_clone {
+        let rest = pass.allowance.checked_sub(size).filter(|_| is_comparable);
+        pass.allowance = rest.unwrap_or(pass.allowance);
+        if pass.can_clone && rest.is_none() {
             source.is_unhashed = pass.copy.clone_from(file)?;
             self.findings.has_clones |= source.is_unhashed;
             while pass.old.block_if(|_| true)?.is_some() {}

@@ -154,6 +154,8 @@ proptest! {
         let mut fixture = Fixture::new();
         for (number, edits) in rounds.iter().enumerate() {
             edits.iter().for_each(|it| it.apply(&fixture.volume));
+            // This matters only if the temporary directory has reflinks.
+            fixture.stage.allowance = (number as u64 % 3) * 4 * BLOCK_BYTES as u64;
             if number == 1 {
                 // Only then are unchanged files skipped in the next round.
                 std::thread::sleep(SETTLING_TIME + SETTLING_TIME / 5);

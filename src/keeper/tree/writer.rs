@@ -13,6 +13,7 @@ use rustix::io::Errno;
 
 use super::attributes::{modified, times};
 use super::directory::{open, remove};
+use super::writeback::Writeback;
 use super::{Attributes, Entry, IdMap, Kind, Tree, TreePath, frame, length_of, offset_of};
 
 /// Writes entries, parents first.
@@ -21,6 +22,7 @@ pub(crate) struct TreeWriter {
     ids: IdMap,
     /// The current file, with the size and attributes that it is to have.
     file: Option<(File, u64, Attributes)>,
+    writeback: Writeback,
 }
 
 impl TreeWriter {
@@ -29,6 +31,7 @@ impl TreeWriter {
             tree: Tree::open(path)?,
             ids,
             file: None,
+            writeback: Writeback::default(),
         })
     }
 
@@ -60,6 +63,7 @@ impl TreeWriter {
                 let file = File::from(open(at, name, OFlags::WRONLY)?);
                 file.set_len(size)?;
                 self.file = Some((file, size, attributes.clone()));
+                self.writeback = Writeback::default();
                 Ok(())
             }
             Kind::HardLink(_) => Ok(()),
@@ -75,6 +79,14 @@ impl TreeWriter {
     /// Writes a block of the current file.
     pub(crate) fn write(&self, index: u64, data: &[u8]) -> io::Result<()> {
         self.current()?.0.write_all_at(data, offset_of(index))
+    }
+
+    /// The same for a block that is not read again soon.
+    pub(crate) fn write_behind(&mut self, index: u64, data: &[u8]) -> io::Result<()> {
+        self.write(index, data)?;
+        self.file
+            .iter()
+            .try_for_each(|(file, ..)| self.writeback.advance(file, offset_of(index), data.len()))
     }
 
     /// Turns a block of the current file into zeros.
