@@ -38,7 +38,8 @@ fn install_copy(context: &Context, installation: &Installation, pairing: u64) ->
         if copy.join(TREE).exists() {
             let target = files::of_host(engine.ensure_volume(volume, labels)?);
             if !is_empty(&target) {
-                check_unused(context, volume)?;
+                let writer = context.host.writers([volume])?.pop();
+                check_unused(volume, writer.map(|it| it.name))?;
                 let name = format!("{volume}.superseded-{}", clock::wall().as_secs());
                 let aside = engine.ensure_volume(&name, &BTreeMap::new())?;
                 fs::rename(&target, files::of_host(aside))?;
@@ -71,7 +72,7 @@ fn install_restored(
     if fs::metadata(&target)?.ino() == inode {
         return Ok(());
     }
-    check_unused(context, volume)?;
+    check_unused(volume, context.host.engine.any_user(volume)?)?;
     match (is_empty(&target), overwrite) {
         (true, _) => fs::rename(&tree, &target)?,
         (false, true) => renameat_with(CWD, &tree, CWD, &target, RenameFlags::EXCHANGE)?,
@@ -80,12 +81,11 @@ fn install_restored(
     files::sync_parent(&target)
 }
 
-/// Fails if a container would keep writing to the volume's earlier directory.
-fn check_unused(context: &Context, volume: &str) -> io::Result<()> {
-    match context.host.writers([volume])?.first() {
-        Some(writer) => Err(io::Error::other(format!(
-            "container {} is using volume {volume}: stop it first",
-            writer.name
+/// Fails if a container would keep using the volume's earlier directory.
+fn check_unused(volume: &str, user: Option<String>) -> io::Result<()> {
+    match user {
+        Some(name) => Err(io::Error::other(format!(
+            "container {name} is using volume {volume}: stop it first"
         ))),
         None => Ok(()),
     }

@@ -4,6 +4,7 @@
 
 use cronexpr::{Crontab, FallbackTimezoneOption, ParseOptions};
 use jiff::Timestamp;
+use jiff::tz::TimeZone;
 
 use super::service_spec::ServiceSpec;
 use crate::extensions::labels::SCHEDULE;
@@ -27,18 +28,28 @@ const MACROS: [(&str, &str); 7] = [
 
 /// A job's cron schedule.
 #[derive(Debug, Clone)]
-pub struct Schedule(Crontab);
+pub struct Schedule(Crontab, Vec<String>);
+
+impl PartialEq for Schedule {
+    fn eq(&self, other: &Self) -> bool {
+        self.1 == other.1
+    }
+}
 
 impl Schedule {
     /// Returns the job's schedule, if any.
     pub fn of(spec: &ServiceSpec) -> Option<Self> {
-        crontab(spec.labels.get(SCHEDULE)?).ok().map(Self)
+        Self::new(spec.labels.get(SCHEDULE)?).ok()
     }
 
     /// Parses a schedule. The error completes a sentence about it.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         check_text(text)?;
-        crontab(text).map(Self)
+        Self::new(text)
+    }
+
+    fn new(text: &str) -> Result<Self, String> {
+        Ok(Self(crontab(text)?, words(text)))
     }
 
     /// Returns the latest scheduled time after `since` and up to `now`, unless it is over an hour old.
@@ -48,6 +59,22 @@ impl Schedule {
             .filter_map(|ago| Timestamp::from_second((minute - ago) * 60).ok())
             .take_while(|at| *at > since)
             .find(|at| self.0.matches(*at).unwrap_or(false))
+    }
+
+    /// Returns true if any scheduled time is after `since` and up to `now`, however old it is.
+    pub fn has_passed(&self, since: Timestamp, now: Timestamp) -> bool {
+        // The search uses local times as if they were UTC, which has no transitions.
+        let in_local_time = || {
+            let (fields, zone) = self.1.split_at_checked(FIELDS)?;
+            let zone = zone
+                .first()
+                .map_or(Ok(TimeZone::UTC), |it| TimeZone::get(it))
+                .ok()?;
+            let local = |time| TimeZone::UTC.to_timestamp(zone.to_datetime(time)).ok();
+            let next = crontab(&fields.join(" ")).ok()?.find_next(local(since)?);
+            Some(next.ok()?.timestamp() <= local(now)?)
+        };
+        self.due(since, now).is_some() || in_local_time() == Some(true)
     }
 }
 
@@ -133,8 +160,43 @@ mod tests {
                 Some("01:00"),
             ),
         ] {
-            let due = Schedule(crontab(text).expect(text)).due(at(since), at(now));
+            let due = Schedule::new(text).expect(text).due(at(since), at(now));
             assert_eq!(due, expected.map(at), "{text} at {now}");
+        }
+    }
+
+    #[test]
+    fn a_passed_time_stays_passed() {
+        let at = |time: &str| format!("2026-{time}Z").parse::<Timestamp>().expect(time);
+        for (text, since, now, expected) in [
+            ("0 3 * * *", "07-01T03:00", "07-02T02:59", false),
+            ("0 3 * * *", "07-01T03:00", "07-02T12:00", true),
+            ("@monthly", "07-01T00:00", "07-31T23:59", false),
+            ("@monthly", "07-01T00:00", "08-20T00:00", true),
+            (
+                "0 3 * * * Europe/Berlin",
+                "10-24T01:00",
+                "10-25T01:59",
+                false,
+            ),
+            (
+                "0 3 * * * Europe/Berlin",
+                "10-24T01:00",
+                "10-25T09:00",
+                true,
+            ),
+            // That time does not exist on this day.
+            (
+                "30 2 * * * Europe/Berlin",
+                "03-28T01:30",
+                "03-29T01:00",
+                true,
+            ),
+        ] {
+            let found = Schedule::new(text)
+                .expect(text)
+                .has_passed(at(since), at(now));
+            assert_eq!(found, expected, "{text} at {now}");
         }
     }
 

@@ -37,7 +37,7 @@ pub struct Options {
 }
 
 /// When a volume is backed up.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum BackupSchedule {
     /// At an interval.
     Every(Duration),

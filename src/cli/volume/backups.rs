@@ -83,6 +83,13 @@ impl SetRepository {
                 .filter(|it| !it.is_empty())
                 .cloned()
         };
+        if location.to_ascii_lowercase().starts_with("s3:")
+            && variable("AWS_SESSION_TOKEN").is_some()
+        {
+            return Err(io::Error::other(
+                "temporary credentials would expire: use a permanent access key, and unset AWS_SESSION_TOKEN",
+            ));
+        }
         let password = match self
             .password_file
             .or_else(|| variable("RESTIC_PASSWORD_FILE").map(PathBuf::from))

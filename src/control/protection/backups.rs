@@ -89,9 +89,18 @@ impl Protector {
             repository.clone(),
             self.core.view(|view| backups::sources(view, &volume)),
         );
+        let shared = term.protection.repository.read().await;
         // It keeps the keeper on the node for the later steps.
         let backup = self.core.start_on_keeper(term, node, job)?;
-        let snapshots = snapshots_in(backup.outcome().await?)?;
+        let outcome = backup.outcome().await;
+        drop(shared);
+        if outcome.is_err() && !is_manual {
+            // The repository may be full. If it has another problem, the backup reports that.
+            let job = Job::PruneInPlace(repository.clone());
+            let _turn = term.protection.upkeep.lock().await;
+            drop(self.prune_if_due(term, node, job).await);
+        }
+        let snapshots = snapshots_in(outcome?)?;
         for Snapshot { volume, .. } in &snapshots {
             self.commit_step(term, volume, ProtectionStep::BackedUp(began))
                 .await?;
@@ -165,16 +174,22 @@ impl Protector {
             let saved = self.save_state(term, node, repository).await;
             saved.map_err(|why| format!("the backup of the cluster's state has failed: {why}"))?;
         }
-        if has_passed(now, stored.pruned, PRUNE_INTERVAL) {
-            let pruned = async {
-                self.core
-                    .run_on_keeper(term, node, Job::Prune(repository.clone()))
-                    .await?;
-                self.step_repository(term, RepositoryStep::Pruned).await
-            };
-            pruned
-                .await
-                .map_err(|why| format!("pruning the repository has failed: {why}"))?;
+        let pruned = self
+            .prune_if_due(term, node, Job::Prune(repository.clone()))
+            .await;
+        pruned.map_err(|why| format!("pruning the repository has failed: {why}"))
+    }
+
+    /// While other backups run, this is left to the last of them.
+    async fn prune_if_due(&self, term: &Term, node: NodeId, job: Job) -> Result<(), Error> {
+        if has_passed(
+            clock::now(),
+            self.stored_repository()?.pruned,
+            PRUNE_INTERVAL,
+        ) && let Ok(_alone) = term.protection.repository.try_write()
+        {
+            self.core.run_on_keeper(term, node, job).await?;
+            self.step_repository(term, RepositoryStep::Pruned).await?;
         }
         Ok(())
     }

@@ -26,6 +26,7 @@ use api_compat::protocol::error::ApiError;
 use bytes::Bytes;
 use flotilla_model::admin_api::VolumeStatus;
 use flotilla_model::{Caller, NodeId, Realm, RequestId, Volume};
+use flotilla_planner::protection::backups::sources;
 use flotilla_planner::protection::{Statuses, Work, status};
 use flotilla_planner::view::{View, is_anonymous, volumes};
 use flotilla_runtime::clock;
@@ -71,6 +72,8 @@ pub(crate) struct ProtectionState {
     aftermath: Mutex<BTreeMap<String, Vec<String>>>,
     /// Held while the cluster's state is saved or the repository is pruned.
     upkeep: tokio::sync::Mutex<()>,
+    /// Backups share it, and a prune needs it alone: it would hide data that a new snapshot refers to.
+    repository: tokio::sync::RwLock<()>,
     operations: operations::Operations,
 }
 
@@ -210,8 +213,15 @@ fn status_of(term: &Term, view: &View<'_>, statuses: &Statuses, volume: &Volume)
     let choice = volume
         .primary()
         .filter(|_| volume.is_replicated() && volume.protection.standby.is_none());
-    let own = [Work::BackUp(name.clone()), Work::FailOver(name.clone())].into_iter();
-    let own = own
+    let has_failed = (state.attempts.lock().iter())
+        .any(|(work, it)| matches!(work, Work::BackUp(_)) && it.error.is_some());
+    // A group's backup has the name of its first volume.
+    let backup = has_failed
+        .then(|| sources(view, volume).into_keys().next().map(Work::BackUp))
+        .flatten();
+    let own = backup
+        .into_iter()
+        .chain([Work::FailOver(name.clone())])
         .chain(installation)
         .chain(choice.map(Work::ChooseStandbys));
     let mut failures: Vec<_> = own

@@ -1,6 +1,6 @@
 //! Writes snapshots.
 //!
-//! **Invariant**: a snapshot has every entry of its stage, and older ones are deleted only after it is saved.
+//! **Invariant**: a snapshot has every entry of its stage, and the volumes of a backup get their snapshots together.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -20,7 +20,7 @@ use rustic_core::{
 use serde::{Deserialize, Serialize};
 
 use super::checksum::Checksum;
-use super::repository::{Repository, describe, path_of};
+use super::repository::{Access, Repository, describe, path_of};
 use super::storage::Backend;
 use crate::host::clock;
 use crate::stage::Stage;
@@ -54,18 +54,61 @@ impl Staged {
 pub(super) struct Description {
     pub(super) checksum: Option<String>,
     pub(super) labels: BTreeMap<String, String>,
+    pub(super) created_millis: Option<i64>,
 }
 
-pub(super) fn save_volume(
+impl Description {
+    /// Returns a snapshot's description. It is empty if another program has made the snapshot.
+    pub(super) fn of(snapshot: &SnapshotFile) -> Self {
+        let text = snapshot.description.as_deref().unwrap_or_default();
+        serde_json::from_str(text).unwrap_or_default()
+    }
+}
+
+/// Saves all volumes or none, and applies their retention. `staged` is in the order of `sources`.
+pub(super) fn save_volumes<'a>(
+    access: &Access<'_>,
+    sources: &BTreeMap<String, Source>,
+    staged: impl IntoIterator<Item = &'a Staged>,
+) -> io::Result<Vec<Snapshot>> {
+    let mut saved = Vec::new();
+    let result = sources
+        .iter()
+        .zip(staged)
+        .try_for_each(|((volume, source), staged)| {
+            saved.push(access.step(|it| save_volume(it, volume, source, staged))?);
+            Ok(())
+        });
+    let finish = |repository: Repository| {
+        if result.is_err() {
+            // Repeated attempts would push the older snapshots of these volumes out.
+            let ids: Vec<_> = saved.iter().map(|it| it.id).collect();
+            let deleted = repository.inner.delete_snapshots(&ids);
+            deleted.map_err(|it| repository.backend.explain(it))?;
+        }
+        // After a failure this deletes something only if the retention was lowered, which frees a full repository.
+        sources.iter().try_for_each(|(volume, source)| {
+            let forget = |it| repository.forget(&path_of(volume), Some(source.created_millis), it);
+            source.retention.map_or(Ok(()), forget)
+        })
+    };
+    let finished = access.step(finish);
+    result.and(finished)?;
+    let snapshots = saved.iter().zip(sources.keys());
+    Ok(snapshots.map(|(it, volume)| describe(it, volume)).collect())
+}
+
+fn save_volume(
     repository: Repository,
     volume: &str,
     source: &Source,
     staged: &Staged,
-) -> io::Result<Snapshot> {
+) -> io::Result<SnapshotFile> {
     let checksum = Checksum::of(Reader::open(&staged.manifest)?)?;
     let description = Description {
         checksum: Some(checksum.text()),
         labels: source.labels.clone(),
+        created_millis: Some(source.created_millis),
     };
     let snapshot = SnapshotFile {
         description: Some(serde_json::to_string(&description)?),
@@ -85,15 +128,12 @@ pub(super) fn save_volume(
             "a new snapshot lacked files, and was deleted",
         ));
     }
-    if let Some(retention) = source.retention {
-        repository.forget(&path, retention)?;
-    }
-    Ok(describe(&saved, volume))
+    Ok(saved)
 }
 
 /// Saves the cluster's state, which consists of `parts`. They are joined in the directory `scratch`.
 pub(super) fn save_state(
-    repository: Repository,
+    access: &Access<'_>,
     parts: &[PathBuf],
     scratch: &Path,
     retention: Retention,
@@ -112,10 +152,12 @@ pub(super) fn save_state(
     for part in parts {
         io::copy(&mut File::open(part)?, &mut whole)?;
     }
-    let snapshot = draft(&repository, clock::wall())?;
-    let repository = repository.map(|it| it.to_indexed_ids())?;
-    save(&repository, scratch, STATE_PATH, snapshot)?;
-    repository.forget(STATE_PATH, retention)
+    access.step(|repository| {
+        let snapshot = draft(&repository, clock::wall())?;
+        let repository = repository.map(|it| it.to_indexed_ids())?;
+        save(&repository, scratch, STATE_PATH, snapshot)
+    })?;
+    access.step(|it| it.forget(STATE_PATH, None, retention))
 }
 
 fn draft(repository: &Repository, time: Duration) -> io::Result<SnapshotFile> {
@@ -206,9 +248,7 @@ impl ReadSource for Strict<Tree> {
 
 impl Read for Strict<File> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if let Some(failure) = self.1.failure.get() {
-            return Err(io::Error::other(failure.clone()));
-        }
+        self.1.failure().map_or(Ok(()), Err)?;
         let read = self.0.read(buffer);
         read.inspect_err(|error| drop(self.1.fail(format!("cannot read the stage: {error}"))))
     }

@@ -10,13 +10,13 @@ use crate::tree::manifest::Reader;
 use crate::tree::{Block, TreePath};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Checksum {
+pub(crate) struct Checksum {
     sum: u128,
     pub(super) entries: u64,
 }
 
 impl Checksum {
-    pub(super) fn of(mut manifest: Reader) -> io::Result<Self> {
+    pub(crate) fn of(mut manifest: Reader) -> io::Result<Self> {
         let mut checksum = Self::default();
         while let Some((entry, _)) = manifest.entry_if(|_| true)? {
             checksum.add_entry(&entry.path)?;
@@ -38,7 +38,7 @@ impl Checksum {
     }
 
     /// Returns the text that a snapshot stores.
-    pub(super) fn text(self) -> String {
+    pub(crate) fn text(self) -> String {
         format!("{:032x}", self.sum)
     }
 

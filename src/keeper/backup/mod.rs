@@ -11,7 +11,7 @@
 //! | `storage`, `s3`, `remote` | where its files are |
 
 mod archive;
-mod checksum;
+pub(crate) mod checksum;
 pub(crate) mod remote;
 mod repository;
 mod restore;
@@ -29,13 +29,13 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use flotilla_agent::identity::Identity;
-use flotilla_switch_protocol::keeper::{INBOX, Job, Location, Outcome, Peer, Source};
+use flotilla_switch_protocol::keeper::{INBOX, Job, Location, Outcome, Peer, Repository, Source};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use serde::{Deserialize, Serialize};
 
 use self::archive::Staged;
-use self::repository::Repository;
+use self::repository::Access;
 use self::storage::{Directory, Storage};
 use crate::capture::{Stages, capture};
 use crate::context::Context;
@@ -56,6 +56,11 @@ const BACKGROUND: &str = "background";
 const COMPLETE: &str = "outcome.json";
 /// A worker has buffers for each CPU that it may use.
 const MAX_CPUS: usize = 2;
+/// These make the C library return large buffers to the kernel when they are freed.
+const ALLOCATOR_SETTINGS: [(&str, &str); 2] = [
+    ("MALLOC_ARENA_MAX", "2"),
+    ("MALLOC_MMAP_THRESHOLD_", "262144"),
+];
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The input of a worker.
@@ -141,7 +146,7 @@ fn stage(
 fn work(context: &Context, id: &str, order: &Order) -> io::Result<Outcome> {
     check_wanted(context, id)?;
     let mut command = Command::new("/proc/self/exe");
-    command.arg(WORKER_COMMAND).env("MALLOC_ARENA_MAX", "2");
+    command.arg(WORKER_COMMAND).envs(ALLOCATOR_SETTINGS);
     let mut worker = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -187,7 +192,7 @@ pub fn run_worker() -> io::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
     limit_cpus()?;
     let order: Order = serde_json::from_reader(io::stdin().lock())?;
-    let result = storage(&order).and_then(|storage| execute(&order, storage));
+    let result = storage(&order).and_then(|storage| execute(&order, &storage));
     let result = result.map_err(|error| error.to_string());
     io::stdout().write_all(&serde_json::to_vec(&result)?)?;
     io::stdout().flush()
@@ -213,20 +218,19 @@ fn storage(order: &Order) -> io::Result<Arc<dyn Storage>> {
     })
 }
 
-fn execute(order: &Order, storage: Arc<dyn Storage>) -> io::Result<Outcome> {
-    let open = |it: &flotilla_switch_protocol::keeper::Repository| {
-        Repository::open(Arc::clone(&storage), &it.key, &order.host_name)
+fn execute<'a>(order: &'a Order, storage: &Arc<dyn Storage>) -> io::Result<Outcome> {
+    let access = |repository: &'a Repository| Access {
+        storage: Arc::clone(storage),
+        key: &repository.key,
+        host_name: &order.host_name,
     };
+    let done = |()| Outcome::Done;
     match (&order.job, &order.target) {
-        (Job::Connect(_, password), _) => repository::connect(storage, password).map(Outcome::Key),
+        (Job::Connect(_, password), _) => {
+            repository::connect(Arc::clone(storage), password).map(Outcome::Key)
+        }
         (Job::Backup(repository, sources), _) => {
-            let staged = sources.iter().zip(order.staged.values());
-            let save = |((volume, source), staged): ((&String, _), _)| {
-                archive::save_volume(open(repository)?, volume, source, staged)
-            };
-            staged
-                .map(save)
-                .collect::<io::Result<_>>()
+            archive::save_volumes(&access(repository), sources, order.staged.values())
                 .map(Outcome::Snapshots)
         }
         (Job::SaveState(repository, prefix, retention), _) => {
@@ -235,22 +239,26 @@ fn execute(order: &Order, storage: Arc<dyn Storage>) -> io::Result<Outcome> {
                 .into_iter()
                 .filter(|it| it.starts_with(prefix));
             let parts: Vec<_> = parts.map(|name| inbox.join(name)).collect();
-            archive::save_state(open(repository)?, &parts, &inbox.join("whole"), *retention)?;
-            Ok(Outcome::Done)
+            archive::save_state(
+                &access(repository),
+                &parts,
+                &inbox.join("whole"),
+                *retention,
+            )
+            .map(done)
         }
         (Job::List(repository, volume), _) => {
-            open(repository)?.list(volume).map(Outcome::Snapshots)
+            access(repository).step(|it| it.list(volume).map(Outcome::Snapshots))
         }
-        (Job::Restore(repository, volume, snapshot), Some((target, ids))) => restore::restore(
-            open(repository)?,
-            volume,
-            snapshot.as_deref(),
-            (target, *ids),
-        ),
+        (Job::Restore(repository, volume, snapshot), Some((target, ids))) => access(repository)
+            .step(|it| restore::restore(it, volume, snapshot.as_deref(), (target, *ids))),
         (Job::Verify(repository, volume), _) => {
-            restore::verify(open(repository)?, volume).map(|()| Outcome::Done)
+            access(repository).step(|it| restore::verify(it, volume).map(done))
         }
-        (Job::Prune(repository), _) => open(repository)?.prune().map(|()| Outcome::Done),
+        (Job::Prune(repository), _) => access(repository).step(|it| it.prune(true).map(done)),
+        (Job::PruneInPlace(repository), _) => {
+            access(repository).step(|it| it.prune(false).map(done))
+        }
         (Job::Restore(..) | Job::Flush(_) | Job::Install(_), _) => {
             Err(io::ErrorKind::InvalidInput.into())
         }

@@ -46,7 +46,11 @@ impl Remote {
             attempt += 1;
             let of_node = |why| io::Error::other(format!("node {}: {why}", self.peer.name));
             match result {
-                Ok(response) => return response.map_err(of_node),
+                Ok(response) => {
+                    return response
+                        .map_err(of_node)?
+                        .ok_or(io::ErrorKind::NotFound.into());
+                }
                 Err(error) if attempt == ATTEMPTS => return Err(error),
                 Err(_) => thread::sleep(RETRY_DELAY * 2_u32.pow(attempt - 1)),
             }
@@ -100,24 +104,27 @@ pub(crate) fn serve(
     };
     match result {
         Ok(bytes) => {
-            link.respond(&Ok(bytes.len() as u64))?;
+            link.respond(&Ok(Some(bytes.len() as u64)))?;
             link.write_all(&bytes)?;
             link.flush()
         }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => link.respond(&Ok(None::<u64>)),
         Err(error) => link.respond::<u64>(&Err(error)),
     }
 }
 
+/// Returns the response, which is `None` for a missing file.
 fn exchange(
     link: &mut Link,
     request: &Request,
     parts: &[&[u8]],
-) -> io::Result<Result<Vec<u8>, String>> {
+) -> io::Result<Result<Option<Vec<u8>>, String>> {
     link.send(request)?;
     parts.iter().try_for_each(|part| link.write_all(part))?;
     link.flush()?;
     match link.response()? {
-        Ok(length) => read_bytes(link, length).map(Ok),
+        Ok(Some(length)) => read_bytes(link, length).map(Some).map(Ok),
+        Ok(None) => Ok(Ok(None)),
         Err(why) => Ok(Err(why)),
     }
 }

@@ -1,23 +1,54 @@
 //! Opens a repository, and lists and deletes its snapshots.
 
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use flotilla_switch_protocol::agent::Secret;
 use flotilla_switch_protocol::keeper::{Retention, Snapshot};
-use rustic_core::jiff::Zoned;
+use rustic_core::jiff::{Span, Zoned};
 use rustic_core::repofile::SnapshotFile;
 use rustic_core::{
-    ConfigOptions, Credentials, KeepOptions, KeyOptions, OpenStatus, PruneOptions,
+    ConfigOptions, Credentials, KeepOptions, KeyOptions, LimitOption, OpenStatus, PruneOptions,
     RepositoryBackends, RepositoryOptions, RusticError,
 };
 
-use super::storage::{Backend, Storage};
+use super::archive::Description;
+use super::storage::{Backend, OUTDATED, Storage};
 
 /// The directory of the volumes in snapshots.
 const VOLUMES: &str = "/volumes/";
 /// The size of a new repository's packs. A worker holds several in memory.
 const PACK_SIZE: &str = "8MiB";
+
+/// The attempts at a step whose files another job deletes meanwhile.
+const ATTEMPTS: u32 = 10;
+
+/// What opens a repository.
+pub(super) struct Access<'a> {
+    pub(super) storage: Arc<dyn Storage>,
+    pub(super) key: &'a Secret,
+    pub(super) host_name: &'a str,
+}
+
+impl Access<'_> {
+    /// Opens the repository for one step. That starts again if a snapshot or an index disappears while it is read.
+    pub(super) fn step<T>(&self, step: impl Fn(Repository) -> io::Result<T>) -> io::Result<T> {
+        let once = || {
+            step(Repository::open(
+                Arc::clone(&self.storage),
+                self.key,
+                self.host_name,
+            )?)
+        };
+        for _ in 1..ATTEMPTS {
+            match once() {
+                Err(error) if error.kind() == OUTDATED => {}
+                result => return result,
+            }
+        }
+        once()
+    }
+}
 
 /// An open repository.
 pub(super) struct Repository<S = OpenStatus> {
@@ -81,9 +112,13 @@ impl Repository {
         Ok(snapshots.iter().map(|it| describe(it, volume)).collect())
     }
 
-    /// Deletes unused data. It is only marked at first, because a backup in progress may refer to it.
-    pub(super) fn prune(&self) -> io::Result<()> {
-        let options = PruneOptions::default();
+    /// Deletes unused data. It is only marked at first, because a restore in progress may refer to it.
+    pub(super) fn prune(&self, may_rewrite: bool) -> io::Result<()> {
+        // Recent data may belong to a backup that the leader does not know about.
+        let mut options = PruneOptions::default().keep_pack(Span::new().hours(24));
+        if !may_rewrite {
+            options.max_repack = LimitOption::Percentage(0);
+        }
         let plan = self.inner.prune_plan(&options);
         let pruned = plan.and_then(|plan| self.inner.prune(&options, plan));
         pruned.map_err(|it| self.backend.explain(it))
@@ -97,14 +132,22 @@ impl<S: rustic_core::Open> Repository<S> {
             .inner
             .get_matching_snapshots(|it| it.paths.contains(path));
         let mut found = found.map_err(|it| self.backend.explain(it))?;
+        // `rustic_core` skips the snapshots that it cannot read.
+        self.backend.failure().map_or(Ok(()), Err)?;
         found.sort_by_key(|it| it.time.timestamp());
         Ok(found)
     }
 
-    /// Deletes this cluster's snapshots of a path that the retention does not keep.
-    pub(super) fn forget(&self, path: &str, retention: Retention) -> io::Result<()> {
+    /// Deletes the snapshots of a path that the retention does not keep. Those of other clusters stay, and so do those of
+    /// volumes that were created at another time.
+    pub(super) fn forget(
+        &self,
+        path: &str,
+        created_millis: Option<i64>,
+        retention: Retention,
+    ) -> io::Result<()> {
         let mut own = self.snapshots(path)?;
-        own.retain(|it| it.hostname == self.host_name);
+        own.retain(|it| origin(it) == (&*self.host_name, created_millis));
         let mut keep = KeepOptions::default();
         keep.keep_last = Some(retention.last.max(1).into());
         keep.keep_hourly = Some(retention.hourly.into());
@@ -139,8 +182,8 @@ impl Backend {
     /// Converts an error. If the storage has failed, that is the cause.
     #[expect(clippy::boxed_local, reason = "rustic_core boxes its errors")]
     pub(super) fn explain(&self, error: Box<RusticError>) -> io::Error {
-        if let Some(failure) = self.failure.get() {
-            return io::Error::other(failure.clone());
+        if let Some(failure) = self.failure() {
+            return failure;
         }
         if error.is_incorrect_password() {
             return io::Error::other("wrong password for the repository");
@@ -153,6 +196,11 @@ impl Backend {
                 .unwrap_or_default(),
         )
     }
+}
+
+/// Returns what tells the snapshots of different volumes with the same name apart.
+pub(super) fn origin(snapshot: &SnapshotFile) -> (&str, Option<i64>) {
+    (&snapshot.hostname, Description::of(snapshot).created_millis)
 }
 
 pub(super) fn damaged(why: &str) -> io::Error {
@@ -173,10 +221,7 @@ pub(super) fn describe(snapshot: &SnapshotFile, volume: &str) -> Snapshot {
 }
 
 fn unopened(storage: Arc<dyn Storage>) -> io::Result<(rustic_core::Repository<()>, Arc<Backend>)> {
-    let backend = Arc::new(Backend {
-        storage,
-        failure: OnceLock::new(),
-    });
+    let backend = Arc::new(Backend::new(storage));
     let backends = RepositoryBackends::new(Arc::clone(&backend) as _, None);
     let options = RepositoryOptions::default().no_cache(true);
     let repository = rustic_core::Repository::new(&options, &backends);

@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: a snapshot with a checksum is accepted only if its content matches.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -14,13 +14,15 @@ use rustix::fs::FileType;
 
 use super::archive::Description;
 use super::checksum::Checksum;
-use super::repository::{Repository, damaged, describe, path_of};
+use super::repository::{Repository, damaged, describe, origin, path_of};
 use crate::tree::{
     Attributes, BLOCK_BYTES, Block, Entry, IdMap, Kind, Space, TreePath, TreeWriter,
 };
 
 /// The bits that Go's file modes have for set-user-ID, set-group-ID and sticky, with those of Unix.
 const SPECIAL_BITS: [(u32, u32); 3] = [(1 << 23, 0o4000), (1 << 22, 0o2000), (1 << 20, 0o1000)];
+/// The most volumes that an error lists.
+const LISTED_ORIGINS: usize = 5;
 
 /// Restores the snapshot whose ID starts with `wanted`, or the latest one, into an empty directory.
 pub(super) fn restore(
@@ -31,6 +33,9 @@ pub(super) fn restore(
 ) -> io::Result<Outcome> {
     let mut all = repository.snapshots(&path_of(volume))?;
     all.retain(|it| it.id.to_hex().starts_with(wanted.unwrap_or_default()));
+    if wanted.is_none() {
+        check_one_origin(volume, &all)?;
+    }
     let snapshot = match (all.pop(), wanted) {
         (Some(_), Some(id)) if !all.is_empty() => Err(format!("several snapshots start with {id}")),
         (Some(snapshot), _) => Ok(snapshot),
@@ -41,6 +46,24 @@ pub(super) fn restore(
     let output = (TreeWriter::open(target, ids)?, Space::of(target)?);
     let labels = read(repository, volume, &snapshot, Some(output))?.labels;
     Ok(Outcome::Restored(describe(&snapshot, volume), labels))
+}
+
+/// Fails if several volumes have had this name. The latest snapshot may then be of the empty one that replaced the data.
+fn check_one_origin(volume: &str, snapshots: &[SnapshotFile]) -> io::Result<()> {
+    let mut seen = BTreeSet::new();
+    let latest = snapshots.iter().rev().filter(|it| seen.insert(origin(it)));
+    let text = |it: &SnapshotFile| {
+        let (id, time) = (it.id.to_hex(), it.time.timestamp());
+        format!("{:.8} ({time:.0})", id.as_str())
+    };
+    let latest: Vec<_> = latest.take(LISTED_ORIGINS).map(text).collect();
+    match latest.len() {
+        0 | 1 => Ok(()),
+        _ => Err(io::Error::other(format!(
+            "several volumes were backed up as {volume}, so name a snapshot: their latest ones are {}",
+            latest.join(", ")
+        ))),
+    }
 }
 
 /// Reads this cluster's latest snapshot of a volume.
@@ -72,8 +95,7 @@ fn read(
         .output
         .as_mut()
         .map_or(Ok(()), |(tree, _)| tree.close())?;
-    let description = snapshot.description.as_deref().unwrap_or_default();
-    let description: Description = serde_json::from_str(description).unwrap_or_default();
+    let description = Description::of(snapshot);
     match &description.checksum {
         Some(expected) if *expected != reader.checksum.text() => {
             Err(damaged("a snapshot does not match its checksum"))

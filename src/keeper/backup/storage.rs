@@ -20,6 +20,8 @@ use crate::tree::{Space, remove_all};
 
 /// The limit for one file, which is held in memory. restic's packs have 128 MiB at most.
 pub(super) const MAX_FILE_BYTES: u64 = 256 << 20;
+/// The kind of error for a file that another job has deleted since it was listed.
+pub(super) const OUTDATED: io::ErrorKind = io::ErrorKind::StaleNetworkFileHandle;
 const CONFIG: &str = "config";
 const PACKS: &str = "data";
 const DIRECTORIES: [&str; 5] = [PACKS, "index", "keys", "locks", "snapshots"];
@@ -131,23 +133,45 @@ impl Storage for Directory {
 pub(super) struct Backend {
     pub(super) storage: Arc<dyn Storage>,
     /// The first error of the job.
-    pub(super) failure: OnceLock<String>,
+    failure: OnceLock<(io::ErrorKind, String)>,
 }
 
 impl Backend {
+    pub(super) fn new(storage: Arc<dyn Storage>) -> Self {
+        let failure = OnceLock::new();
+        Self { storage, failure }
+    }
+
+    pub(super) fn failure(&self) -> Option<io::Error> {
+        let (kind, why) = self.failure.get()?;
+        Some(io::Error::new(*kind, why.clone()))
+    }
+
     pub(super) fn fail(&self, why: String) -> Box<RusticError> {
-        RusticError::new(ErrorKind::Backend, self.failure.get_or_init(|| why))
+        self.fail_as(io::ErrorKind::Other, why)
+    }
+
+    fn fail_as(&self, kind: io::ErrorKind, why: String) -> Box<RusticError> {
+        let (_, first) = self.failure.get_or_init(|| (kind, why));
+        RusticError::new(ErrorKind::Backend, first)
     }
 
     fn checked<T>(&self, verb: &str, path: &str, result: io::Result<T>) -> RusticResult<T> {
-        result
-            .map_err(|error| self.fail(format!("cannot {verb} {path} in the repository: {error}")))
+        result.map_err(|error| {
+            let kind = match (error.kind(), verb, path.split('/').next()) {
+                (io::ErrorKind::NotFound, "read", Some("snapshots" | "index")) => OUTDATED,
+                _ => io::ErrorKind::Other,
+            };
+            self.fail_as(
+                kind,
+                format!("cannot {verb} {path} in the repository: {error}"),
+            )
+        })
     }
 
     fn check_healthy(&self) -> RusticResult<()> {
-        self.failure
-            .get()
-            .map_or(Ok(()), |why| Err(self.fail(why.clone())))
+        let failure = self.failure();
+        failure.map_or(Ok(()), |it| Err(self.fail(it.to_string())))
     }
 }
 

@@ -13,16 +13,16 @@ use proptest::prelude::*;
 use rustic_core::repofile::MasterKey;
 use rustic_core::{ConfigOptions, Credentials, KeyOptions, RepositoryBackends, RepositoryOptions};
 
-use super::archive::{Staged, save_volume};
-use super::repository::Repository;
+use super::archive::{Staged, save_volumes};
+use super::repository::{Access, Repository};
 use super::restore::{restore, verify};
 use super::storage::{Backend, Directory, Range, Storage};
 use crate::host::clock;
 use crate::tree::IdMap;
 use crate::tree::tests::{Fixture, describe, rounds};
 
-/// A directory in which the write with this number fails.
-struct Failing(Directory, AtomicUsize);
+/// A directory in which the write with this number fails, and whose lists include this many deleted snapshots.
+struct Failing(Directory, AtomicUsize, AtomicUsize);
 
 impl Storage for Failing {
     fn create(&self) -> io::Result<()> {
@@ -30,7 +30,16 @@ impl Storage for Failing {
     }
 
     fn list(&self, path: &str) -> io::Result<Vec<(String, u64)>> {
-        self.0.list(path)
+        let mut listed = self.0.list(path)?;
+        let fewer = |it: usize| it.checked_sub(1).filter(|_| path == "snapshots");
+        if (self
+            .2
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, fewer))
+        .is_ok()
+        {
+            listed.push(("ab".repeat(32), 100));
+        }
+        Ok(listed)
     }
 
     fn read(&self, path: &str, range: Range) -> io::Result<Vec<u8>> {
@@ -53,6 +62,10 @@ struct Setup {
     fixture: Fixture,
     path: PathBuf,
     key: Secret,
+    /// The volumes of a backup, which all have the fixture's content, and when they were created.
+    volumes: (&'static [&'static str], i64),
+    deleted_snapshots: usize,
+    last: u16,
 }
 
 impl Setup {
@@ -60,10 +73,7 @@ impl Setup {
     fn new() -> Self {
         let (fixture, key) = (Fixture::new(), MasterKey::default());
         let path = fixture.directory.path().join("repository");
-        let backend = Backend {
-            storage: Arc::new(Directory(path.clone())),
-            failure: Default::default(),
-        };
+        let backend = Backend::new(Arc::new(Directory(path.clone())));
         let backends = RepositoryBackends::new(Arc::new(backend), None);
         let new =
             rustic_core::Repository::new(&RepositoryOptions::default().no_cache(true), &backends);
@@ -76,26 +86,57 @@ impl Setup {
             )
             .unwrap();
         let key = Secret(serde_json::to_string(&key).unwrap());
-        Self { fixture, path, key }
+        Self {
+            fixture,
+            path,
+            key,
+            volumes: (&["data"], 0),
+            deleted_snapshots: 0,
+            last: 2,
+        }
+    }
+
+    fn access(&self, failing_write: usize) -> Access<'_> {
+        let directory = Directory(self.path.clone());
+        let storage = Failing(
+            directory,
+            failing_write.into(),
+            self.deleted_snapshots.into(),
+        );
+        Access {
+            storage: Arc::new(storage),
+            key: &self.key,
+            host_name: "cluster",
+        }
     }
 
     fn open(&self, failing_write: usize) -> Repository {
-        let storage = Failing(Directory(self.path.clone()), failing_write.into());
-        Repository::open(Arc::new(storage), &self.key, "cluster").unwrap()
+        self.access(failing_write).step(Ok).unwrap()
     }
 
-    fn back_up(&mut self, failing_write: usize) -> io::Result<Snapshot> {
+    fn list(&self) -> Vec<Snapshot> {
+        self.access(0).step(|it| it.list("data")).unwrap()
+    }
+
+    fn back_up(&mut self, failing_write: usize) -> io::Result<Vec<Snapshot>> {
         self.fixture.capture();
+        let (names, created_millis) = self.volumes;
         let source = Source {
             consistency: Consistency::Pause(Duration::ZERO),
             retention: Some(Retention {
-                last: 2,
+                last: self.last,
                 ..Retention::default()
             }),
+            created_millis,
             labels: BTreeMap::new(),
         };
+        let sources = names.iter().map(|it| ((*it).to_owned(), source.clone()));
         let staged = Staged::of(&self.fixture.stage, clock::wall());
-        save_volume(self.open(failing_write), "data", &source, &staged)
+        save_volumes(
+            &self.access(failing_write),
+            &sources.collect(),
+            std::iter::repeat(&staged),
+        )
     }
 
     fn restored(&self) -> BTreeMap<PathBuf, String> {
@@ -122,7 +163,7 @@ proptest! {
             setup.back_up(usize::MAX).unwrap();
             prop_assert_eq!(setup.restored(), describe(&setup.fixture.volume));
         }
-        prop_assert_eq!(setup.open(0).list("data").unwrap().len(), rounds.len().min(2));
+        prop_assert_eq!(setup.list().len(), rounds.len().min(2));
     }
 }
 
@@ -139,6 +180,63 @@ fn a_failed_write_leaves_the_last_snapshot() {
         assert!(error.contains("no storage space"), "{error}");
         assert_eq!(setup.restored(), before);
     }
+}
+
+#[test]
+fn a_failed_backup_changes_no_history_unless_the_retention_was_lowered() {
+    let mut setup = Setup::new();
+    setup.volumes.0 = &["data", "other"];
+    for _ in 0..2 {
+        setup.back_up(usize::MAX).unwrap();
+    }
+    let before = setup.list();
+    // Nothing has changed, so each volume writes only its snapshot.
+    setup.back_up(1).unwrap_err();
+    assert_eq!(setup.list(), before);
+    setup.last = 1;
+    setup.back_up(0).unwrap_err();
+    assert_eq!(setup.list(), before[1..]);
+}
+
+#[test]
+fn a_recreated_volume_neither_expires_nor_hides_the_earlier_snapshots() {
+    let mut setup = Setup::new();
+    let old = setup.back_up(usize::MAX).unwrap().remove(0);
+    setup.volumes.1 += 1;
+    for _ in 0..3 {
+        setup.back_up(usize::MAX).unwrap();
+    }
+    assert_eq!((setup.list().len(), &setup.list()[0]), (3, &old));
+    let target = tempfile::tempdir().unwrap();
+    let restore = |id| restore(setup.open(0), "data", id, (target.path(), IdMap::default()));
+    let refused = restore(None).unwrap_err().to_string();
+    assert!(refused.contains(&old.id[..8]), "{refused}");
+    restore(Some(&old.id[..8])).unwrap();
+}
+
+#[test]
+fn another_job_may_delete_snapshots_meanwhile() {
+    let mut setup = Setup::new();
+    setup.deleted_snapshots = 3;
+    setup.back_up(usize::MAX).unwrap();
+    assert_eq!(setup.list().len(), 1);
+}
+
+#[test]
+fn a_prune_keeps_the_data_of_a_backup_in_progress() {
+    let mut setup = Setup::new();
+    fs::write(setup.fixture.volume.join("file"), "content").unwrap();
+    let id = setup.back_up(usize::MAX).unwrap().remove(0).id;
+    let (snapshot, aside) = (
+        setup.path.join("snapshots").join(id),
+        setup.path.join("aside"),
+    );
+    fs::rename(&snapshot, &aside).unwrap();
+    for may_rewrite in [true, false] {
+        setup.open(usize::MAX).prune(may_rewrite).unwrap();
+    }
+    fs::rename(aside, snapshot).unwrap();
+    assert_eq!(setup.restored(), describe(&setup.fixture.volume));
 }
 
 #[test]

@@ -68,11 +68,7 @@ impl Engine {
         mount_point: &Path,
         known: &[Writer],
     ) -> io::Result<Vec<Writer>> {
-        let mut target = "/containers/json?filters=".to_owned();
-        for byte in json!({"volume": [volume]}).to_string().bytes() {
-            write!(target, "%{byte:02x}").map_err(io::Error::other)?;
-        }
-        let listed = self.json("GET", &target, None)?;
+        let listed = self.list_users(volume)?;
         // A container with a project's data directory mounts the volume read-only, and binds a path inside it.
         let can_write = |mount: &Value| {
             let source = Path::new(mount["Source"].as_str().unwrap_or_default());
@@ -89,7 +85,22 @@ impl Engine {
         Ok(writers)
     }
 
-    /// Sends `start`, `stop` or `kill` to a container. It may be gone, or be in that state already.
+    /// Returns the name of a running container that mounts a volume, even if it is read-only.
+    pub(crate) fn any_user(&self, volume: &str) -> io::Result<Option<String>> {
+        let listed = self.list_users(volume)?;
+        let name = listed[0]["Names"][0].as_str();
+        Ok(name.map(|it| it.trim_start_matches('/').to_owned()))
+    }
+
+    fn list_users(&self, volume: &str) -> io::Result<Value> {
+        let mut target = "/containers/json?filters=".to_owned();
+        for byte in json!({"volume": [volume]}).to_string().bytes() {
+            write!(target, "%{byte:02x}").map_err(io::Error::other)?;
+        }
+        self.json("GET", &target, None)
+    }
+
+    /// Sends `start`, `stop`, `restart` or `kill` to a container. It may be gone, or be in that state already.
     pub(crate) fn order(&self, id: &str, verb: &str) -> io::Result<()> {
         match self.send(
             "POST",

@@ -24,14 +24,16 @@ const DEFAULT_REGION: &str = "us-east-1";
 pub(super) fn due(view: &View<'_>) -> BTreeSet<String> {
     let all = protection::volumes(view.cluster)
         .filter(|_| protection::repository(view.cluster).is_some());
-    let due: Vec<_> = all.filter(|it| is_due(view, it)).collect();
-    if due.is_empty() {
-        return BTreeSet::new();
+    let (mut groups, mut due) = (BTreeMap::new(), BTreeSet::new());
+    for volume in all.filter(|it| is_due(view, it)) {
+        let name = &volume.spec.name;
+        if !groups.contains_key(name) {
+            let schedule = volume.options().backup;
+            groups.extend(pause_groups(view, |it| it.options().backup == schedule));
+        }
+        due.extend(groups.get(name).and_then(BTreeSet::first).cloned());
     }
-    let groups = pause_groups(view, |it| it.options().backup.is_some());
-    due.iter()
-        .filter_map(|it| groups.get(&it.spec.name)?.first().cloned())
-        .collect()
+    due
 }
 
 fn is_due(view: &View<'_>, volume: &Volume) -> bool {
@@ -43,7 +45,7 @@ fn is_due(view: &View<'_>, volume: &Volume) -> bool {
             None => false,
             Some(BackupSchedule::Every(interval)) => has_passed(view.now, last, interval),
             Some(BackupSchedule::Cron(cron)) => {
-                cron.due(last.unwrap_or(volume.created), view.now).is_some()
+                cron.has_passed(last.unwrap_or(volume.created), view.now)
             }
         }
 }
@@ -53,11 +55,12 @@ pub fn has_passed(now: Timestamp, last: Option<Timestamp>, interval: Duration) -
     last.is_none_or(|last| last.checked_add(interval).is_ok_and(|next| next <= now))
 }
 
-/// Returns the volumes of a backup: this one, and those with scheduled backups that share its pause.
+/// Returns the volumes of a backup: this one, and those that share its pause and its schedule. With another schedule, a
+/// volume's snapshots would expire too early.
 pub fn sources(view: &View<'_>, volume: &Volume) -> BTreeMap<String, Source> {
-    let name = &volume.spec.name;
+    let (name, schedule) = (&volume.spec.name, volume.options().backup);
     let mut groups = pause_groups(view, |it| {
-        it.spec.name == *name || it.options().backup.is_some()
+        it.spec.name == *name || (schedule.is_some() && it.options().backup == schedule)
     });
     let group = groups
         .remove(name)
@@ -75,6 +78,7 @@ pub fn sources(view: &View<'_>, volume: &Volume) -> BTreeMap<String, Source> {
                 .clone()
                 .map_or_else(|| consistency(&options), Consistency::Hook),
             retention: options.keep.map(retention),
+            created_millis: volume.created.as_millisecond(),
             labels,
         };
         Some((name, source))
@@ -137,17 +141,37 @@ pub fn parse_location(
     }
     let missing = "S3 needs credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
     let (access_key, secret_key) = keys.ok_or(missing)?;
-    let of_amazon = host
-        .strip_prefix("s3.")
-        .and_then(|it| it.strip_suffix(".amazonaws.com"));
+    let (host, region) = host_and_region(host, region);
     Ok(Location::S3(Bucket {
         endpoint: format!("{scheme}://{host}"),
         name: name.to_owned(),
         prefix: parts.flat_map(|it| [it, "/"]).collect(),
-        region: region.or(of_amazon).unwrap_or(DEFAULT_REGION).to_owned(),
+        region,
         access_key: Secret(access_key.trim().to_owned()),
         secret_key: Secret(secret_key.trim().to_owned()),
     }))
+}
+
+/// Amazon accepts a bucket's requests only at a host of its region. A region in the host's name wins over the given one.
+fn host_and_region(host: &str, given: Option<&str>) -> (String, String) {
+    let (host, given) = (
+        host.to_ascii_lowercase(),
+        given.map_or(DEFAULT_REGION, str::trim),
+    );
+    let amazons = [".amazonaws.com", ".amazonaws.com.cn"]
+        .iter()
+        .find_map(|it| host.strip_suffix(it));
+    let last = amazons
+        .filter(|it| it.starts_with("s3"))
+        .and_then(|it| it.rsplit('.').next());
+    match last {
+        Some("s3") => (
+            host.replacen("s3.", &format!("s3.{given}."), 1),
+            given.to_owned(),
+        ),
+        Some(last) => (host.clone(), last.trim_start_matches("s3-").to_owned()),
+        None => (host, given.to_owned()),
+    }
 }
 
 /// Returns a node for a job that can run anywhere. One that has a keeper is best.

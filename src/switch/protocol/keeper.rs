@@ -193,6 +193,8 @@ pub enum Job {
     Verify(Repository, String),
     /// Deletes data that no snapshot needs.
     Prune(Repository),
+    /// The same without rewriting partly used files, which needs free space.
+    PruneInPlace(Repository),
     /// Copies the current content of volumes to their standby.
     Flush(BTreeSet<String>),
     /// Makes data the content of a volume.
@@ -209,7 +211,8 @@ impl Job {
             | Self::List(repository, _)
             | Self::Restore(repository, ..)
             | Self::Verify(repository, _)
-            | Self::Prune(repository) => Some(&repository.location),
+            | Self::Prune(repository)
+            | Self::PruneInPlace(repository) => Some(&repository.location),
             Self::Flush(_) | Self::Install(_) => None,
         }
     }
@@ -222,6 +225,8 @@ pub struct Source {
     pub consistency: Consistency,
     /// The snapshots to keep. `None` keeps all.
     pub retention: Option<Retention>,
+    /// When the volume was created, in milliseconds since 1970. It tells volumes of the same name apart.
+    pub created_millis: i64,
     /// The volume's labels, which a restore needs.
     pub labels: BTreeMap<String, String>,
 }
