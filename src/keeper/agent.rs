@@ -90,6 +90,7 @@ impl Agent for Keeper {
         (store.is_some() || problem.is_some()).then(|| Status {
             key: self.key,
             problem,
+            holds_writers: context.rounds.is_any_running() || context.host.has_stopped(),
             primaries: context.rounds.status(context, &configuration),
             copies: store.map_or_else(Default::default, |store| {
                 context.grants.status(&configuration, store.generations())
@@ -110,7 +111,7 @@ impl Agent for Keeper {
 
     fn terminate(&mut self) {
         if let Some(context) = self.context.get() {
-            std::mem::forget(context.host.freezer.end_pauses());
+            context.host.release_writers();
         }
     }
 }
@@ -118,6 +119,7 @@ impl Agent for Keeper {
 fn run(context: &Arc<Context>) -> io::Result<()> {
     spawn(context, |it| fence::enforce(it))?;
     spawn(context, |it| fence::watch_writers(it))?;
+    spawn(context, |it| it.grants.keep_saving())?;
     spawn(context, server::run)?;
     spawn(context, |it| clean_up(it))?;
     loop {

@@ -19,6 +19,8 @@ pub struct Protection {
     pub overrides: BTreeMap<String, String>,
     /// The node that keeps a copy.
     pub standby: Option<Standby>,
+    /// Identifies the directory that its copies are made from. If that is replaced, the last copy is kept.
+    pub identity: Option<String>,
     /// The pairing of a promoted copy that its node has yet to turn into the volume. No container is created until then.
     pub installing: Option<u64>,
     /// When its last backup began.

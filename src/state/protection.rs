@@ -11,6 +11,7 @@ use flotilla_model::{
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::deferred::DeferredJob;
 use crate::{Change, Cluster, Refusal};
 
 /// A change to a volume's [`Protection`].
@@ -30,6 +31,13 @@ pub enum ProtectionStep {
         previous: Option<u64>,
         /// The node.
         node: Option<NodeId>,
+    },
+    /// Records [`Protection::identity`].
+    Identify {
+        /// The copy that has reported it.
+        pairing: u64,
+        /// The identity.
+        identity: String,
     },
     /// Ends this epoch of the lease, which frees the volume's node from it.
     EndEpoch(u64),
@@ -86,6 +94,13 @@ pub fn is_installing(cluster: &Cluster, volume: &str) -> bool {
     volume.is_some_and(|it| it.protection.installing.is_some())
 }
 
+/// Returns the volumes whose promoted copies a node has yet to install.
+pub fn installing_on(cluster: &Cluster, node: NodeId) -> impl Iterator<Item = &str> {
+    volumes(cluster)
+        .filter(move |it| it.protection.installing.and(it.location.bound()) == Some(node))
+        .map(|it| &*it.spec.name)
+}
+
 /// Returns where backups go.
 pub fn repository(cluster: &Cluster) -> Option<&BackupRepository> {
     cluster.repository.as_deref()
@@ -125,6 +140,7 @@ fn apply(cluster: &Cluster, primary: Option<NodeId>, own: &mut Protection, step:
             let is_valid =
                 |node| primary.is_some_and(|it| it != node) && cluster.node(node).is_some();
             if previous == pairing && !is_sealed && node.is_none_or(is_valid) {
+                own.identity.take_if(|_| node.is_none());
                 own.standby = node.map(|node| Standby {
                     node,
                     pairing: next,
@@ -132,6 +148,14 @@ fn apply(cluster: &Cluster, primary: Option<NodeId>, own: &mut Protection, step:
                     seal: None,
                     flushed: None,
                 });
+            }
+        }
+        ProtectionStep::Identify {
+            pairing: of,
+            identity,
+        } => {
+            if pairing == Some(of) {
+                own.identity.get_or_insert(identity);
             }
         }
         ProtectionStep::EndEpoch(epoch) => {
@@ -182,6 +206,7 @@ pub(super) fn relocated(volume: &Volume, node: NodeId, copy: Option<u64>) -> Vol
         is_created: true,
     };
     (moved.protection.standby, moved.protection.installing) = (None, copy);
+    moved.protection.identity = None;
     moved
 }
 
@@ -194,6 +219,13 @@ pub(super) fn forget_standbys_on(cluster: &mut Cluster, node: NodeId) -> Result<
         {
             let volume = volume.spec.name.clone();
             return Err(Refusal::LastCopy { volume });
+        }
+    }
+    // The source of a move has the only usable data until the destination has installed its copy.
+    for name in Vec::from_iter(installing_on(cluster, node).map(str::to_owned)) {
+        let removal = DeferredJob::RemoveVolume { name };
+        for other in Vec::from_iter(cluster.nodes().map(|it| it.id)) {
+            cluster.deferred.remove(&(other, removal.clone()));
         }
     }
     edit_all(cluster, |it| {

@@ -24,6 +24,8 @@ struct Data {
     /// Increases with each promotion. Zero for an empty volume.
     generation: u64,
     writes: u64,
+    /// The host whose directory it is, or was copied from.
+    identity: usize,
 }
 
 /// The keeper and the disk of one host.
@@ -92,7 +94,13 @@ impl Keepers {
         grantor
             .request(obeyed, standby.seal.is_some(), now)
             .then_some(())?;
-        peer.copy = Some((primary.pairing, now, data));
+        // A stale identity would end the copies of a volume that has moved.
+        if (primary.identity.as_ref()).is_some_and(|it| *it != number.to_string()) {
+            self.violations
+                .insert(format!("host {number} is told not to copy its volume"));
+        }
+        let identity = number;
+        peer.copy = Some((primary.pairing, now, Data { identity, ..data }));
         let own = self.all.get_mut(&number)?;
         match obeyed {
             Some(epoch) => own.holder.as_mut()?.renew(epoch, now),
@@ -127,6 +135,7 @@ impl Keepers {
         own.grantor = standby.map(|_| own.grantor.unwrap_or(Grantor::new(None, now)));
         let mut copy = CopyStatus {
             pairing: own.copy.map_or(0, |it| it.0),
+            identity: own.copy.map(|it| it.2.identity.to_string()),
             age: own.copy.map(|it| now.saturating_sub(it.1)),
             ..CopyStatus::default()
         };
@@ -143,6 +152,7 @@ impl Keepers {
         Status {
             key: PublicKey([0; 32]),
             problem: None,
+            holds_writers: false,
             primaries: BTreeMap::from_iter(primary.map(|_| (VOLUME.to_owned(), lease))),
             copies: BTreeMap::from_iter(has_copy.then(|| (VOLUME.to_owned(), copy))),
             jobs,

@@ -30,6 +30,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 const OBSERVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for cleaning up a node that leaves the cluster.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
+const STOP_SECONDS: i32 = 5;
 /// How long one request waits for a client of a service that is scaled to zero.
 const LONG_POLL: Duration = Duration::from_secs(30);
 /// The pause after a long poll that ends early.
@@ -243,17 +244,26 @@ async fn remove_keepers_volume(
     prune_images(host).await
 }
 
-/// Removes the agents of a node that has left the cluster, if it responds.
-pub(crate) async fn remove_all(host: &Host, cluster: ClusterId, agents: Vec<ContainerId>) {
+/// Removes the agents of a node that has left the cluster, if it responds. With `keeps_copies`, the keeper's volume stays.
+pub(crate) async fn remove_all(
+    host: &Host,
+    cluster: ClusterId,
+    agents: Vec<ContainerId>,
+    keeps_copies: bool,
+) {
     if agents.is_empty() {
         return;
     }
     let removal = async {
         for agent in agents {
+            if host.volumes().has_keepers {
+                // A keeper resumes the containers that it holds before it exits.
+                host.stop_container(&agent, Some(STOP_SECONDS)).await?;
+            }
             host.remove_container(&agent, Removal::ForceWithVolumes)
                 .await?;
         }
-        match host.volumes().has_keepers {
+        match host.volumes().has_keepers && !keeps_copies {
             true => remove_keepers_volume(host, cluster).await,
             false => prune_images(host).await,
         }

@@ -134,6 +134,9 @@ impl Nodes {
                 .map(|it| it.id)
                 .collect()
         });
+        let is_installing = flotilla_state::protection::installing_on(&self.core.cluster(), node)
+            .next()
+            .is_some();
         self.core
             .commit(Command::RemoveNode { node, force })
             .await?;
@@ -142,6 +145,7 @@ impl Nodes {
                 &host,
                 self.core.cluster_id(),
                 agents,
+                is_installing,
             ))
             .await;
         }

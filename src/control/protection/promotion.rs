@@ -145,20 +145,21 @@ impl Protector {
     }
 
     fn describe(&self, term: &Term, candidate: &Candidate) -> Result<Promotion, Error> {
-        let (copies, now) = (
-            self.check_all(term, candidate, failover::usable_copy)?,
-            clock::now(),
-        );
+        let copies = self.check_all(term, candidate, |view, statuses, volume| {
+            let copy = failover::usable_copy(view, statuses, volume)?;
+            Ok((copy.age.unwrap_or_default(), failover::loss(volume, &copy)))
+        })?;
+        let now = clock::now();
         let taken = copies
             .iter()
-            .map(|it| now.checked_sub(it.age.unwrap_or_default()).unwrap_or(now));
+            .map(|(age, _)| now.checked_sub(*age).unwrap_or(now));
         let [from, to] =
             [candidate.from, candidate.to].map(|it| self.core.view(|view| view.node_name(it)));
         Ok(Promotion {
             volumes: candidate.group.volumes.iter().cloned().zip(taken).collect(),
             loss_seconds: copies
                 .iter()
-                .map(failover::loss)
+                .map(|(_, loss)| *loss)
                 .max()
                 .unwrap_or_default()
                 .as_secs_f64(),

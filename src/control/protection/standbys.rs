@@ -5,7 +5,7 @@ use std::time::Duration;
 use flotilla_engine::ListKind;
 use flotilla_model::NodeId;
 use flotilla_planner::overlay::protocol::keeper::{Content, Installation, Job};
-use flotilla_planner::protection::{copy_of, keeper_obstacle};
+use flotilla_planner::protection::{copy_of, keeper_obstacle, primary_status};
 use flotilla_planner::scheduler::StandbyGroup;
 use flotilla_runtime::clock;
 use flotilla_state::MoveReason;
@@ -94,13 +94,16 @@ impl Protector {
             .entry(first.clone())
             .or_insert_with(clock::instant);
         drop(misplaced);
-        let has_no_copy = self.with_statuses(term, |view, statuses| {
-            let copy = record(view.cluster, first)
-                .ok()
-                .and_then(|it| copy_of(statuses, &it));
-            copy.is_some_and(|it| it.age.is_none())
+        let (has_no_copy, has_the_only_data) = self.with_statuses(term, |view, statuses| {
+            let volume = record(view.cluster, first).ok();
+            let copy = volume.as_ref().and_then(|it| copy_of(statuses, it));
+            let primary = volume.and_then(|it| primary_status(statuses, &it));
+            (
+                copy.is_some_and(|it| it.age.is_none()),
+                primary.is_some_and(|it| it.is_replaced),
+            )
         });
-        match has_no_copy || clock::instant() >= since + MISFIT_TIMEOUT {
+        match has_no_copy || (!has_the_only_data && clock::instant() >= since + MISFIT_TIMEOUT) {
             true => group.best,
             false => group.current,
         }

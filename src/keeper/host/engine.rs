@@ -31,9 +31,8 @@ pub(crate) struct Writer {
     pub(crate) created: i64,
     pub(crate) pid: u64,
     pub(crate) cgroup: PathBuf,
-    /// Its service replaces it if it stops.
-    pub(crate) is_task: bool,
-    pub(crate) is_removed_at_exit: bool,
+    /// It can be stopped and started again. A task cannot, nor can a container that is removed when it exits.
+    pub(crate) can_restart: bool,
 }
 
 impl Engine {
@@ -151,8 +150,8 @@ impl Engine {
             created: item["Created"].as_i64().unwrap_or_default(),
             pid,
             cgroup,
-            is_task: item["Labels"][TASK_LABEL].is_string(),
-            is_removed_at_exit: details["HostConfig"]["AutoRemove"] == true,
+            can_restart: !item["Labels"][TASK_LABEL].is_string()
+                && details["HostConfig"]["AutoRemove"] != true,
         }))
     }
 

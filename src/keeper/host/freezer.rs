@@ -230,8 +230,7 @@ mod tests {
                 created: 0,
                 pid: 0,
                 cgroup,
-                is_task: false,
-                is_removed_at_exit: false,
+                can_restart: true,
             }
         });
         let all = [copied, fenced.clone(), paused];

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
-use std::{fs, io};
+use std::{fs, io, thread};
 
 use flotilla_switch_protocol::keeper::STATE_DIRECTORY;
 use parking_lot::Mutex;
@@ -74,7 +74,8 @@ impl Host {
     }
 
     pub(crate) fn volume(&self, name: &str) -> io::Result<Volume> {
-        let missing = || io::Error::other(format!("volume {name} is missing on its node"));
+        let why = format!("volume {name} is missing on its node");
+        let missing = || io::Error::new(io::ErrorKind::NotFound, why);
         let directory = files::of_host(self.engine.mount_point(name)?.ok_or_else(missing)?);
         let outer = fs::metadata(directory.join(".."))?;
         let born = outer
@@ -115,15 +116,15 @@ impl Host {
         self.engine.writers(volume, &directory, known)
     }
 
-    /// Stops containers, runs `work`, and starts them again. One that would be removed keeps running.
+    /// Stops containers, runs `work`, and starts them again. Those that cannot restart keep running.
     pub(crate) fn while_stopped<T>(
         &self,
         writers: &[Writer],
         work: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
-        let writers = || writers.iter().filter(|it| !it.is_removed_at_exit);
+        let writers = || writers.iter().filter(|it| it.can_restart);
         let mut stopped = self.stopped.lock();
-        stopped.extend(writers().filter(|it| !it.is_task).map(|it| it.id.clone()));
+        stopped.extend(writers().map(|it| it.id.clone()));
         files::save(&own_file(STOPPED), &*stopped)?;
         let result = writers().try_for_each(|it| self.engine.order(&it.id, "stop"));
         let result = result.and_then(|()| work());
@@ -142,6 +143,23 @@ impl Host {
             started.map_err(|error| result = Err(error)).is_err()
         });
         files::save(&own_file(STOPPED), &*stopped).and(result)
+    }
+
+    /// Returns true while containers are stopped for a copy.
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.stopped.try_lock().is_none_or(|it| !it.is_empty())
+    }
+
+    /// Resumes all containers that a copy holds, because the process is about to exit.
+    pub(crate) fn release_writers(&self) {
+        std::mem::forget(self.freezer.end_pauses());
+        let stopped: Vec<String> = files::load(&own_file(STOPPED)).unwrap_or_default();
+        // A start would do nothing while the stop is in progress. The engine completes these even if the keeper is killed.
+        thread::scope(|scope| {
+            for id in &stopped {
+                scope.spawn(|| self.engine.order(id, "restart"));
+            }
+        });
     }
 
     fn mount_point(&self) -> io::Result<&Path> {

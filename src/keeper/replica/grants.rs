@@ -1,6 +1,8 @@
 //! Grants leases on the standby, and reports its copies.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
+use std::{fs, thread};
 
 use flotilla_switch_protocol::keeper::{Configuration, CopyStatus};
 use flotilla_switch_protocol::lease::Grantor;
@@ -12,17 +14,60 @@ use crate::host::{clock, files, own_file};
 use crate::server::standby_of;
 
 /// The latest epoch of each volume in which its node obeys the lease.
-const FILE: &str = "grants.json";
+const EPOCHS: &str = "grants.json";
+/// The latest time of each volume's last grant, since 1970. Fencing never uses it.
+const TIMES: &str = "grant-times.json";
+const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The leases that this node grants, by volume.
-pub(crate) struct Grants(Mutex<BTreeMap<String, Grantor>>);
+pub(crate) struct Grants(Mutex<BTreeMap<String, Grant>>);
+
+struct Grant {
+    grantor: Grantor,
+    /// See [`CopyStatus::earlier_silence`].
+    earlier_silence: Duration,
+}
+
+impl Grant {
+    const fn new(epoch: Option<u64>, now: Duration) -> Self {
+        Self {
+            grantor: Grantor::new(epoch, now),
+            earlier_silence: Duration::ZERO,
+        }
+    }
+}
 
 impl Grants {
     pub(crate) fn open() -> Self {
         let epochs: BTreeMap<String, Option<u64>> =
-            files::load(&own_file(FILE)).unwrap_or_default();
-        let grantor = |(volume, epoch)| (volume, Grantor::new(epoch, clock::monotonic()));
-        Self(Mutex::new(epochs.into_iter().map(grantor).collect()))
+            files::load(&own_file(EPOCHS)).unwrap_or_default();
+        let times: BTreeMap<String, Duration> = files::load(&own_file(TIMES)).unwrap_or_default();
+        let grant = |(volume, epoch): (String, _)| {
+            let mut grant = Grant::new(epoch, clock::monotonic());
+            if let Some(last) = times.get(&volume) {
+                // Grants may have continued until just before the next save.
+                let until = last.saturating_add(SAVE_INTERVAL);
+                grant.earlier_silence = clock::wall().saturating_sub(until);
+            }
+            (volume, grant)
+        };
+        Self(Mutex::new(epochs.into_iter().map(grant).collect()))
+    }
+
+    /// Records when each lease was last granted. Never returns.
+    pub(crate) fn keep_saving(&self) {
+        loop {
+            thread::sleep(SAVE_INTERVAL);
+            let time = |(volume, it): (&String, &Grant)| {
+                let silence = it.grantor.silence(clock::monotonic()) + it.earlier_silence;
+                (volume.clone(), clock::wall().saturating_sub(silence))
+            };
+            let times: BTreeMap<_, _> = self.0.lock().iter().map(time).collect();
+            if times.is_empty() || files::save(&own_file(TIMES), &times).is_err() {
+                // An outdated time would hide lost writes.
+                let _ = fs::remove_file(own_file(TIMES));
+            }
+        }
     }
 
     /// Handles a node's request for a lease. Returns true if it is granted.
@@ -40,15 +85,21 @@ impl Grants {
         let Some(standby) = standby_of(&configuration, node, volume, pairing) else {
             return false;
         };
-        let grantor = grants
+        let grant = grants
             .entry(volume.to_owned())
-            .or_insert(Grantor::new(None, now));
-        let before = grantor.epoch;
-        let is_granted = grantor.request(epoch, standby.seal.is_some(), now);
-        if grantor.epoch != before {
-            let epochs: BTreeMap<_, _> = grants.iter().map(|(name, it)| (name, it.epoch)).collect();
+            .or_insert(Grant::new(None, now));
+        let before = grant.grantor.epoch;
+        let is_granted = grant.grantor.request(epoch, standby.seal.is_some(), now);
+        if is_granted {
+            grant.earlier_silence = Duration::ZERO;
+        }
+        if grant.grantor.epoch != before {
+            let epochs: BTreeMap<_, _> = grants
+                .iter()
+                .map(|(name, it)| (name, it.grantor.epoch))
+                .collect();
             // If this is lost, a promotion only needs an operator's confirmation.
-            let _ = files::save_volatile(&own_file(FILE), &epochs);
+            let _ = files::save_volatile(&own_file(EPOCHS), &epochs);
         }
         is_granted
     }
@@ -66,13 +117,18 @@ impl Grants {
         let status = |(volume, generation): (String, Option<Generation>)| {
             let mut status = CopyStatus {
                 pairing: generation.as_ref().map_or(0, |it| it.pairing),
+                identity: generation.as_ref().map(|it| it.identity.clone()),
                 age: generation.map(|it| clock::wall().saturating_sub(it.taken)),
                 ..CopyStatus::default()
             };
             if let Some(standby) = configuration.standbys.get(&volume) {
-                let grantor = grants
+                let Grant {
+                    grantor,
+                    earlier_silence,
+                } = grants
                     .entry(volume.clone())
-                    .or_insert(Grantor::new(None, now));
+                    .or_insert(Grant::new(None, now));
+                status.earlier_silence = *earlier_silence;
                 status.seal = standby.seal;
                 status.epoch = grantor.epoch;
                 status.silence = grantor.silence(now);

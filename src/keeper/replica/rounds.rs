@@ -9,7 +9,7 @@ use flotilla_switch_protocol::keeper::{Configuration, Primary, PrimaryStatus, Ro
 use parking_lot::Mutex;
 
 use super::sender;
-use super::store::Offer;
+use super::store::{Offer, REPLACED, replaced};
 use crate::capture::{Stages, capture};
 use crate::context::{Context, spawn};
 use crate::host::clock;
@@ -40,10 +40,15 @@ struct State {
     due: Duration,
     failures: u32,
     error: Option<String>,
+    is_replaced: bool,
     last: Option<Round>,
 }
 
 impl Rounds {
+    pub(crate) fn is_any_running(&self) -> bool {
+        self.0.lock().values().any(|it| it.is_running)
+    }
+
     pub(crate) fn status(
         &self,
         context: &Context,
@@ -63,6 +68,7 @@ impl Rounds {
                 error: contact
                     .and_then(Result::err)
                     .or_else(|| state?.error.clone()),
+                is_replaced: state.is_some_and(|it| it.is_replaced),
                 round: state.and_then(|it| it.last),
             };
             (volume.clone(), status)
@@ -73,7 +79,8 @@ impl Rounds {
 
 /// Starts the rounds that are due, longest waiting first.
 pub(crate) fn start_due(context: &Arc<Context>) -> io::Result<()> {
-    let (configuration, mut states) = (context.configuration(), context.rounds.0.lock());
+    // The configuration is read under the lock, so no round follows a report that the keeper is idle.
+    let (mut states, configuration) = (context.rounds.0.lock(), context.configuration());
     states.retain(|volume, it| it.is_running || configuration.primaries.contains_key(volume));
     let running = states.values().filter(|it| it.is_running);
     let running: BTreeSet<_> = running.filter_map(|it| it.group.keys().next()).collect();
@@ -85,7 +92,7 @@ pub(crate) fn start_due(context: &Arc<Context>) -> io::Result<()> {
             context.fence.contact(volume)?.ok()?;
             due = match states.get(volume) {
                 Some(state) if state.is_running => return None,
-                Some(state) if state.group == *group => due.min(state.due),
+                Some(state) if is_same(&state.group, group) => due.min(state.due),
                 _ => Duration::ZERO,
             };
         }
@@ -117,6 +124,20 @@ pub(crate) fn flush(context: &Context, volumes: &BTreeSet<String>) -> io::Result
     affected.try_for_each(|group| run(context, &group).map(drop))
 }
 
+/// Returns true if nothing has changed that calls for a round. The identity only confirms the last one.
+fn is_same(one: &Group, other: &Group) -> bool {
+    let options = |(name, it): (&String, &Primary)| {
+        (
+            name.clone(),
+            Primary {
+                identity: None,
+                ..it.clone()
+            },
+        )
+    };
+    one.iter().map(options).eq(other.iter().map(options))
+}
+
 fn groups(configuration: &Configuration) -> impl Iterator<Item = Group> {
     let mut groups = BTreeMap::<_, Group>::new();
     for (volume, primary) in &configuration.primaries {
@@ -141,6 +162,9 @@ fn run_and_record(context: &Context, group: &Group) {
         let state = states.entry(volume.clone()).or_default();
         state.is_running = false;
         state.error = result.as_ref().err().map(ToString::to_string);
+        state.is_replaced = result
+            .as_ref()
+            .is_err_and(|it| matches!(it.kind(), REPLACED | io::ErrorKind::NotFound));
         state.failures = if result.is_ok() {
             0
         } else {
@@ -175,6 +199,9 @@ fn run(context: &Context, group: &Group) -> io::Result<Round> {
     let (mut stages, mut offers) = (Stages::new(), Vec::new());
     for (name, primary) in group {
         let volume = host.volume(name)?;
+        if (primary.identity.as_ref()).is_some_and(|it| *it != volume.identity) {
+            return Err(replaced(name));
+        }
         stages.insert(name.clone(), host.stage(STAGES, name, &volume)?);
         offers.push(Offer {
             volume: name.clone(),

@@ -31,6 +31,18 @@ const JOURNAL: &str = "journal";
 const GENERATION: &str = "generation.json";
 const BUFFER_BYTES: usize = 256 << 10;
 
+/// The kind of the error from [`replaced`].
+pub(super) const REPLACED: io::ErrorKind = io::ErrorKind::StaleNetworkFileHandle;
+
+/// Returns the error for a volume that is not the one from which its copy was made.
+pub(super) fn replaced(volume: &str) -> io::Error {
+    let why = format!(
+        "volume {volume} was created again on its node, so its copy is kept: use it with `flotilla volume promote \
+         {volume}`, or turn the replica off and on again"
+    );
+    io::Error::new(REPLACED, why)
+}
+
 /// A volume in a generation that a keeper begins to send.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Offer {
@@ -44,7 +56,7 @@ pub(crate) struct Offer {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Generation {
     pub(crate) pairing: u64,
-    identity: String,
+    pub(crate) identity: String,
     digest: Digest,
     /// When the volume had this content, since 1970 on this node's clock.
     pub(crate) taken: Duration,
@@ -105,11 +117,7 @@ impl Store {
                 .as_ref()
                 .is_some_and(|it| it.pairing == offer.pairing && it.identity != offer.identity)
             {
-                return Err(io::Error::other(format!(
-                    "volume {0} was created again on its node, so its copy is kept: use it with `flotilla volume \
-                     promote {0}`, or turn the replica off and on again",
-                    offer.volume
-                )));
+                return Err(replaced(&offer.volume));
             }
             if let Some(sender) = &sender {
                 let sender = sender.try_clone()?;

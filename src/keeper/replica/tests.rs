@@ -3,12 +3,14 @@
 use std::fs;
 use std::io::Read as _;
 use std::net::TcpListener;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
 use proptest::prelude::*;
 
 use super::store::{Offer, Store, TREE};
+use crate::backup::checksum::Checksum;
 use crate::tree::manifest::Reader;
 use crate::tree::tests::{Fixture, describe, rounds};
 use crate::tree::{BLOCK_BYTES, IdMap, Tree, TreeWriter, delta};
@@ -133,4 +135,35 @@ fn a_promotion_does_not_wait_for_a_silent_sender() {
         assert_eq!(socket.read(&mut [0]).unwrap(), 0);
         drop(transaction);
     });
+}
+
+/// `fixtures/standby` is a store that crashed after a commit. The journal fills an empty copy.
+#[test]
+fn a_stored_journal_is_applied() {
+    let (directory, fixture) = (
+        tempfile::tempdir().unwrap(),
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/standby"),
+    );
+    let (standby, copy) = (directory.path(), directory.path().join("copies/data"));
+    fs::create_dir_all(copy.join(TREE)).unwrap();
+    fs::create_dir(standby.join("commits")).unwrap();
+    for file in [
+        "commits/data.json",
+        "copies/data/journal",
+        "copies/data/manifest.next",
+    ] {
+        fs::copy(fixture.join(file), standby.join(file)).unwrap();
+    }
+    let own = fs::metadata(standby).unwrap();
+    let (user, group) = (own.uid(), own.gid());
+    let store = Store::open(standby.to_owned(), IdMap { user, group });
+    store.complete_commits().unwrap();
+    assert_eq!(store.generations()["data"].as_ref().unwrap().pairing, 1);
+    let read = |name| fs::read_to_string(copy.join(TREE).join(name)).unwrap();
+    assert_eq!(
+        ["a/large", "hard", "soft"].map(read),
+        ["x".repeat(70_000), "short".into(), "short".into()]
+    );
+    let checksum = Checksum::of(Reader::open(&copy.join("manifest")).unwrap()).unwrap();
+    assert_eq!(checksum.text(), "3afa760278c47a30deab5938580475ec");
 }

@@ -91,6 +91,10 @@ fn add_volumes(view: &View<'_>, draft: &mut Draft) {
     let groups = pause_groups(view, |it| it.protection.standby.is_some());
     for volume in protection::volumes(view.cluster) {
         let (name, options) = (&volume.spec.name, volume.options());
+        // Its keeper remembers that the copy is in place, until the leader has recorded that.
+        if let Some(node) = volume.protection.installing.and(volume.location.bound()) {
+            draft.on(node);
+        }
         let Some(node) = volume.primary() else {
             continue;
         };
@@ -108,6 +112,7 @@ fn add_volumes(view: &View<'_>, draft: &mut Draft) {
             standby: standby.node.to_string(),
             pairing: standby.pairing,
             epoch: options.has_fencing.then_some(standby.epoch),
+            identity: volume.protection.identity.clone(),
             group: group.clone(),
             interval: options.replica.unwrap_or(Duration::from_hours(1)),
             consistency: consistency(&options),

@@ -9,7 +9,7 @@ use flotilla_model::Volume;
 use flotilla_switch_protocol::keeper::CopyStatus;
 use flotilla_switch_protocol::lease::SILENCE;
 
-use super::{Statuses, copy_of};
+use super::{Statuses, copy_of, primary_status};
 use crate::view::View;
 
 /// Returns true if a volume should continue on its copy without an operator.
@@ -34,16 +34,25 @@ pub(super) fn why_not_automatic(
         None => Some(format!("it waits for its node; {command}")),
         // Only the path to the leader is broken.
         Some(_) if copy.silence < SILENCE => Some("its node still reaches the standby".to_owned()),
-        Some(limit) if loss(&copy) > limit => {
+        Some(limit) if loss(volume, &copy) > limit => {
             Some(format!("its copy is older than max-loss; {command} anyway"))
         }
         Some(_) => None,
     }
 }
 
-/// Returns the period before the node fell silent whose writes the copy lacks.
-pub fn loss(copy: &CopyStatus) -> Duration {
-    copy.age.unwrap_or_default().saturating_sub(copy.silence)
+/// Returns the period whose writes the copy lacks. Only a node that obeys the lease stops writing when it falls silent.
+pub fn loss(volume: &Volume, copy: &CopyStatus) -> Duration {
+    let age = copy.age.unwrap_or_default();
+    match can_be_fenced(volume, copy) {
+        true => age.saturating_sub(copy.silence.saturating_add(copy.earlier_silence)),
+        false => age,
+    }
+}
+
+fn can_be_fenced(volume: &Volume, copy: &CopyStatus) -> bool {
+    let epoch = volume.protection.standby.map(|it| it.epoch);
+    volume.options().has_fencing && copy.epoch == epoch
 }
 
 /// Returns the status of a volume's copy, or why it cannot be promoted.
@@ -67,8 +76,7 @@ pub fn usable_copy(
             "the first copy of volume {name} on node {to} is not complete"
         ));
     }
-    let can_be_fenced = volume.options().has_fencing && copy.epoch == Some(standby.epoch);
-    if can_be_fenced || is_off(view, volume) || view.is_up(node) {
+    if can_be_fenced(volume, &copy) || is_off(view, volume) || view.is_up(node) {
         return Ok(copy);
     }
     Err(format!(
@@ -83,7 +91,7 @@ pub fn check_needed(view: &View<'_>, statuses: &Statuses, volume: &Volume) -> Re
     let Some((node, standby)) = volume.primary().zip(volume.protection.standby) else {
         return Ok(());
     };
-    let primary = statuses.get(&node).and_then(|it| it.primaries.get(name));
+    let primary = primary_status(statuses, volume);
     if !view.is_up(node) || primary.is_some_and(|it| it.error.is_some()) {
         return Ok(());
     }

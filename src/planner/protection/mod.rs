@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api_compat::volumes::protection::Options;
 use flotilla_model::{NodeId, Realm, Volume};
 use flotilla_state::protection::{self, ProtectionStep};
-use flotilla_switch_protocol::keeper::{Consistency, CopyStatus, Status};
+use flotilla_switch_protocol::keeper::{Consistency, CopyStatus, PrimaryStatus, Status};
 use flotilla_switch_protocol::lease::SILENCE;
 
 use crate::agents::ingress::remote_address;
@@ -86,13 +86,20 @@ pub fn next_step(statuses: &Statuses, volume: &Volume) -> Option<ProtectionStep>
         let (previous, node) = (Some(standby.pairing), None);
         return Some(ProtectionStep::SetStandby { previous, node });
     }
+    let identity = copy_of(statuses, volume).and_then(|it| it.age.and(it.identity));
+    if let Some(identity) = identity.filter(|_| volume.protection.identity.is_none()) {
+        let pairing = standby.pairing;
+        return Some(ProtectionStep::Identify { pairing, identity });
+    }
     // Its node reaches the leader but not the standby, so it may keep running.
-    let primary = statuses
-        .get(&volume.primary()?)?
-        .primaries
-        .get(&volume.spec.name)?;
-    let (epoch, silence) = primary.lease?;
+    let (epoch, silence) = primary_status(statuses, volume)?.lease?;
     (epoch == standby.epoch && silence >= SILENCE).then_some(ProtectionStep::EndEpoch(epoch))
+}
+
+/// Returns what a volume's node reports.
+pub fn primary_status<'a>(statuses: &'a Statuses, volume: &Volume) -> Option<&'a PrimaryStatus> {
+    let status = statuses.get(&volume.primary()?)?;
+    status.primaries.get(&volume.spec.name)
 }
 
 /// Returns what a volume's standby reports. The age of a copy from an earlier pairing is left out.

@@ -5,7 +5,7 @@ use flotilla_model::Volume;
 use flotilla_model::admin_api::VolumeStatus;
 use flotilla_state::protection;
 
-use super::{Statuses, copy_of, failover, keeper_obstacle, missing_image};
+use super::{Statuses, copy_of, failover, keeper_obstacle, missing_image, primary_status};
 use crate::view::View;
 
 /// Returns a volume's status. `failures` are the reasons why the leader's work on it has failed.
@@ -16,9 +16,7 @@ pub fn of(
     failures: Vec<String>,
 ) -> VolumeStatus {
     let (name, own) = (&volume.spec.name, &volume.protection);
-    let primary = volume
-        .primary()
-        .and_then(|node| statuses.get(&node)?.primaries.get(name));
+    let primary = primary_status(statuses, volume);
     let round = primary.and_then(|it| it.round);
     let option = |label: &str| {
         Some((

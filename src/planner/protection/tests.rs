@@ -48,6 +48,7 @@ fn idle() -> Status {
     Status {
         key: PublicKey([0; 32]),
         problem: None,
+        holds_writers: false,
         primaries: BTreeMap::new(),
         copies: BTreeMap::new(),
         jobs: BTreeMap::new(),
@@ -64,6 +65,7 @@ fn report(world: &World, change: fn(&mut CopyStatus)) -> Statuses {
         silence: Duration::from_secs(10),
         seal: Some(SEAL),
         is_fenced: true,
+        ..CopyStatus::default()
     };
     change(&mut copy);
     let copies = [("data".to_owned(), copy)].into();
@@ -74,7 +76,7 @@ type Change = fn(&mut CopyStatus);
 
 #[test]
 fn only_a_young_and_fenced_copy_is_promoted_automatically() {
-    let rows: [(&str, Change, Option<&str>); 8] = [
+    let rows: [(&str, Change, Option<&str>); 9] = [
         ("auto", |_| {}, None),
         ("wait", |_| {}, Some("waits for its node")),
         ("auto,max-loss=5s", |_| {}, Some("older than max-loss")),
@@ -82,6 +84,15 @@ fn only_a_young_and_fenced_copy_is_promoted_automatically() {
         (
             "auto",
             |it| (it.age, it.silence) = (Some(Duration::from_hours(1)), Duration::from_hours(1)),
+            None,
+        ),
+        // Nor does the time for which the standby was off too.
+        (
+            "auto",
+            |it| {
+                (it.age, it.earlier_silence) =
+                    (Some(Duration::from_hours(1)), Duration::from_hours(1))
+            },
             None,
         ),
         (
@@ -103,6 +114,106 @@ fn only_a_young_and_fenced_copy_is_promoted_automatically() {
             (why, expected) => why.is_none() && expected.is_none(),
         };
         assert!(is_expected, "row {number}: {why:?}");
+    }
+}
+
+#[test]
+fn a_node_without_a_lease_may_have_written_since_it_fell_silent() {
+    let world = world("auto");
+    let rows: [(Change, u64); 2] = [(|_| {}, 10), (|it| it.epoch = None, 20)];
+    for (change, expected) in rows {
+        let copy = copy_of(&report(&world, change), volume(&world)).unwrap();
+        assert_eq!(failover::loss(volume(&world), &copy).as_secs(), expected);
+    }
+}
+
+#[test]
+fn a_new_standby_gets_only_the_directory_that_the_last_one_had() {
+    let mut world = world("auto");
+    let statuses = report(&world, |it| it.identity = Some("first".to_owned()));
+    let apply = |world: &mut World, step| {
+        let name = "data".to_owned();
+        world.apply(Command::ProtectVolume { name, step });
+    };
+    let step = next_step(&statuses, volume(&world)).unwrap();
+    apply(&mut world, step);
+    for (node, expected) in [(Some(node(3)), Some("first")), (None, None)] {
+        let previous = volume(&world).protection.standby.map(|it| it.pairing);
+        apply(&mut world, ProtectionStep::SetStandby { previous, node });
+        assert_eq!(volume(&world).protection.identity.as_deref(), expected);
+    }
+}
+
+#[test]
+fn only_volumes_with_the_same_schedule_share_a_backup() {
+    let mut world = world("wait");
+    for (name, schedule) in [
+        ("a", "1h"),
+        ("b", "60m"),
+        ("c", "@daily"),
+        ("d", "0 0 * * *"),
+    ] {
+        let spec = VolumeSpec {
+            labels: Some([("com.flotilla.backup".to_owned(), schedule.to_owned())].into()),
+            ..VolumeSpec::plain(name)
+        };
+        let (on, is_created) = (Some(node(1)), true);
+        world.apply(Command::AddVolume {
+            spec,
+            on,
+            is_created,
+        });
+    }
+    let reservation = Reservation {
+        new_volumes: Vec::new(),
+        ..reservation(1, 1, "db", &[], &["a", "b", "c", "d", "data"])
+    };
+    world.starts(reservation, serde_json::json!({}));
+    for (name, expected) in [("b", "ab"), ("c", "cd"), ("data", "data")] {
+        let volume = world.cluster.volume(Realm::DEFAULT, name).unwrap();
+        let sources = world.view(|view| backups::sources(view, volume));
+        assert_eq!(String::from_iter(sources.into_keys()), expected);
+    }
+}
+
+#[test]
+fn a_bucket_is_reached_in_its_region() {
+    for (host, given, expected) in [
+        (
+            "s3.amazonaws.com",
+            None,
+            "s3.us-east-1.amazonaws.com us-east-1",
+        ),
+        (
+            "S3.amazonaws.com",
+            Some("eu-west-1"),
+            "s3.eu-west-1.amazonaws.com eu-west-1",
+        ),
+        (
+            "s3-eu-west-1.amazonaws.com",
+            Some("us-east-1"),
+            "s3-eu-west-1.amazonaws.com eu-west-1",
+        ),
+        (
+            "s3.dualstack.eu-west-1.amazonaws.com",
+            None,
+            "s3.dualstack.eu-west-1.amazonaws.com eu-west-1",
+        ),
+        (
+            "s3.example.org:9000",
+            Some("home"),
+            "s3.example.org:9000 home",
+        ),
+    ] {
+        let (text, keys) = (format!("s3:{host}/bucket"), Some(("id", "key")));
+        let parsed = world("wait").view(|view| backups::parse_location(view, &text, keys, given));
+        let Ok(Location::S3(bucket)) = parsed else {
+            panic!("{parsed:?}");
+        };
+        assert_eq!(
+            format!("{} {}", bucket.endpoint, bucket.region),
+            format!("https://{expected}")
+        );
     }
 }
 

@@ -1,6 +1,6 @@
 //! Standby copies and their promotion.
 
-use flotilla_model::Standby;
+use flotilla_model::{Protection, Standby};
 
 use super::*;
 use crate::protection::{ProtectionStep, standby_of};
@@ -127,4 +127,55 @@ fn the_only_reachable_copy_is_not_removed_with_a_node() {
                 .contains("flotilla volume promote data")
         );
     }
+}
+
+#[test]
+fn the_source_outlives_a_destination_that_never_installed_its_copy() {
+    let mut world = replicated();
+    let volume = world
+        .cluster
+        .volume(Realm::DEFAULT, "data")
+        .expect("a volume");
+    let moved = crate::protection::relocated(volume, node(2), Some(7));
+    world.ok(remove(1));
+    world.cluster.put_volume(moved);
+    let name = "data".to_owned();
+    deferred::defer(
+        &mut world.cluster,
+        node(1),
+        deferred::DeferredJob::RemoveVolume { name },
+    );
+    world.ok(Command::RemoveNode {
+        node: node(2),
+        force: true,
+    });
+    assert!(!deferred::has_deferred(&world.cluster));
+}
+
+#[test]
+fn stored_records_keep_their_names() {
+    let steps = serde_json::json!([
+        {"set_overrides": {"overrides": {"com.flotilla.replica": "10s"}, "changes_fencing": true}},
+        {"set_standby": {"previous": 1, "node": node(2)}},
+        {"identify": {"pairing": 1, "identity": "2 3"}},
+        {"end_epoch": 1},
+        {"seal": {"pairing": 1, "seal": 2}},
+        {"unseal": 2},
+        {"flushed": {"pairing": 1, "id": request(1)}},
+        {"installed": 1},
+        {"backed_up": "2026-01-01T00:00:00Z"},
+        "verified",
+    ]);
+    let record = serde_json::json!({
+        "overrides": {"com.flotilla.backup": "1h"},
+        "standby": {"node": node(2), "pairing": 1, "epoch": 2, "seal": 3, "flushed": request(1)},
+        "identity": "2 3",
+        "installing": 1,
+        "backed_up": "2026-01-01T00:00:00Z",
+        "verified": "2026-01-02T00:00:00Z",
+    });
+    let stored = serde_json::json!([steps, record]);
+    let read: (Vec<ProtectionStep>, Protection) =
+        serde_json::from_value(stored.clone()).expect("valid");
+    assert_eq!(serde_json::json!(read), stored);
 }

@@ -83,6 +83,8 @@ pub struct Primary {
     pub pairing: u64,
     /// The epoch of the [lease](crate::lease). `None` without fencing.
     pub epoch: Option<u64>,
+    /// Identifies the directory that earlier copies were made from. Another one is not copied.
+    pub identity: Option<String>,
     /// Volumes with the same group share a pause, and arrive together.
     pub group: String,
     /// The interval between rounds.
@@ -264,6 +266,8 @@ pub struct Status {
     pub key: PublicKey,
     /// Why it cannot work, such as a port that is in use.
     pub problem: Option<String>,
+    /// A copy has paused or stopped containers, or is about to.
+    pub holds_writers: bool,
     /// The volumes that it copies, or whose writers it has stopped.
     pub primaries: BTreeMap<String, PrimaryStatus>,
     /// The standby copies that it has or expects.
@@ -275,7 +279,10 @@ pub struct Status {
 impl Status {
     /// Returns true if removing the keeper would lose nothing and leave nothing stopped.
     pub fn is_idle(&self) -> bool {
-        self.primaries.is_empty() && self.copies.is_empty() && self.jobs.is_empty()
+        !self.holds_writers
+            && self.primaries.is_empty()
+            && self.copies.is_empty()
+            && self.jobs.is_empty()
     }
 }
 
@@ -286,6 +293,8 @@ pub struct PrimaryStatus {
     pub lease: Option<(u64, Duration)>,
     /// Why the last round failed.
     pub error: Option<String>,
+    /// It failed because the volume is gone, or does not have [`Primary::identity`].
+    pub is_replaced: bool,
     /// The last round that succeeded.
     pub round: Option<Round>,
 }
@@ -306,10 +315,14 @@ pub struct CopyStatus {
     pub pairing: u64,
     /// The time since the volume had this content. `None` until a copy is complete.
     pub age: Option<Duration>,
+    /// See [`Primary::identity`].
+    pub identity: Option<String>,
     /// The latest epoch in which the volume's node is known to obey the lease.
     pub epoch: Option<u64>,
-    /// The time since the last grant.
+    /// The time since the last grant, or since the keeper started.
     pub silence: Duration,
+    /// In the second case, the least time from the last grant until that start.
+    pub earlier_silence: Duration,
     /// The [seal](Standby::seal) that this status is based on.
     pub seal: Option<u64>,
     /// The volume's node has stopped its writers, and cannot resume them while that seal lasts.
