@@ -4,53 +4,36 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use flotilla_model::admin_api::VolumeStatus;
-use integration::bench::{self, Table, time};
+use integration::bench::{self, Part, Table, time};
 use integration::cluster::Cluster;
 use integration::lab::{Host, Lab};
-use integration::protection::{self, Databases, KEEPER, TIMEOUT, postgres_image, status};
+use integration::protection::{
+    self, Databases, TIMEOUT, keeper_pid, postgres_image, status, use_xfs,
+};
+use integration::s3::S3;
 use integration::{agents, harness, wait};
 
 /// Timeout for work on gigabytes.
 const LONG: Duration = Duration::from_mins(20);
 
-type Part = fn(&mut Table, &Lab, &Cluster) -> Result<()>;
-
-const PARTS: [(&str, Part); 4] = [
+const PARTS: [(&str, Part); 6] = [
     ("power", power_cuts),
     ("ext4", |table, lab, cluster| {
         pgbench(table, lab, cluster, "the lab's file system")
     }),
+    ("xfs", xfs),
     ("reflinks", reflinks),
     ("unchanged", unchanged),
+    ("backup", backup),
 ];
 
 fn main() -> ExitCode {
-    let selected: Vec<_> = std::env::args()
-        .skip(1)
-        .filter(|it| !it.starts_with('-'))
-        .collect();
-    bench::in_lab(3, |table, lab| {
-        let known = PARTS.map(|(name, _)| name);
-        ensure!(
-            selected.iter().all(|it| known.contains(&it.as_str())),
-            "the parts are {known:?}"
-        );
-        for (name, part) in PARTS {
-            if selected.is_empty() || selected.iter().any(|it| it == name) {
-                lab.recover()?;
-                let cluster = Cluster::over(lab)?;
-                part(table, lab, &cluster).map_err(|error| {
-                    anyhow!("{name}: {error:#}\n{}", agents::diagnostics(lab, &cluster))
-                })?;
-            }
-        }
-        Ok(())
-    })
+    bench::in_parts(&PARTS, |_, _| Ok(()))
 }
 
-fn power_cuts(table: &mut Table, lab: &Lab, cluster: &Cluster) -> Result<()> {
+fn power_cuts(table: &mut Table, lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let databases = Databases::start(lab, cluster, "10s")?;
     let (mut downtime, mut loss) = (0.0_f64, 0.0_f64);
     for seconds in [7, 3, 0] {
@@ -66,26 +49,46 @@ fn power_cuts(table: &mut Table, lab: &Lab, cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Gives the first host's volumes an XFS, which lasts until its power is cut.
-fn reflinks(table: &mut Table, lab: &Lab, cluster: &Cluster) -> Result<()> {
-    let (host, mkfs) = (lab.host(0), integration::install::mkfs_xfs()?);
-    host.stop_engine()?;
-    host.shell(&format!(
-        "truncate -s 12G /tmp/xfs && {} -q /tmp/xfs && mount -o loop /tmp/xfs /var/lib/docker/volumes",
-        mkfs.display()
-    ))?;
-    host.start_engine()?;
-    host.wait_until_responsive()?;
-    cluster.wait_until_ready(3)?;
+fn xfs(table: &mut Table, lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    use_xfs(lab.host(0), cluster, 12)?;
     pgbench(table, lab, cluster, "XFS")?;
-    host.power_off()
+    lab.host(0).power_off()
+}
+
+/// The file is too large to be read within the budget, so it is cloned.
+fn reflinks(table: &mut Table, lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    use_xfs(lab.host(0), cluster, 12)?;
+    cluster.ok("volume create host1/data")?;
+    let script = "head -c 1048576 /dev/urandom >/tmp/seed; for n in $(seq 6144); do cat /tmp/seed; done >/v/file; \
+                  touch /tmp/full; while sleep 0.01; do \
+                  dd if=/dev/urandom of=/v/file bs=8k count=1 seek=$((RANDOM * 24)) conv=notrunc 2>/dev/null; done";
+    cluster.ok(&format!(
+        "run -d --name busy -v data:/v busybox sh -c '{script}'"
+    ))?;
+    cluster.wait_for_output("exec busy ls /tmp/full", "/tmp/full", LONG)?;
+    cluster
+        .flotilla("volume protect data --replica 10s")?
+        .ok()?;
+    let (mut last, mut pause) = (None, 0.0_f64);
+    for _ in 0..5 {
+        let status = until_copied(cluster, "data", |it| it.pause_seconds != last)?;
+        ensure!(status.problems.is_empty(), "{status:?}");
+        last = status.pause_seconds;
+        pause = pause.max(last.unwrap_or_default());
+    }
+    table.part(
+        "five rounds over a busy file of 6 GiB on XFS",
+        ["", "", "seconds"],
+    );
+    table.at_most("longest pause", "", "", pause, 1.0);
+    lab.host(0).power_off()
 }
 
 /// `SECONDS_EACH` is the duration of each of the three runs: without, with and again without a copy. A round's pause is
 /// reported only when its transfer has ended, so a run needs several rounds.
 fn pgbench(table: &mut Table, lab: &Lab, cluster: &Cluster, file_system: &str) -> Result<()> {
     let (seconds, docker) = (
-        harness::number("SECONDS_EACH", 180)?,
+        harness::number("SECONDS_EACH", 120)?,
         cluster.docker().clone().timeout(LONG),
     );
     lab.each(postgres_image)?;
@@ -114,9 +117,7 @@ fn pgbench(table: &mut Table, lab: &Lab, cluster: &Cluster, file_system: &str) -
         Ok(rate.context("no rate")?.parse()?)
     };
     let before = rate()?;
-    cluster
-        .flotilla("volume protect pg --replica 1m --consistency pause,budget=10s")?
-        .ok()?;
+    cluster.flotilla("volume protect pg --replica 1m")?.ok()?;
     until_copied(cluster, "pg", |_| true)?;
     let (mut pause, mut age) = (0.0_f64, 0.0_f64);
     let protected = thread::scope(|scope| {
@@ -151,7 +152,7 @@ fn pgbench(table: &mut Table, lab: &Lab, cluster: &Cluster, file_system: &str) -
 }
 
 /// `GIBIBYTES` is the size of the volume.
-fn unchanged(table: &mut Table, lab: &Lab, cluster: &Cluster) -> Result<()> {
+fn unchanged(table: &mut Table, lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let size = harness::number("GIBIBYTES", 10)?;
     cluster.ok("volume create host1/data")?;
     let fill = format!(
@@ -203,6 +204,43 @@ fn unchanged(table: &mut Table, lab: &Lab, cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+/// `GIBIBYTES` is the size of the volume. The first backup includes a trial restore and a prune.
+fn backup(table: &mut Table, lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let (size, server) = (harness::number("GIBIBYTES", 4)?, S3::start(lab)?);
+    let (host, docker) = (lab.host(0), cluster.docker().clone().timeout(LONG));
+    server.connect(&cluster.manager.unix())?;
+    cluster.ok("volume create host1/data")?;
+    let fill = format!("dd if=/dev/urandom of=/v/file bs=1M count={}", size * 1024);
+    docker
+        .run(&["run", "--rm", "-v", "data:/v", "busybox", "sh", "-c", &fill])?
+        .ok()?;
+    cluster.flotilla("volume protect data --backup 1h")?.ok()?;
+    let (keeper, mut peak) = (
+        wait::until("the keeper", TIMEOUT, || keeper_pid(host).map(Some))?,
+        0.0_f64,
+    );
+    wait::until_true("a trial restore", LONG, || {
+        peak = peak.max(peak_of(host, &format!("$(pgrep -P {keeper})"))?);
+        Ok(status(&cluster.manager.unix(), "data")?
+            .last_verified
+            .is_some())
+    })?;
+    ensure!(peak > 0.0, "no worker was seen");
+    table.part(
+        &format!("a backup of {size} GiB of random data"),
+        ["worker", "keeper", "sum"],
+    );
+    let own = peak_megabytes(host)?;
+    table.at_most(
+        "peak MB",
+        &format!("{peak:.0}"),
+        &format!("{own:.0}"),
+        peak + own,
+        150.0,
+    );
+    Ok(())
+}
+
 fn until_copied(
     cluster: &Cluster,
     volume: &str,
@@ -219,15 +257,14 @@ fn until_copied(
 }
 
 fn peak_megabytes(host: &Host) -> Result<f64> {
-    let pid = host.docker(&[
-        "inspect",
-        "-f",
-        "{{.State.Pid}}",
-        &agents::only(host, KEEPER)?,
-    ])?;
-    let kibibytes: f64 = host
-        .shell(&format!("awk '/VmHWM/ {{print $2}}' /proc/{pid}/status"))?
-        .trim()
-        .parse()?;
-    Ok(kibibytes * 1024.0 / 1e6)
+    peak_of(host, &keeper_pid(host)?.to_string())
+}
+
+/// Returns the greatest peak memory of these processes, or zero if they have ended.
+fn peak_of(host: &Host, pids: &str) -> Result<f64> {
+    let peaks = host.shell(&format!(
+        "for pid in {pids}; do awk '/VmHWM/ {{print $2}}' /proc/$pid/status; done; true"
+    ))?;
+    let kibibytes = peaks.lines().filter_map(|it| it.parse().ok());
+    Ok(kibibytes.fold(0.0, f64::max) * 1024.0 / 1e6)
 }

@@ -57,6 +57,29 @@ pub fn cli_image(host: &Host) -> Result<()> {
         .map(drop)
 }
 
+/// Gives a host's volumes an XFS of this size, which lasts until its power is cut.
+pub fn use_xfs(host: &Host, cluster: &Cluster, gibibytes: u32) -> Result<()> {
+    let mkfs = install::mkfs_xfs()?;
+    host.stop_engine()?;
+    // Without direct I/O, each `fsync` would also flush all other files.
+    host.shell(&format!(
+        "rm -f /tmp/xfs && fallocate -l {gibibytes}G /tmp/xfs && {} -q -K /tmp/xfs && cd /var/lib/docker && \
+         mount -o loop /tmp/xfs volumes && losetup --direct-io=on $(findmnt -no SOURCE volumes)",
+        mkfs.display()
+    ))?;
+    host.start_engine()?;
+    host.wait_until_responsive()?;
+    cluster.wait_until_ready(cluster.size())
+}
+
+/// Returns the process ID of a host's keeper, within that host.
+pub fn keeper_pid(host: &Host) -> Result<u32> {
+    let keeper = crate::agents::only(host, KEEPER)?;
+    let pid = host.docker(&["inspect", "-f", "{{.State.Pid}}", &keeper])?;
+    ensure!(pid != "0", "the keeper has not started");
+    Ok(pid.parse()?)
+}
+
 /// Returns the status of a volume, from the manager at this endpoint.
 pub fn status(manager: &str, volume: &str) -> Result<VolumeStatus> {
     let all: Vec<VolumeStatus> =

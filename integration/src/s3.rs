@@ -10,10 +10,12 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::companion::Companion;
-use crate::lab::Lab;
+use crate::lab::{Authority, Host, Lab};
 use crate::{flotilla, http, install, process, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
+/// A request that arrives while the server starts can hang for two minutes.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCESS_KEY: &str = "lab";
 const SECRET_KEY: &str = "secret-of-the-lab";
 /// The password of the repository.
@@ -38,20 +40,30 @@ impl S3 {
         let identity = json!({"name": "lab", "credentials": credentials, "actions": actions});
         let settings = json!({ "identities": [identity] }).to_string();
         fs::write(dir.path().join("s3.json"), settings)?;
+        Authority::new()?.write_server(dir.path(), &[&ip.to_string()])?;
         // Each lab has its own address, so the default ports are free. The server's sockets go to a private /tmp.
         let script = format!(
             "mount -t tmpfs tmpfs /tmp && exec \"$0\" server -dir={path} -ip={ip} -ip.bind={ip} \
              -master.telemetry=false -master.raftHashicorp -master.electionTimeout=1s -master.volumeSizeLimitMB=1024 \
-             -volume.max=100 -s3 -s3.port.iceberg=0 -s3.config={path}/s3.json"
+             -volume.max=100 -s3 -s3.port.iceberg=0 -s3.config={path}/s3.json -s3.port.https=8443 \
+             -s3.cert.file={path}/cert.pem -s3.key.file={path}/key.pem"
         );
         let mut server = Command::new("unshare");
         server.args(["--mount", "sh", "-c", &script]);
         let server = Companion::start(server.arg(install::seaweedfs()?), &log)?;
         let (filer, gateway) = (format!("tcp://{ip}:8888"), format!("tcp://{ip}:8333"));
         let is_ready = || {
-            let written =
-                http::request(&filer, "PUT", "/buckets/backups/ready", b"ready", TIMEOUT)?;
-            Ok(written.status == 201 && http::get(&gateway, "/status", TIMEOUT)?.status == 200)
+            let write = || {
+                http::request(
+                    &filer,
+                    "PUT",
+                    "/buckets/backups/ready",
+                    b"ready",
+                    PROBE_TIMEOUT,
+                )
+            };
+            Ok(http::get(&gateway, "/status", PROBE_TIMEOUT)?.status == 200
+                && write()?.status == 201)
         };
         wait::until_true("the S3 server", TIMEOUT, is_ready)
             .with_context(|| crate::lab::tail(&fs::read_to_string(&log).unwrap_or_default()))?;
@@ -60,6 +72,19 @@ impl S3 {
             _server: server,
             dir,
         })
+    }
+
+    /// Makes [`Self::location`] use HTTPS, with a CA that no host trusts yet.
+    pub fn use_https(&mut self) {
+        self.location = (self.location.replace("http:", "https:")).replace(":8333/", ":8443/");
+    }
+
+    /// Makes a host trust the server's CA.
+    pub fn install_ca(&self, host: &Host) -> Result<()> {
+        let ca = fs::read_to_string(self.dir().join("ca.pem"))?;
+        let script =
+            format!("mkdir -p /etc/ssl/certs && echo '{ca}' >>/etc/ssl/certs/ca-certificates.crt");
+        host.shell(&script).map(drop)
     }
 
     /// Returns `flotilla volume repository` for the manager at this endpoint, with valid credentials.
@@ -78,7 +103,7 @@ impl S3 {
     /// Returns the output of `restic <line>`, which runs in [`Self::dir`].
     pub fn restic(&self, line: &str) -> Result<String> {
         let mut restic = with_credentials(&install::restic()?);
-        restic.args(["--no-cache", "--repo", &self.location]);
+        restic.args(["--no-cache", "--cacert", "ca.pem", "--repo", &self.location]);
         restic.args(line.split(' ')).current_dir(self.dir());
         process::succeed(&mut restic, TIMEOUT)
     }

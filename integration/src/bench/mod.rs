@@ -14,9 +14,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow, ensure};
 use serde::Serialize;
 
+use crate::agents;
+use crate::cluster::Cluster;
 use crate::lab::{self, Lab, Spec};
 
 pub use client::{Client, Stream};
@@ -50,6 +52,34 @@ pub fn in_lab(hosts: usize, bench: impl FnOnce(&mut Table, &Lab) -> Result<()>) 
         let lab = Lab::start(&Spec::hosts(hosts))?;
         bench(table, &lab)?;
         lab.end()
+    })
+}
+
+/// A part of a benchmark.
+pub type Part = fn(&mut Table, &Lab, &mut Cluster) -> Result<()>;
+
+/// Runs the parts that the arguments name, or all. Each gets a new cluster of three real engines, after `prepare`.
+#[must_use]
+pub fn in_parts(parts: &[(&str, Part)], prepare: fn(&Lab, &Cluster) -> Result<()>) -> ExitCode {
+    let arguments = std::env::args().skip(1);
+    let selected: Vec<_> = arguments.filter(|it| !it.starts_with('-')).collect();
+    in_lab(3, |table, lab| {
+        let known: Vec<_> = parts.iter().map(|(name, _)| *name).collect();
+        ensure!(
+            selected.iter().all(|it| known.contains(&it.as_str())),
+            "the parts are {known:?}"
+        );
+        for (name, part) in parts {
+            if selected.is_empty() || selected.iter().any(|it| it == name) {
+                lab.recover()?;
+                let mut cluster = Cluster::over(lab)?;
+                prepare(lab, &cluster)?;
+                part(table, lab, &mut cluster).map_err(|error| {
+                    anyhow!("{name}: {error:#}\n{}", agents::diagnostics(lab, &cluster))
+                })?;
+            }
+        }
+        Ok(())
     })
 }
 

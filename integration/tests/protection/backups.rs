@@ -7,23 +7,28 @@ use flotilla_model::admin_api::Snapshot;
 use integration::cluster::Cluster;
 use integration::flotilla::{self, Flotilla};
 use integration::lab::Lab;
-use integration::protection::{KEEPER, TIMEOUT, wait_for};
+use integration::protection::{TIMEOUT, keeper_pid, wait_for};
 use integration::s3::{PASSWORD, S3};
 use integration::{agents, wait};
 
-use crate::{DESCRIBE, FILL, contains, in_volume, is_refused};
+use crate::{DESCRIBE, FILL, contains, has_attribute, in_volume, is_refused, set_attribute};
 
 pub(crate) fn s3(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
-    let (server, manager) = (S3::start(lab)?, cluster.manager.unix());
+    let (mut server, manager) = (S3::start(lab)?, cluster.manager.unix());
+    server.use_https();
     // The cluster has not created this volume.
     lab.host(0).docker(&["volume", "create", "data"])?;
     cluster.wait_for_output("volume ls -q", "data", TIMEOUT)?;
     let first = in_volume(cluster, "data", &format!("{FILL}; {DESCRIBE}"))?;
+    set_attribute(lab.host(0), "data")?;
     is_refused(cluster, "volume backup data", "repository")?;
     lab.each(agents::wait_until_removed)?;
+    contains(&format!("{:?}", server.connect(&manager)), "certificate")?;
+    lab.each(|host| server.install_ca(host))?;
     server.connect(&manager)?;
     for (variable, expected) in [
         ("AWS_SECRET_ACCESS_KEY", "credentials"),
+        ("AWS_SESSION_TOKEN", "temporary"),
         ("RESTIC_PASSWORD", "password"),
     ] {
         let mut command = server.repository_command(&manager)?;
@@ -42,6 +47,7 @@ pub(crate) fn s3(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let line = format!("volume restore data {:.8} --to old --node host3", all[0].id);
     cluster.flotilla(&line)?.ok()?;
     ensure!(in_volume(cluster, "old", DESCRIBE)? == first);
+    has_attribute(lab.host(2), "old")?;
     let kibibytes: u64 = in_volume(cluster, "old", "du -k sparse | cut -f 1")?.parse()?;
     ensure!(kibibytes < 10_000, "a sparse file takes {kibibytes} KiB");
     contains(
@@ -49,7 +55,7 @@ pub(crate) fn s3(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
         "/data-restored-",
     )?;
     is_refused(cluster, "volume restore data --to old", "--overwrite")?;
-    cluster.ok("run -d --name user -v old:/v busybox sleep 1000")?;
+    cluster.ok("run -d --name user -v old:/v:ro busybox sleep 1000")?;
     is_refused(cluster, "volume restore data --to old --overwrite", "stop")?;
     cluster.ok("rm -f user")?;
     cluster
@@ -78,6 +84,22 @@ pub(crate) fn s3(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let kept = snapshots(cluster)?;
     ensure!(kept.len() == 1 && kept[0].time > all[1].time, "{kept:?}");
     restores_the_cluster(cluster, &server)?;
+
+    // The volume is lost, and its empty successor is backed up at once.
+    cluster.ok("volume rm data")?;
+    cluster.ok(
+        "volume create --label com.flotilla.backup=1h --label com.flotilla.backup.keep=last=1 data",
+    )?;
+    in_volume(cluster, "data", "true")?;
+    wait_for(&manager, "data", "a backup", |it| {
+        it.last_verified.is_some()
+    })?;
+    let id = format!("{:.8}", snapshots(cluster)?[0].id);
+    is_refused(cluster, "volume restore data --overwrite", &id)?;
+    cluster
+        .flotilla(&format!("volume restore data {id} --overwrite"))?
+        .ok()?;
+    ensure!(in_volume(cluster, "data", DESCRIBE)? == second);
 
     cluster.flotilla("volume protect data --backup off")?.ok()?;
     lab.each(|host| {
@@ -130,13 +152,7 @@ pub(crate) fn bad_targets(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
         std::thread::scope(|scope| {
             let backup = scope.spawn(|| cluster.flotilla("volume backup data"));
             wait::until("a keeper to kill", TIMEOUT, || {
-                let pid = host.docker(&[
-                    "inspect",
-                    "-f",
-                    "{{.State.Pid}}",
-                    &agents::only(host, KEEPER)?,
-                ])?;
-                ensure!(pid != "0", "it has not started");
+                let pid = keeper_pid(host)?;
                 host.shell(&format!("sleep 0.3; kill -KILL {pid}"))
                     .map(Some)
             })?;
@@ -200,6 +216,42 @@ pub(crate) fn consistency(_: &Lab, cluster: &mut Cluster) -> Result<()> {
     cluster.wait_for_output("inspect -f {{.State.Status}} busy", "running", TIMEOUT)?;
     ensure!(started()? != before, "the writer was not stopped");
     Ok(())
+}
+
+/// A schedule fires, its failure is shown for all volumes of the container, and a stop spares a task.
+pub(crate) fn schedule(_: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let manager = cluster.manager.unix();
+    use_directory(
+        cluster,
+        &format!("host2:/srv/schedule-{}", std::process::id()),
+    )?;
+    cluster.ok("swarm init")?;
+    cluster.ok(
+        "service create -d --name busy --no-resolve-image --restart-condition none --constraint node.hostname==host1 \
+         --mount src=data,dst=/v --mount src=logs,dst=/l busybox sh -c 'while sleep 0.01; do echo x >>/v/file; done'",
+    )?;
+    let task = wait::until("the task", TIMEOUT, || {
+        Ok(Some(cluster.ok("ps -q -f name=busy")?).filter(|it| !it.is_empty()))
+    })?;
+    let protect = |volume, options| {
+        cluster
+            .flotilla(&format!(
+                "volume protect {volume} --backup '* * * * *' {options}"
+            ))?
+            .ok()
+    };
+    protect("data", "--backup-hook 'exit 3'")?;
+    protect("logs", "--consistency stop")?;
+    wait_for(&manager, "logs", "the failure", |it| {
+        it.problems.concat().contains("exited with 3")
+    })?;
+    protect("data", "--backup-hook off")?;
+    for volume in ["data", "logs"] {
+        wait_for(&manager, volume, "a backup", |it| {
+            it.last_backup.is_some() && it.problems.is_empty()
+        })?;
+    }
+    cluster.assert_output("ps -q -f name=busy", &task)
 }
 
 fn use_directory(cluster: &Cluster, location: &str) -> Result<()> {

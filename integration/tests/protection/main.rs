@@ -4,13 +4,15 @@ mod backups;
 mod examples;
 mod replicas;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Result, anyhow, ensure};
 use integration::agents;
 use integration::cluster::Cluster;
 use integration::harness::{self, Case, case};
-use integration::lab::{HostSpec, Lab, Spec};
+use integration::lab::{Host, HostSpec, Lab, Spec};
+use rustix::fs::{XattrFlags, getxattr, setxattr};
 
 /// Fills the working directory with every kind of entry.
 const FILL: &str = "mkdir -p a/empty && seq 100000 >a/numbers && ln a/numbers hard && ln -s a/numbers soft && \
@@ -28,6 +30,7 @@ fn main() -> ExitCode {
             "a_slow_volume_offers_a_hook_or_a_stop",
             backups::consistency,
         ),
+        cluster_case("a_cron_schedule_backs_up_a_service", backups::schedule),
         cluster_case("databases_survive_power_cuts", replicas::power_cuts),
         cluster_case("a_cut_off_writer_stops_first", replicas::partition),
         cluster_case("a_copy_waits_for_its_promotion", replicas::promotion),
@@ -35,6 +38,15 @@ fn main() -> ExitCode {
             "a_data_directory_moves_to_its_standby",
             replicas::data_directory,
         ),
+        cluster_case(
+            "a_lost_volume_does_not_replace_its_copy",
+            replicas::lost_volume,
+        ),
+        cluster_case(
+            "a_keeper_that_leaves_resumes_its_writers",
+            replicas::leaving_keeper,
+        ),
+        cluster_case("files_are_cloned_on_xfs", replicas::reflinks),
         case("owners_follow_user_namespaces", |_| {
             replicas::user_namespaces()
         }),
@@ -63,6 +75,28 @@ fn in_volume(cluster: &Cluster, volume: &str, script: &str) -> Result<String> {
     cluster.ok(&format!(
         "run --rm -v {volume}:/v -w /v busybox sh -c '{script}'"
     ))
+}
+
+/// Gives a file of [`FILL`] an extended attribute, which busybox cannot.
+fn set_attribute(host: &Host, volume: &str) -> Result<()> {
+    Ok(setxattr(
+        numbers(host, volume),
+        "user.a",
+        b"b",
+        XattrFlags::empty(),
+    )?)
+}
+
+fn has_attribute(host: &Host, volume: &str) -> Result<()> {
+    let mut value = [0];
+    getxattr(numbers(host, volume), "user.a", &mut value)?;
+    ensure!(value == *b"b");
+    Ok(())
+}
+
+fn numbers(host: &Host, volume: &str) -> PathBuf {
+    host.dir()
+        .join(format!("data/volumes/{volume}/_data/a/numbers"))
 }
 
 /// Fails unless `text` contains `expected`.

@@ -7,10 +7,10 @@ use integration::client::Docker;
 use integration::cluster::Cluster;
 use integration::compose::Project;
 use integration::lab::{Host, HostSpec, Lab, Spec};
-use integration::protection::{Databases, TIMEOUT, now, status, wait_for, wait_for_copy};
-use integration::{harness, wait};
+use integration::protection::{Databases, TIMEOUT, now, status, use_xfs, wait_for, wait_for_copy};
+use integration::{agents, harness, wait};
 
-use crate::{DESCRIBE, FILL, contains, in_volume, is_refused};
+use crate::{DESCRIBE, FILL, contains, has_attribute, in_volume, is_refused, set_attribute};
 
 /// Appends the host's uptime, which all hosts of a lab share, to a file and to the log.
 const WRITER: &str = "run -d --name writer --restart unless-stopped -v data:/v busybox \
@@ -136,6 +136,87 @@ pub(crate) fn data_directory(_: &Lab, cluster: &mut Cluster) -> Result<()> {
     ensure!(blocks < 10_000, "a sparse file has {blocks} blocks");
     ensure!(project.ok(&format!("exec app sh -c '{DESCRIBE}'"))? == expected);
     Ok(())
+}
+
+pub(crate) fn lost_volume(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let (host, manager) = (lab.host(0), cluster.manager.unix());
+    cluster.ok("volume create --label com.flotilla.replica=1s host1/data")?;
+    let expected = in_volume(cluster, "data", &format!("{FILL}; {DESCRIBE}"))?;
+    set_attribute(host, "data")?;
+    let standby = wait_for_copy(&manager, "data")?
+        .standby
+        .context("no standby")?;
+    host.shell("cd /var/lib/docker/volumes && mkdir -p new/_data && mv data lost && mv new data")?;
+    wait_for(&manager, "data", "the advice", |it| {
+        it.problems.concat().contains("was created again")
+    })?;
+    cluster.flotilla("volume promote data")?.ok()?;
+    ensure!(in_volume(cluster, "data", DESCRIBE)? == expected);
+    has_attribute(lab.host_named(&standby)?, "data")?;
+    wait_for_copy(&manager, "data").map(drop)
+}
+
+/// The writer takes five seconds to stop, during which its keeper is no longer wanted.
+pub(crate) fn leaving_keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let host = lab.host(0);
+    let script = "trap \"touch /v/stopping\" TERM; rm -f /v/stopping; while sleep 0.01; do echo x >>/v/file; done";
+    cluster.ok("volume create host1/data")?;
+    cluster.ok(&format!(
+        "run -d --name writer --stop-timeout 5 -v data:/v busybox sh -c '{script}'"
+    ))?;
+    let state = || {
+        host.docker(&[
+            "inspect",
+            "-f",
+            "{{.State.Status}} {{.State.StartedAt}}",
+            "writer",
+        ])
+    };
+    for end in ["volume protect data --replica off", "node rm --force host1"] {
+        let before = state()?;
+        cluster
+            .flotilla(
+                "volume protect data --replica 1h --consistency stop --failover wait,fence=false",
+            )?
+            .ok()?;
+        wait::until("the stop", TIMEOUT, || {
+            host.shell("rm /var/lib/docker/volumes/data/_data/stopping")
+                .map(Some)
+        })?;
+        cluster.flotilla(end)?.ok()?;
+        wait::until_true("the writer's new start", TIMEOUT, || {
+            state().map(|it| it != before && it.starts_with("running"))
+        })?;
+        agents::wait_until_removed(host)?;
+    }
+    Ok(())
+}
+
+/// Files are compared for a pause, and cloned for a stop.
+pub(crate) fn reflinks(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
+    let (host, manager) = (lab.host(0), cluster.manager.unix());
+    use_xfs(host, cluster, 1)?;
+    cluster.ok("volume create --label com.flotilla.replica=1s host1/data")?;
+    in_volume(cluster, "data", FILL)?;
+    for consistency in ["stop", "pause", "stop", "pause"] {
+        cluster
+            .flotilla(&format!("volume protect data --consistency {consistency}"))?
+            .ok()?;
+        wait_for_copy(&manager, "data")?;
+        in_volume(
+            cluster,
+            "data",
+            "dd if=/dev/urandom of=hard bs=1k count=70 seek=$((RANDOM % 900)) conv=notrunc",
+        )?;
+        wait_for_copy(&manager, "data")?;
+    }
+    let expected = in_volume(cluster, "data", DESCRIBE)?;
+    let standby = status(&manager, "data")?.standby.context("no standby")?;
+    cluster
+        .flotilla(&format!("volume move data {standby}"))?
+        .ok()?;
+    ensure!(in_volume(cluster, "data", DESCRIBE)? == expected);
+    host.power_off()
 }
 
 pub(crate) fn user_namespaces() -> Result<()> {
