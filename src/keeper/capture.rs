@@ -102,20 +102,34 @@ fn converge(stages: &mut Stages, budget: Duration) -> io::Result<Progress> {
     Ok(last)
 }
 
+/// Compares files. If that exceeds the budget and they can be cloned, tries again with clones.
 fn with_pause(host: &Host, stages: &mut Stages, budget: Duration) -> io::Result<Capture> {
     let allow =
         |stages: &mut Stages, bytes| stages.values_mut().for_each(|it| it.allowance = bytes);
+    let can_clone = stages.values().any(|it| it.can_clone);
     allow(stages, (budget.as_secs_f64() * BYTES_PER_SECOND) as u64);
-    let mut progress = converge(stages, budget)?;
-    if !progress.is_quiet && progress.cost > budget && stages.values().any(|it| it.can_clone) {
-        allow(stages, 0);
-        progress = converge(stages, budget)?;
+    let hopeless = if can_clone { 1 } else { HOPELESS };
+    match try_pause(host, stages, budget, hopeless) {
+        Err(error) if can_clone && error.kind() == io::ErrorKind::QuotaExceeded => {
+            allow(stages, 0);
+            try_pause(host, stages, budget, HOPELESS)
+        }
+        result => result,
     }
+}
+
+fn try_pause(
+    host: &Host,
+    stages: &mut Stages,
+    budget: Duration,
+    hopeless: u32,
+) -> io::Result<Capture> {
+    let progress = converge(stages, budget)?;
     if progress.is_quiet {
         return Ok(progress.capture);
     }
     let writers = host.writers(stages.keys())?;
-    if !writers.is_empty() && progress.cost > budget.saturating_mul(HOPELESS) {
+    if !writers.is_empty() && progress.cost > budget.saturating_mul(hopeless) {
         return Err(over_budget(progress.cost, budget));
     }
     probes::wait_for_gap(&host.engine, &writers, budget.min(progress.cost * HOPELESS));
