@@ -176,7 +176,7 @@ pub(crate) fn leaving_keeper(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
         let before = state()?;
         cluster
             .flotilla(
-                "volume protect data --replica 1h --consistency stop --failover wait,fence=false",
+                "volume protect data --replica 10s --consistency stop --failover wait,fence=false",
             )?
             .ok()?;
         wait::until("the stop", TIMEOUT, || {

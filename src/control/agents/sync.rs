@@ -30,7 +30,10 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 const OBSERVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for cleaning up a node that leaves the cluster.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
-const STOP_SECONDS: i32 = 5;
+/// The time that a keeper gets to resume containers.
+const STOP_SECONDS: u8 = 5;
+/// Timeout for a node with a keeper, whose volume may be large.
+const KEEPER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long one request waits for a client of a service that is scaled to zero.
 const LONG_POLL: Duration = Duration::from_secs(30);
 /// The pause after a long poll that ends early.
@@ -254,24 +257,26 @@ pub(crate) async fn remove_all(
     if agents.is_empty() {
         return;
     }
+    let has_keepers = host.volumes().has_keepers;
     let removal = async {
         for agent in agents {
-            if host.volumes().has_keepers {
+            if has_keepers {
                 // A keeper resumes the containers that it holds before it exits.
-                host.stop_container(&agent, Some(STOP_SECONDS)).await?;
+                drop(host.stop_container(&agent, Some(STOP_SECONDS.into())).await);
             }
             host.remove_container(&agent, Removal::ForceWithVolumes)
                 .await?;
         }
-        match host.volumes().has_keepers && !keeps_copies {
+        match has_keepers && !keeps_copies {
             true => remove_keepers_volume(host, cluster).await,
             false => prune_images(host).await,
         }
     };
-    if !matches!(
-        tokio::time::timeout(REMOVAL_TIMEOUT, removal).await,
-        Ok(Ok(()))
-    ) {
+    let timeout = match has_keepers {
+        true => KEEPER_REMOVAL_TIMEOUT,
+        false => REMOVAL_TIMEOUT,
+    };
+    if !matches!(tokio::time::timeout(timeout, removal).await, Ok(Ok(()))) {
         tracing::warn!(node = %host.info.name, "failed to remove the agents of a removed node");
     }
 }
