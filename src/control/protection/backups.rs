@@ -82,6 +82,7 @@ impl Protector {
         name: &str,
         is_manual: bool,
     ) -> Result<Vec<Snapshot>, Error> {
+        let shared = term.protection.repository.read().await;
         let (volume, repository) = (record(&self.core.cluster(), name)?, self.open_repository()?);
         volume.checked_options().map_err(Error::Conflict)?;
         let (node, began) = (primary_of(&volume)?, clock::now());
@@ -89,16 +90,12 @@ impl Protector {
             repository.clone(),
             self.core.view(|view| backups::sources(view, &volume)),
         );
-        let shared = term.protection.repository.read().await;
         // It keeps the keeper on the node for the later steps.
         let backup = self.core.start_on_keeper(term, node, job)?;
         let outcome = backup.outcome().await;
         drop(shared);
         if outcome.is_err() && !is_manual {
-            // The repository may be full. If it has another problem, the backup reports that.
-            let job = Job::PruneInPlace(repository.clone());
-            let _turn = term.protection.upkeep.lock().await;
-            drop(self.prune_if_due(term, node, job).await);
+            self.free_space(term, node, &repository).await;
         }
         let snapshots = snapshots_in(outcome?)?;
         for Snapshot { volume, .. } in &snapshots {
@@ -174,24 +171,36 @@ impl Protector {
             let saved = self.save_state(term, node, repository).await;
             saved.map_err(|why| format!("the backup of the cluster's state has failed: {why}"))?;
         }
-        let pruned = self
-            .prune_if_due(term, node, Job::Prune(repository.clone()))
-            .await;
-        pruned.map_err(|why| format!("pruning the repository has failed: {why}"))
-    }
-
-    /// While other backups run, this is left to the last of them.
-    async fn prune_if_due(&self, term: &Term, node: NodeId, job: Job) -> Result<(), Error> {
-        if has_passed(
-            clock::now(),
-            self.stored_repository()?.pruned,
-            PRUNE_INTERVAL,
-        ) && let Ok(_alone) = term.protection.repository.try_write()
+        // While other backups run, this is left to the last of them.
+        if has_passed(now, stored.pruned, PRUNE_INTERVAL)
+            && let Ok(_alone) = term.protection.repository.try_write()
         {
-            self.core.run_on_keeper(term, node, job).await?;
-            self.step_repository(term, RepositoryStep::Pruned).await?;
+            let pruned = async {
+                self.core
+                    .run_on_keeper(term, node, Job::Prune(repository.clone()))
+                    .await?;
+                self.step_repository(term, RepositoryStep::Pruned).await
+            };
+            pruned
+                .await
+                .map_err(|why| format!("pruning the repository has failed: {why}"))?;
         }
         Ok(())
+    }
+
+    /// Prunes after a failed backup, since the repository may be full. That does not replace the regular prune.
+    async fn free_space(&self, term: &Term, node: NodeId, repository: &Repository) {
+        let mut freed = term.protection.upkeep.lock().await;
+        let pruned = self.stored_repository().ok().and_then(|it| it.pruned);
+        if has_passed(clock::now(), pruned.max(*freed), PRUNE_INTERVAL)
+            && let Ok(_alone) = term.protection.repository.try_write()
+        {
+            let job = Job::PruneInPlace(repository.clone());
+            // If the repository has another problem, the backup reports that.
+            if self.core.run_on_keeper(term, node, job).await.is_ok() {
+                *freed = Some(clock::now());
+            }
+        }
     }
 
     async fn save_state(

@@ -70,8 +70,8 @@ pub(crate) struct ProtectionState {
     misplaced: Mutex<BTreeMap<String, Instant>>,
     /// Why the last trial restore of each volume, or the upkeep after its backup, has failed.
     aftermath: Mutex<BTreeMap<String, Vec<String>>>,
-    /// Held while the cluster's state is saved or the repository is pruned.
-    upkeep: tokio::sync::Mutex<()>,
+    /// Held while the cluster's state is saved or the repository is pruned. It has the time of the last prune after a failure.
+    upkeep: tokio::sync::Mutex<Option<jiff::Timestamp>>,
     /// Backups share it, and a prune needs it alone: it would hide data that a new snapshot refers to.
     repository: tokio::sync::RwLock<()>,
     operations: operations::Operations,

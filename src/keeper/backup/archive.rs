@@ -37,14 +37,19 @@ pub(super) struct Staged {
     manifest: PathBuf,
     /// When the volume had this content, since 1970.
     time: Duration,
+    directory: Directory,
 }
 
+/// A node, and the [identity](crate::host::Volume::identity) of a volume's directory on it.
+pub(super) type Directory = (String, String);
+
 impl Staged {
-    pub(super) fn of(stage: &Stage, time: Duration) -> Self {
+    pub(super) fn of(stage: &Stage, time: Duration, directory: Directory) -> Self {
         Self {
             tree: stage.tree(),
             manifest: stage.manifest(),
             time,
+            directory,
         }
     }
 }
@@ -55,6 +60,9 @@ pub(super) struct Description {
     pub(super) checksum: Option<String>,
     pub(super) labels: BTreeMap<String, String>,
     pub(super) created_millis: Option<i64>,
+    directory: Option<Directory>,
+    /// How often the volume's directory has been replaced. A move to another node does not count.
+    pub(super) replacements: u64,
 }
 
 impl Description {
@@ -105,7 +113,13 @@ fn save_volume(
     staged: &Staged,
 ) -> io::Result<SnapshotFile> {
     let checksum = Checksum::of(Reader::open(&staged.manifest)?)?;
+    let earlier = repository.own_snapshots(&path_of(volume), Some(source.created_millis))?;
+    let last = earlier.last().map(Description::of).unwrap_or_default();
+    let is_replaced =
+        (last.directory).is_some_and(|it| it.0 == staged.directory.0 && it != staged.directory);
     let description = Description {
+        directory: Some(staged.directory.clone()),
+        replacements: last.replacements.saturating_add(is_replaced.into()),
         checksum: Some(checksum.text()),
         labels: source.labels.clone(),
         created_millis: Some(source.created_millis),

@@ -129,17 +129,26 @@ fn stage(
     context: &Context,
     sources: &BTreeMap<String, Source>,
 ) -> io::Result<BTreeMap<String, Staged>> {
-    let (host, mut stages) = (&context.host, Stages::new());
+    let (host, mut stages, mut identities) = (&context.host, Stages::new(), Vec::new());
     for name in sources.keys() {
-        stages.insert(name.clone(), host.stage(STAGES, name, &host.volume(name)?)?);
+        let volume = host.volume(name)?;
+        stages.insert(name.clone(), host.stage(STAGES, name, &volume)?);
+        identities.push(volume.identity);
     }
     let options = sources.iter().map(|(name, it)| (&**name, &it.consistency));
     let captured = capture(host, &mut stages, &options.collect())?;
     let time = clock::wall().saturating_sub(clock::since(captured.moment));
     let staged = stages
         .into_iter()
-        .map(|(name, it)| (name, Staged::of(&it, time)));
-    Ok(staged.collect())
+        .zip(identities)
+        .map(|((name, stage), identity)| {
+            if host.volume(&name)?.identity != identity {
+                return Err(io::Error::other("the volume was replaced during the copy"));
+            }
+            let directory = (context.configuration().node.clone(), identity);
+            Ok((name, Staged::of(&stage, time, directory)))
+        });
+    staged.collect()
 }
 
 /// Runs a worker, and kills it if the job is cancelled or its server has changed.

@@ -138,16 +138,28 @@ impl<S: rustic_core::Open> Repository<S> {
         Ok(found)
     }
 
-    /// Deletes the snapshots of a path that the retention does not keep. Those of other clusters stay, and so do those of
-    /// volumes that were created at another time.
+    /// Returns this cluster's snapshots of the volume that was created at this time, since its directory was last replaced.
+    pub(super) fn own_snapshots(
+        &self,
+        path: &str,
+        created_millis: Option<i64>,
+    ) -> io::Result<Vec<SnapshotFile>> {
+        let (mut all, host_name) = (self.snapshots(path)?, &*self.host_name);
+        let origins = all.iter().map(origin);
+        let own = origins.filter(|it| (it.0, it.1) == (host_name, created_millis));
+        let replacements = own.map(|it| it.2).max().unwrap_or_default();
+        all.retain(|it| origin(it) == (host_name, created_millis, replacements));
+        Ok(all)
+    }
+
+    /// Deletes those of [`Self::own_snapshots`] that the retention does not keep.
     pub(super) fn forget(
         &self,
         path: &str,
         created_millis: Option<i64>,
         retention: Retention,
     ) -> io::Result<()> {
-        let mut own = self.snapshots(path)?;
-        own.retain(|it| origin(it) == (&*self.host_name, created_millis));
+        let own = self.own_snapshots(path, created_millis)?;
         let mut keep = KeepOptions::default();
         keep.keep_last = Some(retention.last.max(1).into());
         keep.keep_hourly = Some(retention.hourly.into());
@@ -199,8 +211,13 @@ impl Backend {
 }
 
 /// Returns what tells the snapshots of different volumes with the same name apart.
-pub(super) fn origin(snapshot: &SnapshotFile) -> (&str, Option<i64>) {
-    (&snapshot.hostname, Description::of(snapshot).created_millis)
+pub(super) fn origin(snapshot: &SnapshotFile) -> (&str, Option<i64>, u64) {
+    let description = Description::of(snapshot);
+    (
+        &snapshot.hostname,
+        description.created_millis,
+        description.replacements,
+    )
 }
 
 pub(super) fn damaged(why: &str) -> io::Error {

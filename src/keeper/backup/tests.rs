@@ -66,6 +66,7 @@ struct Setup {
     volumes: (&'static [&'static str], i64),
     deleted_snapshots: usize,
     last: u16,
+    directory: (&'static str, &'static str),
 }
 
 impl Setup {
@@ -93,6 +94,7 @@ impl Setup {
             volumes: (&["data"], 0),
             deleted_snapshots: 0,
             last: 2,
+            directory: ("node", "first"),
         }
     }
 
@@ -131,7 +133,8 @@ impl Setup {
             labels: BTreeMap::new(),
         };
         let sources = names.iter().map(|it| ((*it).to_owned(), source.clone()));
-        let staged = Staged::of(&self.fixture.stage, clock::wall());
+        let directory = (self.directory.0.to_owned(), self.directory.1.to_owned());
+        let staged = Staged::of(&self.fixture.stage, clock::wall(), directory);
         save_volumes(
             &self.access(failing_write),
             &sources.collect(),
@@ -200,9 +203,25 @@ fn a_failed_backup_changes_no_history_unless_the_retention_was_lowered() {
 
 #[test]
 fn a_recreated_volume_neither_expires_nor_hides_the_earlier_snapshots() {
+    keeps_the_earlier_snapshots(|it| it.volumes.1 += 1);
+    keeps_the_earlier_snapshots(|it| it.directory.1 = "second");
+}
+
+#[test]
+fn a_moved_volume_continues_its_history() {
+    let mut setup = Setup::new();
+    for directory in [("a", "first"), ("b", "second"), ("a", "third")] {
+        setup.directory = directory;
+        setup.back_up(usize::MAX).unwrap();
+    }
+    assert_eq!(setup.list().len(), 2);
+    assert_eq!(setup.restored(), describe(&setup.fixture.volume));
+}
+
+fn keeps_the_earlier_snapshots(recreate: fn(&mut Setup)) {
     let mut setup = Setup::new();
     let old = setup.back_up(usize::MAX).unwrap().remove(0);
-    setup.volumes.1 += 1;
+    recreate(&mut setup);
     for _ in 0..3 {
         setup.back_up(usize::MAX).unwrap();
     }
