@@ -133,6 +133,7 @@ fn run(context: &Arc<Context>) -> io::Result<()> {
 fn clean_up(context: &Context) {
     let mut failure = None;
     loop {
+        rounds::check_identities(context);
         let result = delete_leftovers(context).and(context.host.start_stopped());
         let before = std::mem::replace(&mut failure, result.err().map(|it| it.to_string()));
         let mut problem = context.problem.lock();

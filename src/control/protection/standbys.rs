@@ -94,16 +94,16 @@ impl Protector {
             .entry(first.clone())
             .or_insert_with(clock::instant);
         drop(misplaced);
-        let (has_no_copy, has_the_only_data) = self.with_statuses(term, |view, statuses| {
+        let (has_no_copy, may_be_the_last) = self.with_statuses(term, |view, statuses| {
             let volume = record(view.cluster, first).ok();
             let copy = volume.as_ref().and_then(|it| copy_of(statuses, it));
             let primary = volume.and_then(|it| primary_status(statuses, &it));
             (
                 copy.is_some_and(|it| it.age.is_none()),
-                primary.is_some_and(|it| it.is_replaced),
+                primary.is_none_or(|it| it.is_replaced),
             )
         });
-        match has_no_copy || (!has_the_only_data && clock::instant() >= since + MISFIT_TIMEOUT) {
+        match has_no_copy || (!may_be_the_last && clock::instant() >= since + MISFIT_TIMEOUT) {
             true => group.best,
             false => group.current,
         }

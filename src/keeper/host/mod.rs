@@ -74,8 +74,7 @@ impl Host {
     }
 
     pub(crate) fn volume(&self, name: &str) -> io::Result<Volume> {
-        let why = format!("volume {name} is missing on its node");
-        let missing = || io::Error::new(io::ErrorKind::NotFound, why);
+        let missing = || io::Error::other(format!("volume {name} is missing on its node"));
         let directory = files::of_host(self.engine.mount_point(name)?.ok_or_else(missing)?);
         let outer = fs::metadata(directory.join(".."))?;
         let born = outer

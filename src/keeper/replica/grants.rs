@@ -5,7 +5,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use flotilla_switch_protocol::keeper::{Configuration, CopyStatus};
-use flotilla_switch_protocol::lease::Grantor;
+use flotilla_switch_protocol::lease::{Grantor, SILENCE};
 use parking_lot::Mutex;
 
 use super::store::Generation;
@@ -29,6 +29,10 @@ struct Grant {
 }
 
 impl Grant {
+    fn silence(&self, now: Duration) -> Duration {
+        self.grantor.silence(now) + self.earlier_silence
+    }
+
     const fn new(epoch: Option<u64>, now: Duration) -> Self {
         Self {
             grantor: Grantor::new(epoch, now),
@@ -59,7 +63,7 @@ impl Grants {
         loop {
             thread::sleep(SAVE_INTERVAL);
             let time = |(volume, it): (&String, &Grant)| {
-                let silence = it.grantor.silence(clock::monotonic()) + it.earlier_silence;
+                let silence = it.silence(clock::monotonic());
                 (volume.clone(), clock::wall().saturating_sub(silence))
             };
             let times: BTreeMap<_, _> = self.0.lock().iter().map(time).collect();
@@ -88,10 +92,12 @@ impl Grants {
         let grant = grants
             .entry(volume.to_owned())
             .or_insert(Grant::new(None, now));
-        let before = grant.grantor.epoch;
+        let (before, silence) = (grant.grantor.epoch, grant.silence(now));
         let is_granted = grant.grantor.request(epoch, standby.seal.is_some(), now);
-        if is_granted {
+        if is_granted && (silence > SILENCE || !grant.earlier_silence.is_zero()) {
             grant.earlier_silence = Duration::ZERO;
+            // Its time is outdated until the next save.
+            let _ = fs::remove_file(own_file(TIMES));
         }
         if grant.grantor.epoch != before {
             let epochs: BTreeMap<_, _> = grants

@@ -9,7 +9,7 @@ use flotilla_switch_protocol::keeper::{Configuration, Primary, PrimaryStatus, Ro
 use parking_lot::Mutex;
 
 use super::sender;
-use super::store::{Offer, REPLACED, replaced};
+use super::store::{Offer, replaced};
 use crate::capture::{Stages, capture};
 use crate::context::{Context, spawn};
 use crate::host::clock;
@@ -74,6 +74,26 @@ impl Rounds {
             (volume.clone(), status)
         };
         volumes.map(status).collect()
+    }
+}
+
+/// Finds the volumes that may not be those of their copies. This does not wait for a round, which needs the standby.
+pub(crate) fn check_identities(context: &Context) {
+    for (name, primary) in &context.configuration().primaries {
+        let is_same = |expected| {
+            context
+                .host
+                .volume(name)
+                .is_ok_and(|it| it.identity == expected)
+        };
+        let is_replaced = !primary.identity.as_deref().is_none_or(is_same);
+        context
+            .rounds
+            .0
+            .lock()
+            .entry(name.clone())
+            .or_default()
+            .is_replaced = is_replaced;
     }
 }
 
@@ -162,9 +182,6 @@ fn run_and_record(context: &Context, group: &Group) {
         let state = states.entry(volume.clone()).or_default();
         state.is_running = false;
         state.error = result.as_ref().err().map(ToString::to_string);
-        state.is_replaced = result
-            .as_ref()
-            .is_err_and(|it| matches!(it.kind(), REPLACED | io::ErrorKind::NotFound));
         state.failures = if result.is_ok() {
             0
         } else {

@@ -31,16 +31,13 @@ const JOURNAL: &str = "journal";
 const GENERATION: &str = "generation.json";
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// The kind of the error from [`replaced`].
-pub(super) const REPLACED: io::ErrorKind = io::ErrorKind::StaleNetworkFileHandle;
-
 /// Returns the error for a volume that is not the one from which its copy was made.
 pub(super) fn replaced(volume: &str) -> io::Error {
     let why = format!(
         "volume {volume} was created again on its node, so its copy is kept: use it with `flotilla volume promote \
          {volume}`, or turn the replica off and on again"
     );
-    io::Error::new(REPLACED, why)
+    io::Error::other(why)
 }
 
 /// A volume in a generation that a keeper begins to send.

@@ -293,7 +293,7 @@ pub struct PrimaryStatus {
     pub lease: Option<(u64, Duration)>,
     /// Why the last round failed.
     pub error: Option<String>,
-    /// It failed because the volume is gone, or does not have [`Primary::identity`].
+    /// The volume cannot be found, or does not have [`Primary::identity`].
     pub is_replaced: bool,
     /// The last round that succeeded.
     pub round: Option<Round>,
