@@ -205,5 +205,6 @@ fn reservation(number: u64) -> Reservation {
         replaces: None,
         create_spec_id: None,
         if_lost: Default::default(),
+        team: None,
     }
 }

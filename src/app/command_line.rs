@@ -2,8 +2,8 @@
 
 use clap::{Parser, Subcommand};
 use flotilla_cli::{
-    Backup, ClientCert, Connect, Dashboard, Explain, Files, ImportSwarm, Manager, Network, Node,
-    Plan, Rebalance, Recover, Restore, Settings, StoredFiles, Volume,
+    Audit, Backup, ClientCert, Connect, Dashboard, Explain, Files, ImportSwarm, Manager, Network,
+    Node, Plan, Rebalance, Recover, Restore, Settings, StoredFiles, Team, Volume,
 };
 
 use crate::completions::Completions;
@@ -55,6 +55,10 @@ pub(crate) enum Command {
     Settings(Settings),
     /// Issue, list or revoke certificates for remote clients
     ClientCert(ClientCert),
+    /// Manage teams, their quotas and their grants
+    Team(Team),
+    /// Show who changed what, and what was refused
+    Audit(Audit),
     /// Show why a container runs on its node, or why no node can run it
     Explain(Explain),
     /// Simulate placing containers or losing a node

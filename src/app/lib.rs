@@ -63,6 +63,8 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Config(args) => args.run(CONFIGS, &mut io::stdout()).map_err(Into::into),
         Command::ImportSwarm(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::ClientCert(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Team(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Audit(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Explain(explain) => explain.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Plan(plan) => plan.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Rebalance(rebalance) => {

@@ -14,7 +14,7 @@ use flotilla_peers::storage::data_dir::{self, Data, DataDir};
 use flotilla_peers::{JoinError, Managers, ReadyError};
 use flotilla_planner::requests::nodes::admission::Member;
 use flotilla_planner::view;
-use flotilla_proxy::{Listener, Proxy, Team};
+use flotilla_proxy::{AuditLog, Listener, Proxy, Team};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Tasks;
 use flotilla_transport::Transports;
@@ -81,6 +81,7 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
     if let (Some(invitation), Some(address)) = (&invitation, &address) {
         flotilla_peers::prepare(&dir, invitation, address).await?;
     }
+    let audit = Arc::new(AuditLog::new(dir.path().join("audit")));
     let data = open(dir).await?;
     systemd::notify_ready();
     let reachable = listeners.iter().any(|it| matches!(it, Listener::Tls(_)));
@@ -168,8 +169,13 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
             managers: Some(Arc::clone(&managers)),
             socket: socket.clone(),
             services_always_on: config.services,
+            audit: Some(Arc::clone(&audit)),
         },
     ));
+    tasks.spawn_until_stopped(
+        tracing::info_span!("audit"),
+        flotilla_proxy::keep_audit_log(Arc::clone(&proxy)),
+    );
     tasks.spawn_until_stopped(
         tracing::info_span!("certificates"),
         flotilla_proxy::close_revoked_connections(Arc::clone(&proxy)),
@@ -221,6 +227,7 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
             "stopped with work in progress"
         );
     }
+    audit.close();
     manager.core.shut_down().await;
     outcome
 }

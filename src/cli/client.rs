@@ -123,6 +123,11 @@ impl Client {
             .map(drop)
     }
 
+    /// Deletes the object at a path, and returns the response.
+    pub(super) async fn delete_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+        self.fetch_json(Method::DELETE, path, Bytes::new()).await
+    }
+
     async fn fetch_json<T: DeserializeOwned>(
         &self,
         method: Method,

@@ -6,7 +6,9 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use flotilla_model::admin_api::{CERTIFICATES, Certificate, CertificateRequest, SignedCertificate};
+use flotilla_model::admin_api::{
+    CERTIFICATES, Certificate, ClientCertificateRequest, ClientRole, SignedCertificate,
+};
 use flotilla_runtime::clock;
 use flotilla_transport::certificates::{Request, TlsFiles};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -35,7 +37,7 @@ enum Command {
     /// List issued certificates
     #[command(visible_alias = "list")]
     Ls,
-    /// Revoke certificates and disconnect their clients immediately
+    /// Revoke certificates and those issued with them, and disconnect their clients immediately
     Revoke(Revoke),
 }
 
@@ -44,6 +46,14 @@ struct Create {
     /// Client name, such as alice or ci@build-1, used in logs and by `revoke`
     #[arg(required = true)]
     name: Option<String>,
+
+    /// Role: admin, operator, viewer, discovery or deployer [default: admin]
+    #[arg(long)]
+    role: Option<ClientRole>,
+
+    /// Limit the client to this team's objects; a deployer needs one
+    #[arg(long, requires = "role")]
+    team: Option<String>,
 
     /// Output directory [default: NAME]
     #[arg(short, long, value_name = "DIR")]
@@ -63,14 +73,22 @@ struct Revoke {
     /// Client names or certificate IDs
     #[arg(required = true, value_name = "CLIENT")]
     clients: Vec<String>,
+
+    /// Keep the certificates that were issued with these, as when a certificate is replaced and has not leaked
+    #[arg(long)]
+    keep_issued: bool,
 }
 
 const EXAMPLES: &str = "\
-The files grant root access to every node until the certificate expires or is revoked.
+An admin's files grant root access to every node until the certificate expires or is revoked.
 
 Examples:
   Issue a certificate for a manager that runs with `--listen tcp://0.0.0.0:2376`:
     flotilla client-cert alice
+
+  Issue one for a team's pipeline, and one for a reverse proxy:
+    flotilla client-cert shop-ci --role deployer --team shop
+    flotilla client-cert traefik --role discovery
 
   List certificates and revoke one:
     flotilla client-cert ls
@@ -101,7 +119,9 @@ impl Create {
             return Err(Error::FileExists(existing.clone()));
         }
         let new = Request::new(&name).map_err(io::Error::other)?;
-        let request = CertificateRequest {
+        let request = ClientCertificateRequest {
+            role: self.role.unwrap_or_default(),
+            team: self.team,
             name: name.clone(),
             request: new.request,
             days: self.days,
@@ -125,9 +145,17 @@ impl Revoke {
         let mut failed = Vec::new();
         for name in &self.clients {
             let path = utf8_percent_encode(name, NON_ALPHANUMERIC);
-            let revoked = client.delete(&format!("{CERTIFICATES}/{path}")).await;
-            match revoked {
-                Ok(()) => writeln!(out, "{name}")?,
+            let path = format!("{CERTIFICATES}/{path}?keep-issued={}", self.keep_issued);
+            match client.delete_json::<Vec<Certificate>>(&path).await {
+                Ok(revoked) => {
+                    writeln!(out, "{name}")?;
+                    for one in revoked
+                        .iter()
+                        .filter(|it| it.name != *name && it.id != *name)
+                    {
+                        writeln!(out, "{} (issued by {})", one.name, one.issued_by)?;
+                    }
+                }
                 Err(error) => failed.push(error),
             }
         }

@@ -41,7 +41,18 @@ fn context_name(cluster: &str) -> String {
 
 /// Formats certificates and their status.
 pub(super) fn table(all: &[Certificate], now: Timestamp) -> String {
-    let mut rows = vec![["CLIENT", "STATUS", "ISSUED", "ISSUED BY", "ID"].map(str::to_owned)];
+    let mut rows = vec![
+        [
+            "CLIENT",
+            "STATUS",
+            "ISSUED",
+            "ISSUED BY",
+            "ID",
+            "ROLE",
+            "TEAM",
+        ]
+        .map(str::to_owned),
+    ];
     rows.extend(all.iter().map(|one| {
         let day = |at: Timestamp| at.strftime("%Y-%m-%d").to_string();
         let status = match one.revoked {
@@ -50,9 +61,25 @@ pub(super) fn table(all: &[Certificate], now: Timestamp) -> String {
             None => format!("Valid until {}", day(one.expires)),
         };
         let (name, by, id) = (one.name.clone(), one.issued_by.clone(), one.id.clone());
-        [name, status, day(one.issued), by, id]
+        [
+            name,
+            status,
+            day(one.issued),
+            by,
+            id,
+            one.role.to_string(),
+            one.team.clone().unwrap_or_default(),
+        ]
     }));
-    aligned(&rows, &[0, 1, 2, 3, 4])
+    let has_roles = all.iter().any(|one| !one.role.is_admin());
+    aligned(
+        &rows,
+        if has_roles {
+            &[0, 5, 6, 1, 2, 3, 4]
+        } else {
+            &[0, 1, 2, 3, 4]
+        },
+    )
 }
 
 #[cfg(test)]
@@ -110,6 +137,8 @@ Move the directory to the client's machine and run:
             issued: day(0),
             expires: day(expires),
             revoked: revoked.map(day),
+            role: Default::default(),
+            team: None,
         };
         let all = [
             one("alice", 365, None),

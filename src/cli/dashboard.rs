@@ -24,7 +24,7 @@ pub struct Dashboard {
     #[arg(long)]
     link: bool,
 
-    /// Role that the link grants: `look` (read-only), `operate` (scale, restart, roll back) or `all` [default: all]
+    /// Role that the link grants: viewer (or look), operator (or operate) or admin (or all) [default: admin]
     #[arg(long, value_name = "ROLE", requires = "link", value_parser = role)]
     role: Option<Role>,
 
@@ -123,7 +123,13 @@ fn open(link: &str) -> io::Result<NamedTempFile> {
 
 fn role(text: &str) -> Result<Role, &'static str> {
     let all = [Role::Look, Role::Operate, Role::All].map(|role| (role.name(), role));
-    api_compat::extensions::values::keyword(text, &all).ok_or("expected look, operate or all")
+    let by_client_role = || {
+        text.parse::<flotilla_model::ClientRole>()
+            .ok()?
+            .in_dashboard()
+    };
+    let role = api_compat::extensions::values::keyword(text, &all).or_else(by_client_role);
+    role.ok_or("expected viewer, operator or admin")
 }
 
 #[cfg(test)]

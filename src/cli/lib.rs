@@ -4,6 +4,7 @@
 //! `flotilla-app`.
 
 mod address;
+mod audit;
 mod backup;
 mod client;
 mod client_cert;
@@ -36,10 +37,12 @@ mod restore;
 mod rotate;
 mod settings;
 mod superseded;
+mod team;
 mod volume;
 
 pub use crate::command::Error;
 pub use address::{Address, Error as AddressError, Origin, Target};
+pub use audit::Audit;
 pub use backup::Backup;
 pub use client::Error as ClientError;
 pub use client_cert::ClientCert;
@@ -57,6 +60,7 @@ pub use recover::Recover;
 pub use restore::Restore;
 pub use rotate::Files;
 pub use settings::Settings;
+pub use team::Team;
 pub use volume::Volume;
 
 pub use environment::{Environment, default_socket, directory};

@@ -64,8 +64,8 @@ const ALL: [(Action, &str, &str, Role); 11] = [
         "Remove",
         Role::All,
     ),
-    (Action::Drain, "drain", "Drain", Role::All),
-    (Action::Activate, "activate", "Activate", Role::All),
+    (Action::Drain, "drain", "Drain", Role::Operate),
+    (Action::Activate, "activate", "Activate", Role::Operate),
 ];
 
 /// The buttons and links of one object.

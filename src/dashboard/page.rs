@@ -59,6 +59,7 @@ struct Document<'a> {
     cluster: &'a str,
     role: Role,
     live: &'a str,
+    has_session: bool,
 }
 
 #[derive(Template)]
@@ -106,7 +107,19 @@ impl Page {
 
     /// Renders the document. `live` is the URL of its update stream.
     pub fn html(&self, cluster: &str, role: Role, live: &str) -> String {
+        self.html_for_session(cluster, role, live, false)
+    }
+
+    /// Like [`Self::html`], with a button to sign out if the visitor has a session.
+    pub fn html_for_session(
+        &self,
+        cluster: &str,
+        role: Role,
+        live: &str,
+        has_session: bool,
+    ) -> String {
         Document {
+            has_session,
             page: self,
             cluster,
             role,

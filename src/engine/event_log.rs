@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use api_compat::system::event::Origin;
 use bytes::Bytes;
+use flotilla_model::TeamName;
 use flotilla_model::inventory::NodeInfo;
 use raft_store::watch;
 
@@ -25,6 +26,8 @@ pub struct LoggedEvent {
     pub host: Option<Arc<NodeInfo>>,
     /// The line for clients, with the node's attributes and a line feed.
     pub line: Bytes,
+    /// The team of the event's container. It comes from a label, because an event outlives its container's record.
+    pub team: Option<TeamName>,
 }
 
 impl LoggedEvent {
@@ -67,12 +70,22 @@ impl EventLog {
 
     /// Appends a node's event and wakes the subscribers.
     pub fn push(&self, at_nanos: i64, host: &Arc<NodeInfo>, line: Bytes) {
-        self.add(at_nanos, Some(Arc::clone(host)), line);
+        self.push_for(None, at_nanos, host, line);
+    }
+
+    /// Like [`Self::push`], for an event that the team with this name may see.
+    pub fn push_for(&self, team: Option<&str>, at_nanos: i64, host: &Arc<NodeInfo>, line: Bytes) {
+        self.add(
+            at_nanos,
+            Some(Arc::clone(host)),
+            line,
+            team.and_then(|it| it.parse().ok()),
+        );
     }
 
     /// Appends a cluster event and wakes the subscribers.
     pub fn push_cluster_event(&self, at_nanos: i64, line: Bytes) {
-        self.add(at_nanos, None, line);
+        self.add(at_nanos, None, line, None);
     }
 
     /// Sets the names of the overlay networks, whose `create` and `destroy` are cluster events instead of node events.
@@ -85,7 +98,7 @@ impl EventLog {
         self.lock().overlays.contains(name)
     }
 
-    fn add(&self, at_nanos: i64, host: Option<Arc<NodeInfo>>, line: Bytes) {
+    fn add(&self, at_nanos: i64, host: Option<Arc<NodeInfo>>, line: Bytes, team: Option<TeamName>) {
         let next = {
             let mut buffer = self.lock();
             let number = buffer.first + buffer.events.len() as u64;
@@ -94,6 +107,7 @@ impl EventLog {
                 at_nanos,
                 host,
                 line,
+                team,
             }));
             if buffer.events.len() > CAPACITY {
                 buffer.events.pop_front();

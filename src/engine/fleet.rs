@@ -383,7 +383,9 @@ impl Fleet {
                 _ => &[],
             };
             if let Ok(line) = event::about_container(&item, action, more, at) {
-                self.ring.push(at, &container.host, line.into());
+                let team = container.label(api_compat::extensions::labels::TEAM);
+                self.ring
+                    .push_for(team.as_deref(), at, &container.host, line.into());
             }
         }
     }

@@ -1,13 +1,13 @@
-//! The client or manager behind a request, and its realm.
+//! The client or manager behind a request, and its permissions.
 
 use std::fmt;
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ClientName;
+use crate::{ClientCertificate, ClientName, ClientRole, Serial, TeamName};
 
-/// A namespace. There is only one today. Tenants can get their own without a new storage format.
+/// A namespace. There is only one: names are unique across teams.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -25,39 +25,62 @@ pub struct Caller {
     pub identity: String,
     /// The realm in which the caller's names are looked up.
     pub realm: Realm,
+    /// What the caller may do.
+    #[serde(default, skip_serializing_if = "ClientRole::is_admin")]
+    pub role: ClientRole,
+    /// The team to whose objects the caller is limited. It owns what the caller creates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<TeamName>,
+    /// The cluster's certificate from which the caller's permissions derive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<Serial>,
 }
 
 impl Caller {
-    /// Returns a caller with access to this manager's socket.
-    pub fn local() -> Self {
+    /// Returns a caller with full access.
+    pub const fn admin(identity: String) -> Self {
         Self {
-            identity: "local".to_owned(),
+            identity,
             realm: Realm::DEFAULT,
+            role: ClientRole::Admin,
+            team: None,
+            certificate: None,
         }
     }
 
-    /// Returns a client that authenticated with a certificate.
+    /// Returns a caller with access to this manager's socket.
+    pub fn local() -> Self {
+        Self::admin("local".to_owned())
+    }
+
+    /// Returns a client that authenticated with a certificate of an external CA.
     pub fn client(name: &ClientName) -> Self {
+        Self::admin(name.to_string())
+    }
+
+    /// Returns a client that authenticated with a certificate of the cluster.
+    pub fn holder_of(certificate: &ClientCertificate) -> Self {
         Self {
-            identity: name.to_string(),
-            realm: Realm::DEFAULT,
+            role: certificate.access.role,
+            team: certificate.access.team.clone(),
+            certificate: Some(certificate.serial),
+            ..Self::client(&certificate.name)
         }
     }
 
     /// Returns an unauthenticated remote client.
     pub fn client_at(address: IpAddr) -> Self {
-        Self {
-            identity: format!("client at {}", address.to_canonical()),
-            realm: Realm::DEFAULT,
-        }
+        Self::admin(format!("client at {}", address.to_canonical()))
     }
 
     /// Returns a manager acting on its own behalf.
     pub fn manager(id: crate::ManagerId) -> Self {
-        Self {
-            identity: format!("manager {id}"),
-            realm: Realm::DEFAULT,
-        }
+        Self::admin(format!("manager {id}"))
+    }
+
+    /// Returns true if the caller may see an object with this owner.
+    pub fn sees(&self, owner: Option<&TeamName>) -> bool {
+        self.team.is_none() || self.team.as_ref() == owner
     }
 }
 

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::Serial;
+use crate::{ClientRole, Serial, TeamName};
 
 /// The record of a client's certificate that the cluster signed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +24,30 @@ pub struct ClientCertificate {
     /// The time at which it was revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revoked: Option<Timestamp>,
+    /// The permissions, which never change.
+    #[serde(default, skip_serializing_if = "ClientAccess::is_default")]
+    pub access: ClientAccess,
+}
+
+/// The permissions of a certificate, and where they come from. The default is an admin.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClientAccess {
+    /// The role.
+    pub role: ClientRole,
+    /// The team.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub team: Option<TeamName>,
+    /// The certificate of the client that requested this one. Revoking that revokes this one too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub issuer: Option<Serial>,
+}
+
+impl ClientAccess {
+    /// Returns true for an admin without an issuing certificate.
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 impl Serial {

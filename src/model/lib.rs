@@ -18,6 +18,7 @@ mod backoff;
 mod caller;
 mod certificate;
 mod endpoint;
+mod grant;
 mod host_options;
 mod ids;
 mod key;
@@ -35,14 +36,17 @@ mod sealed;
 mod service;
 mod service_file;
 mod tag;
+mod team;
 mod volume;
 mod volume_move;
 
 pub use crate::subnet_layout::{SMALLEST_SUBNET, SubnetLayout, SubnetLayoutError};
+pub use admin_api::ClientRole;
 pub use backoff::Backoff;
 pub use caller::{Caller, Realm};
-pub use certificate::{BadClientName, ClientCertificate, ClientName};
+pub use certificate::{BadClientName, ClientAccess, ClientCertificate, ClientName};
 pub use endpoint::{BadEndpoint, Endpoint, SshTarget};
+pub use grant::{BadGrant, Grant};
 pub use host_options::HostOptions;
 pub use ids::{
     BadId, BlobId, ClusterId, ContainerId, Digest, FileId, ManagerId, NetworkId, NodeId, NodeName,
@@ -73,6 +77,7 @@ pub use service::{
 };
 pub use service_file::ServiceFile;
 pub use tag::Tag;
+pub use team::{BadTeamName, Team, TeamName};
 pub use volume::{
     KIND_LABEL, LOCAL_DRIVER, Volume, VolumeKind, VolumeLocation, VolumeOrigin, VolumeSpec,
 };

@@ -6,7 +6,7 @@ use flotilla_switch_protocol::Subnet;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::{NetworkId, NodeId, Realm};
+use crate::{NetworkId, NodeId, Realm, TeamName};
 
 /// A network of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +40,9 @@ pub struct Network {
     /// network.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unmanaged_use: BTreeMap<NodeId, NetworkId>,
+    /// The team that owns it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<TeamName>,
 }
 
 impl Network {

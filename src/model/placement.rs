@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::generic::Counts;
 use crate::{
     BlobId, ContainerId, NetworkId, NodeId, OnNodeLoss, PortClaim, Realm, RequestId, Resources,
-    Restarts, ServiceId, TaskId, Volume,
+    Restarts, ServiceId, TaskId, TeamName, Volume,
 };
 
 /// The record that one container belongs on one node. It lasts from the reservation until the container is removed.
@@ -88,6 +88,9 @@ pub struct Placement {
     pub at: Timestamp,
     /// Counts the changes of this placement.
     pub version: u64,
+    /// The team that owns it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<TeamName>,
 }
 
 /// What is restored if a lost node returns before the replacement of one of its containers has started.

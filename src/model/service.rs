@@ -16,7 +16,8 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    FileId, NetworkId, NodeId, Owner, Protocol, RequestId, Scaling, Sealed, ServiceId, Slot, TaskId,
+    FileId, NetworkId, NodeId, Owner, Protocol, RequestId, Scaling, Sealed, ServiceId, Slot,
+    TaskId, TeamName,
 };
 
 /// The number of ended tasks that each slot keeps by default.
@@ -85,6 +86,9 @@ pub struct Service {
     #[serde(default)]
     #[serde(rename = "tasks_made")]
     pub tasks_created: u64,
+    /// The team that owns it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<TeamName>,
 }
 
 impl Service {

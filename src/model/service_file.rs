@@ -8,7 +8,7 @@ use api_compat::swarm::file_spec::Kind;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::{BlobId, FileId};
+use crate::{BlobId, FileId, TeamName};
 
 /// A secret or a config.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,4 +37,7 @@ pub struct ServiceFile {
     /// it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_retired: bool,
+    /// The team that owns it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<TeamName>,
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::{NodeId, Protection, Realm};
+use crate::{NodeId, Protection, Realm, TeamName};
 
 /// The label with which a user sets a volume's kind: `shared` or `per-node`.
 pub const KIND_LABEL: &str = api_compat::extensions::labels::VOLUME;
@@ -34,6 +34,9 @@ pub struct Volume {
     /// Its backups and its standby copy.
     #[serde(default, skip_serializing_if = "Protection::is_empty")]
     pub protection: Protection,
+    /// The team that owns it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<TeamName>,
 }
 
 /// The spec of a volume, as sent to an engine.

@@ -2,6 +2,7 @@
 //!
 //! **Invariant**: nothing here awaits, reads a clock or draws a random number.
 
+pub mod access;
 pub mod acme;
 pub mod agents;
 pub mod autoscaling;

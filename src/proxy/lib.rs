@@ -3,6 +3,8 @@
 //! | module | responsibility |
 //! | --- | --- |
 //! | `server` | accepts connections and dispatches requests |
+//! | `access` | checks roles, and confines teams to their objects |
+//! | `audit` | the audit log |
 //! | `failover` | forwards changes to the leader, and retries them if the leader changes |
 //! | `docker` | handlers for the Docker Engine API |
 //! | `admin` | handlers for `/flotilla/v1` and `/metrics` |
@@ -16,7 +18,9 @@
 //! **Invariant**: only this crate responds to API clients. Bodies that Flotilla does not change are neither parsed nor
 //! buffered.
 
+mod access;
 mod admin;
+mod audit;
 mod dashboard;
 mod docker;
 mod failover;
@@ -38,6 +42,7 @@ use futures_util::future::BoxFuture;
 
 use crate::forward::reply::Outcome;
 
+pub use audit::{AuditLog, keep_audit_log};
 pub use dashboard::team::Team;
 pub use docker::swarm::publish_swarm_events;
 pub use server::listener::{Listener, Open, SocketFile, serve, serve_manager, serve_one};
@@ -68,6 +73,8 @@ pub struct Settings {
     pub socket: Option<PathBuf>,
     /// Whether services are permanently enabled (`--services=on`).
     pub services_always_on: bool,
+    /// The audit log. `None` in a simulation.
+    pub audit: Option<Arc<AuditLog>>,
 }
 
 /// A handler's future. The type is explicit because the compiler cannot infer that it is `Send`.

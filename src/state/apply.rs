@@ -5,9 +5,9 @@ use crate::envelope::Envelope;
 use crate::networks::{self, NewNetwork};
 use crate::refusal::{Change, Refusal};
 use crate::{
-    Cluster, DeferredJob, Initialisation, cancelled_moves, certificates, deferred, files, images,
-    managers, moves, nodes, placements, promotion, protection, replaced, restarts, rotation,
-    services, stray_volumes, superseded, tasks, uploads, volume_moves, volumes,
+    Cluster, DeferredJob, Initialisation, audit_marks, cancelled_moves, certificates, deferred,
+    files, images, managers, moves, nodes, placements, promotion, protection, replaced, restarts,
+    rotation, services, stray_volumes, superseded, tasks, teams, uploads, volume_moves, volumes,
 };
 
 impl Cluster {
@@ -20,7 +20,7 @@ impl Cluster {
             body,
             ..
         } = envelope;
-        let realm = caller.realm;
+        let (realm, team) = (caller.realm, caller.team);
         if let Command::InitCluster { cluster, settings } = body {
             return match self.id() {
                 Some(before) if before != cluster => {
@@ -59,14 +59,29 @@ impl Cluster {
                 serial,
                 name,
                 expires,
-            } => Ok(certificates::record_certificate(
+                access,
+            } => certificates::record_certificate(
                 self,
                 serial,
                 name,
                 expires,
                 caller.identity,
-            )),
-            Command::RevokeCertificates { serials } => {
+                access,
+            ),
+            Command::StepTeam { step } => teams::step(self, step),
+            Command::SignOut { session, expires } => {
+                Ok(certificates::sign_out(self, session, expires))
+            }
+            Command::MarkAuditLog { manager, mark } => Ok(audit_marks::set(self, manager, mark)),
+            Command::RevokeCertificates {
+                serials,
+                with_issued,
+            } => {
+                let serials = if with_issued {
+                    self.with_issued(serials)
+                } else {
+                    serials
+                };
                 Ok(certificates::revoke_certificates(self, serials))
             }
             Command::RotateJoinToken { generation } => {
@@ -201,6 +216,7 @@ impl Cluster {
                     group,
                     node,
                     overlay,
+                    team,
                 };
                 networks::add_network(self, realm, new)
             }
@@ -258,7 +274,7 @@ impl Cluster {
                 spec,
                 on,
                 is_created,
-            } => volumes::add_volume(self, realm, spec, on, is_created),
+            } => volumes::add_volume(self, realm, team, spec, on, is_created),
             Command::RemoveVolume { name, on, due } => {
                 volumes::remove_volume(self, realm, name, on, due)
             }
@@ -285,7 +301,7 @@ impl Cluster {
                 service,
                 name,
                 wanted,
-            } => services::add_service(self, service, name, wanted),
+            } => services::add_service(self, service, name, team, wanted),
             Command::UpdateService {
                 service,
                 version,
@@ -298,7 +314,7 @@ impl Cluster {
                 why,
             } => services::scale_service(self, service, version, replicas, why),
             Command::RemoveService { service } => Ok(services::remove_service(self, service)),
-            Command::AddFile(new) => files::add_file(self, new),
+            Command::AddFile(new) => files::add_file(self, new, team),
             Command::RotateFile { from, new, rolling } => {
                 files::with_new_data(self, new, |cluster, new| {
                     rotation::rotate_file(cluster, from, new, &rolling)
@@ -311,7 +327,7 @@ impl Cluster {
             } => files::label_file(self, file, version, labels),
             Command::RemoveFile { file } => files::remove_file(self, file),
             Command::SetNodeKeys { node, kind, keys } => nodes::set_keys(self, node, kind, keys),
-            Command::StepUpload { upload, step } => uploads::step(self, upload, step),
+            Command::StepUpload { upload, step } => uploads::step(self, upload, team, step),
             Command::SetWrittenFile {
                 volume,
                 node,

@@ -1,4 +1,4 @@
-//! The cluster CA, client certificates and manager join tokens.
+//! The cluster CA, client certificates, dashboard sessions and manager join tokens.
 //!
 //! **Invariant**: only recorded certificates are accepted, and revocation is permanent.
 
@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use flotilla_model::{ClientCertificate, ClientName, Serial};
+use flotilla_model::{ClientAccess, ClientCertificate, ClientName, Digest, Serial};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::{Change, Cluster};
+use crate::{Change, Cluster, Refusal};
 
 /// The time for which expired certificates stay in the list.
 const KEPT_AFTER_EXPIRY: SignedDuration = SignedDuration::from_hours(7 * 24);
@@ -52,6 +52,30 @@ impl Cluster {
         known.is_some_and(|certificate| certificate.revoked.is_none())
     }
 
+    /// Returns these certificates, those that were issued with them, and so on.
+    pub fn with_issued(&self, mut serials: BTreeSet<Serial>) -> BTreeSet<Serial> {
+        loop {
+            let is_issued = |it: &&Arc<ClientCertificate>| {
+                !serials.contains(&it.serial)
+                    && it.access.issuer.is_some_and(|by| serials.contains(&by))
+            };
+            let issued: Vec<_> = self
+                .certificates()
+                .filter(is_issued)
+                .map(|it| it.serial)
+                .collect();
+            if issued.is_empty() {
+                return serials;
+            }
+            serials.extend(issued);
+        }
+    }
+
+    /// Returns true if a dashboard session was ended.
+    pub fn is_signed_out(&self, session: Digest) -> bool {
+        self.signed_out.contains_key(&session)
+    }
+
     /// Returns the current generation of join tokens. Earlier generations are invalid.
     pub fn join_generation(&self) -> u64 {
         self.join_generation
@@ -74,9 +98,24 @@ pub(super) fn record_certificate(
     name: ClientName,
     expires: Timestamp,
     issued_by: String,
-) -> Change {
+    access: ClientAccess,
+) -> Result<Change, Refusal> {
+    if let Some(team) = &access.team {
+        cluster.team(team)?;
+    }
+    // The request may have been under way while its own certificate was revoked.
+    if access.issuer.is_some_and(|issuer| !cluster.admits(issuer)) {
+        return Err(Refusal::IssuerRevoked);
+    }
     let now = cluster.now;
-    let is_old = |known: &ClientCertificate| now.duration_since(known.expires) >= KEPT_AFTER_EXPIRY;
+    // An issuer is kept, so that it can still be revoked with all that it has issued.
+    let issuers: BTreeSet<_> = cluster
+        .certificates()
+        .filter_map(|it| it.access.issuer)
+        .collect();
+    let is_old = |known: &ClientCertificate| {
+        now.duration_since(known.expires) >= KEPT_AFTER_EXPIRY && !issuers.contains(&known.serial)
+    };
     let all = cluster.certificates.values();
     let old: Vec<_> = all.filter(|c| is_old(c)).map(|c| c.serial).collect();
     for serial in old {
@@ -90,9 +129,10 @@ pub(super) fn record_certificate(
             issued: now,
             expires,
             revoked: None,
+            access,
         })
     });
-    Change::Certificates(vec![serial])
+    Ok(Change::Certificates(vec![serial]))
 }
 
 pub(super) fn revoke_certificates(cluster: &mut Cluster, serials: BTreeSet<Serial>) -> Change {
@@ -102,4 +142,15 @@ pub(super) fn revoke_certificates(cluster: &mut Cluster, serials: BTreeSet<Seria
         }
     }
     Change::Certificates(serials.into_iter().collect())
+}
+
+pub(super) fn sign_out(cluster: &mut Cluster, session: Digest, expires: Timestamp) -> Change {
+    // Managers' clocks may differ, so the record outlasts the session.
+    let is_needed = |at: &Timestamp| cluster.now.duration_since(*at) < KEPT_AFTER_EXPIRY;
+    let kept = cluster.signed_out.iter().filter(|(_, at)| is_needed(at));
+    cluster.signed_out = kept
+        .map(|(id, at)| (*id, *at))
+        .chain([(session, expires)])
+        .collect();
+    Change::SignedOut
 }

@@ -6,9 +6,10 @@ use api_compat::containers::restart_policy::RestartPolicy;
 use flotilla_model::files::Origin;
 use flotilla_model::generic::Counts;
 use flotilla_model::{
-    Availability, BlobId, ClientName, ClusterId, ContainerId, Digest, EngineFacts, FileId,
-    ManagerId, NetworkId, NodeId, NodeName, OnNodeLoss, Overlay, Owner, Policy, PortClaim,
-    RequestId, RescheduleInfo, Resources, Sealed, Serial, ServiceId, VolumeMove, VolumeSpec,
+    Availability, BlobId, ClientAccess, ClientName, ClusterId, ContainerId, Digest, EngineFacts,
+    FileId, ManagerId, NetworkId, NodeId, NodeName, OnNodeLoss, Overlay, Owner, Policy, PortClaim,
+    RequestId, RescheduleInfo, Resources, Sealed, Serial, ServiceId, TeamName, VolumeMove,
+    VolumeSpec,
 };
 use flotilla_switch_protocol::agent::{self, Keys};
 use jiff::Timestamp;
@@ -17,8 +18,9 @@ use serde::{Deserialize, Serialize};
 use crate::protection::{ProtectionStep, RepositoryStep};
 use crate::uploads::UploadStep;
 use crate::{
-    AGENTS, Authority, DeferredJob, DesiredService, MOVES, NEWER_SETTINGS, NewFile, OVERLAYS,
-    PROTECTION, RestartStep, SAFE_MOVES, SERVICES, ServiceChange, TLS_FILES, TaskStep, UPLOADS,
+    ACCESS, AGENTS, AuditMark, Authority, DeferredJob, DesiredService, MOVES, NEWER_SETTINGS,
+    NewFile, OVERLAYS, PROTECTION, RestartStep, SAFE_MOVES, SERVICES, ServiceChange, TLS_FILES,
+    TaskStep, TeamStep, UPLOADS,
 };
 
 /// A change proposed by the leader. The command or its envelope carries all timestamps and new IDs. Every command is
@@ -54,9 +56,34 @@ pub enum Command {
         name: ClientName,
         /// The expiry time.
         expires: Timestamp,
+        /// The client's permissions.
+        #[serde(default, skip_serializing_if = "ClientAccess::is_default")]
+        access: ClientAccess,
+    },
+    /// Changes a team.
+    StepTeam {
+        /// The change.
+        step: TeamStep,
+    },
+    /// Ends a dashboard session.
+    SignOut {
+        /// The session's ID.
+        session: Digest,
+        /// The time at which it would have expired.
+        expires: Timestamp,
+    },
+    /// Records the newest entry of a manager's audit log that is on its disk.
+    MarkAuditLog {
+        /// The manager.
+        manager: ManagerId,
+        /// The entry.
+        mark: AuditMark,
     },
     /// Revokes clients' certificates.
     RevokeCertificates {
+        /// Also revokes those that were issued with them.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        with_issued: bool,
         /// Their serial numbers.
         serials: BTreeSet<Serial>,
     },
@@ -646,6 +673,8 @@ impl Command {
         )]
         match self {
             Self::RaiseFeatureLevel { level } => *level,
+            Self::StepTeam { .. } | Self::SignOut { .. } | Self::MarkAuditLog { .. } => ACCESS,
+            Self::RecordCertificate { access, .. } if !access.is_default() => ACCESS,
             Self::ProtectVolume { .. }
             | Self::StepRepository { .. }
             | Self::PromoteVolumes { .. }
@@ -747,6 +776,9 @@ pub struct Reservation {
     /// The inputs for rescheduling after a node loss.
     #[serde(default)]
     pub if_lost: RescheduleInfo,
+    /// The team that owns it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<TeamName>,
 }
 
 /// A create spec rebuilt from the engine's current view of a container.

@@ -13,7 +13,7 @@ use crate::Command;
 pub const FORMAT: u32 = 1;
 
 /// The highest feature level that this binary supports. The cluster enables it once all managers do.
-pub const FEATURE_LEVEL: u32 = 6;
+pub const FEATURE_LEVEL: u32 = 7;
 
 /// The feature level that adds sharing of engine TLS files between managers.
 pub const TLS_FILES: u32 = 2;
@@ -38,6 +38,8 @@ pub const UPLOADS: u32 = 4;
 pub const AGENTS: u32 = 5;
 /// The feature level that adds backups and standby copies of volumes.
 pub const PROTECTION: u32 = 6;
+/// The feature level that adds roles, teams and the audit log.
+pub const ACCESS: u32 = 7;
 
 /// A command, with the facts that are needed to check and apply it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

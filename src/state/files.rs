@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api_compat::swarm::file_spec::Kind;
-use flotilla_model::{BlobId, FileId, ServiceFile};
+use flotilla_model::{BlobId, FileId, ServiceFile, TeamName};
 use serde::{Deserialize, Serialize};
 
 use crate::refusal::{Change, Refusal};
@@ -64,12 +64,16 @@ impl Cluster {
     }
 }
 
-pub(super) fn add_file(cluster: &mut Cluster, new: NewFile) -> Result<Change, Refusal> {
+pub(super) fn add_file(
+    cluster: &mut Cluster,
+    new: NewFile,
+    team: Option<TeamName>,
+) -> Result<Change, Refusal> {
     with_new_data(cluster, new, |cluster, new| {
         if cluster.removed_files.contains_key(&new.id) {
             return Ok(Change::File(new.id));
         }
-        add_new_file(cluster, new)
+        add_new_file(cluster, new, team)
     })
 }
 
@@ -87,7 +91,11 @@ pub(super) fn with_new_data(
     outcome
 }
 
-pub(super) fn add_new_file(cluster: &mut Cluster, new: NewFile) -> Result<Change, Refusal> {
+pub(super) fn add_new_file(
+    cluster: &mut Cluster,
+    new: NewFile,
+    team: Option<TeamName>,
+) -> Result<Change, Refusal> {
     let id = new.id;
     if cluster.swarm.is_none() {
         return Err(Refusal::NoSwarm);
@@ -113,6 +121,7 @@ pub(super) fn add_new_file(cluster: &mut Cluster, new: NewFile) -> Result<Change
             is_template: new.is_template,
             data: new.data,
             is_retired: false,
+            team,
         },
     );
     Ok(Change::File(id))

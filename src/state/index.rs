@@ -9,7 +9,7 @@ use flotilla_model::generic::Counts;
 use flotilla_model::{
     ContainerId, FileId, Name, NameHolder, Network, NetworkId, Node, NodeId, NodeName, Placement,
     Protocol, Realm, RequestId, Resources, Service, ServiceFile, ServiceId, Slot, Task, TaskId,
-    Volume,
+    TeamName, Volume,
 };
 use imbl::{OrdMap, OrdSet};
 
@@ -31,6 +31,8 @@ pub(super) struct Index {
     network_users: OrdMap<(NetworkId, NodeId), u32>,
     pub(super) groups: OrdSet<(String, NetworkId)>,
     pub(super) totals: OrdMap<NodeId, Totals>,
+    /// The CPU and memory that the placements of each team hold, unless that is nothing.
+    pub(super) team_usage: OrdMap<TeamName, Resources>,
     /// The generic resources that placements hold, by node and kind.
     pub(super) generic: OrdMap<(NodeId, String), u64>,
     pub(super) ports: PortTable,
@@ -167,6 +169,26 @@ impl Index {
             }
         }
         self.ports.add(placement);
+        self.count_for_team(placement, Resources::saturating_add);
+    }
+
+    fn count_for_team(
+        &mut self,
+        placement: &Placement,
+        count: fn(Resources, Resources) -> Resources,
+    ) {
+        let Some(team) = placement
+            .team
+            .as_ref()
+            .filter(|_| placement.holds_resources)
+        else {
+            return;
+        };
+        let before = self.team_usage.remove(team).unwrap_or_default();
+        let after = count(before, placement.claim);
+        if after != Resources::ZERO {
+            self.team_usage.insert(team.clone(), after);
+        }
     }
 
     pub(super) fn remove_placement(&mut self, placement: &Placement) {
@@ -207,6 +229,7 @@ impl Index {
             }
         }
         self.ports.remove(placement);
+        self.count_for_team(placement, Resources::saturating_sub);
     }
 
     pub(super) fn add_service(&mut self, service: &Service) {

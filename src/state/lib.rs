@@ -10,6 +10,7 @@
 
 mod apply;
 mod audit;
+mod audit_marks;
 pub mod cancelled_moves;
 mod certificates;
 pub mod changes;
@@ -44,6 +45,7 @@ mod snapshot;
 pub mod stray_volumes;
 pub mod superseded;
 mod tasks;
+mod teams;
 #[cfg(test)]
 mod tests;
 mod tombstones;
@@ -57,9 +59,9 @@ use flotilla_model::files::{Origin, Upload};
 use flotilla_model::generic::{GenericCapacity, GenericRequests, GenericUsage};
 use flotilla_model::{
     Availability, BackupRepository, BlobId, ClientCertificate, ClusterId, ContainerId, Digest,
-    FileId, Name, NameHolder, Network, NetworkId, Node, NodeId, NodeName, Placement, Policy, Realm,
-    RequestId, Resources, Serial, Service, ServiceFile, ServiceId, SwarmMode, Tag, Task, TaskId,
-    Volume, VolumeMove,
+    FileId, ManagerId, Name, NameHolder, Network, NetworkId, Node, NodeId, NodeName, Placement,
+    Policy, Realm, RequestId, Resources, Serial, Service, ServiceFile, ServiceId, SwarmMode, Tag,
+    Task, TaskId, TeamName, Volume, VolumeMove,
 };
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
@@ -67,13 +69,14 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 pub use audit::{Broken, audit};
+pub use audit_marks::AuditMark;
 pub use certificates::Authority;
 pub use command::{
     Command, ImageRemoval, Keep, Move, MoveReason, NewCreateSpec, NewVolume, Reservation, Settings,
 };
 pub use deferred::DeferredJob;
 pub use envelope::{
-    AGENTS, BadEnvelope, Envelope, FEATURE_LEVEL, FORMAT, MOVES, NEWER_SETTINGS, OVERLAYS,
+    ACCESS, AGENTS, BadEnvelope, Envelope, FEATURE_LEVEL, FORMAT, MOVES, NEWER_SETTINGS, OVERLAYS,
     PROTECTION, SAFE_MOVES, SERVICES, TLS_FILES, UPLOADS,
 };
 pub use files::NewFile;
@@ -90,6 +93,7 @@ pub use restarts::{RestartStep, exclusive_conflict_message};
 pub use services::{DesiredService, ServiceChange};
 pub use stray_volumes::VolumeWatch;
 pub use tasks::TaskStep;
+pub use teams::TeamStep;
 pub use tombstones::{Cause, Tombstone};
 
 use index::Index;
@@ -135,6 +139,10 @@ pub struct Cluster {
     authority: Option<Arc<Authority>>,
     /// The clients' certificates, revoked ones too, until some days after they expire.
     certificates: OrdMap<Serial, Arc<ClientCertificate>>,
+    teams: OrdMap<TeamName, teams::TeamRecord>,
+    /// The dashboard sessions that were ended early, until they would have expired.
+    signed_out: OrdMap<Digest, Timestamp>,
+    audit_marks: OrdMap<ManagerId, AuditMark>,
     /// The current generation of join tokens.
     join_generation: u64,
     /// Set while swarm mode is enabled.

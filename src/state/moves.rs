@@ -60,6 +60,7 @@ impl Reservation {
             replaces: None,
             create_spec_id: Some(create_spec_id),
             if_lost: replaced.if_lost,
+            team: replaced.team.clone(),
         }
     }
 }
@@ -288,7 +289,18 @@ fn reserve_replacement(
         placements::check_capacity(cluster, node, reservation.claim)?;
         placements::check_generic(cluster, node, &reservation.generic)?;
     }
-    placements::hold(cluster, realm, reservation, None, runs);
+    // The quota is not checked, because the replacement holds no more than the original did.
+    let team = replaced.team.clone();
+    placements::hold(
+        cluster,
+        realm,
+        Reservation {
+            team,
+            ..reservation
+        },
+        None,
+        runs,
+    );
     let mut placement = placements::expect_placement(cluster, request)?.clone();
     placement.generation = replaced.generation.saturating_add(1);
     placement.past.clone_from(&replaced.past);

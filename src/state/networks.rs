@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::{
     Name, NameHolder, NameKind, Network, NetworkBinding, NetworkId, NodeId, Overlay, Placement,
-    Realm, RequestId, SubnetLayout,
+    Realm, RequestId, SubnetLayout, TeamName,
 };
 
 use crate::node_numbers::{self, assign_number, next_number};
@@ -30,6 +30,7 @@ pub(super) struct NewNetwork {
     pub(super) group: Option<String>,
     pub(super) node: Option<NodeId>,
     pub(super) overlay: Option<Overlay>,
+    pub(super) team: Option<TeamName>,
 }
 
 impl Cluster {
@@ -115,6 +116,7 @@ pub(super) fn add_network(
         group,
         node,
         overlay,
+        team,
     } = new;
     cluster.put_network(Network {
         id,
@@ -128,6 +130,7 @@ pub(super) fn add_network(
         overlay,
         deleting: false,
         unmanaged_use: BTreeMap::new(),
+        team,
     });
     node_numbers::adopt_numbers(cluster, id, &reported);
     Ok(Change::Network(id))

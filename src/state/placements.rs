@@ -13,7 +13,7 @@ use crate::ports::is_held;
 use crate::refusal::{Change, Refusal};
 use crate::tombstones::{Cause, Tombstone};
 use crate::{
-    Cluster, DeferredJob, deferred, moves, networks, nodes, replaced, stray_volumes, volumes,
+    Cluster, DeferredJob, deferred, moves, networks, nodes, replaced, stray_volumes, teams, volumes,
 };
 
 pub(super) fn reserve(
@@ -28,16 +28,19 @@ pub(super) fn reserve(
         return Ok(Change::Placement(request));
     }
     check_schedulable(cluster, reservation.node)?;
+    teams::check_ownership(cluster, realm, &reservation)?;
     check_reservation(cluster, realm, &reservation)?;
     check_chosen_unique(cluster, request, &reservation.ports)?;
     check_ports_free(cluster, reservation.node, request, reservation.ports.iter())?;
     let Some(predecessor) = predecessor(cluster, &reservation).cloned() else {
+        cluster.check_quota(reservation.team.as_ref(), reservation.claim)?;
         check_capacity(cluster, reservation.node, reservation.claim)?;
         check_generic(cluster, reservation.node, &reservation.generic)?;
         hold(cluster, realm, reservation, None, true);
         return Ok(Change::Placement(request));
     };
     let more = reservation.claim.saturating_sub(predecessor.claim);
+    cluster.check_quota(reservation.team.as_ref(), more)?;
     check_capacity(cluster, reservation.node, more)?;
     let more = reservation.generic.beyond(&predecessor.generic);
     check_generic(cluster, reservation.node, &more)?;
@@ -72,7 +75,8 @@ pub(super) fn check_schedulable(cluster: &Cluster, node: NodeId) -> Result<(), R
 /// Returns the placement that the new one replaces, if it still holds resources on the same node.
 fn predecessor<'a>(cluster: &'a Cluster, reservation: &Reservation) -> Option<&'a Placement> {
     let replaced = cluster.placements.get(&reservation.replaces?)?;
-    (replaced.holds_resources && replaced.node == reservation.node).then_some(replaced)
+    let is_alike = replaced.node == reservation.node && replaced.team == reservation.team;
+    (replaced.holds_resources && is_alike).then_some(replaced)
 }
 
 /// Gives the resources of an ended placement to its successor. Does nothing if the successor was started before, or
@@ -84,6 +88,7 @@ pub(super) fn transfer_to_successor(cluster: &mut Cluster, ended: &Placement) {
     };
     let never_claimed = !next.holds_resources && next.run == 1;
     let fits = check_capacity(cluster, next.node, next.claim).is_ok()
+        && cluster.check_quota(next.team.as_ref(), next.claim).is_ok()
         && check_generic(cluster, next.node, &next.generic).is_ok()
         && check_ports_free(cluster, next.node, next.request, next.ports.iter()).is_ok();
     if never_claimed && fits {
@@ -262,6 +267,7 @@ pub(super) fn set_claim(
                 .memory_bytes
                 .saturating_sub(placement.claim.memory_bytes),
         );
+        cluster.check_quota(placement.team.as_ref(), more)?;
         check_capacity(cluster, placement.node, more)?;
     }
     let changed = Placement {
@@ -321,6 +327,7 @@ pub(super) fn acquire_resources(
         check_ports_free(cluster, placement.node, request, placement.ports.iter())?;
         // A running container uses its resources anyway.
         if !running {
+            cluster.check_quota(placement.team.as_ref(), placement.claim)?;
             check_capacity(cluster, placement.node, placement.claim)?;
             check_generic(cluster, placement.node, &placement.generic)?;
         }
@@ -369,6 +376,7 @@ pub(super) fn hold(
         ports,
         create_spec_id,
         if_lost,
+        team,
         ..
     } = reservation;
     let (mut networks, mut volumes) = (reservation.networks, reservation.volumes);
@@ -380,7 +388,14 @@ pub(super) fn hold(
         networks::bind_network(cluster, *network, node);
     }
     for volume in &volumes {
-        volumes::mount(cluster, realm, volume, node, &reservation.new_volumes);
+        volumes::mount(
+            cluster,
+            realm,
+            team.as_ref(),
+            volume,
+            node,
+            &reservation.new_volumes,
+        );
     }
     let placement = Placement {
         request,
@@ -412,6 +427,7 @@ pub(super) fn hold(
         original: None,
         at: cluster.now,
         version: 1,
+        team,
     };
     if container.is_some() {
         volumes::mark_volumes_created(cluster, &placement);

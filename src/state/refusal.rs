@@ -4,7 +4,7 @@ use api_compat::swarm::file_spec::Kind;
 use flotilla_model::generic::GenericShortfall;
 use flotilla_model::{
     Availability, ClusterId, ContainerId, Digest, FileId, ManagerId, NameKind, NetworkId, NodeId,
-    NodeName, NodeStatus, PublishedPort, RequestId, Serial, ServiceId, Shortfall,
+    NodeName, NodeStatus, PublishedPort, RequestId, Serial, ServiceId, Shortfall, TeamName,
 };
 use flotilla_switch_protocol::Subnet;
 use serde::{Deserialize, Serialize};
@@ -24,6 +24,10 @@ pub enum Change {
     Authority,
     /// The certificates were recorded or revoked.
     Certificates(Vec<Serial>),
+    /// The team is in the requested state.
+    Team,
+    /// The dashboard session has ended.
+    SignedOut,
     /// The cluster has this feature level.
     FeatureLevel(u32),
     /// The tokens for new managers have this generation, or a later one.
@@ -97,6 +101,49 @@ pub enum Refusal {
     AlreadyInitialised {
         /// The ID of the existing cluster.
         cluster: ClusterId,
+    },
+    /// The certificate with which another was requested has been revoked.
+    #[error("your certificate was revoked")]
+    IssuerRevoked,
+    /// The team was removed or never existed.
+    #[error("No such team: {team}")]
+    NoSuchTeam {
+        /// The team in the command.
+        team: TeamName,
+    },
+    /// Another request has created or changed the team.
+    #[error("team {team} has been changed meanwhile: try again")]
+    TeamChanged {
+        /// The team.
+        team: TeamName,
+    },
+    /// The team still owns objects.
+    #[error("team {team} still owns {object}: remove its objects first")]
+    TeamInUse {
+        /// The team.
+        team: TeamName,
+        /// The kind and name of one object.
+        object: String,
+    },
+    /// An object has another owner.
+    #[error("{object} does not belong to team {team}: use another name")]
+    NotOwned {
+        /// The requesting team.
+        team: TeamName,
+        /// The kind and name of the object.
+        object: String,
+    },
+    /// The team has too little of its quota left.
+    #[error(
+        "the {} quota of team {team} is exceeded ({short}): lower the limit, stop a container, or have an admin raise the \
+         quota with `flotilla team update {team}`",
+        short.kind
+    )]
+    OverQuota {
+        /// The team.
+        team: TeamName,
+        /// The missing amount.
+        short: Shortfall,
     },
     /// The node was removed or never existed.
     #[error("there is no node {node}")]

@@ -54,7 +54,7 @@ pub(super) fn rotate_file(
         .try_for_each(|one| files::check_files(cluster, &one.spec.files))?;
     if new.id != from {
         retire_file(cluster, &known);
-        files::add_new_file(cluster, new)?;
+        files::add_new_file(cluster, new, known.team.clone())?;
     }
     for service in updated {
         services::update_service(cluster, service.id, service.version, swap.update(&service))?;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{
     FileId, JoinedNetwork, NodeId, Protocol, Scaling, Sealed, Service, ServiceFile, ServiceId,
-    ServicePort, Slot, SwarmMode, Task, TaskId, Update, UpdateState, VersionedSpec,
+    ServicePort, Slot, SwarmMode, Task, TaskId, TeamName, Update, UpdateState, VersionedSpec,
 };
 use serde::{Deserialize, Serialize};
 
@@ -233,6 +233,7 @@ pub(super) fn add_service(
     cluster: &mut Cluster,
     id: ServiceId,
     name: String,
+    team: Option<TeamName>,
     wanted: DesiredService,
 ) -> Result<Change, Refusal> {
     if cluster.swarm.is_none() {
@@ -264,6 +265,7 @@ pub(super) fn add_service(
             job_planned: None,
             is_in_run: false,
             tasks_created: 0,
+            team,
         },
     );
     Ok(Change::Service(id))

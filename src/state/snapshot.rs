@@ -8,8 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_model::files::{Origin, Upload};
 use flotilla_model::{
-    BackupRepository, BlobId, ClientCertificate, FileId, Network, NetworkId, Node, NodeId,
-    Placement, ServiceId, Tag, Volume, VolumeMove,
+    BackupRepository, BlobId, ClientCertificate, Digest, FileId, ManagerId, Network, NetworkId,
+    Node, NodeId, Placement, ServiceId, Tag, Volume, VolumeMove,
 };
 use imbl::OrdMap;
 use jiff::Timestamp;
@@ -19,10 +19,11 @@ use serde::{Deserialize, Serialize};
 use crate::envelope::FEATURE_LEVEL;
 use crate::index::Index;
 use crate::services::{self, ServiceRecords};
+use crate::teams::TeamRecord;
 use crate::tombstones::Tombstones;
 use crate::{
-    Authority, Cluster, DeferredJob, Initialisation, Replaced, Retired, Tombstone, VolumeWatch,
-    volumes,
+    AuditMark, Authority, Cluster, DeferredJob, Initialisation, Replaced, Retired, Tombstone,
+    VolumeWatch, volumes,
 };
 
 /// The layout of snapshots that this binary writes.
@@ -62,6 +63,12 @@ struct SnapshotRef<'a> {
     tombstones: Vec<&'a Tombstone>,
     authority: Option<&'a Authority>,
     certificates: Vec<&'a ClientCertificate>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    teams: Vec<&'a TeamRecord>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    signed_out: Vec<(&'a Digest, &'a Timestamp)>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    audit_marks: Vec<(&'a ManagerId, &'a AuditMark)>,
     join_generation: u64,
     services: ServiceRecords,
 }
@@ -102,6 +109,12 @@ struct Snapshot {
     authority: Option<Authority>,
     #[serde(default)]
     certificates: Vec<ClientCertificate>,
+    #[serde(default)]
+    teams: Vec<TeamRecord>,
+    #[serde(default)]
+    signed_out: Vec<(Digest, Timestamp)>,
+    #[serde(default)]
+    audit_marks: Vec<(ManagerId, AuditMark)>,
     #[serde(default)]
     join_generation: u64,
     #[serde(default)]
@@ -201,6 +214,13 @@ impl Cluster {
                 .into_iter()
                 .map(|certificate| (certificate.serial, Arc::new(certificate)))
                 .collect(),
+            teams: read
+                .teams
+                .into_iter()
+                .map(|it| (it.team.name.clone(), it))
+                .collect(),
+            signed_out: read.signed_out.into_iter().collect(),
+            audit_marks: read.audit_marks.into_iter().collect(),
             join_generation: read.join_generation,
             swarm: None,
             services: OrdMap::new(),
@@ -256,6 +276,9 @@ pub(super) fn to_snapshot(cluster: &Cluster) -> Bytes {
         tombstones: cluster.tombstones.all().collect(),
         authority: cluster.authority.as_deref(),
         certificates: cluster.certificates.values().map(Arc::as_ref).collect(),
+        teams: cluster.teams.values().collect(),
+        signed_out: cluster.signed_out.iter().collect(),
+        audit_marks: cluster.audit_marks.iter().collect(),
         join_generation: cluster.join_generation,
         services: services::service_records(cluster),
     };

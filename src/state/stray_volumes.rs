@@ -99,7 +99,7 @@ pub(super) fn unwatch_volume(
                     spec,
                     is_created: true,
                 };
-                volumes::mount(cluster, Realm::DEFAULT, &name, node, &[found]);
+                volumes::mount(cluster, Realm::DEFAULT, None, &name, node, &[found]);
             }
             (None | Some(VolumeLocation::Unbound), None)
             | (Some(VolumeLocation::Shared { .. } | VolumeLocation::PerNode { .. }), _) => {}

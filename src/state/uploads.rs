@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_model::files::{DATA_PREFIX, Origin, Totals, Upload};
-use flotilla_model::{BlobId, Digest, Name, NodeId, Realm, Volume};
+use flotilla_model::{BlobId, Digest, Name, NodeId, Realm, TeamName, Volume};
 use serde::{Deserialize, Serialize};
 
 use crate::{Change, Cluster, Refusal};
@@ -68,7 +68,12 @@ pub fn data_volumes(cluster: &Cluster) -> impl Iterator<Item = &Arc<Volume>> {
         .take_while(|volume| volume.spec.name.starts_with(DATA_PREFIX))
 }
 
-pub(super) fn step(cluster: &mut Cluster, id: Digest, step: UploadStep) -> Result<Change, Refusal> {
+pub(super) fn step(
+    cluster: &mut Cluster,
+    id: Digest,
+    team: Option<TeamName>,
+    step: UploadStep,
+) -> Result<Change, Refusal> {
     let before = cluster.uploads.get(&id).map(|upload| Upload::clone(upload));
     let after = match (step, before) {
         (UploadStep::Begin { .. }, Some(upload)) if upload.is_complete => upload,
@@ -84,6 +89,7 @@ pub(super) fn step(cluster: &mut Cluster, id: Digest, step: UploadStep) -> Resul
                 chunks: Vec::new(),
                 nodes: BTreeSet::new(),
                 is_complete: false,
+                team,
             }
         }
         (UploadStep::Append(_, chunk), Some(upload)) if upload.chunks.contains(&chunk) => upload,
@@ -162,7 +168,7 @@ mod tests {
             (UploadStep::Remove, true, Some(4), false),
         ] {
             assert_eq!(
-                step(&mut cluster, id, next.clone()).is_ok(),
+                step(&mut cluster, id, None, next.clone()).is_ok(),
                 is_accepted,
                 "{next:?}"
             );

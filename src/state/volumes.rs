@@ -11,13 +11,13 @@
 //! nodes cannot mount it.
 
 use flotilla_model::{
-    Name, NodeId, Placement, Protection, Realm, RequestId, Volume, VolumeLocation, VolumeOrigin,
-    VolumeSpec,
+    Name, NodeId, Placement, Protection, Realm, RequestId, TeamName, Volume, VolumeLocation,
+    VolumeOrigin, VolumeSpec,
 };
 
 use crate::command::NewVolume;
 use crate::refusal::{Change, Refusal};
-use crate::{Cluster, DeferredJob, SAFE_MOVES, deferred, nodes, volume_moves};
+use crate::{Cluster, DeferredJob, SAFE_MOVES, deferred, nodes, teams, volume_moves};
 
 impl Cluster {
     /// Returns true if a reservation mounts a volume that its node is not yet known to have.
@@ -41,11 +41,15 @@ impl Cluster {
 pub(super) fn add_volume(
     cluster: &mut Cluster,
     realm: Realm,
+    team: Option<TeamName>,
     spec: VolumeSpec,
     on: Option<NodeId>,
     is_created: bool,
 ) -> Result<Change, Refusal> {
     let name = spec.name.clone();
+    if let Some(team) = &team {
+        teams::check_volume(cluster, realm, &name, team)?;
+    }
     if let Some(node) = on {
         nodes::expect_node(cluster, node)?;
         check_mountable(cluster, realm, &name, node)?;
@@ -58,7 +62,7 @@ pub(super) fn add_volume(
         });
     }
     let volume = before.map_or_else(
-        || new_volume(cluster, realm, spec, VolumeOrigin::Requested),
+        || new_volume(cluster, realm, team, spec, VolumeOrigin::Requested),
         |before| Volume {
             origin: VolumeOrigin::Requested,
             ..Volume::clone(before)
@@ -148,6 +152,7 @@ pub(super) fn check_mountable(
 pub(super) fn mount(
     cluster: &mut Cluster,
     realm: Realm,
+    team: Option<&TeamName>,
     name: &str,
     node: NodeId,
     new: &[NewVolume],
@@ -157,7 +162,7 @@ pub(super) fn mount(
     let volume = cluster.volume(realm, name).map_or_else(
         || {
             let spec = known.map_or_else(|| VolumeSpec::plain(name), |known| known.spec.clone());
-            new_volume(cluster, realm, spec, VolumeOrigin::Mounted)
+            new_volume(cluster, realm, team.cloned(), spec, VolumeOrigin::Mounted)
         },
         |volume| Volume::clone(volume),
     );
@@ -249,7 +254,7 @@ pub(super) fn record_mounted_volumes(cluster: &mut Cluster) {
     for placement in placements {
         for name in &placement.volumes {
             if cluster.volume(placement.realm, name).is_none() {
-                mount(cluster, placement.realm, name, placement.node, &[]);
+                mount(cluster, placement.realm, None, name, placement.node, &[]);
                 if placement.container.is_some() {
                     mark_volumes_created(cluster, &placement);
                 }
@@ -290,7 +295,13 @@ fn is_mounted_on(cluster: &Cluster, realm: Realm, name: &str, node: NodeId) -> b
     })
 }
 
-fn new_volume(cluster: &Cluster, realm: Realm, spec: VolumeSpec, origin: VolumeOrigin) -> Volume {
+fn new_volume(
+    cluster: &Cluster,
+    realm: Realm,
+    team: Option<TeamName>,
+    spec: VolumeSpec,
+    origin: VolumeOrigin,
+) -> Volume {
     Volume {
         realm,
         location: VolumeLocation::nowhere(spec.kind()),
@@ -298,6 +309,7 @@ fn new_volume(cluster: &Cluster, realm: Realm, spec: VolumeSpec, origin: VolumeO
         origin,
         created: cluster.now,
         protection: Protection::default(),
+        team,
     }
 }
 

@@ -18,13 +18,14 @@ pub const SWITCH_NAME_PREFIX: &str = "flotilla-switch-";
 pub const SWITCH_IMAGE_PREFIX: &str = "flotilla-switch:";
 
 /// The labels that change how a managed container is routed to, restarted or resolved. An empty value means unset.
-const RESERVED: [&str; 6] = [
+const RESERVED: [&str; 7] = [
     labels::FILES,
     labels::INGRESS,
     labels::NAMES,
     labels::RESTART,
     labels::SERVICE_ID,
     labels::SOCKETS,
+    labels::TEAM,
 ];
 /// The events that a container can have without ever being started.
 const HELPER_EVENTS: [&str; 4] = ["create", "destroy", "archive-path", "extract-to-dir"];

@@ -39,6 +39,9 @@ pub const SOCKETS: &str = "com.flotilla.sockets";
 /// On a container, the binds that the cluster serves, see [`super::client_files`]; hidden from clients. On a volume, the
 /// client's path that it stands for.
 pub const FILES: &str = "com.flotilla.files";
+/// Keeps the [ingress groups](entry_group) of teams apart. It grants nothing: the cluster's state has the owner. Hidden
+/// from clients.
+pub const TEAM: &str = "com.flotilla.team";
 /// The ID of the service that a task belongs to, as swarm mode labels its containers.
 pub const SERVICE_ID: &str = "com.docker.swarm.service.id";
 /// The name of a task, which is also that of its container.
@@ -145,14 +148,18 @@ pub fn entry_group(label: impl Fn(&str) -> Option<String>) -> Option<String> {
     {
         return Some(service_group(&service));
     }
-    if let Some(entry) = label(ENTRY).filter(|entry| !entry.is_empty()) {
-        return Some(format!("entry {entry}"));
-    }
-    Some(format!(
-        "compose {}/{}",
-        label(COMPOSE_PROJECT)?,
-        label(COMPOSE_SERVICE)?
-    ))
+    let group = match label(ENTRY).filter(|entry| !entry.is_empty()) {
+        Some(entry) => format!("entry {entry}"),
+        None => format!(
+            "compose {}/{}",
+            label(COMPOSE_PROJECT)?,
+            label(COMPOSE_SERVICE)?
+        ),
+    };
+    Some(match label(TEAM).filter(|team| !team.is_empty()) {
+        Some(team) => format!("team {team}'s {group}"),
+        None => group,
+    })
 }
 
 /// Returns true if the group is that of a service's tasks.
@@ -185,6 +192,7 @@ pub fn is_hidden(name: &str) -> bool {
         INGRESS,
         SOCKETS,
         FILES,
+        TEAM,
     ];
     hidden.contains(&name)
 }

@@ -184,6 +184,43 @@ pub fn with_image(text: &str, image: &str) -> Result<String, ApiError> {
     })
 }
 
+/// Sets the counter whose change replaces all tasks.
+pub fn with_force_update(text: &str, count: u64) -> Result<String, ApiError> {
+    edited(text, |edit| {
+        for task in objects_at(edit.root(), &["TaskTemplate"]) {
+            put(edit, task, "ForceUpdate", &count.to_string());
+        }
+    })
+}
+
+/// Adds the placement constraints that the spec lacks.
+pub fn with_constraints(text: &str, constraints: &[String]) -> Result<String, ApiError> {
+    let mut all = ServiceSpec::parse(text)?.task.placement.constraints;
+    let missing: Vec<_> = constraints
+        .iter()
+        .filter(|it| !all.contains(it))
+        .cloned()
+        .collect();
+    if missing.is_empty() {
+        return Ok(text.to_owned());
+    }
+    all.extend(missing);
+    let all = serde_json::Value::from(all).to_string();
+    edited(text, |edit| {
+        for task in objects_at(edit.root(), &["TaskTemplate"]) {
+            match task.get_folded("Placement") {
+                Some(placement) => put(edit, placement, "Constraints", &all),
+                None => put(
+                    edit,
+                    task,
+                    "Placement",
+                    &format!(r#"{{"Constraints":{all}}}"#),
+                ),
+            }
+        }
+    })
+}
+
 /// Returns the warning for an image whose digest could not be resolved. Clients print it verbatim.
 pub fn digest_warning(image: &str) -> String {
     format!(

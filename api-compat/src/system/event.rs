@@ -119,9 +119,21 @@ impl<'a> Event<'a> {
     /// Returns the ID of the request that created the event's container, if it came through a cluster. Clients must not
     /// see this label.
     pub fn request(&self) -> Option<Cow<'a, str>> {
+        self.hidden_attribute(labels::ID)
+    }
+
+    /// Returns the team of the event's container. Clients must not see this label.
+    pub fn team(&self) -> Option<Cow<'a, str>> {
+        // The search spares most events a second parse.
+        let text = std::str::from_utf8(self.line).ok()?;
+        (self.kind == "container" && text.contains(labels::TEAM))
+            .then(|| self.hidden_attribute(labels::TEAM))?
+    }
+
+    fn hidden_attribute(&self, name: &str) -> Option<Cow<'a, str>> {
         View::parse(self.line)
             .ok()?
-            .at(&["Actor", "Attributes", labels::ID])?
+            .at(&["Actor", "Attributes", name])?
             .str()
     }
 

@@ -11,7 +11,7 @@ use flotilla_model::files::paths::is_everywhere;
 use flotilla_model::files::{
     Bind, Description, Need, Project, Report, Storage, Wanted, without_client_binds,
 };
-use flotilla_model::{MissingBind, NodeId};
+use flotilla_model::{MissingBind, NodeId, TeamName};
 use flotilla_planner::files::placement::{self, Position};
 use flotilla_planner::files::sources::{Facts, Plan, Survey};
 use flotilla_planner::files::stored;
@@ -65,8 +65,10 @@ impl Containers {
             if !has_paths && position == Position::Fixed {
                 return self.create(input).await;
             }
+            let team = self.team_of(&input.caller)?;
+            let owner = input.caller.team.clone();
             if project.is_some() {
-                self.expect_description(report)?;
+                self.expect_description(report, owner.as_ref())?;
             }
             let unknown = Description::default();
             let client = report
@@ -88,10 +90,11 @@ impl Containers {
                 client,
                 data: &self
                     .core
-                    .view(|view| stored::data_for(view, project.as_ref())),
+                    .view(|view| stored::data_for(view, owner.as_ref(), project.as_ref())),
                 setting: self.core.cluster().policy().missing_bind,
                 cluster: self.core.cluster_id(),
                 is_single_node,
+                team: team.as_deref(),
             };
             for mount in facts.inside_stored_data() {
                 if self.files.lacks_subpath(&mount).await?
@@ -129,7 +132,8 @@ impl Containers {
                 Some((pin, true)) if !stays_together => input.pins.push(pin),
                 Some((pin, _)) => input.preferred = Some(pin),
                 None => {
-                    let paths = placement::project_paths(project, &facts.client.layout);
+                    let paths =
+                        facts.on_nodes(placement::project_paths(project, &facts.client.layout));
                     input.preferred = placement::best_nodes(
                         project,
                         &survey(self.core.fleet.by_name(), &paths).await,
@@ -155,7 +159,7 @@ impl Containers {
             choice => choice.ok().map(|choice| choice.node),
         };
         // Asks all nodes only if the likely one lacks a path.
-        let sources = facts.open_sources();
+        let sources = facts.on_nodes(facts.open_sources());
         let mut found: Survey = survey(self.core.fleet.hosts_of(likely.as_slice()), &sources).await;
         let has_all = facts
             .binds
@@ -164,7 +168,7 @@ impl Containers {
         let mut locks = Vec::new();
         if !has_all {
             if facts.setting == MissingBind::Auto {
-                self.expect_description(report)?;
+                self.expect_description(report, input.caller.team.as_ref())?;
             }
             // Concurrent creates must not create a path on two nodes.
             for source in sources
@@ -173,7 +177,11 @@ impl Containers {
             {
                 locks.push(self.bind_locks.lock(source.clone()).await);
             }
-            found = survey(self.core.fleet.by_name(), &facts.paths_to_survey()).await;
+            found = survey(
+                self.core.fleet.by_name(),
+                &facts.on_nodes(facts.paths_to_survey()),
+            )
+            .await;
         }
         let mut plan = facts.plan(&found).map_err(Error::Rejected)?;
         self.add_versions(&mut plan, facts, report, likely).await?;
@@ -206,9 +214,13 @@ impl Containers {
         Ok(created)
     }
 
-    fn expect_description(&self, report: Option<&Report>) -> Result<(), Error> {
+    fn expect_description(
+        &self,
+        report: Option<&Report>,
+        team: Option<&TeamName>,
+    ) -> Result<(), Error> {
         match report.is_some_and(|report| report.description.is_none()) {
-            true => Err(self.files.challenge(Need::Description)),
+            true => Err(self.files.challenge(team, Need::Description)),
             false => Ok(()),
         }
     }
@@ -222,7 +234,7 @@ impl Containers {
         node: Option<NodeId>,
     ) -> Result<(), Error> {
         let Some(report) = report else { return Ok(()) };
-        let mut upload = Vec::new();
+        let (team, mut upload) = (facts.team.map(|team| &team.name), Vec::new());
         for mount in plan
             .mounts
             .iter_mut()
@@ -233,7 +245,7 @@ impl Containers {
                 .uploads
                 .get(&source)
                 .copied()
-                .filter(|it| self.files.upload(it.id).is_ok());
+                .filter(|it| self.files.upload_for(team, it.id).is_ok());
             match mount.version {
                 Some(_) if mount.storage.is_writable() => {}
                 Some(version) => mount.volume = mount.storage.volume(version.id),
@@ -247,7 +259,7 @@ impl Containers {
                     );
                 }
                 None => upload.push(Wanted {
-                    base: self.core.view(|view| stored::latest(view, &source)),
+                    base: self.core.view(|view| stored::latest(view, team, &source)),
                     source,
                     node,
                     is_secret: mount.storage == Storage::Secret,
@@ -266,7 +278,9 @@ impl Containers {
             .collect();
         match upload.is_empty() && compare.is_empty() {
             true => Ok(()),
-            false => Err(self.files.challenge(Need::Content { upload, compare })),
+            false => Err(self
+                .files
+                .challenge(team, Need::Content { upload, compare })),
         }
     }
 

@@ -19,7 +19,10 @@ use std::time::Duration;
 use api_compat::containers::dns::ContainerDns;
 use flotilla_engine::{EngineReply, Host};
 use flotilla_model::inventory::Details;
-use flotilla_model::{BlobId, Caller, ContainerId, NodeId, NodeName, PortClaim, Realm, RequestId};
+use flotilla_model::{
+    BlobId, Caller, ContainerId, NodeId, NodeName, PortClaim, Realm, RequestId, Team,
+};
+use flotilla_planner::access;
 use flotilla_planner::requests::containers::retry::Step;
 use flotilla_planner::scheduler::{
     Choice, CreateInput, PendingContainer, Scheduler, Unplaceable, has_client_files,
@@ -90,6 +93,9 @@ impl Containers {
     /// Creates a container on the best node. When this returns, the manager's inventory shows the container.
     pub fn create<'a>(&'a self, input: CreateInput<'a>) -> BoxFuture<'a, Result<Created, Error>> {
         Box::pin(async move {
+            if let Some(team) = self.team_of(&input.caller)? {
+                access::binds::check(&team, input.body).map_err(Error::Rejected)?;
+            }
             self.until_a_node_is_synced().await;
             if input.is_repeated {
                 self.until_log_is_applied().await?;
@@ -200,6 +206,15 @@ impl Containers {
         })
     }
 
+    /// Returns the caller's team.
+    pub(super) fn team_of(&self, caller: &Caller) -> Result<Option<Arc<Team>>, Error> {
+        let team = caller
+            .team
+            .as_ref()
+            .map(|team| self.core.cluster().team(team).cloned());
+        team.transpose().map_err(Error::Refused)
+    }
+
     /// Checks that a node fits, without remembering the decision.
     pub(super) fn place(
         &self,
@@ -246,6 +261,12 @@ impl Containers {
                     was_refused = true;
                     if !self.core.flush_observations().await? {
                         return Err(self.core.refuse(name, why));
+                    }
+                }
+                Err(error @ Error::Refused(Refusal::OverQuota { .. })) if !was_refused => {
+                    was_refused = true;
+                    if !self.core.flush_observations().await? {
+                        return Err(error);
                     }
                 }
                 Err(Error::Unplaceable(why)) => return Err(self.core.refuse(name, why)),

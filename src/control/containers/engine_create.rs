@@ -14,7 +14,9 @@ use api_compat::json::view::View as Json;
 use api_compat::networks::overlay::{pin_mac_addresses, static_addresses};
 use bytes::Bytes;
 use flotilla_engine::{EngineCall, EngineReply};
+use flotilla_model::inventory::Image;
 use flotilla_model::{ContainerId, RequestId, SubnetLayout};
+use flotilla_planner::access::check_inherited_labels;
 use flotilla_planner::overlay::protocol::Subnet;
 use flotilla_planner::overlay::switch_resolver_count;
 use flotilla_planner::requests::containers::retry::Failure;
@@ -47,6 +49,7 @@ pub(crate) fn call(
     input: &CreateInput<'_>,
     prepared: &Prepared<'_>,
 ) -> Result<EngineCall, Error> {
+    check_for_team(view, input, prepared)?;
     let with_needs = with_needs(view, input.body, prepared)?;
     let mut body = parsed(with_needs.as_deref().unwrap_or(input.body))?;
     let (request, cluster) = (
@@ -87,6 +90,51 @@ pub(crate) fn call(
     Ok(EngineCall::post(target, Some(Bytes::from(body))).at(input.version))
 }
 
+/// Makes the checks of a team's container that depend on its node.
+fn check_for_team(
+    view: &View<'_>,
+    input: &CreateInput<'_>,
+    prepared: &Prepared<'_>,
+) -> Result<(), Error> {
+    let placement = view.cluster.placement(prepared.request);
+    let Some(team) = placement.and_then(|placement| placement.team.as_ref()) else {
+        return Ok(());
+    };
+    // The team may have removed its network since the request was checked, and the engine may have another of that name.
+    let mut networks = input.wanted.networks.iter();
+    if let Some(network) = networks.find(|it| !prepared.networks.contains_key(it.as_ref())) {
+        let network = network.to_string();
+        return Err(Error::NetworkGone { network });
+    }
+    let team = view.cluster.team(team).map_err(Error::Refused)?;
+    let image = image_on_node(view, input, prepared);
+    image.map_or(Ok(()), |it| {
+        let own: Vec<_> = input
+            .wanted
+            .labels
+            .iter()
+            .map(|(name, _)| &**name)
+            .collect();
+        check_inherited_labels(view, team, &own, it.raw.get()).map_err(Error::Rejected)
+    })
+}
+
+fn image_on_node<'a>(
+    view: &View<'a>,
+    input: &CreateInput<'_>,
+    prepared: &Prepared<'_>,
+) -> Option<&'a Image> {
+    let reference = &*input.wanted.image;
+    let reference = prepared
+        .images
+        .get(reference)
+        .map_or(reference, String::as_str);
+    view.inventory
+        .node(prepared.choice.node)?
+        .images
+        .find(reference)
+}
+
 /// Returns the reserved labels that the container would inherit, for example from an image that was committed from a
 /// task.
 fn inherited_labels(
@@ -95,13 +143,7 @@ fn inherited_labels(
     prepared: &Prepared<'_>,
     body: &mut Body<'_>,
 ) -> Vec<&'static str> {
-    let reference = &*input.wanted.image;
-    let reference = prepared
-        .images
-        .get(reference)
-        .map_or(reference, String::as_str);
-    let node = view.inventory.node(prepared.choice.node);
-    let image = node.and_then(|node| node.images.find(reference));
+    let image = image_on_node(view, input, prepared);
     let image = image.and_then(|image| Json::parse(image.with_cluster_labels()?).ok());
     image.map_or_else(Vec::new, |image| internal_objects::inherited(image, body))
 }

@@ -367,9 +367,8 @@ impl Containers {
         })
     }
 
-    /// Restores the previous resource request after a failed update. Capacity is not checked, since the engine still
-    /// grants it.
-    pub async fn restore_reservation(
+    /// Sets the resource request to what the engine grants after an update, without checking the capacity.
+    pub async fn settle_reservation(
         &self,
         container: &Container,
         claim: Resources,
@@ -386,7 +385,7 @@ impl Containers {
         match self.core.commit_for(request, caller.clone(), before).await {
             Ok(_) | Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => {}
             Err(error) => {
-                tracing::warn!(%error, container = %container.id, "failed to restore a resource request");
+                tracing::warn!(%error, container = %container.id, "failed to set a resource request");
             }
         }
     }

@@ -7,7 +7,7 @@ use api_compat::protocol::error::ApiError;
 use flotilla_engine::{Host, ListKind};
 use flotilla_model::files::{FileMount, MANAGER_MAX_BYTES, Need, Origin, Report, Storage, Totals};
 use flotilla_model::inventory::Container;
-use flotilla_model::{ContainerId, Digest, NodeId, Realm};
+use flotilla_model::{ContainerId, Digest, NodeId, Realm, TeamName};
 use flotilla_planner::files::stored::{self, Item};
 use flotilla_state::{Command, uploads};
 use flotilla_transport::Body;
@@ -27,6 +27,7 @@ impl Files {
         &'a self,
         containers: &'a [Arc<Container>],
         report: &'a Report,
+        team: Option<&'a TeamName>,
     ) -> BoxFuture<'a, Result<BTreeSet<ContainerId>, Error>> {
         Box::pin(async move {
             let cluster = self.core.cluster();
@@ -52,7 +53,7 @@ impl Files {
                 checks.dedup();
                 return match checks.is_empty() {
                     true => Ok(BTreeSet::new()),
-                    false => Err(self.challenge(Need::Changes(checks))),
+                    false => Err(self.challenge(team, Need::Changes(checks))),
                 };
             };
             let mut outdated = BTreeSet::new();

@@ -15,7 +15,7 @@ use std::time::Instant;
 
 use api_compat::containers::create::Body;
 use flotilla_model::files::{Challenge, FileMount, Hasher, Need};
-use flotilla_model::{Digest, Placement};
+use flotilla_model::{Digest, Placement, TeamName};
 use flotilla_planner::files::stored::Item;
 use flotilla_runtime::{KeyGuard, KeyedLock};
 use parking_lot::Mutex;
@@ -55,10 +55,10 @@ impl Files {
     }
 
     /// Returns the error that asks a client for more information.
-    pub(crate) fn challenge(&self, need: Need) -> Error {
+    pub(crate) fn challenge(&self, team: Option<&TeamName>, need: Need) -> Error {
         let limits = self.core.cluster().policy().upload_limits;
         Error::NeedsClientFiles(Box::new(Challenge {
-            salt: self.salt(),
+            salt: self.salt(team),
             limits,
             need,
         }))
@@ -74,9 +74,11 @@ impl Files {
         self.locks.lock(item).await
     }
 
-    /// Derives a value from the cluster key. The fixed nonce is safe because the message is fixed too.
-    fn salt(&self) -> Digest {
-        Hasher::of(self.core.seal.seal(b"upload salt", [0; _], b""))
+    /// Derives a value from the cluster key. The fixed nonce is safe because the message is fixed too. Each team has its
+    /// own value, so no upload has two owners.
+    fn salt(&self, team: Option<&TeamName>) -> Digest {
+        let salt = Hasher::of(self.core.seal.seal(b"upload salt", [0; _], b""));
+        team.map_or(salt, |team| Hasher::of(format!("{salt} {team}")))
     }
 
     async fn mounts_of(&self, placement: &Placement) -> Result<Vec<FileMount>, Error> {

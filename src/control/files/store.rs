@@ -15,7 +15,7 @@ use std::time::Duration;
 use api_compat::protocol::error::ApiError;
 use bytes::Bytes;
 use flotilla_model::files::{Content, Delta, Entry, MANAGER_MAX_BYTES, Manifest, Storage, Upload};
-use flotilla_model::{BlobId, Digest, NodeId, RequestId};
+use flotilla_model::{BlobId, Caller, Digest, NodeId, RequestId, TeamName};
 use flotilla_planner::files::stored::{self, COPIES, Item};
 use flotilla_runtime::clock;
 use flotilla_state::Command;
@@ -115,7 +115,16 @@ impl Files {
     pub fn upload(&self, id: Digest) -> Result<Arc<Upload>, Error> {
         self.touch(&Item::Upload(id));
         let upload = self.core.view(|view| stored::available(view, id));
-        upload.ok_or_else(|| failed(format!("no manager or reachable node has upload {id}")))
+        upload.ok_or_else(|| unavailable(id))
+    }
+
+    /// Like [`Self::upload`], for a client. A member of a team finds only the team's uploads.
+    pub fn upload_for(&self, team: Option<&TeamName>, id: Digest) -> Result<Arc<Upload>, Error> {
+        let is_visible = |upload: &Arc<Upload>| team.is_none() || upload.team.as_ref() == team;
+        self.upload(id)
+            .ok()
+            .filter(is_visible)
+            .ok_or_else(|| unavailable(id))
     }
 
     /// Returns the manifest of an upload.
@@ -124,8 +133,14 @@ impl Files {
     }
 
     /// Stores an upload. The body is a [`Delta`] after its length, followed by the files' data.
-    pub fn receive(&self, id: Digest, body: Body) -> BoxFuture<'_, Result<(), Error>> {
+    pub fn receive(
+        &self,
+        id: Digest,
+        body: Body,
+        caller: Caller,
+    ) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
+            let team = caller.team.as_ref();
             let _receiving = self.receiving.mark(());
             let _lock = self.lock(Item::Upload(id)).await;
             let limits = self.core.cluster().policy().upload_limits;
@@ -135,7 +150,7 @@ impl Files {
             let mut request = Reader::new(body);
             let head = request.json(limits.files.saturating_mul(ENTRY_MAX_BYTES).max(1 << 20));
             let delta: Delta = head.await.map_err(|error| invalid(error.to_string()))?;
-            if self.upload(id).is_ok() {
+            if self.upload_for(team, id).is_ok() {
                 return Source {
                     request: Some(request),
                     ..Source::default()
@@ -144,7 +159,7 @@ impl Files {
                 .await;
             }
             let mut source = match delta.base {
-                Some(base) => self.read(base).await?,
+                Some(base) => self.read(self.upload_for(team, base)?.id).await?,
                 None => Source::default(),
             };
             source.request = Some(request);
@@ -155,7 +170,7 @@ impl Files {
             if let Some(limit) = limits.exceeded_by(totals, manifest.entries().len()) {
                 return Err(invalid(format!("it exceeds {limit}")));
             }
-            if manifest.id(self.salt()) != id {
+            if manifest.id(self.salt(team)) != id {
                 return Err(invalid("its files do not match its ID".to_owned()));
             }
             let is_large = totals.bytes > MANAGER_MAX_BYTES;
@@ -163,15 +178,12 @@ impl Files {
             let (chunks, mut nodes) = match uploads::get(&self.core.cluster(), id) {
                 Some(known) => (known.chunks.len(), known.nodes.clone()),
                 None => {
-                    self.commit(
-                        id,
-                        UploadStep::Begin {
-                            source: delta.source,
-                            totals,
-                        },
-                        None,
-                    )
-                    .await?;
+                    let source_path = delta.source;
+                    let step = UploadStep::Begin {
+                        source: source_path,
+                        totals,
+                    };
+                    self.commit_as(caller.clone(), id, step, None).await?;
                     let data = (!is_large).then_some(&mut source);
                     (
                         self.store_chunks(id, &manifest, data).await?,
@@ -244,14 +256,21 @@ impl Files {
         step: UploadStep,
         blob: Option<Blob>,
     ) -> Result<(), Error> {
+        self.commit_as(self.core.as_caller(), upload, step, blob)
+            .await
+    }
+
+    async fn commit_as(
+        &self,
+        caller: Caller,
+        upload: Digest,
+        step: UploadStep,
+        blob: Option<Blob>,
+    ) -> Result<(), Error> {
         let request = RequestId::from_bytes(clock::random_bytes());
         let proposal = Proposal {
             blobs: Vec::from_iter(blob),
-            ..Proposal::new(
-                request,
-                self.core.as_caller(),
-                Command::StepUpload { upload, step },
-            )
+            ..Proposal::new(request, caller, Command::StepUpload { upload, step })
         };
         self.core.term().log.commit(proposal).await.map(drop)
     }
@@ -368,6 +387,10 @@ impl Files {
             });
         Reader::new(StreamBody::new(chunks).boxed_unsync())
     }
+}
+
+fn unavailable(id: Digest) -> Error {
+    failed(format!("no manager or reachable node has upload {id}"))
 }
 
 /// Binds an encrypted chunk to its place.

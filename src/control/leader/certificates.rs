@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_model::{Caller, ClientName, RequestId, Serial};
+use flotilla_model::{Caller, ClientAccess, ClientName, RequestId, Serial};
 use flotilla_runtime::clock;
 use flotilla_state::Command;
 use flotilla_transport::certificates::{Authority, AuthorityError};
@@ -47,6 +47,7 @@ impl Core {
         request: &str,
         name: ClientName,
         expires: Timestamp,
+        access: ClientAccess,
         caller: Caller,
     ) -> Result<String, Error> {
         let serial = Serial::from_random(clock::random_bytes());
@@ -56,6 +57,7 @@ impl Core {
             serial,
             name,
             expires,
+            access,
         };
         let request = RequestId::from_bytes(clock::random_bytes());
         self.commit_for(request, caller, command).await?;
@@ -66,10 +68,14 @@ impl Core {
     pub async fn revoke_certificates(
         &self,
         serials: BTreeSet<Serial>,
+        with_issued: bool,
         caller: Caller,
     ) -> Result<(), Error> {
         let request = RequestId::from_bytes(clock::random_bytes());
-        let command = Command::RevokeCertificates { serials };
+        let command = Command::RevokeCertificates {
+            serials,
+            with_issued,
+        };
         self.commit_for(request, caller, command).await.map(drop)
     }
 }

@@ -1,5 +1,6 @@
 //! The core that all components share: the replicated log, the current term, and access to engines and peers.
 
+mod access;
 pub(crate) mod attempts;
 mod barriers;
 mod certificates;

@@ -457,6 +457,7 @@ mod tests {
                 overlay: None,
                 deleting: false,
                 unmanaged_use: BTreeMap::new(),
+                team: None,
             };
             lost(&network, error)
         };

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use api_compat::images::reference::ImageRef;
 use flotilla_model::{NodeId, Service, ServiceId};
+use flotilla_planner::access::images::is_used_by_others;
 use flotilla_planner::scheduler::Waiting;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
@@ -96,6 +97,10 @@ impl Services {
         let Some(tag) = &image.tag else {
             return;
         };
+        let is_shared = |team| self.core.view(|view| is_used_by_others(view, team, tag));
+        if waiting.team.as_deref().is_some_and(is_shared) {
+            return;
+        }
         let cluster = term.log.expected();
         let changed = service.job_began.unwrap_or(service.updated_at);
         let need = Need {

@@ -143,6 +143,9 @@ impl Services {
                     {
                         PlacementOutcome::NoCapacity
                     }
+                    Error::Refused(flotilla_state::Refusal::OverQuota { .. }) => {
+                        PlacementOutcome::NoCapacity
+                    }
                     _ => PlacementOutcome::Later,
                 }
             }
@@ -190,6 +193,9 @@ impl Services {
                 scheduler.place_task(view, waiting, image, (request, &caller), random)
             })
         })?;
+        // The commit checks this too, but only this error becomes the reason why the task waits.
+        let fits = cluster.check_quota(reserved.team.as_ref(), reserved.claim);
+        fits.map_err(Error::Refused)?;
         self.volumes.discount_listed(&mut reserved);
         let node = cluster.node(reserved.node).map(AsRef::as_ref);
         let spec = CreateSpec {

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use flotilla_model::Digest;
 use flotilla_model::encryption::{NONCE_BYTES, Seal};
+use flotilla_model::files::Hasher;
 use http::header::COOKIE;
 use http::request::Parts;
 use http::{HeaderMap, Method};
@@ -41,6 +43,16 @@ pub struct Session {
     pub visitor: Visitor,
     /// The end of the session.
     pub expires: Timestamp,
+}
+
+impl Session {
+    /// Returns an ID for signing out. The time of expiry, in nanoseconds, tells a user's sessions apart.
+    pub fn id(&self) -> Digest {
+        Hasher::of(format!(
+            "{} {:?} {}",
+            self.expires, self.visitor.role, self.visitor.name
+        ))
+    }
 }
 
 /// The random values of one link.

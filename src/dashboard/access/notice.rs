@@ -21,6 +21,10 @@ pub enum Notice {
         /// The value of `Set-Cookie`.
         cookie: String,
     },
+    /// The session has ended.
+    SignedOut,
+    /// The session could not be ended, for this reason.
+    NotSignedOut(String),
     /// The link is used, expired or unknown.
     UsedLink(SignIn),
     /// The request has no valid cookie.
@@ -61,14 +65,20 @@ impl Notice {
         match self {
             Self::Button => (S::OK, "Sign in", r#"<form method="post"><p>This link works once.</p><button>Open the dashboard</button></form>"#.into()),
             Self::SignedIn { path, .. } => (S::OK, "Signed in", format!(r#"<a href="{path}">Continue to the dashboard</a>"#)),
+            Self::SignedOut => (S::OK, "Signed out", advice(SignIn::Team)),
+            Self::NotSignedOut(why) => (S::SERVICE_UNAVAILABLE, "You are still signed in", escaped(why)),
             Self::UsedLink(sign_in) => (S::FORBIDDEN, "This link is used, expired, or from another manager", advice(*sign_in)),
             Self::NotSignedIn(sign_in) => (S::FORBIDDEN, "You are not signed in", advice(*sign_in)),
             Self::CrossOrigin => (S::FORBIDDEN, "Cross-site request blocked", "The dashboard accepts requests from its own pages only.".into()),
             Self::MissingIdentity => (S::FORBIDDEN, "The proxy did not identify you", "It must set X-Forwarded-User, and X-Flotilla-Role to look, operate or all.".into()),
             Self::NoPage => (S::NOT_FOUND, "No such page", String::new()),
-            Self::NoManager(why) => (S::BAD_GATEWAY, "The manager does not respond", why.replace('&', "&amp;").replace('<', "&lt;")),
+            Self::NoManager(why) => (S::BAD_GATEWAY, "The manager does not respond", escaped(why)),
         }
     }
+}
+
+fn escaped(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;")
 }
 
 fn advice(sign_in: SignIn) -> String {

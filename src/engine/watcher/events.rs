@@ -100,9 +100,15 @@ impl Watcher {
         };
         let Some(line) = line else { return };
         match line {
-            Ok(line) => self
-                .ring
-                .push(at.saturating_sub(self.clock_ahead_nanos), tag, line.into()),
+            Ok(line) => {
+                let team = event.team();
+                self.ring.push_for(
+                    team.as_deref(),
+                    at.saturating_sub(self.clock_ahead_nanos),
+                    tag,
+                    line.into(),
+                );
+            }
             Err(error) => tracing::warn!(%error, "cannot render an engine event"),
         }
     }

@@ -3,7 +3,29 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::ClientRole;
+
 /// The body of `POST /flotilla/v1/certificates`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "PascalCase", deny_unknown_fields)]
+pub struct ClientCertificateRequest {
+    /// The client's name: up to 64 letters, digits and `._@-`.
+    pub name: String,
+    /// The certificate signing request (PKCS #10), as PEM. Only its key is used.
+    pub request: String,
+    /// The validity in days, from 1 to 3650. Defaults to 365.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub days: Option<u32>,
+    /// The client's role. Defaults to `admin`.
+    #[serde(default, skip_serializing_if = "ClientRole::is_admin")]
+    pub role: ClientRole,
+    /// The team to whose objects the client is limited. A deployer needs one, and an admin has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<String>,
+}
+
+/// A [`ClientCertificateRequest`] for an admin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase", deny_unknown_fields)]
@@ -45,6 +67,12 @@ pub struct Certificate {
     pub id: String,
     /// The client's name.
     pub name: String,
+    /// The client's role.
+    #[serde(default)]
+    pub role: ClientRole,
+    /// The client's team.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<String>,
     /// The requesting caller.
     pub issued_by: String,
     /// The time at which it was signed.

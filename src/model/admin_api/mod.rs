@@ -5,6 +5,7 @@
 //!
 //! **Invariant**: unknown request fields are rejected instead of ignored. Responses may gain fields.
 
+mod audit;
 mod certificates;
 mod decisions;
 mod files;
@@ -20,9 +21,13 @@ mod rebalancing;
 mod role;
 mod rotation;
 mod scaling;
+mod teams;
 mod volumes;
 
-pub use certificates::{Certificate, CertificateRequest, SignedCertificate};
+pub use audit::{AUDIT, AuditEntry, AuditLog, Verdict};
+pub use certificates::{
+    Certificate, CertificateRequest, ClientCertificateRequest, SignedCertificate,
+};
 pub use decisions::{Decision, Standing};
 pub use files::{FILES, StoredKind, StoredPath, UPLOADS};
 pub use links::{LINKS, Link, LinkRequest};
@@ -41,9 +46,10 @@ pub use protection::{
     VOLUME_JOBS, VolumeJob, VolumeStatus,
 };
 pub use rebalancing::{Balance, GroupMove, Rebalance, RebalanceRequest, Usage};
-pub use role::Role;
+pub use role::{ClientRole, Role};
 pub use rotation::{CONFIGS, RotatedBy, RotatedService, Rotation, RotationRequest, SECRETS};
 pub use scaling::ScaleDecision;
+pub use teams::{TEAMS, Team, TeamRequest};
 pub use volumes::{VolumeMove, VolumeMoveRequest, VolumeMoveState};
 
 // Aliases for compatibility with existing clients.

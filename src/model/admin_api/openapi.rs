@@ -41,6 +41,8 @@ fn document() -> Value {
     networks(&mut api);
     rotation(&mut api);
     access(&mut api);
+    teams(&mut api);
+    audit(&mut api);
     managers(&mut api);
 
     let mut schemas = api.requests.take_definitions(true);
@@ -387,6 +389,50 @@ fn rotation(api: &mut Api) {
     }
 }
 
+fn teams(api: &mut Api) {
+    let team = format!("{TEAMS}/{{team}}");
+    api.operation("get", TEAMS, "listTeams", "List teams")
+        .json::<Vec<Team>>(
+            200,
+            "The teams by name. A member of a team gets only its own.",
+        );
+    api.operation("post", TEAMS, "createTeam", "Create a team")
+        .body::<TeamRequest>()
+        .json::<Team>(200, "The new team.")
+        .error(409, "A team or a node has the name.");
+    api.operation(
+        "post",
+        &format!("{team}/update"),
+        "updateTeam",
+        "Update a team",
+    )
+    .path("team", "The team's name.")
+    .body::<TeamRequest>()
+    .json::<Team>(
+        200,
+        "The updated team. Existing containers stay as they are.",
+    );
+    api.operation("delete", &team, "removeTeam", "Remove a team")
+        .path("team", "The team's name.")
+        .no_content("Removed. Its certificates are revoked.")
+        .error(409, "The team owns objects.");
+}
+
+fn audit(api: &mut Api) {
+    api.operation("get", AUDIT, "readAuditLog", "Read the audit log")
+        .query::<String>(
+            "since",
+            "Only entries from this time on, as in `docker events`.",
+        )
+        .query::<String>("until", "Only entries before this time.")
+        .query::<String>("user", "Only the entries of this client.")
+        .query::<u32>(
+            "limit",
+            "The number of newest entries, from 1 to 10,000. Defaults to 1,000.",
+        )
+        .json::<AuditLog>(200, "The entries of all managers.");
+}
+
 fn access(api: &mut Api) {
     api.operation(
         "get",
@@ -404,7 +450,7 @@ fn access(api: &mut Api) {
         "issueCertificate",
         "Issue a client certificate",
     )
-    .body::<CertificateRequest>()
+    .body::<ClientCertificateRequest>()
     .json::<SignedCertificate>(200, "The new certificate.")
     .error(409, "The manager uses an external CA (`--tls`).");
     api.operation(
@@ -417,7 +463,18 @@ fn access(api: &mut Api) {
         "certificate",
         "A certificate's ID, or a client's name for all its valid certificates.",
     )
-    .json::<Vec<Certificate>>(200, "The revoked certificates.");
+    .query::<bool>(
+        "keep-issued",
+        "Keep the certificates that were issued with them.",
+    )
+    .error(
+        409,
+        "The client's own certificate was issued with one of them.",
+    )
+    .json::<Vec<Certificate>>(
+        200,
+        "The revoked certificates, with those that they have issued.",
+    );
     api.operation(
         "post",
         LINKS,

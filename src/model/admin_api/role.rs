@@ -1,6 +1,90 @@
-//! Dashboard roles.
+//! The roles of clients and of dashboard users.
 
+use std::fmt;
+use std::str::FromStr;
+
+use api_compat::extensions::values;
 use serde::{Deserialize, Serialize};
+
+/// The permissions of a client.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum ClientRole {
+    /// Has full access, equivalent to root on every node.
+    #[default]
+    Admin,
+    /// Can view, and scale, restart, roll back and drain.
+    Operator,
+    /// Can list and inspect, and read logs, stats and events, but no environment variables, secrets or files.
+    Viewer,
+    /// Can read what a reverse proxy or a monitoring system needs to find its targets.
+    Discovery,
+    /// Can do everything with its team's objects that gives no access to a host.
+    Deployer,
+}
+
+impl ClientRole {
+    /// All roles.
+    pub const ALL: [Self; 5] = [
+        Self::Admin,
+        Self::Operator,
+        Self::Viewer,
+        Self::Discovery,
+        Self::Deployer,
+    ];
+
+    /// Returns the name that users type.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Admin => "admin",
+            Self::Operator => "operator",
+            Self::Viewer => "viewer",
+            Self::Discovery => "discovery",
+            Self::Deployer => "deployer",
+        }
+    }
+
+    /// Returns true for [`Self::Admin`].
+    pub fn is_admin(&self) -> bool {
+        *self == Self::Admin
+    }
+
+    /// Returns the same role in the dashboard, if it has one.
+    pub const fn in_dashboard(self) -> Option<Role> {
+        match self {
+            Self::Admin => Some(Role::All),
+            Self::Operator => Some(Role::Operate),
+            Self::Viewer => Some(Role::Look),
+            Self::Discovery | Self::Deployer => None,
+        }
+    }
+}
+
+impl FromStr for ClientRole {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let role = values::keyword(text, &Self::ALL.map(|role| (role.name(), role)));
+        role.ok_or("expected admin, operator, viewer, discovery or deployer")
+    }
+}
+
+impl fmt::Display for ClientRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl From<Role> for ClientRole {
+    fn from(role: Role) -> Self {
+        match role {
+            Role::Look => Self::Viewer,
+            Role::Operate => Self::Operator,
+            Role::All => Self::Admin,
+        }
+    }
+}
 
 /// The permissions of a dashboard user. Each role includes the preceding ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -8,10 +92,13 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     /// Can view workloads, scheduling decisions and logs, but not environment variables or files.
+    #[serde(alias = "viewer")]
     Look,
-    /// Can also scale, restart and roll back.
+    /// Can also scale, restart, roll back and drain.
+    #[serde(alias = "operator")]
     Operate,
     /// Has full access, equivalent to root on every node.
+    #[serde(alias = "admin")]
     All,
 }
 

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Bind, Check, Hasher, Project, Version, paths};
-use crate::{ClusterId, Digest};
+use crate::{ClusterId, Digest, TeamName};
 
 /// The prefix of the names of data volumes.
 pub const DATA_PREFIX: &str = "flotilla-data-";
@@ -67,6 +67,9 @@ pub struct Origin {
     pub project: String,
     /// The path relative to the project directory, so that any checkout finds the data. Absolute without a project.
     pub path: String,
+    /// The team that owns it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<TeamName>,
 }
 
 impl Storage {
@@ -106,6 +109,7 @@ impl Origin {
                 || source.to_owned(),
                 |it| paths::relative(source, &it.directory),
             ),
+            team: None,
         }
     }
 
@@ -114,7 +118,7 @@ impl Origin {
         let name = self.path.rsplit('/').next().unwrap_or_default();
         let words = format!("{:.40}-{name:.40}", self.project);
         let words = words.replace(|it: char| !it.is_ascii_alphanumeric(), "-");
-        let hash = Hasher::of(format!("{}\0{}", self.project, self.path));
+        let hash = Hasher::of(self.key());
         format!(
             "{DATA_PREFIX}{}-{:.12}",
             words.trim_matches('-'),
@@ -124,10 +128,15 @@ impl Origin {
 
     /// Returns the name of its volumes as a writable file.
     pub fn file_volume(&self, cluster: ClusterId) -> String {
-        Storage::File.volume(Hasher::of(format!(
-            "{cluster}\0{}\0{}",
-            self.project, self.path
-        )))
+        Storage::File.volume(Hasher::of(format!("{cluster}\0{}", self.key())))
+    }
+
+    /// Returns the text that identifies the data. A team's is JSON, which has no NUL, so no other origin has the same.
+    fn key(&self) -> String {
+        match &self.team {
+            Some(team) => json!([team, self.project, self.path]).to_string(),
+            None => format!("{}\0{}", self.project, self.path),
+        }
     }
 
     /// Returns the labels of its volume.

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::Totals;
-use crate::{BlobId, Digest, NodeId};
+use crate::{BlobId, Digest, NodeId, TeamName};
 
 /// The size up to which the managers store the files of an upload. Nodes store larger ones.
 pub const MANAGER_MAX_BYTES: u64 = 16 << 20;
@@ -28,6 +28,9 @@ pub struct Upload {
     pub nodes: BTreeSet<NodeId>,
     /// False until everything is stored.
     pub is_complete: bool,
+    /// The team that owns it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<TeamName>,
 }
 
 impl Upload {

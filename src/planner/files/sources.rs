@@ -9,9 +9,10 @@ use api_compat::protocol::error::ApiError;
 use api_compat::swarm::task_files::is_within;
 use flotilla_model::files::paths::{self, below};
 use flotilla_model::files::{Bind, Description, FileMount, Origin, Project, SourceKind, Storage};
-use flotilla_model::{ClusterId, MissingBind, NodeId};
+use flotilla_model::{ClusterId, MissingBind, NodeId, Team};
 
 use super::stored::Data;
+use crate::access::binds;
 use crate::scheduler::Pin;
 
 /// What is known about a create before nodes are asked for its paths.
@@ -33,6 +34,8 @@ pub struct Facts<'a> {
     pub cluster: ClusterId,
     /// The cluster has one node.
     pub is_single_node: bool,
+    /// The client's team.
+    pub team: Option<&'a Team>,
 }
 
 /// The nodes that have certain paths.
@@ -97,6 +100,15 @@ impl Facts<'_> {
         related.chain(&sources).cloned().chain(anchors).collect()
     }
 
+    /// Returns those paths that may refer to a node. For a team, nodes seem to lack all that it was not granted.
+    pub fn on_nodes(&self, mut paths: BTreeSet<String>) -> BTreeSet<String> {
+        paths.retain(|path| {
+            self.team
+                .is_none_or(|team| binds::is_granted(team, path, true))
+        });
+        paths
+    }
+
     /// Decides about each bind.
     pub fn plan(&self, survey: &Survey) -> Result<Plan, ApiError> {
         let mut plan = Plan::default();
@@ -128,6 +140,10 @@ impl Facts<'_> {
             }
         }
         self.add_nested_data(&mut plan, survey);
+        if let Some(team) = self.team {
+            binds::check_client_files(team, &plan.mounts)?;
+            binds::check_all(team, plan.created.iter().cloned())?;
+        }
         Ok(plan)
     }
 
@@ -253,7 +269,10 @@ impl Facts<'_> {
         let root = written
             .filter(|_| !self.is_secret(bind))
             .unwrap_or(&bind.source);
-        let origin = Origin::new(root, self.project);
+        let origin = Origin {
+            team: self.team.map(|team| team.name.clone()),
+            ..Origin::new(root, self.project)
+        };
         let (storage, volume) = match self.kind(root) {
             _ if self.is_secret(bind) => (Storage::Secret, String::new()),
             Some(SourceKind::File) if written.is_some() => {

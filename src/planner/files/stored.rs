@@ -6,7 +6,7 @@ use std::sync::Arc;
 use api_compat::extensions::labels;
 use flotilla_model::admin_api::{StoredKind, StoredPath};
 use flotilla_model::files::{Bind, FileMount, Origin, Project, Storage, Upload, paths};
-use flotilla_model::{Availability, Digest, NodeId};
+use flotilla_model::{Availability, Caller, Digest, NodeId, TeamName};
 use flotilla_state::uploads;
 
 use crate::scheduler::Pin;
@@ -84,9 +84,10 @@ pub fn all_data(view: &View<'_>) -> Vec<Data> {
     all.into_values().collect()
 }
 
-/// Returns all data. A project's own comes last, and has its paths in this client's project directory.
-pub fn data_for(view: &View<'_>, project: Option<&Project>) -> Vec<Data> {
+/// Returns the data of a team, or that without one. A project's own comes last, and has its paths in this client's project directory.
+pub fn data_for(view: &View<'_>, team: Option<&TeamName>, project: Option<&Project>) -> Vec<Data> {
     let mut all = all_data(view);
+    all.retain(|data| data.origin.team.as_ref() == team);
     let Some(project) = project else { return all };
     for origin in all
         .iter_mut()
@@ -140,9 +141,10 @@ pub fn available(view: &View<'_>, id: Digest) -> Option<Arc<Upload>> {
 }
 
 /// Returns the latest readable upload of a path.
-pub fn latest(view: &View<'_>, source: &str) -> Option<Digest> {
-    let all = uploads::all(view.cluster)
-        .filter(|it| it.source == source && available(view, it.id).is_some());
+pub fn latest(view: &View<'_>, team: Option<&TeamName>, source: &str) -> Option<Digest> {
+    let all = uploads::all(view.cluster).filter(|it| {
+        it.source == source && it.team.as_ref() == team && available(view, it.id).is_some()
+    });
     Some(all.max_by_key(|upload| upload.at)?.id)
 }
 
@@ -209,17 +211,20 @@ pub fn unused<'a>(
 }
 
 /// Returns the list for the admin API.
-pub fn list(view: &View<'_>) -> Vec<StoredPath> {
-    let data = all_data(view).into_iter().map(|data| StoredPath {
-        name: data.volume,
-        kind: StoredKind::Data,
-        project: data.origin.project,
-        source: data.origin.source,
-        nodes: data.nodes.into_values().collect(),
-        bytes: None,
-    });
+pub fn list(view: &View<'_>, caller: &Caller) -> Vec<StoredPath> {
+    let data = all_data(view).into_iter();
+    let data = data
+        .filter(|data| caller.sees(data.origin.team.as_ref()))
+        .map(|data| StoredPath {
+            name: data.volume,
+            kind: StoredKind::Data,
+            project: data.origin.project,
+            source: data.origin.source,
+            nodes: data.nodes.into_values().collect(),
+            bytes: None,
+        });
     let uploads = uploads::all(view.cluster)
-        .filter(|it| it.is_complete)
+        .filter(|it| it.is_complete && caller.sees(it.team.as_ref()))
         .map(|upload| StoredPath {
             name: upload.id.to_string(),
             kind: StoredKind::Upload,

@@ -85,6 +85,7 @@ impl Case {
             setting: self.setting.unwrap_or(MissingBind::Auto),
             cluster: ClusterId::from_bytes([1; _]),
             is_single_node: self.is_single_node,
+            team: None,
         };
         match (facts.plan(&self.survey), expected.strip_prefix("error: ")) {
             (Err(error), Some(text)) => assert!(error.message.contains(text), "{bind}: {error:?}"),

@@ -564,6 +564,8 @@ fn adoption(view: &View<'_>, container: &Container, request: RequestId) -> Optio
             replaces: None,
             create_spec_id: None,
             if_lost: Default::default(),
+            // A label proves no owner, so only clients without a team see it.
+            team: None,
         },
         container: container.id,
         holds_resources: !has_ended(container),

@@ -155,6 +155,7 @@ impl World {
             replaces: None,
             create_spec_id: Some(BlobId::from_bytes([number; 32])),
             if_lost: Default::default(),
+            team: None,
         }));
     }
 
@@ -801,6 +802,7 @@ fn a_stray_volume_is_removed_until_its_watch_expires() {
         replaces: None,
         create_spec_id: None,
         if_lost: Default::default(),
+        team: None,
     }));
     let list = |world: &mut World, driver: &str, options: serde_json::Value| {
         let body = json!({"Volumes": [{"Name": "data", "Driver": driver, "Options": options}]});

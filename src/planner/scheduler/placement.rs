@@ -81,6 +81,7 @@ impl Choice {
             replaces: view.replaced(input).map(|replaced| replaced.request),
             create_spec_id,
             if_lost: if_lost(view, input),
+            team: input.caller.team.clone(),
         }
     }
 

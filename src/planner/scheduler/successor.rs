@@ -25,7 +25,7 @@ impl View<'_> {
         let prefix = predecessor_in(input.name.as_deref()?)?;
         let mut placements = self.cluster.placements_by_prefix(prefix);
         let replaced = placements.next().cloned();
-        replaced.filter(|_| placements.next().is_none())
+        replaced.filter(|it| placements.next().is_none() && input.caller.sees(it.team.as_ref()))
     }
 }
 

@@ -256,6 +256,7 @@ mod tests {
                     replaces: None,
                     create_spec_id: None,
                     if_lost: Default::default(),
+                    team: None,
                 },
                 container: ContainerId::from_bytes([number; 32]),
                 holds_resources: true,

@@ -79,6 +79,7 @@ pub fn reservation(
         replaces: None,
         create_spec_id: None,
         if_lost: Default::default(),
+        team: None,
     }
 }
 

@@ -5,6 +5,7 @@
 //! **Invariant**: the response to a change reflects the change. A malformed request gets a 400 that describes the
 //! expected input.
 
+mod actions;
 mod backup;
 mod certificates;
 mod endpoint_errors;
@@ -17,6 +18,7 @@ mod render;
 mod requests;
 mod rotation;
 mod routes;
+mod teams;
 mod validity;
 mod volume_moves;
 
@@ -50,6 +52,7 @@ use crate::forward::exchange::read_body;
 use crate::forward::reply::{self, Outcome, Reply, from_manager};
 use crate::server::cross_origin::Transport;
 
+pub(super) use actions::action_of;
 pub(super) use routes::is_admin_path;
 use routes::{Operation, lookup};
 
@@ -145,7 +148,7 @@ async fn perform(
         }
         Operation::Inspect(node) => reply::ok_json(&node_of(proxy, find(proxy, &node)?)?),
         Operation::Add => add(proxy, body).await,
-        Operation::Update(node) => update(proxy, &node, body).await,
+        Operation::Update(node) => update(proxy, &node, body, &caller).await,
         Operation::SetEndpoint(node) => Box::pin(set_endpoint(proxy, &node, body)).await,
         Operation::ConfirmLost(node) => {
             let node = find(proxy, &node)?;
@@ -204,7 +207,16 @@ async fn perform(
         Operation::Sign => {
             certificates::sign(proxy, crate::admin::requests::read_json(body)?, caller).await
         }
-        Operation::Revoke(client) => certificates::revoke(proxy, &client, caller).await,
+        Operation::Revoke(client) => {
+            certificates::revoke(proxy, &client, !query.bool("keep-issued"), caller).await
+        }
+        Operation::Teams => teams::list(proxy, &caller),
+        Operation::CreateTeam => teams::create(proxy, requests::read_json(body)?, caller).await,
+        Operation::UpdateTeam(team) => {
+            teams::update(proxy, &team, requests::read_json(body)?, caller).await
+        }
+        Operation::RemoveTeam(team) => teams::remove(proxy, &team, caller).await,
+        Operation::Audit => Box::pin(crate::audit::read_all(proxy, query)).await,
         Operation::Networks => networks::check_all(proxy).await,
         Operation::Network(network) => networks::check(proxy, &network).await,
         Operation::Backup => Err(ApiError::page_not_found()),
@@ -300,7 +312,7 @@ async fn plan(proxy: &Proxy, query: &Query, body: &Bytes) -> Outcome {
     };
     let (create, count) = (create.to_string(), request.count.unwrap_or(1));
     let mut corrected = Vec::new();
-    let (mut body, _) = parse_body(create.as_bytes(), &mut corrected)?;
+    let (mut body, _) = parse_body(create.as_bytes(), None, &mut corrected)?;
     let create = read_create(proxy, &mut body, ApiVersion::MAX).await?;
     let core = &proxy.manager.core;
     let id = RequestId::from_bytes(clock::random_bytes());
@@ -321,8 +333,9 @@ async fn add(proxy: &Proxy, body: &Bytes) -> Outcome {
     Ok(reply::json(StatusCode::CREATED, body))
 }
 
-async fn update(proxy: &Proxy, node: &str, body: &Bytes) -> Outcome {
+async fn update(proxy: &Proxy, node: &str, body: &Bytes, caller: &Caller) -> Outcome {
     let change = crate::admin::requests::change(body)?;
+    flotilla_planner::access::operator::check_node_change(caller, &change)?;
     let node = find(proxy, node)?;
     let updated = proxy.manager.nodes.update_node(node, change).await;
     updated.map_err(from_manager)?;

@@ -21,6 +21,7 @@ pub(super) async fn rotate(
     caller: &Caller,
 ) -> Outcome {
     let known = proxy.manager.cluster().file_named(kind, name).cloned();
+    let known = known.filter(|it| caller.sees(it.team.as_ref()));
     let known = known.ok_or_else(|| ApiError::not_found(format!("{kind} {name} not found")))?;
     let signal = request.signal.as_deref().map(read_signal).transpose()?;
     let spec = serde_json::json!({"Name": name, "Data": request.data});

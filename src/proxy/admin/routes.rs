@@ -43,6 +43,11 @@ pub(super) enum Operation {
     RemoveManager(String),
     Networks,
     Network(String),
+    Teams,
+    CreateTeam,
+    UpdateTeam(String),
+    RemoveTeam(String),
+    Audit,
 }
 
 /// The requests about backups and standby copies. The text is a volume, or a job's ID.
@@ -77,6 +82,18 @@ pub(super) fn lookup(method: &Method, path: &str) -> Option<Operation> {
         return match method.as_str() {
             "GET" => Some(Operation::PlanRebalance),
             "POST" => Some(Operation::Rebalance),
+            _ => None,
+        };
+    }
+    if path == admin_api::AUDIT {
+        return (method == Method::GET).then_some(Operation::Audit);
+    }
+    if let Some(rest) = path.strip_prefix(admin_api::TEAMS) {
+        return match (method.as_str(), &*rest.split('/').collect::<Vec<_>>()) {
+            ("GET", [""]) => Some(Operation::Teams),
+            ("POST", [""]) => Some(Operation::CreateTeam),
+            ("POST", ["", team, "update"]) => name(team).map(Operation::UpdateTeam),
+            ("DELETE", ["", team]) => name(team).map(Operation::RemoveTeam),
             _ => None,
         };
     }

@@ -25,18 +25,43 @@ pub(super) fn expiry(now: Timestamp, days: Option<u32>) -> Result<Timestamp, Api
     })
 }
 
-/// Returns the certificates that can still be revoked and belong to `client`, a name or a serial number.
-pub(super) fn revocable<'a>(
-    all: impl Iterator<Item = &'a Arc<ClientCertificate>>,
+/// Returns the certificates that can still be revoked and belong to `client`, a name or a serial number, or were issued
+/// with one of its certificates, however indirectly.
+pub(super) fn revocable(
+    all: &[&Arc<ClientCertificate>],
     client: &str,
+    with_issued: bool,
     now: Timestamp,
 ) -> BTreeSet<Serial> {
-    let is_valid = |it: &&Arc<ClientCertificate>| it.revoked.is_none() && it.expires > now;
-    let is_match = |it: &&Arc<ClientCertificate>| {
+    let is_match = |it: &&&Arc<ClientCertificate>| {
         it.name.as_str() == client || it.serial.to_string() == client
     };
-    let revocable = all.filter(is_valid).filter(is_match);
-    revocable.map(|it| it.serial).collect()
+    let mut pending: Vec<_> = all.iter().filter(is_match).collect();
+    let (mut seen, mut valid) = (BTreeSet::new(), BTreeSet::new());
+    while let Some(one) = pending.pop() {
+        if seen.insert(one.serial) {
+            pending.extend(
+                all.iter()
+                    .filter(|it| with_issued && is_issued_with(it, one)),
+            );
+            valid.extend((one.revoked.is_none() && one.expires > now).then_some(one.serial));
+        }
+    }
+    valid
+}
+
+fn is_issued_with(certificate: &ClientCertificate, issuer: &ClientCertificate) -> bool {
+    // Older versions recorded only the issuer's name.
+    let by_name = || {
+        let end = issuer.revoked.unwrap_or(issuer.expires);
+        issuer.access.role.is_admin()
+            && certificate.issued_by == issuer.name.as_str()
+            && (issuer.issued..=end).contains(&certificate.issued)
+    };
+    certificate
+        .access
+        .issuer
+        .map_or_else(by_name, |serial| serial == issuer.serial)
 }
 
 /// Converts a certificate to its API representation.
@@ -44,6 +69,8 @@ pub(super) fn render(certificate: &ClientCertificate) -> Certificate {
     Certificate {
         id: certificate.serial.to_string(),
         name: certificate.name.to_string(),
+        role: certificate.access.role,
+        team: certificate.access.team.as_ref().map(ToString::to_string),
         issued_by: certificate.issued_by.clone(),
         issued: certificate.issued,
         expires: certificate.expires,
@@ -69,6 +96,7 @@ mod tests {
                 issued: second(0),
                 expires: second(expires),
                 revoked: is_revoked.then(|| second(1)),
+                access: Default::default(),
             })
         };
         let all = [
@@ -79,7 +107,7 @@ mod tests {
             one(5, "bob", 100, false),
         ];
         let check = |client: &str, expected: &[u8]| {
-            let found = revocable(all.iter(), client, second(10));
+            let found = revocable(&Vec::from_iter(&all), client, true, second(10));
             let found: Vec<_> = found.iter().map(|serial| serial.as_bytes()[0]).collect();
             assert_eq!(found, expected, "{client}");
         };

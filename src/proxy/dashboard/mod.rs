@@ -39,6 +39,7 @@ use http::{HeaderValue, Method, Request, StatusCode};
 use crate::Proxy;
 use crate::forward::exchange::{Peer, read_body};
 use crate::forward::reply::{self, Outcome, Reply};
+use crate::server::cross_origin::Transport;
 use visitor::Visitor;
 
 /// Maximum form size, in bytes.
@@ -140,7 +141,10 @@ async fn post(visitor: &Visitor, name: &str, form: Query) -> Outcome {
 }
 
 fn document(visitor: &Visitor, status: StatusCode, page: &Page, live: &str) -> Reply {
-    let html = page.html(&visitor.proxy.settings.cluster_name, visitor.role, live);
+    let settings = &visitor.proxy.settings;
+    let has_session = visitor.peer.transport == Transport::Browser
+        && settings.team.as_ref().is_some_and(|it| it.has_sessions());
+    let html = page.html_for_session(&settings.cluster_name, visitor.role, live, has_session);
     content(status, "text/html; charset=utf-8", html)
 }
 

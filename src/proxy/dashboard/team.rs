@@ -12,9 +12,10 @@ use api_compat::protocol::error::ApiError;
 use flotilla_dashboard::access::{
     Gate, LINK_VALIDITY, LinkSecrets, Notice, Session, SignIn, Visitor, behind_proxy,
 };
-use flotilla_model::admin_api::{Link, LinkRequest};
+use flotilla_model::Caller;
+use flotilla_model::admin_api::{DASHBOARD, Link, LinkRequest};
 use flotilla_model::encryption::Seal;
-use flotilla_model::{Caller, Realm};
+use flotilla_planner::access::roles::Permission;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
 use flotilla_transport::certificates::BrowserServer;
@@ -34,11 +35,15 @@ use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
 use crate::Proxy;
+use crate::access::Action;
+use crate::audit::Pending;
 use crate::forward::exchange::{Peer, read_body};
 use crate::forward::reply::{self, Outcome, Reply};
 use crate::server::cross_origin::Transport;
 use crate::server::listener::ACCEPT_RETRY_DELAY;
 
+/// The page that ends a session.
+const SIGN_OUT: &str = "sign-out";
 /// Session lifetime, measured from the creation of the link.
 const SESSION: SignedDuration = SignedDuration::from_hours(12);
 /// Timeout for the handshake and for each request's headers.
@@ -136,10 +141,21 @@ impl Team {
         if !is_valid(proxy, &session) {
             return Err(Notice::NotSignedIn(SignIn::Team));
         }
+        let peer = peer(proxy, &session.visitor);
+        if self.has_sessions()
+            && parts.method == http::Method::POST
+            && parts.uri.path().strip_prefix(DASHBOARD) == Some(SIGN_OUT)
+        {
+            return Err(sign_out(proxy, &session, peer.caller).await);
+        }
         let request = Request::from_parts(parts, body.map_err(Into::into).boxed_unsync());
-        let reply =
-            super::respond(proxy, request, peer(&session.visitor), session.visitor.role).await;
+        let reply = super::respond(proxy, request, peer, session.visitor.role).await;
         Ok(reply.map(|body| while_valid(body, Arc::clone(proxy), session)))
+    }
+
+    /// Returns true if people sign in here, and not at a proxy.
+    pub(super) const fn has_sessions(&self) -> bool {
+        matches!(self.admission, Admission::Links { .. })
     }
 
     fn admit(&self, parts: &mut Parts) -> Result<Session, Notice> {
@@ -155,12 +171,18 @@ pub(crate) async fn link(proxy: &Proxy, mut body: Body, peer: Peer) -> Outcome {
     let body = read_body(&mut body, proxy.settings.max_body).await?;
     let request: LinkRequest = serde_json::from_slice(&body)
         .map_err(|error| ApiError::bad_parameter(error.to_string()))?;
+    if peer.caller.role.in_dashboard() < Some(request.role) {
+        let role = peer.caller.role;
+        return Err(ApiError::forbidden(format!(
+            "a link cannot grant more than your own role: add --role {role}"
+        )));
+    }
     let (gate, address) = gate(proxy)?;
     tracing::info!(by = %peer.caller, role = ?request.role, "dashboard link created");
     let visitor = Visitor {
         name: format!("{} (by link)", peer.caller),
         role: request.role,
-        certificate: peer.certificate,
+        certificate: peer.caller.certificate,
     };
     let entropy = LinkSecrets {
         token: clock::random_bytes(),
@@ -194,17 +216,44 @@ fn session(visitor: Visitor, now: Timestamp) -> Session {
     }
 }
 
-fn peer(visitor: &Visitor) -> Peer {
-    let caller = Caller {
-        identity: visitor.name.clone(),
-        realm: Realm::DEFAULT,
+async fn sign_out(proxy: &Proxy, session: &Session, caller: Caller) -> Notice {
+    let record = Pending::start(
+        proxy,
+        &caller,
+        &Action::change("dashboard.sign_out", Permission::ViewCluster, ""),
+    );
+    let ended = proxy
+        .manager
+        .core
+        .sign_out(session.id(), session.expires, caller);
+    let ended = ended.await.map_err(reply::from_manager);
+    record.finish_with(ended.as_ref().copied());
+    ended.map_or_else(
+        |error| Notice::NotSignedOut(error.message),
+        |()| Notice::SignedOut,
+    )
+}
+
+fn peer(proxy: &Proxy, visitor: &Visitor) -> Peer {
+    let mut caller = Caller {
+        certificate: visitor.certificate,
+        ..Caller::admin(visitor.name.clone())
     };
+    // An older leader would store the hidden values of an operator's spec. The dashboard checks the role itself too.
+    if proxy.manager.cluster().feature_level() >= flotilla_state::ACCESS {
+        caller.role = visitor.role.into();
+    }
     Peer::new(caller, visitor.name.clone(), Transport::Browser)
 }
 
 fn is_valid(proxy: &Proxy, session: &Session) -> bool {
-    let is_admitted = |serial| proxy.manager.cluster().admits(serial);
-    clock::now() < session.expires && session.visitor.certificate.is_none_or(is_admitted)
+    let cluster = proxy.manager.cluster();
+    clock::now() < session.expires
+        && session
+            .visitor
+            .certificate
+            .is_none_or(|serial| cluster.admits(serial))
+        && !cluster.is_signed_out(session.id())
 }
 
 fn while_valid(body: Body, proxy: Arc<Proxy>, session: Session) -> Body {

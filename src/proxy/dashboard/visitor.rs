@@ -36,9 +36,12 @@ impl Visitor {
                 self.role.name()
             )
         };
-        (self.role >= role)
-            .then_some(())
-            .ok_or_else(|| ApiError::forbidden(refusal()))
+        if self.role >= role {
+            return Ok(());
+        }
+        let error = ApiError::forbidden(refusal());
+        crate::audit::record_refusal(&self.proxy, &self.peer.caller, "dashboard.open", &error);
+        Err(error)
     }
 
     pub(super) async fn get<T: DeserializeOwned>(&self, target: &str) -> Result<T, ApiError> {

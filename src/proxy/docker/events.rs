@@ -29,6 +29,7 @@ use raft_store::watch;
 use tokio::time::Instant;
 
 use crate::Proxy;
+use crate::access::Audience;
 use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome};
 
@@ -41,6 +42,7 @@ const MAX_DURATION: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 struct Selection {
     filters: Filters,
     version: ApiVersion,
+    audience: Option<Audience>,
 }
 
 /// One client's stream.
@@ -82,6 +84,7 @@ pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let selection = Selection {
         filters,
         version: exchange.version,
+        audience: Audience::of(&proxy.manager, &exchange.peer.caller),
     };
     let ring = Arc::clone(&proxy.fleet.ring);
     let (next, changes) = ring.follow();
@@ -175,7 +178,10 @@ async fn ends(until: Option<Instant>) {
 }
 
 impl Selection {
-    fn lines(&self, batch: &[Arc<LoggedEvent>]) -> Bytes {
+    fn lines(&mut self, batch: &[Arc<LoggedEvent>]) -> Bytes {
+        if let Some(audience) = self.audience.as_mut().filter(|_| !batch.is_empty()) {
+            audience.refresh();
+        }
         let mut lines = BytesMut::new();
         for entry in batch {
             if self.wants(entry) {
@@ -186,11 +192,19 @@ impl Selection {
     }
 
     fn wants(&self, entry: &LoggedEvent) -> bool {
-        if self.filters.is_empty() && self.version >= ApiVersion::new(1, 46) {
+        if self.audience.is_none()
+            && self.filters.is_empty()
+            && self.version >= ApiVersion::new(1, 46)
+        {
             return true;
         }
         Event::parse(&entry.line).is_ok_and(|event| {
-            event.is_known_to(self.version) && event.is_wanted(&self.filters, &entry.origin())
+            event.is_known_to(self.version)
+                && event.is_wanted(&self.filters, &entry.origin())
+                && self
+                    .audience
+                    .as_ref()
+                    .is_none_or(|it| it.receives(entry, &event))
         })
     }
 }

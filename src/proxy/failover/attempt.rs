@@ -38,18 +38,12 @@ impl Attempt {
         }
     }
 
-    /// Reads the attempt and the caller from a forwarding manager's headers. Other clients get the ID `new`.
-    pub(crate) fn of(headers: &HeaderMap, peer: &mut Peer, new: RequestId) -> Self {
+    /// Reads the attempt from a forwarding manager's headers. Other clients get the ID `new`.
+    pub(crate) fn of(headers: &HeaderMap, peer: &Peer, new: RequestId) -> Self {
         if !peer.is_manager() {
             return Self::first(new);
         }
         let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-        if let Some(caller) = headers
-            .get(CALLER)
-            .and_then(|caller| serde_json::from_slice(caller.as_bytes()).ok())
-        {
-            peer.caller = caller;
-        }
         Self {
             request: text(REQUEST).and_then(|id| id.parse().ok()).unwrap_or(new),
             is_repeated: headers.contains_key(REPEATED),
@@ -73,18 +67,35 @@ impl Attempt {
 
     /// Adds the headers that identify the request and its caller to the leader.
     pub(crate) fn put(self, headers: &mut HeaderMap, caller: &Caller) {
-        let caller = serde_json::to_string(caller).unwrap_or_default();
-        let text = [(CALLER, caller), (REQUEST, self.request.to_string())];
-        for (name, value) in text {
-            if let Ok(value) = HeaderValue::from_str(&value) {
-                headers.insert(name, value);
-            }
+        put_caller(headers, caller);
+        if let Ok(request) = HeaderValue::try_from(self.request.to_string()) {
+            headers.insert(REQUEST, request);
         }
         headers.remove(REPEATED);
         if self.is_repeated {
             headers.insert(REPEATED, HeaderValue::from_static("1"));
         }
     }
+}
+
+/// Names the caller in a request for another manager. Without that, the request would have a manager's rights.
+pub(crate) fn put_caller(headers: &mut HeaderMap, caller: &Caller) {
+    // JSON leaves one character unescaped that a header cannot have.
+    let caller = serde_json::to_string(caller)
+        .unwrap_or_default()
+        .replace('\u{7f}', "\\u007f");
+    let caller = HeaderValue::from_bytes(caller.as_bytes());
+    headers.insert(CALLER, caller.unwrap_or(HeaderValue::from_static("")));
+}
+
+/// Makes a manager's request that of the caller that it names.
+pub(crate) fn take_caller(headers: &HeaderMap, peer: &mut Peer) -> Result<(), ApiError> {
+    if let Some(caller) = headers.get(CALLER).filter(|_| peer.is_manager()) {
+        let unreadable =
+            |error| ApiError::internal(format!("the forwarded caller cannot be read: {error}"));
+        peer.caller = serde_json::from_slice(caller.as_bytes()).map_err(unreadable)?;
+    }
+    Ok(())
 }
 
 /// Returns true if the responding manager is no longer the leader.
@@ -136,7 +147,10 @@ mod tests {
     fn attempt_round_trips_through_headers() {
         let request = |number| RequestId::from_bytes([number; 16]);
         let manager = || Peer::manager(ManagerId::from_bytes([1; 16]));
-        let caller = Caller::local();
+        let caller = Caller {
+            role: flotilla_model::ClientRole::Viewer,
+            ..Caller::admin("zoë\u{7f}".to_owned())
+        };
         let mut headers = HeaderMap::new();
         for is_repeated in [true, false] {
             let attempt = Attempt {
@@ -145,13 +159,20 @@ mod tests {
             };
             attempt.put(&mut headers, &caller);
             let mut peer = manager();
-            assert_eq!(Attempt::of(&headers, &mut peer, request(6)), attempt);
+            assert_eq!(Attempt::of(&headers, &peer, request(6)), attempt);
+            take_caller(&headers, &mut peer).unwrap();
             assert_eq!(peer.caller, caller);
         }
         // These headers are ignored from ordinary clients.
         let mut client = Peer::new(manager().caller, String::new(), Transport::Unix);
-        let attempt = Attempt::of(&headers, &mut client, request(6));
+        let attempt = Attempt::of(&headers, &client, request(6));
         assert_eq!(attempt, Attempt::first(request(6)));
+        take_caller(&headers, &mut client).unwrap();
         assert_ne!(client.caller, caller);
+        headers.insert(
+            CALLER,
+            HeaderValue::from_static(r#"{"identity":"a","realm":0,"role":"new"}"#),
+        );
+        assert!(take_caller(&headers, &mut manager()).is_err());
     }
 }

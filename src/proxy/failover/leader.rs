@@ -41,8 +41,8 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a lookup on the leader, or for catching up with it.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Paths that are never forwarded: the manager list, which is the local view, and backups, which are large.
-const LOCAL_PATHS: [&str; 2] = [admin_api::MANAGERS, admin_api::BACKUP];
+/// Paths that are never forwarded: the manager list, which is the local view, and backups and audit logs, which are large.
+const LOCAL_PATHS: [&str; 3] = [admin_api::MANAGERS, admin_api::BACKUP, admin_api::AUDIT];
 
 /// Why this manager's state or inventory may be outdated.
 #[derive(Debug, thiserror::Error)]
@@ -55,8 +55,8 @@ pub(crate) enum Outdated {
     Manager(#[from] flotilla_control::Error),
 }
 
-/// Reads a request's attempt and caller from its headers.
-pub(crate) fn attempt(headers: &HeaderMap, peer: &mut Peer) -> Attempt {
+/// Reads a request's attempt from its headers.
+pub(crate) fn attempt(headers: &HeaderMap, peer: &Peer) -> Attempt {
     Attempt::of(headers, peer, new_request())
 }
 

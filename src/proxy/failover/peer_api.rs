@@ -13,9 +13,10 @@ use flotilla_ingress::TAKEN_PORTS_PATH;
 use flotilla_transport::Body;
 use http::{HeaderValue, Request, StatusCode};
 
-use crate::Proxy;
+use crate::failover::attempt::take_caller;
 use crate::forward::exchange::{Peer, read_body};
 use crate::forward::reply::{self, Outcome, Reply, from_manager};
+use crate::{Proxy, audit};
 
 /// Path prefix for resolving a container name on another manager.
 pub(crate) const CONTAINERS_PATH: &str = "/flotilla/v1/managers/containers/";
@@ -37,7 +38,7 @@ async fn release(proxy: &Proxy, body: &mut Body) -> Outcome {
 pub(crate) async fn respond_to_manager(
     proxy: &Arc<Proxy>,
     mut request: Request<Body>,
-    peer: Peer,
+    mut peer: Peer,
 ) -> Reply {
     let outcome = match request.uri().path() {
         COMMANDS_PATH => commit(proxy, request.body_mut()).await,
@@ -49,7 +50,11 @@ pub(crate) async fn respond_to_manager(
         path if path.starts_with(REACHED_PATH) => Ok(is_reachable(proxy, path)),
         path if path.starts_with(CONNECTIONS_PATH) => has_connections(proxy, path),
         path if path.starts_with(CONTAINERS_PATH) => find_container(proxy, path).await,
-        _ => Ok(proxy.respond_to_client(request, peer).await),
+        audit::PEER_PATH => Box::pin(audit::read_for_peer(proxy, request.body_mut())).await,
+        _ => match take_caller(request.headers(), &mut peer) {
+            Ok(()) => Ok(proxy.respond_to_client(request, peer).await),
+            Err(error) => Err(error),
+        },
     };
     let mut reply = outcome.unwrap_or_else(|error| reply::error(&error));
     let applied = HeaderValue::from(proxy.manager.core.applied());

@@ -9,6 +9,7 @@ use flotilla_model::admin_api::{FILES, UPLOADS};
 use flotilla_model::files::Storage;
 use flotilla_model::files::paths::below;
 use flotilla_model::{Caller, Digest, ManagerId};
+use flotilla_planner::access::roles::Permission;
 use flotilla_planner::files::stored;
 use flotilla_transport::Body;
 use http::header::CONTENT_TYPE;
@@ -16,6 +17,8 @@ use http::{HeaderValue, Method, Request, StatusCode};
 use http_body_util::BodyExt as _;
 
 use crate::Proxy;
+use crate::access::Action;
+use crate::failover::attempt::put_caller;
 use crate::failover::leader_wait::LeaderWait;
 use crate::forward::exchange::Peer;
 use crate::forward::reply::{self, Outcome, from_manager};
@@ -25,6 +28,22 @@ pub(crate) fn matches(path: &str) -> bool {
     below(path, FILES).or(below(path, UPLOADS)).is_some()
 }
 
+/// Describes a request of these routes.
+pub(crate) fn action_of(method: &Method, path: &str) -> Option<Action<'static>> {
+    let parts: Vec<_> = path.split('/').skip(3).collect();
+    let change = |name, object: &str| Action::change(name, Permission::Deploy, object.to_owned());
+    Some(match (method.as_str(), parts.as_slice()) {
+        ("GET", ["files"]) => Action::read("files.list", Permission::Deploy, ""),
+        ("GET", ["files", name, "archive"]) => change("files.download", name),
+        ("DELETE", ["files", name]) => change("files.remove", name),
+        ("GET", ["uploads", _] | ["uploads", _, "manifest"]) => {
+            Action::read("upload.inspect", Permission::Deploy, "")
+        }
+        ("PUT", ["uploads", upload]) => change("upload.create", upload),
+        _ => return None,
+    })
+}
+
 /// Handles a request, on the leader.
 pub(crate) async fn respond(proxy: &Proxy, request: Request<Body>, peer: &Peer) -> Outcome {
     let path = request.uri().path().to_owned();
@@ -32,7 +51,9 @@ pub(crate) async fn respond(proxy: &Proxy, request: Request<Body>, peer: &Peer) 
     while !peer.is_manager() && !proxy.manager.core.is_alone() {
         match proxy.manager.leader() {
             Leader::Me => break,
-            Leader::Other(leader) => return forward(proxy, leader, &path, request).await,
+            Leader::Other(leader) => {
+                return forward(proxy, leader, &path, request, &peer.caller).await;
+            }
             Leader::Nobody => wait.wait(Leader::Nobody).await?,
         }
     }
@@ -43,8 +64,16 @@ pub(crate) async fn respond(proxy: &Proxy, request: Request<Body>, peer: &Peer) 
             .map_err(|error| ApiError::bad_parameter(error.to_string()))
     };
     let missing = |error: flotilla_control::Error| ApiError::not_found(error.to_string());
+    let (caller, team) = (&peer.caller, peer.caller.team.as_ref());
+    let visible = || proxy.manager.view(|view| stored::list(view, caller));
+    if let (["files", name, ..], Some(_)) = (parts.as_slice(), team)
+        && visible().iter().all(|it| it.name != *name)
+    {
+        return Err(ApiError::not_found(format!("No such data: {name}")));
+    }
+    let own = |upload| Ok::<_, ApiError>(files.upload_for(team, id(upload)?).map_err(missing)?.id);
     match (method, parts.as_slice()) {
-        (Method::GET, ["files"]) => return reply::ok_json(&proxy.manager.view(stored::list)),
+        (Method::GET, ["files"]) => return reply::ok_json(&visible()),
         (Method::GET, ["files", name, "archive"]) => {
             let mut reply = reply::status(StatusCode::OK);
             reply
@@ -54,12 +83,12 @@ pub(crate) async fn respond(proxy: &Proxy, request: Request<Body>, peer: &Peer) 
             return Ok(reply);
         }
         (Method::DELETE, ["files", name]) => remove(proxy, name, &peer.caller).await?,
-        (Method::GET, ["uploads", upload]) => drop(files.upload(id(upload)?).map_err(missing)?),
+        (Method::GET, ["uploads", upload]) => drop(own(upload)?),
         (Method::GET, ["uploads", upload, "manifest"]) => {
-            return reply::ok_json(&files.manifest(id(upload)?).await.map_err(missing)?);
+            return reply::ok_json(&files.manifest(own(upload)?).await.map_err(missing)?);
         }
         (Method::PUT, ["uploads", upload]) => files
-            .receive(id(upload)?, request.into_body())
+            .receive(id(upload)?, request.into_body(), caller.clone())
             .await
             .map_err(from_manager)?,
         _ => return Err(ApiError::page_not_found()),
@@ -67,7 +96,14 @@ pub(crate) async fn respond(proxy: &Proxy, request: Request<Body>, peer: &Peer) 
     Ok(reply::status(StatusCode::NO_CONTENT))
 }
 
-async fn forward(proxy: &Proxy, leader: ManagerId, path: &str, request: Request<Body>) -> Outcome {
+async fn forward(
+    proxy: &Proxy,
+    leader: ManagerId,
+    path: &str,
+    mut request: Request<Body>,
+    caller: &Caller,
+) -> Outcome {
+    put_caller(request.headers_mut(), caller);
     let core = &proxy.manager.core;
     let reply = tokio::select! {
         biased;

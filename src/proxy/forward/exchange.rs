@@ -7,7 +7,7 @@ use api_compat::protocol::route::Match;
 use api_compat::protocol::version::ApiVersion;
 use bytes::Bytes;
 use flotilla_model::files::Process;
-use flotilla_model::{Caller, ManagerId, Serial};
+use flotilla_model::{Caller, ManagerId};
 use flotilla_transport::{Body, CollectError, collect_limited, empty, full};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, Request};
@@ -26,8 +26,6 @@ pub(crate) struct Peer {
     pub(crate) identity: String,
     /// How the client connected.
     pub(crate) transport: Transport,
-    /// The serial number of the client's certificate, if the cluster issued it.
-    pub(crate) certificate: Option<Serial>,
     /// The networks, volumes and projects that the client has looked up.
     pub(crate) lookups: LookupHistory,
     /// The scope of the client's requests.
@@ -37,13 +35,12 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// Creates a peer without a certificate.
+    /// Creates a peer.
     pub(crate) fn new(caller: Caller, identity: String, transport: Transport) -> Self {
         Self {
             caller,
             identity,
             transport,
-            certificate: None,
             lookups: LookupHistory::default(),
             scope: Scope::Cluster,
             process: None,

@@ -114,11 +114,18 @@ pub(crate) fn from_manager(error: flotilla_control::Error) -> ApiError {
             ApiError::internal(error.to_string())
         }
         flotilla_control::Error::Refused(
-            refusal @ (Refusal::NoSuchService { .. } | Refusal::NoSuchFile { .. }),
+            refusal @ (Refusal::NoSuchService { .. }
+            | Refusal::NoSuchFile { .. }
+            | Refusal::NoSuchTeam { .. }),
         ) => ApiError::not_found(refusal.to_string()),
         flotilla_control::Error::Refused(
             refusal @ (Refusal::NoSwarm | Refusal::SwarmInUse { .. }),
         ) => ApiError::unavailable(refusal.to_string()),
+        flotilla_control::Error::Refused(
+            refusal @ (Refusal::OverQuota { .. }
+            | Refusal::NotOwned { .. }
+            | Refusal::IssuerRevoked),
+        ) => ApiError::forbidden(refusal.to_string()),
         // Matches the engine's status.
         flotilla_control::Error::Refused(refusal @ Refusal::OutOfSequence) => {
             ApiError::internal(refusal.to_string())
@@ -193,7 +200,7 @@ pub(crate) fn stream_error(error: &ApiError) -> Reply {
 }
 
 /// Returns the engine's error for an image that it does not have.
-fn no_such_image(reference: &str) -> ApiError {
+pub(crate) fn no_such_image(reference: &str) -> ApiError {
     match Named::parse(reference) {
         Ok(Named::Id(id)) => ApiError::not_found(format!("No such image: {id}")),
         Ok(Named::Reference(name)) => {

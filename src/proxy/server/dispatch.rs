@@ -7,27 +7,27 @@ use api_compat::protocol::error::ApiError;
 use api_compat::protocol::headers::Identity;
 use api_compat::protocol::route::{self, Lookup, Match, Operation};
 use api_compat::protocol::version::ApiVersion;
-use flotilla_dashboard::Role;
 use flotilla_runtime::spawn::run_to_completion;
 use http::{Request, StatusCode};
 use hyper::body::Incoming;
 use tracing::Instrument as _;
 
+use crate::access::{self, Action};
 use crate::admin::{self, metrics};
 use crate::docker::{
     build, containers, events, exec, images, lookup_history, networks, swarm, system, unsupported,
     volumes,
 };
 use crate::failover::operations::{needs_container_lookup, runs_to_completion};
-use crate::failover::{attempt, leader, peer_api, precondition};
-use crate::files::{self, local_client};
+use crate::failover::{attempt, leader, peer_api};
+use crate::files::local_client;
 use crate::forward::exchange::{Exchange, Peer};
 use crate::forward::reply::Outcome;
 use crate::forward::reply::{self, Reply};
 use crate::server::body_drain::{BodyDrain, CutOff};
 use crate::server::cross_origin::Sender;
-use crate::server::node_scope;
-use crate::{Handling, Proxy, dashboard};
+use crate::server::{node_scope, own_routes};
+use crate::{Handling, Proxy, audit};
 
 impl Proxy {
     /// Handles one request and records whether its body was cut off. Errors become responses.
@@ -57,63 +57,29 @@ impl Proxy {
 
     pub(crate) async fn respond_to_client(
         self: &Arc<Self>,
-        mut request: Request<flotilla_transport::Body>,
-        mut peer: Peer,
+        request: Request<flotilla_transport::Body>,
+        peer: Peer,
     ) -> Reply {
         let identity = self.identity();
         let checked = Sender::of(request.headers()).check(peer.transport);
         if let Err(error) = checked.and_then(|()| self.check_certificate(&peer)) {
             tracing::debug!(error = error.message, "request rejected");
+            audit::record_refusal(self, &peer.caller, "client.connect", &error);
             let mut reply = reply::error(&error);
             identity.put(reply.headers_mut());
             return reply;
         }
         let uri = request.uri();
-        if uri.path().starts_with(flotilla_model::admin_api::DASHBOARD) {
-            return dashboard::respond(self, request, peer, Role::All).await;
-        }
-        if metrics::is_scrape(&request) {
-            return metrics::respond(self, uri.query())
-                .unwrap_or_else(|error| reply::error(&error));
-        }
-        if files::routes::matches(uri.path()) {
-            let outcome = Box::pin(files::routes::respond(self, request, &peer)).await;
-            let mut reply =
-                outcome.unwrap_or_else(|error| reply::error(&attempt::for_client(error, false)));
-            identity.put(reply.headers_mut());
-            return reply;
-        }
-        if admin::is_admin_path(uri.path()) {
-            if let Err(error) = admin::check_transport(&request, peer.transport) {
-                let mut reply = reply::error(&error);
-                identity.put(reply.headers_mut());
-                return reply;
-            }
-            let is_change = !request.method().is_safe();
-            let mut is_repeated = false;
-            let elsewhere =
-                leader::forward_admin_request(self, &mut request, &peer, &mut is_repeated).await;
-            let mut reply = match elsewhere {
-                Some(outcome) => outcome.unwrap_or_else(|error| reply::error(&error)),
-                None if leader::is_link_request(&request) => {
-                    let link = dashboard::team::link(self, request.into_body(), peer).await;
-                    link.unwrap_or_else(|error| reply::error(&error))
-                }
-                None => {
-                    leader::attempt(request.headers(), &mut peer);
-                    admin::respond(self, request, peer.caller, peer.transport).await
-                }
-            };
-            if is_change && is_repeated {
-                reply = precondition::unknown_if_conflict(reply, self.settings.max_body).await;
-            }
-            identity.put(reply.headers_mut());
-            return reply;
+        if admin::is_admin_path(uri.path()) || metrics::is_scrape(&request) {
+            return Box::pin(own_routes::respond(self, request, peer)).await;
         }
         let mut reply = match route::lookup(request.method(), uri.path(), uri.query()) {
             Lookup::Found(route) => {
                 match ApiVersion::negotiate(route.version.as_deref(), ApiVersion::MAX) {
-                    Ok(version) => self.perform(request, route, version, peer).await,
+                    Ok(version) if Action::is_plain(route.operation, &peer) => {
+                        self.perform(request, route, version, peer).await
+                    }
+                    Ok(version) => Box::pin(self.admit(request, route, version, peer)).await,
                     Err(unsupported) => {
                         return reply::unsupported(&unsupported, &identity);
                     }
@@ -141,7 +107,7 @@ impl Proxy {
     /// Rejects a client whose certificate was revoked. Its connection is about to be closed.
     fn check_certificate(&self, peer: &Peer) -> Result<(), ApiError> {
         let is_admitted = |serial| self.manager.cluster().admits(serial);
-        if peer.certificate.is_none_or(is_admitted) {
+        if peer.is_manager() || peer.caller.certificate.is_none_or(is_admitted) {
             return Ok(());
         }
         Err(ApiError::forbidden(format!(
@@ -150,14 +116,32 @@ impl Proxy {
         )))
     }
 
+    /// Checks the client's role, and records the request.
+    async fn admit(
+        self: &Arc<Self>,
+        mut request: Request<flotilla_transport::Body>,
+        route: Match,
+        version: ApiVersion,
+        peer: Peer,
+    ) -> Reply {
+        let action = Action::docker(&route, request.uri().query());
+        let (record, admitted) = action.admit(self, &peer, &mut request).await;
+        let mut reply = match admitted {
+            Ok(()) => self.perform(request, route, version, peer).await,
+            Err(error) => reply::error(&error),
+        };
+        record.finish(&mut reply).await;
+        reply
+    }
+
     async fn perform(
         self: &Arc<Self>,
         request: Request<flotilla_transport::Body>,
         route: Match,
         version: ApiVersion,
-        mut peer: Peer,
+        peer: Peer,
     ) -> Reply {
-        let attempt = leader::attempt(request.headers(), &mut peer);
+        let attempt = leader::attempt(request.headers(), &peer);
         let operation = route.operation;
         let is_from_manager = peer.is_manager();
         let span =
@@ -215,8 +199,16 @@ impl Proxy {
         }
     }
 
-    /// Maps each operation to its handler.
+    /// Handles a request on this manager, within the client's rights.
     pub(crate) fn handle(&self, exchange: Exchange) -> Handling<'_> {
+        match exchange.peer.caller.role.is_admin() {
+            true => self.run_handler(exchange),
+            false => Box::pin(access::handle(self, exchange)),
+        }
+    }
+
+    /// Maps each operation to its handler.
+    pub(crate) fn run_handler(&self, exchange: Exchange) -> Handling<'_> {
         use Operation as O;
         match exchange.route.operation {
             O::Ping | O::PingHead | O::Version | O::Info | O::DiskUsage | O::Auth => {

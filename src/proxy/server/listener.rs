@@ -193,12 +193,13 @@ pub(crate) async fn serve_scoped(
 pub fn serve_one(
     connection: Connection,
     identity: String,
+    caller: Caller,
     proxy: Arc<Proxy>,
     stopping: Stopping,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let _guard = proxy.open.enter();
-        let peer = Peer::new(Caller::local(), identity, Transport::Unix);
+        let peer = Peer::new(caller, identity, Transport::Unix);
         serve_connection(connection, peer, proxy, stopping).await;
     })
 }

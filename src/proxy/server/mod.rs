@@ -9,6 +9,7 @@ pub(crate) mod listener;
 pub(crate) mod local_node;
 pub(crate) mod node_scope;
 pub(crate) mod node_sockets;
+pub(crate) mod own_routes;
 pub(crate) mod raw_hijack;
 pub(crate) mod raw_http;
 pub(crate) mod read_ahead;

@@ -92,7 +92,8 @@ pub(crate) fn own_host(proxy: &Proxy) -> Result<Arc<Host>, ApiError> {
     host.ok_or_else(|| ApiError::unavailable("this manager's host is not a node of the cluster"))
 }
 
-fn is_swarm_path(path: &str) -> bool {
+/// Returns true for a path of the swarm API.
+pub(crate) fn is_swarm_path(path: &str) -> bool {
     let (_, path) = split_version_prefix(path);
     let kind = path.trim_start_matches('/').split('/').next();
     matches!(

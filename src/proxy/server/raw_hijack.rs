@@ -11,6 +11,8 @@ use http::Method;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::Proxy;
+use crate::access::{self, Action};
+use crate::audit::Pending;
 use crate::docker::exec;
 use crate::failover::leader;
 use crate::forward::exchange::Peer;
@@ -50,6 +52,7 @@ pub(crate) async fn hijack_connection(
         peer = peer.identity,
         "raw hijack"
     );
+    let record = Pending::start(proxy, &peer.caller, &Action::docker(&hijack.route, None));
     let found = match hijack.route.operation {
         _ if peer.scope == Scope::Node => {
             own_host(proxy).map(|host| (host, hijack.route.name.clone()))
@@ -65,6 +68,19 @@ pub(crate) async fn hijack_connection(
                 .map(|(host, container)| (host, container.id.to_string()))
         }
     };
+    let found = match found {
+        Ok((host, id)) if !peer.caller.role.is_admin() => {
+            let checked = Box::pin(access::check_hijack(
+                proxy,
+                &peer.caller,
+                &hijack.route,
+                &id,
+            ));
+            checked.await.map(|()| (host, id))
+        }
+        found => found,
+    };
+    record.finish_with(found.as_ref().map(drop));
     let (host, id) = match found {
         Ok(found) => found,
         Err(error) => return refuse(proxy, connection, &hijack, &error).await,

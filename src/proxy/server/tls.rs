@@ -158,13 +158,15 @@ pub(crate) async fn handshake(stream: TcpStream, proxy: &Proxy) -> io::Result<Tl
             _entry: entry.transpose()?,
         };
         // Checked after registering the connection, so that no revocation is missed.
-        if certificate.is_some_and(|serial| !proxy.manager.cluster().admits(serial)) {
-            return Err(io::Error::other("its certificate was revoked"));
+        let cluster = proxy.manager.cluster();
+        let record = certificate.and_then(|serial| cluster.certificate(serial));
+        let caller = record.map_or(caller, |record| Caller::holder_of(record));
+        if certificate.is_some_and(|serial| !cluster.admits(serial)) {
+            let revoked = ApiError::forbidden("its certificate was revoked");
+            crate::audit::record_refusal(proxy, &caller, "client.connect", &revoked);
+            return Err(io::Error::other(revoked.message));
         }
-        let peer = Peer {
-            certificate,
-            ..Peer::new(caller.clone(), caller.identity, Transport::Tls)
-        };
+        let peer = Peer::new(caller.clone(), caller.identity, Transport::Tls);
         Ok(TlsPeer::Client(Box::new(connection), peer))
     };
     let timed_out = |_| {
@@ -181,16 +183,25 @@ pub(crate) async fn handshake(stream: TcpStream, proxy: &Proxy) -> io::Result<Tl
 /// Returns the warning for a client whose certificate expires soon.
 pub(crate) fn expiry_warning(proxy: &Proxy, peer: &Peer) -> Option<String> {
     let cluster = proxy.manager.cluster();
-    expires_soon(cluster.certificate(peer.certificate?)?, clock::now())
+    expires_soon(cluster.certificate(peer.caller.certificate?)?, clock::now())
 }
 
 fn expires_soon(certificate: &ClientCertificate, now: Timestamp) -> Option<String> {
-    let ClientCertificate { name, expires, .. } = certificate;
+    let ClientCertificate {
+        name,
+        expires,
+        access,
+        ..
+    } = certificate;
     let is_soon = expires.duration_since(now) < EXPIRY_WARNING_PERIOD;
     is_soon.then(|| {
         let day = expires.strftime("%Y-%m-%d");
+        // Without these options the new certificate would be an admin's.
+        let role = (!access.role.is_admin()).then(|| format!(" --role {}", access.role));
+        let team = access.team.as_ref().map(|team| format!(" --team {team}"));
+        let options: String = role.into_iter().chain(team).collect();
         format!(
-            "WARNING: your certificate expires on {day}: `flotilla client-cert {name} --force` renews it"
+            "WARNING: your certificate expires on {day}: `flotilla client-cert {name}{options} --force` renews it"
         )
     })
 }
@@ -259,6 +270,7 @@ mod tests {
             issued: day(0),
             expires: day(365),
             revoked: None,
+            access: Default::default(),
         };
         assert_eq!(expires_soon(&certificate, day(300)), None);
         let warning = expires_soon(&certificate, day(340)).unwrap_or_default();

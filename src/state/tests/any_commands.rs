@@ -238,6 +238,9 @@ fn any_command() -> impl Strategy<Value = Command> {
             Command::AddAlternateId { tag, image, alternate_id }
         }),
         1 => "[ab]".prop_map(|tag| Command::DropTag { tag }),
+        3 => (prop::option::of(0u64..3), 0u64..3).prop_map(|(before, after)| teams::set(before.map(|it| it * 4 * GIB), after * 4 * GIB)),
+        1 => Just(teams::remove_team()),
+        4 => any_reservation().prop_map(|it| Command::Reserve(Reservation { team: Some(teams::shop()), ..it })),
         1 => (0u8..3).prop_map(certificates::authority),
         2 => (0u8..5, 0i64..2_000_000).prop_map(|(serial, until)| certificates::record(serial, "ci", until)),
         1 => (0u8..5).prop_map(|serial| certificates::revoke(&[serial])),

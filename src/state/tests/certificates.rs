@@ -22,11 +22,13 @@ pub(super) fn record(number: u8, name: &str, until: i64) -> Command {
         serial: serial(number),
         name: name.parse().expect("a name"),
         expires: second(until),
+        access: Default::default(),
     }
 }
 
 pub(super) fn revoke(numbers: &[u8]) -> Command {
     Command::RevokeCertificates {
+        with_issued: true,
         serials: numbers.iter().copied().map(serial).collect(),
     }
 }

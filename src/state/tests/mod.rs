@@ -12,6 +12,7 @@ mod protection;
 mod restarts;
 mod services;
 mod superseded;
+mod teams;
 mod volume_moves;
 mod volumes;
 
@@ -81,6 +82,7 @@ fn reservation(number: u8, name: &str, on: u8) -> Reservation {
         new_volumes: Vec::new(),
         create_spec_id: None,
         if_lost: Default::default(),
+        team: None,
     }
 }
 

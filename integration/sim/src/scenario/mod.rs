@@ -30,6 +30,7 @@
 //! | `POST /volumes/create {"Name":"data"}` | sends any request |
 //! | `GET /networks -> Name Driver` | also prints these fields of each element of the response; `.` prints all |
 //! | `as admin inspect web` | sends a request as this client; with three managers, `admin` uses the third |
+//! | `as team-shop create web` | sends it as a deployer of the team `shop` |
 //! | `begin create web`, `begin as admin create web` | does not wait for the response; `&` joins simultaneous requests |
 //!
 //! Container options: `sleep=2`, `cpus=1`, `gpus=2` (each engine has 4), `net=front`, `vol=data`, `port=8080` or

@@ -448,6 +448,7 @@ impl World {
             pull_to: PullTo::default(),
             socket: None,
             services_always_on: false,
+            audit: None,
         };
         // Ingress is off because it would open real sockets.
         let (cluster, hosts) = (Arc::clone(&manager), Arc::clone(&fleet));
@@ -693,10 +694,15 @@ impl World {
         let (before, after) = self.machines.split_at(own);
         let mut candidates = after.iter().chain(before);
         let machine = candidates.find(|machine| machine.serves())?;
+        let mut caller = flotilla_model::Caller::local();
+        if let Some(team) = client.strip_prefix("team-") {
+            (caller.role, caller.team) = (flotilla_model::ClientRole::Deployer, team.parse().ok());
+        }
         machine.connect(|there, server| {
             flotilla_proxy::serve_one(
                 there,
                 client.to_owned(),
+                caller,
                 Arc::clone(&server.proxy),
                 server.tasks.stopping(),
             )

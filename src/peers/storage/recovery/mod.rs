@@ -274,6 +274,7 @@ mod tests {
             replaces: None,
             create_spec_id: Some(flotilla_model::BlobId::from_bytes(CREATE_SPEC.0)),
             if_lost: RescheduleInfo::default(),
+            team: None,
         });
         let create_spec_id = Blob {
             id: CREATE_SPEC,

@@ -7,10 +7,11 @@ use api_compat::containers::create::{Body, Create};
 use api_compat::containers::features::{self, Feature};
 use api_compat::containers::restart_policy::RestartPolicy;
 use api_compat::extensions::internal_objects::clear_reserved;
+use api_compat::extensions::labels;
 use api_compat::extensions::policies::Policies;
 use api_compat::protocol::error::ApiError;
 use api_compat::volumes::labels::normalise_mounts;
-use flotilla_model::{Caller, InvalidStrategy, MissingBind, RequestId, Strategy};
+use flotilla_model::{Caller, InvalidStrategy, MissingBind, RequestId, Strategy, TeamName};
 
 use crate::scheduler::CreateInput;
 use crate::view::{View, moves};
@@ -71,15 +72,19 @@ impl<'a> CreateRequest<'a> {
     }
 }
 
-/// Parses a body, normalises its mounts' labels, and clears and returns its reserved labels. `corrected` stores the
-/// text if it changes.
+/// Parses a body, normalises its mounts' labels, clears and returns its reserved labels, and adds that of its team.
+/// `corrected` stores the text if it changes.
 pub fn parse_body<'a>(
     bytes: &'a [u8],
+    team: Option<&TeamName>,
     corrected: &'a mut Vec<u8>,
 ) -> Result<(Body<'a>, Vec<&'static str>), ApiError> {
     let mut body = Body::parse(bytes)?;
     let reserved = clear_reserved(&mut body);
-    if normalise_mounts(&mut body)? || !reserved.is_empty() {
+    if let Some(team) = team {
+        body.add_labels(&[(labels::TEAM, team.as_str())]);
+    }
+    if normalise_mounts(&mut body)? || !reserved.is_empty() || team.is_some() {
         *corrected = body.finish();
         body = Body::parse(corrected)?;
     }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use api_compat::extensions::internal_objects::is_switch;
 use api_compat::extensions::labels;
 use api_compat::protocol::filters::Filters;
-use flotilla_model::{NodeId, RequestId};
+use flotilla_model::{NodeId, RequestId, TeamName};
 use flotilla_state::Cluster;
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -43,6 +43,11 @@ impl Stopped {
         let mut names = self.names.iter().flatten();
         names.any(|name| is_switch(name, |label| self.label(label).is_some()))
             || placement.is_some_and(|placement| placement.needs_fencing())
+    }
+
+    /// Returns the container's team.
+    pub fn team<'a>(&self, cluster: &'a Cluster) -> Option<&'a TeamName> {
+        cluster.placement_of(self.id.parse().ok()?)?.team.as_ref()
     }
 
     /// Returns the bytes that its removal frees.

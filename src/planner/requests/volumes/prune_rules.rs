@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::filters::Filters;
 use api_compat::volumes::create::ANONYMOUS_LABEL;
-use flotilla_model::{LOCAL_DRIVER, Volume, VolumeSpec};
+use flotilla_model::files::Storage;
+use flotilla_model::{LOCAL_DRIVER, TeamName, Volume, VolumeSpec};
 
 use super::lookup::is_unbound;
 use crate::view::{View, volumes};
@@ -20,18 +21,45 @@ pub fn unused_records(view: &View<'_>, wanted: &Filters) -> Result<Vec<String>, 
     }
     let all = wanted.bool_or("all", false)?;
     let is_wanted = |volume: &Volume| {
-        let label = |name: &str| {
-            let labels = volume.spec.labels.as_ref()?;
-            labels.get(name).map(String::as_str)
-        };
         is_unbound(volume)
-            && is_prunable(&volume.spec)
+            && is_selected(&volume.spec, wanted, all)
             && volumes::volume_holders(view, &volume.spec.name).is_empty()
-            && (all || label(ANONYMOUS_LABEL).is_some())
-            && wanted.match_labels_and_not(label)
     };
     let volumes = view.cluster.volumes().filter(|volume| is_wanted(volume));
     Ok(volumes.map(|volume| volume.spec.name.clone()).collect())
+}
+
+/// Returns the names of a team's volumes that the filters select, whether or not they are in use. The data of bind
+/// mounts is kept.
+pub fn of_team(
+    view: &View<'_>,
+    team: &TeamName,
+    wanted: &Filters,
+) -> Result<Vec<String>, ApiError> {
+    let all = wanted.bool_or("all", false)?;
+    let is_on_wanted_node = |volume: &Volume| {
+        let node = volume
+            .location
+            .bound()
+            .and_then(|node| view.inventory.node(node));
+        !wanted.contains("node")
+            || node.is_some_and(|node| wanted.get("node").any(|it| node.info.is(it)))
+    };
+    let own = view
+        .cluster
+        .volumes()
+        .filter(|it| it.team.as_ref() == Some(team) && is_on_wanted_node(it));
+    let own = own.filter(|it| {
+        is_selected(&it.spec, wanted, all) && Storage::of_volume(&it.spec.name).is_none()
+    });
+    Ok(own.map(|it| it.spec.name.clone()).collect())
+}
+
+fn is_selected(spec: &VolumeSpec, wanted: &Filters, all: bool) -> bool {
+    let label = |name: &str| spec.labels.as_ref()?.get(name).map(String::as_str);
+    is_prunable(spec)
+        && (all || label(ANONYMOUS_LABEL).is_some())
+        && wanted.match_labels_and_not(label)
 }
 
 /// Returns true for volumes that engines prune. Volumes with options or another driver may be more than a directory.

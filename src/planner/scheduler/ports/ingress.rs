@@ -190,6 +190,7 @@ mod tests {
             replaces: None,
             create_spec_id: None,
             if_lost: Default::default(),
+            team: None,
         }));
         world
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use api_compat::containers::create::{Body, Create, PortChoice};
 use api_compat::containers::features::Feature;
+use api_compat::extensions::constraint::Constraint;
 use api_compat::extensions::policies::Policies;
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::container_body::{NodeFacts, TaskContext, create_body};
@@ -15,10 +16,13 @@ use api_compat::swarm::task_files;
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{
     Caller, NodeId, RequestId, RescheduleInfo, Service, ServiceId, Slot, Strategy, Task, TaskId,
+    Team,
 };
 use flotilla_state::{Cluster, Reservation};
 
 use super::volumes::with_own_volumes;
+use crate::access::check_references;
+use crate::access::container::{Source, judge};
 use crate::overlay::Program;
 use crate::routing::is_encrypted;
 use crate::scheduler::tasks::{ports, sockets};
@@ -39,6 +43,8 @@ pub struct Waiting {
     pub spec: ServiceSpec,
     /// The spec as sent.
     text: String,
+    /// The team that owns the service.
+    pub team: Option<Arc<Team>>,
     /// True if the task must wait rather than use the N+1 headroom.
     pub(crate) preserves_headroom: bool,
 }
@@ -57,8 +63,14 @@ impl Scheduler {
         let draft = waiting.draft()?;
         let draft = Body::parse(&draft).map_err(conflict)?;
         let wanted = waiting.claims(draft.read().map_err(conflict)?);
+        // A spec has the constraints that its team had when it was stored.
+        let of_team = waiting.team.iter().flat_map(|team| &team.constraints);
+        let of_team = of_team.filter_map(|text| Constraint::parse(text).ok());
         let policies = Policies {
-            constraints: constraints(&waiting.spec.task.placement),
+            constraints: constraints(&waiting.spec.task.placement)
+                .into_iter()
+                .chain(of_team)
+                .collect(),
             ..Policies::default()
         };
         let name = waiting.name();
@@ -100,7 +112,12 @@ impl Waiting {
             .filter(|task| task.is_waiting())?;
         let text = cluster.spec_of(task)?;
         let service = cluster.service(service)?;
+        let team = service
+            .team
+            .as_ref()
+            .map(|team| cluster.team(team).cloned());
         Some(Self {
+            team: team.transpose().ok()?,
             service: Arc::clone(service),
             preserves_headroom: is_scale_up(cluster, service, task),
             task: Arc::clone(task),
@@ -140,6 +157,13 @@ impl Waiting {
     fn body(&self, node: NodeFacts<'_>) -> Result<Vec<u8>, Unplaceable> {
         let body = self.with_context(node, create_body);
         let body = body.map_err(|rejected| Unplaceable::Conflict(rejected.0))?;
+        let body = match &self.team {
+            Some(team) => judge(team, &body, Source::Task)
+                .map_err(conflict)?
+                .to_string()
+                .into(),
+            None => body,
+        };
         let own = match self.task.slot {
             Slot::OnNode(_) => with_own_volumes(&body),
             Slot::Replica(_) => None,
@@ -188,12 +212,14 @@ impl Waiting {
         })
     }
 
-    /// Requests the service's reservations rather than its limits. The engine chooses the host ports behind the
-    /// ingress.
+    /// Requests the service's reservations rather than its limits, unless it has a team. The engine chooses the host ports
+    /// behind the ingress.
     fn claims<'a>(&self, mut wanted: Create<'a>) -> Create<'a> {
         let resources = &self.spec.task.resources;
-        wanted.claim.cpu_nanos = resources.reserved_cpu_nanos;
-        wanted.claim.memory_bytes = resources.reserved_memory_bytes;
+        if self.team.is_none() {
+            wanted.claim.cpu_nanos = resources.reserved_cpu_nanos;
+            wanted.claim.memory_bytes = resources.reserved_memory_bytes;
+        }
         let is_ingress = |private: u16| {
             let mut ports = self.spec.ports.iter();
             ports.any(|port| port.mode == PublishMode::Ingress && port.target == private)
@@ -211,6 +237,10 @@ impl Waiting {
         mut reserved: Reservation,
     ) -> Result<(Reservation, Vec<u8>), Unplaceable> {
         let body = with_node_facts(view, reserved.node, |facts| self.body(facts))?;
+        if let Some(team) = &self.team {
+            let mut judged = serde_json::from_slice(&body).unwrap_or_default();
+            check_references(view, team, &mut judged, Source::Task).map_err(conflict)?;
+        }
         let body = with_ingress_network(body, view.cluster, &self.spec);
         let body = match is_encrypted(view.cluster, &self.service) {
             true => with_private_ports(body, &self.ports()),
@@ -223,6 +253,7 @@ impl Waiting {
         reserved.volumes = volumes.map(|one| one.name.to_string()).collect();
         reserved.new_volumes = scheduler::new_volumes(view, &parsed, reserved.node);
         reserved.owner = self.task.owner();
+        reserved.team.clone_from(&self.service.team);
         reserved.if_lost = RescheduleInfo::default();
         Ok((reserved, body))
     }

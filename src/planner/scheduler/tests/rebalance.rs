@@ -137,6 +137,7 @@ impl Fleet {
                 was_started: true,
                 ..RescheduleInfo::default()
             },
+            team: None,
         }));
     }
 
@@ -204,6 +205,7 @@ impl Fleet {
                         replaces: None,
                         create_spec_id: None,
                         if_lost: old.if_lost,
+                        team: None,
                     }),
                 }
             });

@@ -7,6 +7,7 @@ use api_compat::extensions::{label_warnings, labels};
 use api_compat::json::edit::{Edit, quote};
 use api_compat::json::view::View as Json;
 use api_compat::protocol::error::ApiError;
+use flotilla_planner::access::ownership;
 use flotilla_planner::requests::containers::create::{
     CreateRequest, parse_body, uses_exposed_ports,
 };
@@ -32,7 +33,8 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         .unwrap_or(query.text("name"))
         .to_owned();
     let mut corrected = Vec::new();
-    let (mut body, reserved) = parse_body(&bytes, &mut corrected)?;
+    let (mut body, reserved) =
+        parse_body(&bytes, exchange.peer.caller.team.as_ref(), &mut corrected)?;
     if proxy.fleet.hosts().is_empty() {
         return Err(nodes::no_node_error(proxy));
     }
@@ -75,6 +77,15 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         let image = image.and_then(|image| Json::parse(image.with_cluster_labels()?).ok());
         label_warnings::of_container(wanted, image)
     }));
+    if exchange.peer.caller.team.is_none() {
+        let (volumes, networks) = (wanted.volumes.iter(), wanted.networks.iter());
+        let (volumes, networks) = (volumes.map(|it| &*it.name), networks.map(|it| &**it));
+        warnings.extend(ownership::warnings(
+            &proxy.manager.cluster(),
+            volumes,
+            networks,
+        ));
+    }
     if sees_one_node {
         warnings.push(format!(
             "this container is given the engine socket of node {} and sees that node only: to work with the whole cluster, \

@@ -537,21 +537,21 @@ async fn reserve_and_update(
     let caller = exchange.peer.caller.clone();
     let before = proxy.manager.view(|view| view.claim_of(container));
     let containers = &proxy.manager.containers;
-    if let Some(requested) = resources_after_update(&host, container, &body).await {
-        let claim = proxy.manager.cluster().policy().claim(requested);
-        containers
-            .reserve_for_update(container, claim, &caller)
-            .await
-            .map_err(from_manager)?;
+    let requested = resources_after_update(&host, container, &body).await;
+    let after = requested.map(|requested| proxy.manager.cluster().policy().claim(requested));
+    // The engine may refuse the update, so nothing is released before it has responded.
+    let meanwhile = after.map(|after| after.saturating_add(before.saturating_sub(after)));
+    if let Some(claim) = meanwhile {
+        let reserved = containers.reserve_for_update(container, claim, &caller);
+        reserved.await.map_err(from_manager)?;
     }
     *exchange.request.body_mut() = full(body);
     let reply = finish(proxy, exchange, host, Arc::clone(container), Some("update")).await;
-    if !reply
-        .as_ref()
-        .is_ok_and(|reply| reply.status().is_success())
-    {
+    let is_updated = reply.as_ref().is_ok_and(|it| it.status().is_success());
+    if !is_updated || after != meanwhile {
+        let granted = after.filter(|_| is_updated).unwrap_or(before);
         containers
-            .restore_reservation(container, before, &caller)
+            .settle_reservation(container, granted, &caller)
             .await;
     }
     reply

@@ -15,6 +15,7 @@ use api_compat::protocol::version::ApiVersion;
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::inventory::{Container, superseded, tag_name};
 use flotilla_model::{ContainerId, NodeId};
+use flotilla_planner::access::ownership::team_of;
 use flotilla_planner::view::Image;
 use flotilla_runtime::clock;
 use http::StatusCode;
@@ -38,14 +39,24 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let mut query = ListQuery::parse(&exchange.query()?)?;
     let rescheduler = &proxy.manager.rescheduler;
     rescheduler.add_new_ids(query.filters_mut(), "id");
-    let project = query.compose_project();
-    projects::check_single_project(proxy, project)?;
+    projects::check_single_project(proxy, query.compose_project())?;
     if query.ancestors().next().is_some() {
         builders::commit_tags(proxy).await;
     }
     let down = proxy.fleet.lost();
     let context = context(proxy, &down).await;
-    let selected = select(proxy, &query, &context, !down.is_empty())?;
+    let team = exchange.peer.caller.team.as_ref();
+    let limit = query.limit;
+    if team.is_some() {
+        query.limit = limit.map(|_| usize::MAX);
+    }
+    let mut selected = select(proxy, &query, &context, !down.is_empty())?;
+    if team.is_some() {
+        let cluster = proxy.manager.cluster();
+        selected.retain(|container| team_of(&cluster, container) == team);
+        selected.truncate(limit.unwrap_or(usize::MAX));
+    }
+    let project = query.compose_project();
     let mut missing = fan_out::Missing::default();
     for host in down.values() {
         if let Err(error) = host.ready() {
@@ -65,7 +76,7 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         Some(report) => proxy
             .manager
             .files
-            .outdated(&selected, &report)
+            .outdated(&selected, &report, team)
             .await
             .map_err(reply::from_manager)?,
         None => BTreeSet::new(),

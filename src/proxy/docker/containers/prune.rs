@@ -1,6 +1,6 @@
 //! `POST /containers/prune`: each engine prunes its own containers, and the results are summed.
 //!
-//! On a node with containers that the cluster will restart, the manager removes the others individually
+//! For a team, and on a node with containers that the cluster will restart, the manager removes containers individually
 //! (`requests::containers::prune_rules`).
 
 use std::collections::BTreeSet;
@@ -12,8 +12,8 @@ use api_compat::protocol::filters::{self, Filters};
 use api_compat::protocol::query::Query;
 use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, EngineReply, Error, Host};
-use flotilla_model::NodeId;
 use flotilla_model::inventory::Container;
+use flotilla_model::{Caller, NodeId};
 use flotilla_planner::requests::containers::prune_rules::{Stopped, needs_manual_prune};
 use flotilla_runtime::clock;
 use futures_util::future::join_all;
@@ -50,7 +50,7 @@ fn expect_no_volume_moves(proxy: &Proxy) -> Result<(), ApiError> {
 
 /// Removes stopped containers on every node that the filters name.
 pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
-    let query = exchange.query()?;
+    let (query, caller) = (exchange.query()?, &exchange.peer.caller);
     let wanted = Filters::parse(query.text("filters"))?;
     wanted.validate(filters::CONTAINER_PRUNE)?;
     expect_no_volume_moves(proxy)?;
@@ -65,7 +65,9 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
         replacing.contains(&node) || switches.iter().any(is_stopped)
     };
     let (manual, plain): (Vec<_>, Vec<_>) = hosts.into_iter().partition(|host| {
-        needs_manual_prune(&cluster, host.info.id) || has_stopped_switch(host.info.id)
+        caller.team.is_some()
+            || needs_manual_prune(&cluster, host.info.id)
+            || has_stopped_switch(host.info.id)
     });
     let until = match wanted.get("until").next().filter(|_| !manual.is_empty()) {
         Some(until) => timestamp::parse(until, clock::now())?,
@@ -73,7 +75,7 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     };
     let one_by_one = manual
         .into_iter()
-        .map(|host| prune_one_by_one(proxy, host, &wanted, until));
+        .map(|host| prune_one_by_one(proxy, host, &wanted, until, caller));
     let by_engines = fan_out::send(plain, &call, PRUNE_TIMEOUT);
     let (mut parts, by_manager) = tokio::join!(by_engines, join_all(one_by_one));
     parts.0.extend(by_manager);
@@ -121,8 +123,9 @@ async fn prune_one_by_one(
     host: Arc<Host>,
     wanted: &Filters,
     until: Option<Timestamp>,
+    caller: &Caller,
 ) -> Part {
-    let removing = remove_stopped(proxy, &host, wanted, until);
+    let removing = remove_stopped(proxy, &host, wanted, until, caller);
     let removed = host.within(PRUNE_TIMEOUT, removing).await;
     let response = removed.map(|pruned| EngineReply {
         status: StatusCode::OK,
@@ -139,6 +142,7 @@ async fn remove_stopped(
     host: &Host,
     wanted: &Filters,
     until: Option<Timestamp>,
+    caller: &Caller,
 ) -> Result<Pruned, Error> {
     let listed = host.call_checked(EngineCall::get(list_stopped())).await?;
     let listed: Vec<Stopped> = serde_json::from_slice(&listed.body)
@@ -146,7 +150,11 @@ async fn remove_stopped(
     let mut pruned = Pruned::default();
     for container in listed {
         // Reread the state for each container: the cluster may have scheduled a restart in the meantime.
-        if !container.is_wanted(wanted, until) || container.will_restart(&proxy.manager.cluster()) {
+        let cluster = proxy.manager.cluster();
+        if !container.is_wanted(wanted, until)
+            || container.will_restart(&cluster)
+            || !caller.sees(container.team(&cluster))
+        {
             continue;
         }
         let target = Operation::ContainerRemove.target(&[&container.id]);

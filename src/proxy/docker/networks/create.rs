@@ -20,7 +20,8 @@ const SWARM_SCOPE_WARNING: &str =
 
 /// Records a network. Its first container binds it to a node, unless it is created as `node/name`.
 pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
-    let alone = pass_through_host(proxy);
+    // Only a record has an owner.
+    let alone = pass_through_host(proxy).filter(|_| exchange.peer.caller.team.is_none());
     let body = match &alone {
         Some(_) => exchange.read_body().await?,
         None => exchange.read_json().await?,

@@ -25,6 +25,11 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let wanted = Filters::parse(query.text("filters"))?;
     wanted.validate(filters::NETWORK_PRUNE)?;
     let managed = prune_managed(proxy, &exchange.peer.caller, &wanted).await?;
+    if exchange.peer.caller.team.is_some() {
+        return ok_json(&Pruned {
+            networks_deleted: Some(managed),
+        });
+    }
     let alone = pass_through_host(proxy).is_some();
     let engine_filters = match alone {
         true => wanted.clone(),
@@ -69,7 +74,8 @@ async fn prune_managed(
 ) -> Result<Vec<String>, ApiError> {
     let mut pruned = Vec::new();
     let manager = &proxy.manager;
-    for network in manager.view(|view| prune_rules::unused(view, wanted))? {
+    let unused = manager.view(|view| prune_rules::unused(view, wanted))?;
+    for network in unused.iter().filter(|it| caller.sees(it.team.as_ref())) {
         // The removal fails if a container or a service has joined meanwhile.
         let removed = manager.networks.remove_network(network.id, caller).await;
         pruned.extend(removed.is_ok().then(|| network.name.clone()));

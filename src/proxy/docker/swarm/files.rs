@@ -61,7 +61,11 @@ async fn list(proxy: &Proxy, exchange: Exchange, kind: Kind) -> Outcome {
     let wanted = Objects::parse(&filters, accepted)?;
     let cluster = proxy.manager.cluster();
     let mut items = Vec::new();
-    for known in cluster.files_of_kind(kind) {
+    let caller = exchange.peer.caller;
+    for known in cluster
+        .files_of_kind(kind)
+        .filter(|it| caller.sees(it.team.as_ref()))
+    {
         let is_wanted = wanted.matches(&Object {
             id: &known.id.to_string(),
             name: &known.name,

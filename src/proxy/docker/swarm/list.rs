@@ -104,7 +104,7 @@ pub(super) fn handle(proxy: &Proxy, exchange: &Exchange) -> Outcome {
 }
 
 /// Finds a service by ID, name, or ID prefix.
-pub(super) fn find_service<'a>(
+pub(crate) fn find_service<'a>(
     view: &View<'a>,
     reference: &str,
 ) -> Result<&'a Arc<Service>, ApiError> {
@@ -118,7 +118,7 @@ pub(super) fn find_service<'a>(
 }
 
 /// Finds a task by ID, name, or ID prefix.
-pub(super) fn find_task<'a>(view: &View<'a>, reference: &str) -> Result<&'a Arc<Task>, ApiError> {
+pub(crate) fn find_task<'a>(view: &View<'a>, reference: &str) -> Result<&'a Arc<Task>, ApiError> {
     find("task", reference, all_tasks(view)).map(|found| found.task)
 }
 

@@ -35,9 +35,10 @@ use crate::forward::reply::Outcome;
 pub(crate) use crate::docker::swarm::lifecycle::in_info;
 pub(crate) use crate::docker::swarm::list_cache::ListCache;
 pub(crate) use crate::docker::swarm::network_removal::until_tasks_have_left;
-pub(crate) use crate::docker::swarm::services::Rollback;
+pub(crate) use crate::docker::swarm::services::{REGISTRY_AUTH, Rollback};
 pub(crate) use container_log::ContainerLog;
 pub use events::publish_swarm_events;
+pub(crate) use list::{find_service, find_task};
 
 /// Handles requests for the swarm and its objects.
 pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {

@@ -185,12 +185,16 @@ async fn update(proxy: &Proxy, mut exchange: Exchange, entry: Entry) -> Outcome 
         return Err(ApiError::internal("update out of sequence"));
     }
     let gone = |key: &&String| !wanted.labels.contains_key(*key);
-    let change = NodeChange {
+    let mut change = NodeChange {
         availability: Some(availability),
         remove_labels: node.labels.keys().filter(gone).cloned().collect(),
         add_labels: wanted.labels,
         ..NodeChange::default()
     };
+    change
+        .add_labels
+        .retain(|key, value| node.labels.get(key) != Some(value));
+    flotilla_planner::access::operator::check_node_change(&exchange.peer.caller, &change)?;
     let updated = proxy.manager.nodes.update_node(node.id, change).await;
     updated.map_err(from_manager)?;
     Ok(reply::status(StatusCode::OK))

@@ -4,6 +4,7 @@ use api_compat::protocol::error::ApiError;
 use api_compat::swarm::service_spec::{PortConfig, PublishMode, ServiceSpec};
 use api_compat::swarm::{normalize, stored_spec};
 use flotilla_model::ServiceId;
+use flotilla_planner::access::ownership;
 use flotilla_planner::requests::services::spec_change::ServiceUpdate;
 use flotilla_planner::view::View;
 use flotilla_state::Cluster;
@@ -19,7 +20,7 @@ use crate::forward::exchange::Exchange;
 use crate::forward::reply::{self, Outcome, from_manager};
 
 /// The header with the credentials for the image's registry.
-const REGISTRY_AUTH: &str = "x-registry-auth";
+pub(crate) const REGISTRY_AUTH: &str = "x-registry-auth";
 
 /// `POST /services/create`.
 pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
@@ -122,6 +123,20 @@ async fn warnings(proxy: &Proxy, id: ServiceId, mut warnings: Vec<String>) -> Ve
         warnings.extend(proxy.entry.service_warnings(&service).await);
         warnings.extend(proxy.manager.services.socket_warning(&service));
         let spec = service.spec.read();
+        if let (Ok(spec), None) = (&spec, &service.team) {
+            let volumes = spec
+                .task
+                .container
+                .mounts
+                .iter()
+                .map(|mount| &*mount.source);
+            let networks = spec.task.networks.iter().map(|network| &*network.target);
+            warnings.extend(ownership::warnings(
+                &proxy.manager.cluster(),
+                volumes,
+                networks,
+            ));
+        }
         warnings.extend(
             spec.iter()
                 .flat_map(api_compat::extensions::label_warnings::of_service),

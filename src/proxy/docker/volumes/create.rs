@@ -28,7 +28,11 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         return Err(nodes::no_node_error(proxy));
     }
     let cluster = proxy.manager.cluster();
-    let only = proxy.fleet.only();
+    // A team's volume needs its record first, which names the owner.
+    let only = proxy
+        .fleet
+        .only()
+        .filter(|_| exchange.peer.caller.team.is_none());
     let only = only.filter(|_| {
         !superseded::has_superseded_volumes(&cluster) && !deferred::has_deferred(&cluster)
     });

@@ -31,9 +31,9 @@ use crate::forward::reply::{self, Outcome, from_engine};
 use crate::forward::{engines_query, forward, nodes, with_query};
 use listing::Listing;
 use records::rendered;
-use remove::no_such_volume;
 
 pub(crate) use records::unbound_volumes;
+pub(crate) use remove::no_such_volume;
 
 /// Handles requests for volumes.
 pub(crate) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {

@@ -9,9 +9,9 @@ use api_compat::protocol::route::Operation;
 use api_compat::protocol::version::ApiVersion;
 use flotilla_control::{VolumeRemoval, VolumeRemovalRequest};
 use flotilla_engine::{EngineCall, Host, ListKind};
-use flotilla_model::Caller;
+use flotilla_model::{Caller, TeamName};
 use flotilla_planner::requests::volumes::lookup::{ambiguous, find};
-use flotilla_planner::requests::volumes::prune_rules::unused_records;
+use flotilla_planner::requests::volumes::prune_rules::{of_team, unused_records};
 use futures_util::future::join_all;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
@@ -59,7 +59,7 @@ pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
 }
 
 /// Returns the engine's error for a volume that it does not have.
-pub(super) fn no_such_volume(reference: &str) -> ApiError {
+pub(crate) fn no_such_volume(reference: &str) -> ApiError {
     ApiError::not_found(format!("get {reference}: no such volume"))
 }
 
@@ -109,6 +109,9 @@ pub(super) async fn prune_all(proxy: &Proxy, exchange: Exchange) -> Outcome {
         wanted.add("all", "true");
         query.set("filters", &wanted.to_json());
     }
+    if let Some(team) = exchange.peer.caller.team.clone() {
+        return prune_for_team(proxy, exchange, &team, &wanted).await;
+    }
     if wanted.contains("all") {
         check_no_recreation(proxy)?;
         if proxy
@@ -139,6 +142,33 @@ pub(super) async fn prune_all(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let mut reply = ok_json(&total)?;
     missing.report(&proxy.fleet.ring, "volume prune", &mut reply);
     Ok(reply)
+}
+
+/// Removes a team's unused volumes one by one, because engines do not know their owners.
+async fn prune_for_team(
+    proxy: &Proxy,
+    mut exchange: Exchange,
+    team: &TeamName,
+    wanted: &Filters,
+) -> Outcome {
+    check_no_recreation(proxy)?;
+    *exchange.request.uri_mut() = http::Uri::default();
+    let mut names = Vec::new();
+    for name in proxy.manager.view(|view| of_team(view, team, wanted))? {
+        let mut removal = exchange.with_body(bytes::Bytes::new());
+        removal.route.name.clone_from(&name);
+        // The removal fails if the volume is in use.
+        let removed = remove(proxy, removal).await;
+        names.extend(
+            removed
+                .is_ok_and(|it| it.status().is_success())
+                .then_some(name),
+        );
+    }
+    ok_json(&Pruned {
+        volumes_deleted: Some(names),
+        space_reclaimed: 0,
+    })
 }
 
 /// Prunes one node while holding its volume lock. Also returns the removed volumes' names.

@@ -309,6 +309,7 @@ impl World {
             replaces: None,
             create_spec_id: Some(BlobId::from_bytes([1; 32])),
             if_lost: RescheduleInfo::default(),
+            team: None,
         }));
         true
     }

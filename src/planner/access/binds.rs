@@ -1,0 +1,67 @@
+//! The paths of a host that a team may mount.
+
+use api_compat::json::view::View as Json;
+use api_compat::protocol::error::ApiError;
+use flotilla_model::files::{Bind, FileMount, paths};
+use flotilla_model::{Grant, Team};
+
+use super::{admin_only, needs_grant, refusal};
+use crate::scheduler::is_engine_socket;
+
+/// Files that many Compose files mount read-only, and that reveal nothing.
+const PUBLIC: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
+
+/// Returns true if the team may mount this clean path of a host.
+pub fn is_granted(team: &Team, path: &str, is_read_only: bool) -> bool {
+    let is_writable = |path: &str| {
+        team.has(&Grant::Bind(path.to_owned()))
+            || team.has(&Grant::BindEntries(paths::parent(path)))
+    };
+    let is_readable = team.grants.iter().any(
+        |grant| matches!(grant, Grant::BindReadOnly(root) if paths::below(path, root).is_some()),
+    );
+    // An engine follows links, and the team can create them wherever it can write.
+    let mut above = path.match_indices('/').map(|(at, _)| &path[..at.max(1)]);
+    if path != "/" && above.any(is_writable) {
+        return false;
+    }
+    is_writable(path) || (is_read_only && (is_readable || PUBLIC.contains(&path)))
+}
+
+/// Fails if a create body mounts a path of its host that the team was not granted.
+pub fn check(team: &Team, body: &[u8]) -> Result<(), ApiError> {
+    let body = Json::parse(body).map_err(|error| ApiError::bad_parameter(error.to_string()))?;
+    check_all(team, Bind::all(body).into_iter())
+}
+
+/// Fails if the team was not granted one of these paths of a host.
+pub fn check_all(team: &Team, mut binds: impl Iterator<Item = Bind>) -> Result<(), ApiError> {
+    let Some(bind) = binds.find(|it| !is_granted(team, &it.source, it.is_read_only)) else {
+        return Ok(());
+    };
+    let what = format!(
+        "the bind mount of {:.200} (HostConfig.Binds or Mounts)",
+        bind.source
+    );
+    Err(match bind.is_read_only {
+        _ if is_engine_socket(&bind.source) => admin_only(team, what),
+        true => needs_grant(team, what, &Grant::BindReadOnly(bind.source)),
+        false => needs_grant(team, what, &Grant::Bind(bind.source)),
+    })
+}
+
+/// Fails if a mount of the client's files is a part of stored data. A container could have replaced that part with a
+/// link to the host's files.
+pub fn check_client_files(team: &Team, mounts: &[FileMount]) -> Result<(), ApiError> {
+    match mounts.iter().find(|mount| !mount.subpath().is_empty()) {
+        None => Ok(()),
+        Some(FileMount { source, origin, .. }) => Err(refusal(
+            team,
+            format!(
+                "the bind mount of {source} inside the writable {}",
+                origin.source
+            ),
+            "mount the whole directory, or a path outside it",
+        )),
+    }
+}

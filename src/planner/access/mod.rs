@@ -1,0 +1,72 @@
+//! Decides what a client may do. See `docs/architecture/access.md`.
+//!
+//! | module | decides |
+//! | --- | --- |
+//! | [`roles`] | which routes a role may use |
+//! | [`redaction`] | what is hidden from a response |
+//! | [`operator`] | which changes count as scaling and restarting |
+//! | [`ownership`] | which objects a team owns |
+//! | [`visibility`] | which items of lists and which events it sees |
+//! | [`parameters`] | which query parameters reach an engine |
+//! | [`container`], [`service`], [`objects`] | which bodies a team may send |
+//! | [`images`] | which images a team may use and name |
+//! | [`binds`] | which paths of a host it may mount |
+//! | [`teams`] | which settings a team may have |
+//!
+//! **Invariant**: whatever is not listed as allowed is refused.
+
+pub mod binds;
+pub mod container;
+pub mod images;
+mod names;
+pub mod objects;
+pub mod operator;
+pub mod ownership;
+pub mod parameters;
+pub mod redaction;
+mod references;
+pub mod roles;
+mod schema;
+pub mod service;
+mod shapes;
+pub mod teams;
+#[cfg(test)]
+mod tests;
+pub mod visibility;
+
+use std::fmt::Display;
+
+use api_compat::protocol::error::ApiError;
+use flotilla_model::{Grant, Team};
+
+pub use names::check_name;
+pub use references::{check_inherited_labels, check_references};
+
+/// Returns the refusal of something that no grant allows.
+pub fn admin_only(team: &Team, what: impl Display) -> ApiError {
+    refusal(team, what, "no grant allows it, so it needs the role admin")
+}
+
+/// Returns the refusal of something that needs a grant.
+pub fn needs_grant(team: &Team, what: impl Display, grant: &Grant) -> ApiError {
+    let name = &team.name;
+    let remedy =
+        format!("an admin can grant it with `flotilla team update {name} --allow {grant}`");
+    refusal(team, what, remedy)
+}
+
+/// Fails unless the team has the grant.
+pub fn expect_grant(team: &Team, what: impl Display, grant: &Grant) -> Result<(), ApiError> {
+    match team.has(grant) {
+        true => Ok(()),
+        false => Err(needs_grant(team, what, grant)),
+    }
+}
+
+/// Returns a refusal that ends with the way out.
+pub fn refusal(team: &Team, what: impl Display, remedy: impl Display) -> ApiError {
+    ApiError::forbidden(format!(
+        "{what} is not allowed for team {}: {remedy}",
+        team.name
+    ))
+}

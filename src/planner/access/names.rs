@@ -1,0 +1,71 @@
+//! The names and labels that a team may give to its objects.
+
+use api_compat::extensions::labels;
+use api_compat::protocol::error::ApiError;
+use flotilla_model::{Grant, Team};
+
+use super::{admin_only, expect_grant, refusal};
+
+/// The cluster names its own containers, volumes and secrets like this.
+const RESERVED_PREFIXES: [&str; 2] = ["flotilla", "acme-"];
+/// The length of an ID as the CLI shows it.
+const SHORT_ID_LENGTH: usize = 12;
+
+/// Flotilla's labels that a team may put on containers.
+pub(super) const CONTAINER_LABELS: &[&str] = &[
+    labels::AFFINITY,
+    labels::CONSTRAINT,
+    labels::ENTRY,
+    labels::EXCLUSIVE,
+    labels::MIN_AVAILABLE,
+    labels::NODE,
+    labels::ON_NODE_LOSS,
+    labels::STRATEGY,
+];
+
+/// Checks the name of a new object. An empty one is generated later.
+pub fn check_name(team: &Team, name: &str) -> Result<(), ApiError> {
+    let refuse = |why: &str| Err(refusal(team, format!("the name {name:.80}"), why));
+    let folded = name.to_ascii_lowercase();
+    if RESERVED_PREFIXES
+        .iter()
+        .any(|prefix| folded.starts_with(prefix))
+    {
+        return refuse("the cluster uses that prefix, so choose another name");
+    }
+    if name.contains('/') {
+        return refuse("only an admin may name an object's node");
+    }
+    // A name wins over the prefix of an ID.
+    if name.len() >= SHORT_ID_LENGTH && name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return refuse("it could be mistaken for the ID of another object, so choose another name");
+    }
+    Ok(())
+}
+
+/// Checks the names of labels. Of Flotilla's own, only those are allowed for which `is_allowed` returns true.
+pub(super) fn check_labels<'a>(
+    team: &Team,
+    names: impl IntoIterator<Item = &'a str>,
+    is_allowed: impl Fn(&str) -> bool,
+) -> Result<(), ApiError> {
+    for name in names {
+        if is_traefik_label(name) {
+            expect_grant(team, format!("the label {name:.80}"), &Grant::Traefik)?;
+        }
+        if name.starts_with(labels::PREFIX) && !is_allowed(name) {
+            return Err(admin_only(team, format!("the label {name:.80}")));
+        }
+    }
+    Ok(())
+}
+
+/// Traefik merges routers and services by name across containers, so such a label can take another team's traffic.
+pub(super) fn is_traefik_label(name: &str) -> bool {
+    name.get(..7)
+        .is_some_and(|start| start.eq_ignore_ascii_case("traefik"))
+}
+
+pub(super) fn is_volume_label(name: &str) -> bool {
+    name == labels::VOLUME || labels::PROTECTION.contains(&name)
+}

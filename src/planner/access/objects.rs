@@ -1,0 +1,92 @@
+//! Judges a team's bodies for exec instances, logins, networks, volumes, secrets and configs.
+
+use api_compat::protocol::error::ApiError;
+use api_compat::swarm::file_spec::{FileSpec, Kind};
+use flotilla_model::{Grant, Team};
+use serde_json::Value;
+
+use super::schema::{self, items, members, one_of, text};
+use super::{admin_only, check_name, expect_grant, images, names, ownership, references, shapes};
+use crate::view::View;
+
+/// Other options name devices of the host, or weaken the isolation between networks.
+const NETWORK_OPTIONS: [&str; 3] = [
+    "com.docker.network.bridge.enable_icc",
+    "com.docker.network.driver.mtu",
+    "encrypted",
+];
+
+const DEFAULT_REGISTRY: [&str; 4] = [
+    "",
+    "docker.io",
+    "index.docker.io",
+    "https://index.docker.io/v1/",
+];
+
+/// Returns the body of an exec create.
+pub fn exec(team: &Team, body: &[u8]) -> Result<Value, ApiError> {
+    schema::read(team, body, shapes::EXEC)
+}
+
+/// Returns the body of a network create.
+pub fn network(view: &View<'_>, team: &Team, body: &[u8]) -> Result<Value, ApiError> {
+    let network = schema::read(team, body, shapes::NETWORK)?;
+    check_name(team, text(&network["Name"]))?;
+    references::check_project_label(view, team, &network)?;
+    one_of(team, ("", &network), "Driver", &["bridge", "overlay"])?;
+    one_of(team, ("IPAM.", &network["IPAM"]), "Driver", &["default"])?;
+    // A subnet takes over the host's route to those addresses.
+    if items(&network["IPAM"]["Config"]).any(|pool| members(pool).next().is_some()) {
+        expect_grant(team, "IPAM.Config", &Grant::Subnets)?;
+    }
+    if let Some((option, _)) =
+        members(&network["Options"]).find(|(name, _)| !NETWORK_OPTIONS.contains(name))
+    {
+        return Err(admin_only(team, format!("Options with {option:.80}")));
+    }
+    Ok(network)
+}
+
+/// Returns the body of a connect to `network`, or of a disconnect. The caller checks the container.
+pub fn member(view: &View<'_>, team: &Team, network: &str, body: &[u8]) -> Result<Value, ApiError> {
+    let member = schema::read(team, body, shapes::MEMBER)?;
+    references::check_endpoint(view, team, network, &member["EndpointConfig"])?;
+    Ok(member)
+}
+
+/// Returns the body of a volume create.
+pub fn volume(view: &View<'_>, team: &Team, body: &[u8]) -> Result<Value, ApiError> {
+    let volume = schema::read(team, body, shapes::VOLUME)?;
+    one_of(team, ("", &volume), "Driver", &["local"])?;
+    names::check_labels(
+        team,
+        members(&volume["Labels"]).map(|it| it.0),
+        names::is_volume_label,
+    )?;
+    references::check_project_label(view, team, &volume)?;
+    ownership::check_volume(view, team, text(&volume["Name"]))?;
+    Ok(volume)
+}
+
+/// Returns the body of a login.
+pub fn login(team: &Team, body: &[u8]) -> Result<Value, ApiError> {
+    let login = schema::read(team, body, shapes::LOGIN)?;
+    let server = text(&login["serveraddress"]);
+    if !DEFAULT_REGISTRY.contains(&server) {
+        let host = ["https://", "http://"]
+            .iter()
+            .find_map(|it| server.strip_prefix(it))
+            .unwrap_or(server);
+        images::check_registry(
+            team,
+            Some(host.trim_end_matches("/v2/").trim_end_matches('/')),
+        )?;
+    }
+    Ok(login)
+}
+
+/// Checks the body of a new secret or config. No engine gets it.
+pub fn check_file(team: &Team, kind: Kind, body: &[u8]) -> Result<(), ApiError> {
+    let spec = FileSpec::parse(kind, &String::from_utf8_lossy(body))?;
+    check_name(team, &spec.name)
+}

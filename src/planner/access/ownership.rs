@@ -1,0 +1,169 @@
+//! Finds the owners of objects, and the objects of a team.
+//!
+//! **Invariant**: the owner comes from the replicated state. An object without a record belongs to no team.
+
+use std::sync::Arc;
+
+use api_compat::extensions::labels;
+use api_compat::protocol::error::ApiError;
+use api_compat::swarm::file_spec::Kind;
+use flotilla_model::inventory::Container;
+use flotilla_model::{Grant, Network, Realm, Service, ServiceFile, Team, TeamName};
+use flotilla_state::Cluster;
+
+use super::{check_name, refusal};
+use crate::view::{View, called, volumes};
+
+/// Returns the team of a container.
+pub fn team_of<'a>(cluster: &'a Cluster, container: &Container) -> Option<&'a TeamName> {
+    // A single manager responds to a create before the container's ID is committed.
+    let unbound = || {
+        let placement = cluster.placement(container.request?)?;
+        (placement.container.is_none() && placement.node == container.host.id).then_some(placement)
+    };
+    let placement = cluster.placement_of(container.id);
+    let placement = placement
+        .or_else(|| cluster.replacement_of(container.id))
+        .or_else(unbound);
+    placement?.team.as_ref()
+}
+
+/// Returns true if the team may join a network.
+pub fn may_join(team: &Team, network: &Network) -> bool {
+    network.team.as_ref() == Some(&team.name) || team.has(&Grant::Network(network.name.clone()))
+}
+
+/// Resolves an ID, a name or an ID prefix to a network that the team may join.
+pub fn network<'a>(
+    cluster: &'a Cluster,
+    team: &Team,
+    reference: &'a str,
+) -> Result<&'a Arc<Network>, ApiError> {
+    let by_prefix = || {
+        let found = cluster.networks_by_prefix(reference);
+        sole(found.filter(|it| !reference.is_empty() && may_join(team, it)))
+    };
+    let found = called(cluster, reference)
+        .or_else(by_prefix)
+        .filter(|it| may_join(team, it));
+    found.ok_or_else(|| ApiError::not_found(format!("network {reference} not found")))
+}
+
+/// Resolves an ID, a name or an ID prefix to one of the team's services.
+pub fn service<'a>(
+    cluster: &'a Cluster,
+    team: &Team,
+    reference: &str,
+) -> Result<&'a Arc<Service>, ApiError> {
+    let is_own = |it: &&Arc<Service>| it.team.as_ref() == Some(&team.name);
+    let by_id = reference.parse().ok().and_then(|id| cluster.service(id));
+    let by_prefix = || {
+        let own = cluster.services().filter(is_own);
+        sole(own.filter(|it| it.id.to_string().starts_with(reference)))
+    };
+    let found = by_id
+        .or_else(|| cluster.service_named(reference))
+        .or_else(by_prefix);
+    found
+        .filter(is_own)
+        .ok_or_else(|| ApiError::not_found(format!("service {reference} not found")))
+}
+
+/// Resolves an ID, a name or an ID prefix to one of the team's secrets or configs.
+pub fn file<'a>(
+    cluster: &'a Cluster,
+    team: &Team,
+    kind: Kind,
+    reference: &str,
+) -> Result<&'a Arc<ServiceFile>, ApiError> {
+    let is_own = |it: &&Arc<ServiceFile>| it.kind == kind && it.team.as_ref() == Some(&team.name);
+    let by_id = reference.parse().ok().and_then(|id| cluster.file(id));
+    let by_prefix = || {
+        let own = cluster.files_of_kind(kind).filter(is_own);
+        sole(own.filter(|it| it.id.to_string().starts_with(reference)))
+    };
+    let found = by_id
+        .or_else(|| cluster.file_named(kind, reference))
+        .or_else(by_prefix);
+    found
+        .filter(is_own)
+        .ok_or_else(|| ApiError::not_found(format!("{kind} {reference} not found")))
+}
+
+/// Returns true if a volume is the team's. An anonymous one is for as long as one of its containers mounts it.
+pub fn owns_volume(view: &View<'_>, team: &TeamName, name: &str) -> bool {
+    let record = view.cluster.volume(Realm::DEFAULT, name);
+    if let Some(owner) = record.and_then(|volume| volume.team.as_ref()) {
+        return owner == team;
+    }
+    volumes::is_anonymous(name) && {
+        let nodes = view.inventory.nodes().filter(|node| node.volumes.has(name));
+        let mut users = nodes.flat_map(|node| view.inventory.mounting(&node.info.id, name));
+        users.any(|container| team_of(view.cluster, &container) == Some(team))
+    }
+}
+
+/// Fails unless a volume is the team's, or it may create one with this name.
+pub fn check_volume(view: &View<'_>, team: &Team, name: &str) -> Result<(), ApiError> {
+    if owns_volume(view, &team.name, name) && !name.starts_with("flotilla") {
+        return Ok(());
+    }
+    check_name(team, name)?;
+    let exists = view.cluster.volume(Realm::DEFAULT, name).is_some()
+        || view.inventory.nodes().any(|node| node.volumes.has(name));
+    match exists {
+        true => Err(refusal(
+            team,
+            format!("volume {name}"),
+            "it has another owner, so use another name",
+        )),
+        false => Ok(()),
+    }
+}
+
+/// Fails if others have containers in a Compose project. The cluster would place and move them as one.
+pub fn check_project(view: &View<'_>, team: &Team, project: &str) -> Result<(), ApiError> {
+    let members = view
+        .inventory
+        .labelled(labels::COMPOSE_PROJECT, Some(project));
+    // A container that is being removed has no record any longer.
+    let is_foreign = |it: &Arc<Container>| {
+        team_of(view.cluster, it) != Some(&team.name)
+            && it
+                .request
+                .is_none_or(|request| view.cluster.tombstone(request).is_none())
+    };
+    match members.iter().any(is_foreign) {
+        true => Err(refusal(
+            team,
+            format!("the project name {project:.80}"),
+            "it has another owner, so choose another with `docker compose -p NAME`",
+        )),
+        false => Ok(()),
+    }
+}
+
+/// Returns a warning for each of these volumes and networks that a team owns. A team may have taken the name first.
+pub fn warnings<'a>(
+    cluster: &Cluster,
+    volumes: impl Iterator<Item = &'a str>,
+    networks: impl Iterator<Item = &'a str>,
+) -> Vec<String> {
+    let volumes = volumes.filter_map(|name| {
+        Some((
+            "volume",
+            name,
+            cluster.volume(Realm::DEFAULT, name)?.team.clone()?,
+        ))
+    });
+    let networks =
+        networks.filter_map(|name| Some(("network", name, called(cluster, name)?.team.clone()?)));
+    let warning = |(kind, name, team)| {
+        format!("{kind} {name} belongs to team {team}, which has full access to it")
+    };
+    volumes.chain(networks).map(warning).collect()
+}
+
+fn sole<T>(mut found: impl Iterator<Item = T>) -> Option<T> {
+    found.next().filter(|_| found.next().is_none())
+}

@@ -1,0 +1,159 @@
+//! Checks the containers, networks and volumes that a team's create body refers to.
+
+use api_compat::extensions::labels;
+use api_compat::protocol::error::ApiError;
+use flotilla_model::{Grant, Team};
+use serde_json::Value;
+
+use super::container::Source;
+use super::schema::{items, members, text};
+use super::{admin_only, expect_grant, names, needs_grant, ownership, refusal};
+use crate::requests::containers::lookup::resolve;
+use crate::view::{View, called};
+
+/// The networks that every engine has and that a team may use.
+pub(super) const BUILTIN_NETWORKS: [&str; 4] = ["", "bridge", "default", "none"];
+
+/// Checks a body that [`judge`](super::container::judge) has returned. Replaces references to containers by their IDs, so
+/// that they cannot come to mean another container.
+pub fn check_references(
+    view: &View<'_>,
+    team: &Team,
+    body: &mut Value,
+    source: Source,
+) -> Result<(), ApiError> {
+    check_project_label(view, team, body)?;
+    let host = &body["HostConfig"];
+    let binds = items(&host["Binds"]).filter_map(|bind| Some(text(bind).split_once(':')?.0));
+    let mounts = items(&host["Mounts"]).filter(|mount| mount["Type"] == "volume");
+    let volumes = binds.filter(|source| !source.starts_with('/'));
+    for volume in volumes
+        .chain(mounts.map(|mount| text(&mount["Source"])))
+        .filter(|it| !it.is_empty())
+    {
+        ownership::check_volume(view, team, volume)?;
+    }
+    let mode = Some(text(&host["NetworkMode"])).filter(|mode| !mode.starts_with("container:"));
+    let endpoints = members(&body["NetworkingConfig"]["EndpointsConfig"]);
+    for (network, endpoint) in mode
+        .map(|mode| (mode, &Value::Null))
+        .into_iter()
+        .chain(endpoints)
+    {
+        check_endpoint(view, team, network, endpoint)?;
+    }
+    use_container_ids(view, team, &mut body["HostConfig"], source)
+}
+
+/// Checks that the team may join a network with these settings.
+pub(super) fn check_endpoint(
+    view: &View<'_>,
+    team: &Team,
+    network: &str,
+    endpoint: &Value,
+) -> Result<(), ApiError> {
+    let is_own = match ownership::network(view.cluster, team, network) {
+        _ if BUILTIN_NETWORKS.contains(&network) => false,
+        _ if network == "host" => return Err(admin_only(team, "the network host")),
+        Ok(found) => found.team.as_ref() == Some(&team.name),
+        Err(missing) => {
+            return Err(called(view.cluster, network).map_or(missing, |other| {
+                needs_grant(
+                    team,
+                    format!("the network {network}"),
+                    &Grant::Network(other.name.clone()),
+                )
+            }));
+        }
+    };
+    let mut addresses = members(&endpoint["IPAMConfig"])
+        .map(|it| it.1)
+        .chain([&endpoint["MacAddress"]]);
+    match !is_own && addresses.any(|address| !text(address).is_empty()) {
+        true => Err(admin_only(
+            team,
+            "a fixed address (IPAMConfig, MacAddress) in a shared network",
+        )),
+        false => Ok(()),
+    }
+}
+
+fn use_container_ids(
+    view: &View<'_>,
+    team: &Team,
+    host: &mut Value,
+    source: Source,
+) -> Result<(), ApiError> {
+    let id_of = |field: &str, reference: &str| {
+        if source == Source::Task {
+            return Err(admin_only(
+                team,
+                format!("HostConfig.{field} with a container, in a service"),
+            ));
+        }
+        let found = resolve(view, reference)?;
+        let own = found.filter(|it| ownership::team_of(view.cluster, it) == Some(&team.name));
+        let missing = || ApiError::not_found(format!("No such container: {reference}"));
+        own.map(|it| it.id).ok_or_else(missing)
+    };
+    for field in ["NetworkMode", "PidMode", "IpcMode"] {
+        if let Some(reference) = text(&host[field]).strip_prefix("container:") {
+            host[field] = format!("container:{}", id_of(field, reference)?).into();
+        }
+    }
+    for field in ["Links", "VolumesFrom"] {
+        for entry in host
+            .get_mut(field)
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten()
+        {
+            let given = text(entry);
+            *entry = match given.split_once(':') {
+                Some((reference, rest)) => format!("{}:{rest}", id_of(field, reference)?),
+                // The name is the link's alias too.
+                None if field == "Links" => format!("{}:{given}", id_of(field, given)?),
+                None => id_of(field, given)?.to_string(),
+            }
+            .into();
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a container with these labels would inherit one that the team could not set itself. `image` is a list item.
+pub fn check_inherited_labels(
+    view: &View<'_>,
+    team: &Team,
+    own: &[&str],
+    image: &str,
+) -> Result<(), ApiError> {
+    let image: Value = serde_json::from_str(image).unwrap_or_default();
+    for (name, value) in members(&image["Labels"]).filter(|(name, _)| !own.contains(name)) {
+        let what = || format!("the image's label {name:.80}");
+        if names::is_traefik_label(name) {
+            expect_grant(team, what(), &Grant::Traefik)?;
+        }
+        if name == labels::COMPOSE_PROJECT
+            && ownership::check_project(view, team, text(value)).is_err()
+        {
+            return Err(refusal(
+                team,
+                what(),
+                "that project has another owner, so give the label another value",
+            ));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn check_project_label(
+    view: &View<'_>,
+    team: &Team,
+    object: &Value,
+) -> Result<(), ApiError> {
+    let project = object["Labels"][labels::COMPOSE_PROJECT].as_str();
+    project.map_or(Ok(()), |project| {
+        ownership::check_project(view, team, project)
+    })
+}

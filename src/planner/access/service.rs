@@ -1,0 +1,157 @@
+//! Judges a team's service spec.
+//!
+//! No engine gets the spec. Each task's body is judged when the task is placed, and a sample of it here, so that the client
+//! gets the error.
+
+use std::collections::BTreeMap;
+
+use api_compat::extensions::labels;
+use api_compat::protocol::error::ApiError;
+use api_compat::swarm::container_body::{NodeFacts, TaskContext, create_body};
+use api_compat::swarm::file_spec::Kind;
+use api_compat::swarm::ingress_spec::Tls;
+use api_compat::swarm::service_spec::{Mode, PublishMode, ServiceSpec};
+use api_compat::swarm::stored_spec;
+use flotilla_model::{Grant, Team};
+
+use super::container::{self, Source};
+use super::references::{BUILTIN_NETWORKS, check_endpoint};
+use super::{admin_only, check_name, check_references, names, needs_grant, ownership};
+use crate::view::View;
+
+/// Tasks beyond the quota stay pending, and cost the managers memory.
+const MAX_TASKS: u64 = 1000;
+/// Flotilla's labels that a team may put on services, besides those for autoscaling.
+const LABELS: [&str; 11] = [
+    labels::BACKEND_PROTOCOL,
+    labels::DEPENDS_ON,
+    labels::DRAIN,
+    labels::EXCLUSIVE,
+    labels::HOST_CONFIG,
+    labels::HTTP,
+    labels::PROXY_PROTOCOL,
+    labels::ROUTE,
+    labels::SCHEDULE,
+    labels::TLS,
+    labels::TRUSTED_PROXIES,
+];
+/// The ports that routed services share.
+const WEB_PORTS: [u16; 2] = [80, 443];
+
+/// Returns the spec to store: with the IDs of its networks, and with the team's constraints.
+pub fn judge(view: &View<'_>, team: &Team, text: &str) -> Result<String, ApiError> {
+    ServiceSpec::parse(text)?;
+    let text = stored_spec::with_network_ids(text, |network| {
+        check_endpoint(view, team, network, &serde_json::Value::Null)?;
+        match BUILTIN_NETWORKS.contains(&network) {
+            true => Ok(network.to_owned()),
+            false => Ok(ownership::network(view.cluster, team, network)?
+                .id
+                .to_string()),
+        }
+    })?;
+    let spec = ServiceSpec::parse(&text)?;
+    check_name(team, &spec.name)?;
+    let is_allowed = |label: &str| LABELS.contains(&label) || label.starts_with(labels::SCALE);
+    names::check_labels(team, spec.labels.keys().map(String::as_str), is_allowed)?;
+    if let Mode::Replicated { replicas: tasks } | Mode::ReplicatedJob { total: tasks, .. } =
+        spec.mode
+        && tasks > MAX_TASKS
+    {
+        return Err(admin_only(
+            team,
+            format!("a service with more than {MAX_TASKS} tasks"),
+        ));
+    }
+    let container = &spec.task.container;
+    for (kind, files) in [
+        (Kind::Secret, &container.secrets),
+        (Kind::Config, &container.configs),
+    ] {
+        for file in files {
+            let found = ownership::file(view.cluster, team, kind, &file.id).ok();
+            found
+                .filter(|it| it.id.to_string() == file.id)
+                .ok_or_else(|| kind.missing(&[&file.name]))?;
+        }
+    }
+    check_ingress(view, team, &spec)?;
+    let mut sample = container::judge(team, &sample_body(&text, &spec)?, Source::Task)?;
+    check_references(view, team, &mut sample, Source::Task)?;
+    stored_spec::with_constraints(&text, &team.constraints)
+}
+
+fn sample_body(text: &str, spec: &ServiceSpec) -> Result<Vec<u8>, ApiError> {
+    let task = TaskContext {
+        spec: text,
+        ports: &spec.ports,
+        service_id: "service",
+        service_name: Some(&*spec.name)
+            .filter(|name| !name.is_empty())
+            .unwrap_or("service"),
+        task_id: "task",
+        slot: Some(1),
+        node: NodeFacts::default(),
+        generic: &BTreeMap::new(),
+    };
+    create_body(&task).map_err(|rejected| ApiError::bad_parameter(rejected.0))
+}
+
+fn check_ingress(view: &View<'_>, team: &Team, spec: &ServiceSpec) -> Result<(), ApiError> {
+    let ingress = spec.entry();
+    for route in &ingress.routes {
+        let host = route.host.trim_start_matches("*.");
+        let covers = |domain: &str| {
+            host.strip_suffix(domain)
+                .is_some_and(|it| it.is_empty() || it.ends_with('.'))
+        };
+        if host.is_empty() {
+            return Err(admin_only(
+                team,
+                format!("the label {} without a host name", labels::ROUTE),
+            ));
+        }
+        if !team
+            .grants
+            .iter()
+            .any(|grant| matches!(grant, Grant::Route(domain) if covers(domain)))
+        {
+            let what = format!("the label {} with {host}", labels::ROUTE);
+            return Err(needs_grant(team, what, &Grant::Route(host.to_owned())));
+        }
+    }
+    match &ingress.tls {
+        Some(Tls::Secret(name)) => {
+            let found = ownership::file(view.cluster, team, Kind::Secret, name).ok();
+            found
+                .filter(|it| it.name == *name)
+                .ok_or_else(|| Kind::Secret.missing(&[name]))?;
+        }
+        // The managers would send requests to the team's URL.
+        Some(Tls::Acme(_))
+            if spec
+                .labels
+                .get(labels::TLS)
+                .is_some_and(|it| it.contains(':')) =>
+        {
+            return Err(admin_only(
+                team,
+                format!("the label {} with a URL", labels::TLS),
+            ));
+        }
+        Some(Tls::Acme(_)) | None => {}
+    }
+    for port in spec
+        .ports
+        .iter()
+        .filter(|port| port.mode == PublishMode::Ingress)
+    {
+        let number = port.published;
+        let is_routed =
+            !ingress.routes.is_empty() && port.protocol == "tcp" && ingress.is_http(number);
+        if !is_routed || !WEB_PORTS.contains(&number) {
+            container::check_ports(team, "EndpointSpec.Ports", number..=number)?;
+        }
+    }
+    Ok(())
+}

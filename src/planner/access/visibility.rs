@@ -1,0 +1,106 @@
+//! Limits responses and events to what a team may see.
+
+use api_compat::networks::list::is_builtin;
+use api_compat::protocol::route::Operation;
+use api_compat::swarm::file_spec::Kind;
+use api_compat::system::event::Event;
+use flotilla_model::{Realm, Team};
+use flotilla_state::Cluster;
+use serde_json::{Value, json};
+
+use super::schema::text;
+use super::{images, ownership};
+use crate::view::View;
+
+/// Removes other owners' objects from a successful response. Lists of containers, secrets and configs are limited where
+/// they are made.
+pub fn limit(view: &View<'_>, team: &Team, operation: Operation, response: &mut Value) {
+    let has_service = |id: &Value| is_own_service(view.cluster, team, text(id));
+    match operation {
+        Operation::ServiceList => retain(response, |it| has_service(&it["ID"])),
+        Operation::TaskList => retain(response, |it| has_service(&it["ServiceID"])),
+        Operation::NetworkList => retain(response, |it| limit_network(view.cluster, team, it)),
+        Operation::NetworkInspect => drop(limit_network(view.cluster, team, response)),
+        Operation::ImageList => retain(response, |it| limit_image(view.cluster, team, it)),
+        Operation::ImageInspect => drop(limit_image(view.cluster, team, response)),
+        Operation::VolumeList => {
+            if let Some(volumes) = response.get_mut("Volumes") {
+                retain(volumes, |it| {
+                    ownership::owns_volume(view, &team.name, text(&it["Name"]))
+                });
+            }
+        }
+        // These name containers, services and images.
+        Operation::Info => clear(
+            response,
+            &["DriverStatus", "SystemStatus", "Warnings"],
+            &json!([]),
+        ),
+        _ => {}
+    }
+}
+
+/// Returns true if an event is about one of the team's networks, volumes, services, secrets or configs.
+pub fn is_own_event(cluster: &Cluster, team: &Team, event: &Event<'_>) -> bool {
+    let (id, owner) = (&*event.actor, Some(&team.name));
+    match &*event.kind {
+        "service" => is_own_service(cluster, team, id),
+        "secret" => ownership::file(cluster, team, Kind::Secret, id).is_ok(),
+        "config" => ownership::file(cluster, team, Kind::Config, id).is_ok(),
+        "network" => id
+            .parse()
+            .ok()
+            .and_then(|id| cluster.network(id))
+            .is_some_and(|it| it.team.as_ref() == owner),
+        "volume" => cluster
+            .volume(Realm::DEFAULT, id)
+            .is_some_and(|it| it.team.as_ref() == owner),
+        _ => false,
+    }
+}
+
+fn is_own_service(cluster: &Cluster, team: &Team, id: &str) -> bool {
+    let service = id.parse().ok().and_then(|id| cluster.service(id));
+    service.is_some_and(|it| it.team.as_ref() == Some(&team.name))
+}
+
+/// Hides the members of a shared network. Returns false if the team may not see the network.
+fn limit_network(cluster: &Cluster, team: &Team, network: &mut Value) -> bool {
+    let record = text(&network["Id"])
+        .parse()
+        .ok()
+        .and_then(|id| cluster.network(id));
+    if record.is_none_or(|it| it.team.as_ref() != Some(&team.name)) {
+        clear(network, &["Containers", "Services"], &json!({}));
+    }
+    record.map_or_else(
+        || is_builtin(text(&network["Name"])),
+        |it| ownership::may_join(team, it),
+    )
+}
+
+/// Hides the names that the team may not use. Returns false if it may not see the image.
+fn limit_image(cluster: &Cluster, team: &Team, image: &mut Value) -> bool {
+    let mut is_visible = team.has(&flotilla_model::Grant::Builds);
+    for field in ["RepoTags", "RepoDigests"] {
+        if let Some(names) = image.get_mut(field).and_then(Value::as_array_mut) {
+            names.retain(|name| images::may_use_name(cluster, team, text(name)));
+            is_visible |= !names.is_empty();
+        }
+    }
+    is_visible
+}
+
+fn retain(list: &mut Value, is_kept: impl FnMut(&mut Value) -> bool) {
+    if let Some(items) = list.as_array_mut() {
+        items.retain_mut(is_kept);
+    }
+}
+
+fn clear(object: &mut Value, fields: &[&str], empty: &Value) {
+    for field in fields {
+        if let Some(value) = object.get_mut(field) {
+            value.clone_from(empty);
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Confines a team's requests for containers and exec instances.
+
+use api_compat::json::view::View as Json;
+use api_compat::protocol::error::ApiError;
+use api_compat::protocol::route::{Match, Operation};
+use bytes::BytesMut;
+use flotilla_engine::EngineCall;
+use flotilla_model::{Caller, Team};
+use flotilla_planner::access::container::{self, Source};
+use flotilla_planner::access::images::check_own_tag;
+use flotilla_planner::access::ownership::team_of;
+use flotilla_planner::access::roles::Permission;
+use flotilla_planner::access::teams::has_safe_copy;
+use flotilla_planner::access::{check_name, check_references, objects, refusal};
+use flotilla_transport::empty;
+use futures_util::{StreamExt as _, stream};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
+
+use super::images;
+use super::request::{judge_body, set_body, set_query};
+use crate::Proxy;
+use crate::docker::exec;
+use crate::docker::images::joined;
+use crate::forward::exchange::Exchange;
+use crate::forward::reply::{from_engine, from_manager};
+
+/// The first bytes of gzip and xz, for which an engine runs a program.
+const COMPRESSED: [[u8; 2]; 2] = [[0x1f, 0x8b], [0xfd, b'7']];
+
+pub(super) async fn create(
+    proxy: &Proxy,
+    team: &Team,
+    exchange: &mut Exchange,
+) -> Result<(), ApiError> {
+    check_new_name(team, exchange)?;
+    let source = match crate::files::report(exchange.headers())? {
+        Some(_) => Source::ClientWithFiles,
+        None => Source::Client,
+    };
+    let mut body = container::judge(team, &exchange.read_body().await?, source)?;
+    // A volume that seems new may exist on a node that has not synced yet.
+    proxy.fleet.until_listed().await;
+    proxy
+        .manager
+        .view(|view| check_references(view, team, &mut body, source))?;
+    images::expect_usable(proxy, team, body["Image"].as_str().unwrap_or_default()).await?;
+    set_body(exchange, body.to_string());
+    Ok(())
+}
+
+/// Confines a request whose path names a container.
+pub(super) async fn existing(
+    proxy: &Proxy,
+    team: &Team,
+    exchange: &mut Exchange,
+) -> Result<(), ApiError> {
+    exchange.route.name = own_id(proxy, team, &exchange.route.name).await?;
+    let found = proxy.container(exchange.name());
+    let is_superseded = found.is_ok_and(|(_, it)| it.superseded.is_some());
+    match exchange.route.operation {
+        // It has no reservation, so it would run outside the quota.
+        Operation::ContainerStart
+        | Operation::ContainerRestart
+        | Operation::ContainerUpdate
+        | Operation::ContainerRename
+            if is_superseded =>
+        {
+            Err(refusal(
+                team,
+                "reusing a superseded container",
+                "use its replacement, or copy its files",
+            ))
+        }
+        Operation::ContainerRename => check_new_name(team, exchange),
+        Operation::ContainerUpdate => {
+            judge_body(exchange, |body| container::judge_update(team, body)).await
+        }
+        Operation::ExecCreate => judge_body(exchange, |body| objects::exec(team, body)).await,
+        Operation::ContainerExtract => check_archive(proxy, team, exchange).await,
+        _ => Ok(()),
+    }
+}
+
+pub(super) async fn commit(
+    proxy: &Proxy,
+    team: &Team,
+    exchange: &mut Exchange,
+) -> Result<(), ApiError> {
+    let mut query = exchange.query()?;
+    let id = own_id(proxy, team, query.text("container")).await?;
+    query.set("container", &id);
+    let name = joined(query.text("repo"), query.text("tag"));
+    proxy
+        .manager
+        .view(|view| check_own_tag(view, team, &name))?;
+    set_query(exchange, &query)
+}
+
+/// Resolves a reference to one of the team's containers, and returns its ID.
+pub(super) async fn own_id(
+    proxy: &Proxy,
+    team: &Team,
+    reference: &str,
+) -> Result<String, ApiError> {
+    proxy.until_container_listed(reference).await;
+    let refreshed = proxy.manager.containers.refresh_named(reference).await;
+    refreshed.map_err(from_manager)?;
+    let (_, found) = proxy.container(reference)?;
+    match team_of(&proxy.manager.cluster(), &found) == Some(&team.name) {
+        true => Ok(found.alias().unwrap_or(found.id).to_string()),
+        false => Err(ApiError::not_found(format!(
+            "No such container: {reference}"
+        ))),
+    }
+}
+
+/// Fails unless an exec instance is in one of the team's containers.
+pub(super) async fn check_exec(proxy: &Proxy, team: &Team, id: &str) -> Result<(), ApiError> {
+    let host = exec::host(proxy, id).await?;
+    let inspected = host
+        .call(EngineCall::get(Operation::ExecInspect.target(&[id])))
+        .await;
+    let inspected = inspected.map_err(from_engine)?;
+    let container = Json::parse(&inspected.body)
+        .ok()
+        .and_then(|it| it.text_of("ContainerID").parse().ok());
+    let container = container.and_then(|id| proxy.fleet.inventory.get(&id));
+    let cluster = proxy.manager.cluster();
+    match container.is_some_and(|it| team_of(&cluster, &it) == Some(&team.name)) {
+        true => Ok(()),
+        false => Err(ApiError::not_found(format!("No such exec instance: {id}"))),
+    }
+}
+
+/// Checks an attach or exec start that bypasses the HTTP server. `id` is that of the container or exec instance.
+pub(crate) async fn check_hijack(
+    proxy: &Proxy,
+    caller: &Caller,
+    route: &Match,
+    id: &str,
+) -> Result<(), ApiError> {
+    Permission::of(route.operation).check(caller, route.operation.name())?;
+    match super::team_of(proxy, caller)? {
+        None => Ok(()),
+        Some(team) if route.operation == Operation::ExecStart => check_exec(proxy, &team, id).await,
+        Some(team) => {
+            let missing = |_| ApiError::not_found(format!("No such container: {}", route.name));
+            own_id(proxy, &team, id).await.map(drop).map_err(missing)
+        }
+    }
+}
+
+fn check_new_name(team: &Team, exchange: &Exchange) -> Result<(), ApiError> {
+    let query = exchange.query()?;
+    let name = query.text("name");
+    check_name(team, name.strip_prefix('/').unwrap_or(name))
+}
+
+/// Fails if the engine would run one of the container's programs on the host to unpack the archive (CVE-2026-41567).
+async fn check_archive(
+    proxy: &Proxy,
+    team: &Team,
+    exchange: &mut Exchange,
+) -> Result<(), ApiError> {
+    let (host, _) = proxy.container(exchange.name())?;
+    if has_safe_copy(&host.facts()) {
+        return Ok(());
+    }
+    let mut body = std::mem::replace(exchange.request.body_mut(), empty());
+    let mut start = BytesMut::new();
+    while start.len() < COMPRESSED[0].len()
+        && let Some(frame) = body.frame().await
+    {
+        let interrupted =
+            |error| ApiError::bad_parameter(format!("the request body was interrupted: {error}"));
+        start.extend_from_slice(&frame.map_err(interrupted)?.into_data().unwrap_or_default());
+    }
+    if COMPRESSED.iter().any(|magic| start.starts_with(magic)) {
+        let remedy = format!(
+            "send a plain tar archive, or have the engine of {} upgraded to 29.5.1",
+            host.info.name
+        );
+        return Err(refusal(team, "a compressed archive", remedy));
+    }
+    let start = stream::iter([Ok(Frame::data(start.freeze()))]);
+    *exchange.request.body_mut() =
+        StreamBody::new(start.chain(BodyStream::new(body))).boxed_unsync();
+    Ok(())
+}

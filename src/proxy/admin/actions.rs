@@ -1,0 +1,63 @@
+//! The permission and the audit entry of each route of the admin API.
+
+use api_compat::swarm::file_spec::Kind;
+use flotilla_planner::access::roles::Permission::{
+    Administer, Deploy, Discover, Drain, View, ViewCluster,
+};
+use http::Method;
+
+use super::routes::{Operation as O, Protection as P, lookup};
+use crate::access::Action;
+
+/// Describes a request. Returns `None` if it has no route.
+pub(crate) fn action_of(method: &Method, path: &str) -> Option<Action<'static>> {
+    let view = |name, object: String| Action::read(name, ViewCluster, object);
+    let change = |name, object: String| Action::change(name, Administer, object);
+    let none = String::new();
+    Some(match lookup(method, path)? {
+        // `flotilla connect` finds the other managers with it.
+        O::Managers => Action::read("manager.list", Discover, none),
+        O::Teams => Action::read("team.list", View, none),
+        O::List => view("node.list", none),
+        O::Inspect(node) => view("node.inspect", node),
+        O::Explain(container) => view("decision.inspect", container),
+        O::PlanRebalance => view("rebalance.plan", none),
+        O::Settings => view("settings.list", none),
+        O::VolumeMove(volume) => view("volume.move_status", volume),
+        O::Protection(P::List) => view("volume.list", none),
+        O::Protection(P::Snapshots(volume)) => view("volume.snapshots", volume),
+        O::Protection(P::Job(job)) => view("volume.job", job),
+        O::Plan => Action::read("cluster.plan", Drain, none),
+        O::Networks => Action::read("network.check", Drain, none),
+        O::Network(network) => Action::read("network.check", Drain, network),
+        O::Update(node) => Action::change("node.update", Drain, node).naming("Availability"),
+        O::Rotate(Kind::Secret, name) => Action::change("secret.rotate", Deploy, name),
+        O::Rotate(Kind::Config, name) => Action::change("config.rotate", Deploy, name),
+        O::Audit => Action::read("audit.read", Administer, none),
+        O::Certificates => Action::read("certificate.list", Administer, none),
+        O::Protection(P::Repository) => Action::read("repository.inspect", Administer, none),
+        O::Add => change("node.add", none).naming("Name"),
+        O::SetEndpoint(node) => change("node.set_endpoint", node),
+        O::ConfirmLost(node) => change("node.confirm_lost", node),
+        O::Remove(node) => change("node.remove", node),
+        O::Rebalance => change("cluster.rebalance", none),
+        O::ChangeSettings => change("settings.update", none),
+        O::MoveVolume(volume) => change("volume.move", volume),
+        O::StopVolumeMove(volume) => change("volume.cancel_move", volume),
+        O::Protection(P::Protect(volume)) => change("volume.protect", volume),
+        O::Protection(P::BackUp(volume)) => change("volume.backup", volume),
+        O::Protection(P::Restore(volume)) => change("volume.restore", volume),
+        O::Protection(P::Promote(volume)) => change("volume.promote", volume),
+        O::Protection(P::SetRepository) => change("repository.set", none),
+        O::Protection(P::ForgetRepository) => change("repository.remove", none),
+        O::Sign => change("certificate.create", none).naming("Name"),
+        O::Revoke(client) => change("certificate.revoke", client),
+        O::Backup => change("cluster.backup", none),
+        O::JoinToken => change("manager.token", none),
+        O::StepDown => change("manager.step_down", none),
+        O::RemoveManager(manager) => change("manager.remove", manager),
+        O::CreateTeam => change("team.create", none).naming("Name"),
+        O::UpdateTeam(team) => change("team.update", team),
+        O::RemoveTeam(team) => change("team.remove", team),
+    })
+}

@@ -1,0 +1,110 @@
+//! Lists, creates, changes and removes teams.
+
+use api_compat::protocol::error::ApiError;
+use flotilla_model::admin_api::{self, TeamRequest};
+use flotilla_model::{BadTeamName, Caller, Team, TeamName};
+use flotilla_planner::access::teams;
+use flotilla_planner::view::View;
+use flotilla_state::TeamStep;
+use http::StatusCode;
+
+use crate::Proxy;
+use crate::forward::reply::{self, Outcome, from_manager};
+
+pub(super) fn list(proxy: &Proxy, caller: &Caller) -> Outcome {
+    reply::ok_json(&proxy.manager.view(|view| {
+        let visible = view
+            .cluster
+            .teams()
+            .filter(|team| caller.sees(Some(&team.name)));
+        visible
+            .map(|team| describe(view, team, caller))
+            .collect::<Vec<_>>()
+    }))
+}
+
+pub(super) async fn create(proxy: &Proxy, request: TeamRequest, caller: Caller) -> Outcome {
+    let (name, cluster) = (name_of(&request.name)?, proxy.manager.cluster());
+    if cluster.team(&name).is_ok() {
+        return Err(ApiError::conflict(format!("team {name} already exists")));
+    }
+    // The team's images, `TEAM/NAME`, would be mistaken for those of the node.
+    if cluster
+        .nodes()
+        .any(|node| node.name.as_str().eq_ignore_ascii_case(name.as_str()))
+    {
+        return Err(ApiError::conflict(format!(
+            "a node has the name {name}: choose another for the team"
+        )));
+    }
+    set(
+        proxy,
+        None,
+        teams::changed(Team::new(name), &request)?,
+        caller,
+    )
+    .await
+}
+
+pub(super) async fn update(
+    proxy: &Proxy,
+    name: &str,
+    request: TeamRequest,
+    caller: Caller,
+) -> Outcome {
+    let before = find(proxy, name)?;
+    if !request.name.is_empty() && name_of(&request.name)? != before.name {
+        return Err(ApiError::bad_parameter("a team cannot be renamed"));
+    }
+    let after = teams::changed(before.clone(), &request)?;
+    set(proxy, Some(before), after, caller).await
+}
+
+pub(super) async fn remove(proxy: &Proxy, name: &str, caller: Caller) -> Outcome {
+    let step = TeamStep::Remove(find(proxy, name)?.name);
+    proxy
+        .manager
+        .core
+        .step_team(step, caller)
+        .await
+        .map_err(from_manager)?;
+    Ok(reply::status(StatusCode::NO_CONTENT))
+}
+
+pub(super) fn find(proxy: &Proxy, name: &str) -> Result<Team, ApiError> {
+    let team = proxy
+        .manager
+        .cluster()
+        .team(&name_of(name)?)
+        .map(|team| Team::clone(team));
+    team.map_err(|missing| {
+        ApiError::not_found(format!("{missing} (`flotilla team ls` lists the teams)"))
+    })
+}
+
+async fn set(proxy: &Proxy, before: Option<Team>, after: Team, caller: Caller) -> Outcome {
+    let step = TeamStep::Set {
+        before: before.map(Box::new),
+        after: Box::new(after.clone()),
+    };
+    proxy
+        .manager
+        .core
+        .step_team(step, caller.clone())
+        .await
+        .map_err(from_manager)?;
+    reply::ok_json(&proxy.manager.view(|view| describe(view, &after, &caller)))
+}
+
+fn describe(view: &View<'_>, team: &Team, caller: &Caller) -> admin_api::Team {
+    let warnings = caller.role.is_admin().then(|| teams::warnings(view, team));
+    admin_api::Team {
+        warnings: warnings.unwrap_or_default(),
+        ..teams::describe(view, team)
+    }
+}
+
+fn name_of(text: &str) -> Result<TeamName, ApiError> {
+    text.parse()
+        .map_err(|error: BadTeamName| ApiError::bad_parameter(error.to_string()))
+}
