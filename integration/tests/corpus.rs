@@ -2,6 +2,7 @@
 
 #[path = "../fuzz/targets"]
 mod targets {
+    pub(crate) mod access;
     pub(crate) mod bodies;
     pub(crate) mod commands;
     pub(crate) mod filters;
@@ -26,6 +27,11 @@ fn replay(target: &str, check: fn(&[u8])) {
         let input: Vec<u8> = percent_decode_str(line).collect();
         assert!(catch_unwind(|| check(&input)).is_ok(), "{path}:{number}");
     }
+}
+
+#[test]
+fn no_body_of_a_team_reaches_a_host() {
+    replay("access", targets::access::check);
 }
 
 #[test]

@@ -267,6 +267,28 @@ pub fn recent_pebble() -> Result<PathBuf, Unavailable> {
     Ok(root.join("usr/bin"))
 }
 
+/// Returns the path of Traefik.
+pub fn traefik() -> Result<PathBuf, Unavailable> {
+    Ok(from_conda_forge("traefik", "3.7.1")?.join("bin/traefik"))
+}
+
+/// Installs a package, and returns its prefix.
+fn from_conda_forge(name: &str, version: &str) -> Result<PathBuf, Unavailable> {
+    client(name, |root| {
+        print_line(&format!("installing {name} with micromamba"));
+        if root.exists() {
+            fs::remove_dir_all(root)?;
+        }
+        let mut create = Command::new("micromamba");
+        create.args(["create", "--yes", "--quiet", "--channel=conda-forge"]);
+        create
+            .arg("--prefix")
+            .arg(root)
+            .arg(format!("{name}={version}"));
+        process::succeed(&mut create, INSTALL_TIMEOUT).map(drop)
+    })
+}
+
 /// Returns the path of curl.
 pub fn curl() -> Result<PathBuf, Unavailable> {
     packaged("curl")

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use super::{
-    Archive, INSTALL_TIMEOUT, OLD_SUITE, Unavailable, client, install_packages, locked, print_line,
+    Archive, INSTALL_TIMEOUT, OLD_SUITE, Unavailable, client, from_conda_forge, install_packages,
+    locked, print_line,
 };
 use crate::process;
 
@@ -16,17 +17,7 @@ const PACKAGES: &str = "busybox-static postgresql-15 postgresql-client-15 sqlite
 
 /// Returns the path of SeaweedFS.
 pub fn seaweedfs() -> Result<PathBuf, Unavailable> {
-    let root = client("seaweedfs", |root| {
-        print_line("installing seaweedfs with micromamba");
-        if root.exists() {
-            fs::remove_dir_all(root)?;
-        }
-        let mut create = Command::new("micromamba");
-        create.args(["create", "--yes", "--quiet", "--channel=conda-forge"]);
-        create.arg("--prefix").arg(root).arg("seaweedfs=4.18");
-        process::succeed(&mut create, INSTALL_TIMEOUT).map(drop)
-    })?;
-    Ok(root.join("bin/weed"))
+    Ok(from_conda_forge("seaweedfs", "4.18")?.join("bin/weed"))
 }
 
 /// Returns the path of Debian's restic.

@@ -5,6 +5,7 @@
     reason = "the lab runs real processes in real time"
 )]
 
+mod access;
 mod aggregation;
 mod bad_input;
 mod binds;
@@ -47,6 +48,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn main() -> ExitCode {
     let cases = [
+        access::cases(),
         containers::cases(),
         streams::cases(),
         lookup::cases(),

@@ -79,6 +79,17 @@ await run({
     }
   },
 
+  async "signing out ends the session, also for a copy of its cookie"() {
+    const [me, other] = [await signIn("--role viewer"), await signIn("--role viewer")];
+    const start = me.page.url();
+    await me.press("Sign out");
+    await me.sees("Signed out");
+    assert.equal((await me.open(start)).status(), 403);
+    assert.equal((await other.page.reload()).status(), 200);
+    assert.match(await lab("flotilla audit"), /local \(by link\) +viewer +dashboard.sign_out/);
+    for (const one of [me, other]) await one.page.close();
+  },
+
   async "a sign-in outlives the manager, but not the certificate that made it"() {
     const files = join(tmpdir(), "alice");
     await lab(`flotilla client-cert alice --out ${files}`);
