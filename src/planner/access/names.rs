@@ -67,5 +67,6 @@ pub(super) fn is_traefik_label(name: &str) -> bool {
 }
 
 pub(super) fn is_volume_label(name: &str) -> bool {
-    name == labels::VOLUME || labels::PROTECTION.contains(&name)
+    // A hook runs in any container that mounts the volume, which may be an admin's.
+    name == labels::VOLUME || (labels::PROTECTION.contains(&name) && name != labels::BACKUP_HOOK)
 }

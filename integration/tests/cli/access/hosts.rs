@@ -150,6 +150,11 @@ fn refusals(lab: &Lab) -> Result<()> {
             "--allow builds",
         ),
         ("DELETE /images/busybox", "", "--allow builds"),
+        (
+            "POST /volumes/create",
+            r#"{"Name":"v","Labels":{"com.flotilla.backup.hook":"id"}}"#,
+            "hook",
+        ),
         ("POST /images/load", "", "--allow builds"),
         ("POST /build?networkmode=host", "", "--allow builds"),
         ("POST /grpc", "", "--allow builds"),
