@@ -9,6 +9,7 @@
 #![warn(clippy::wildcard_enum_match_arm)]
 
 mod apply;
+mod at_rest;
 mod audit;
 mod audit_marks;
 pub mod cancelled_moves;
@@ -105,6 +106,7 @@ pub type View = Arc<Cluster>;
 /// The replicated state of the cluster. Clones share unchanged parts.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Cluster {
+    key: at_rest::Key,
     initialisation: Option<Initialisation>,
     /// The newest timestamp of any command.
     now: Timestamp,

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use raft_store::{BlobId, Machine, RestoreError};
 
+use crate::at_rest::{ENTRY, SNAPSHOT};
 use crate::envelope::Envelope;
 use crate::refusal::{Change, Refusal};
 use crate::{Cluster, snapshot};
@@ -17,7 +18,10 @@ impl Machine for Cluster {
     ///
     /// Panics if this binary cannot decode the command, because skipping it would make the replicas diverge.
     fn apply(&mut self, index: u64, command: &[u8]) -> Bytes {
-        let outcome = match Envelope::decode(command) {
+        let command = self.decrypt(ENTRY, command);
+        let command =
+            command.unwrap_or_else(|error| panic!("entry {index} cannot be applied: {error}"));
+        let outcome = match Envelope::decode(&command) {
             Ok(envelope) => Self::apply(self, envelope),
             Err(error) => {
                 let source = std::error::Error::source(&error);
@@ -33,7 +37,7 @@ impl Machine for Cluster {
     }
 
     fn snapshot(view: &Self) -> Bytes {
-        snapshot::to_snapshot(view)
+        view.encrypt(SNAPSHOT, snapshot::to_snapshot(view))
     }
 
     fn released(&mut self) -> Vec<BlobId> {
@@ -42,7 +46,11 @@ impl Machine for Cluster {
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        *self = Self::from_snapshot(snapshot)?;
+        let restored = Self::from_snapshot(&self.decrypt(SNAPSHOT, snapshot)?)?;
+        *self = Self {
+            key: self.key.clone(),
+            ..restored
+        };
         Ok(())
     }
 }

@@ -166,6 +166,7 @@ impl Cluster {
         let placements = read.placements.iter();
         placements.for_each(|placement| index.add_placement(placement));
         let mut cluster = Self {
+            key: Default::default(),
             initialisation: read.initialisation,
             now: read.now,
             nodes: read

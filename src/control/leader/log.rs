@@ -254,10 +254,11 @@ impl Log {
             Ok(next) => next,
             Err(why) => return Ok(Decided::Refused(Error::Refused(why), expected.basis())),
         };
+        let entry = self.0.store.view().encode(&envelope);
         let pending = self
             .0
             .store
-            .propose_at(place, *request.as_bytes(), envelope.encode(), blobs)
+            .propose_at(place, *request.as_bytes(), entry, blobs)
             .map_err(Error::Commit)?;
         let proposed = Proposed {
             log: self.clone(),

@@ -1,6 +1,7 @@
 //! Commands and their results.
 
 mod any_commands;
+mod at_rest;
 mod cancelled_moves;
 mod certificates;
 mod files;

@@ -391,7 +391,9 @@ impl World {
         options.compaction.entries = SNAPSHOT_ENTRIES;
         let member = MemberId(*machine.member().as_bytes());
         let transport = self.transport(number, incarnation);
-        let opened = Store::open_stepped_with(member, Cluster::new(), disk, transport, options);
+        let seal = Arc::new(Seal::new(&[7; KEY_BYTES]));
+        let state = Cluster::with_key(Arc::clone(&seal));
+        let opened = Store::open_stepped_with(member, state, disk, transport, options);
         let (store, stepper) = opened.map_err(|error| ManagerError::Refused(error.to_string()))?;
         lock(&machine.state).store = Some(store.clone());
         self.observe(&store);
@@ -420,7 +422,7 @@ impl World {
         let log = flotilla_control::Log {
             store,
             member: machine.member(),
-            seal: Arc::new(Seal::new(&[7; KEY_BYTES])),
+            seal,
             managers: self.peer_dialer(number, incarnation),
         };
         let failed = |error: flotilla_control::Error| ManagerError::Failed(error.to_string());

@@ -1,9 +1,11 @@
-//! The audit log and revocation, with three managers.
+//! The audit log, revocation, and what a disk reveals.
 
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use flotilla_model::admin_api::AuditEntry;
+use integration::cluster::Cluster;
+use integration::flotilla::Flotilla;
 use integration::harness::{Case, case};
 use integration::lab::Lab;
 use integration::managers::{Managers, address};
@@ -16,6 +18,10 @@ pub(super) fn cases() -> Vec<Case> {
         case(
             "every_manager_enforces_roles_and_shows_the_whole_audit_log",
             three_managers,
+        ),
+        case(
+            "a_services_environment_is_encrypted_on_disk_and_in_backups",
+            at_rest,
         ),
         case("a_changed_audit_log_is_reported", tampering),
         case("revoking_a_certificate_revokes_what_it_issued", cascade),
@@ -123,6 +129,42 @@ fn tampering(lab: &Lab) -> Result<()> {
         &cluster.flotilla("audit")?.error_text()?,
         "were changed or removed",
     )
+}
+
+fn at_rest(lab: &Lab) -> Result<()> {
+    let mut cluster = cluster(lab, 1)?;
+    cluster.ok("service create -d --name web --replicas 0 -e PASSWORD=hunter2 busybox")?;
+    cluster.ok("service update -d --env-add TOKEN=hunter2 web")?;
+    let dir = tempfile::tempdir()?;
+    let (backup, data) = (dir.path().join("backup"), dir.path().join("data"));
+    cluster
+        .flotilla(&format!("backup {}", backup.display()))?
+        .ok()?;
+    cluster
+        .flotilla(&format!(
+            "restore --data {} {}",
+            data.display(),
+            backup.display()
+        ))?
+        .ok()?;
+    cluster.manager.stop()?;
+    for file in [
+        backup,
+        data.join("log.redb"),
+        cluster.manager.data().join("log.redb"),
+    ] {
+        ensure!(
+            !String::from_utf8_lossy(&fs::read(&file)?).contains("hunter2"),
+            "{}",
+            file.display()
+        );
+    }
+    let inspect = "service inspect -f {{.Spec.TaskTemplate.ContainerSpec.Env}} web";
+    cluster.manager.start_again()?;
+    cluster.assert_output(inspect, "[PASSWORD=hunter2 TOKEN=hunter2]")?;
+    cluster.manager.stop()?;
+    let restored = Cluster::behind(Flotilla::start_on(&data, &lab.endpoints()[..1])?, 1)?;
+    restored.assert_output(inspect, "[PASSWORD=hunter2 TOKEN=hunter2]")
 }
 
 fn cascade(lab: &Lab) -> Result<()> {

@@ -149,7 +149,9 @@ impl Data {
         let member = ManagerId::from_bytes(id.0);
         let links = Links::new(Trust::new(cluster, key, member));
         let options = Options::new(clock::instant);
-        let store = Store::open_with(id, Cluster::new(), disk, links.transport(), options);
+        let seal = Arc::new(Seal::new(&key));
+        let state = Cluster::with_key(Arc::clone(&seal));
+        let store = Store::open_with(id, state, disk, links.transport(), options);
         Ok(Self {
             cluster,
             member,
@@ -157,7 +159,7 @@ impl Data {
                 path: DurableDisk::path(path),
                 cause,
             })?,
-            seal: Arc::new(Seal::new(&key)),
+            seal,
             links,
             lock,
         })

@@ -12,7 +12,7 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use flotilla_model::encryption::KEY_BYTES;
+use flotilla_model::encryption::{KEY_BYTES, Seal};
 use flotilla_model::{ClusterId, ManagerId};
 use flotilla_runtime::clock;
 use flotilla_state::Cluster;
@@ -107,12 +107,13 @@ fn read_state(mut backup: Reader<impl io::Read>) -> Result<Backup, backup::Error
             Part::CreateSpec(_) => {}
         }
     }
-    let mut cluster = Cluster::new();
+    let key = key.ok_or(backup::Error::Damaged)?;
+    let mut cluster = Cluster::with_key(Seal::new(&key).into());
     let restored = cluster.restore(&state);
     restored.map_err(|error| backup::Error::State(error.to_string()))?;
     Ok(Backup {
         id: backup.head.cluster,
-        key: key.ok_or(backup::Error::Damaged)?,
+        key,
         cluster,
     })
 }
@@ -137,7 +138,7 @@ pub fn inspect(data: &Path) -> Result<RecoveryPlan, Error> {
         return Err(Error::NoLog(data.to_owned()));
     }
     let directory = DataDir::lock(data)?;
-    let (_, survivor) = read_log(data)?;
+    let (_, survivor) = read_log(&directory)?;
     let others = survivor.others().map(|(id, member)| {
         let id = ManagerId::from_bytes(id.0);
         (id, address_in(&member.context))
@@ -165,14 +166,15 @@ impl RecoveryPlan {
         };
         let now = clock::now();
         let copy = back_up_log(data, now).map_err(failed)?;
-        let (mut disk, mut survivor) = read_log(data)?;
+        let (mut disk, mut survivor) = read_log(&self.directory)?;
         survivor.machine.begin_log_at(now);
         survivor.force_new_cluster(&mut disk).map_err(failed)?;
         Ok(copy)
     }
 }
 
-fn read_log(data: &Path) -> Result<(DurableDisk, Survivor<Cluster>), Error> {
+fn read_log(directory: &DataDir) -> Result<(DurableDisk, Survivor<Cluster>), Error> {
+    let data = directory.path();
     let mut disk =
         DurableDisk::open(data).map_err(|error| match data_dir::needs_migration(&error) {
             // A log in format 1 has one member, which migrates it when it starts.
@@ -180,7 +182,10 @@ fn read_log(data: &Path) -> Result<(DurableDisk, Survivor<Cluster>), Error> {
             false => data_dir::Error::Log(error).into(),
         })?;
     let member = disk.identity().member;
-    let survivor = Survivor::read(&mut disk, member, Cluster::new());
+    let (_, key) = directory
+        .belongs_to()?
+        .ok_or_else(|| Error::NoState(data.to_owned()))?;
+    let survivor = Survivor::read(&mut disk, member, Cluster::with_key(Seal::new(&key).into()));
     let survivor = survivor.map_err(|cause| Error::Log {
         path: data.to_owned(),
         cause,
