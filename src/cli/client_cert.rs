@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use flotilla_model::admin_api::{
-    CERTIFICATES, Certificate, ClientCertificateRequest, ClientRole, SignedCertificate,
+    CERTIFICATES, Certificate, CertificateWithRole, ClientCertificateRequest, ClientRole,
+    SignedCertificate,
 };
 use flotilla_runtime::clock;
 use flotilla_transport::certificates::{Request, TlsFiles};
@@ -100,7 +101,7 @@ impl ClientCert {
         with_client(&self.target, async |client| match self.command {
             None => self.create.run(client, out).await,
             Some(Command::Ls) => {
-                let all: Vec<Certificate> = client.get(CERTIFICATES).await?;
+                let all: Vec<CertificateWithRole> = client.get(CERTIFICATES).await?;
                 write!(out, "{}", table(&all, clock::now()))?;
                 Ok(())
             }

@@ -67,12 +67,6 @@ pub struct Certificate {
     pub id: String,
     /// The client's name.
     pub name: String,
-    /// The client's role.
-    #[serde(default)]
-    pub role: ClientRole,
-    /// The client's team.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub team: Option<String>,
     /// The requesting caller.
     pub issued_by: String,
     /// The time at which it was signed.
@@ -82,4 +76,20 @@ pub struct Certificate {
     /// The time at which it was revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revoked: Option<Timestamp>,
+}
+
+/// An issued client certificate, with its permissions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "PascalCase")]
+pub struct CertificateWithRole {
+    /// The certificate.
+    #[serde(flatten)]
+    pub certificate: Certificate,
+    /// The client's role.
+    #[serde(default)]
+    pub role: ClientRole,
+    /// The client's team.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<String>,
 }

@@ -26,7 +26,8 @@ mod volumes;
 
 pub use audit::{AUDIT, AuditEntry, AuditLog, Verdict};
 pub use certificates::{
-    Certificate, CertificateRequest, ClientCertificateRequest, SignedCertificate,
+    Certificate, CertificateRequest, CertificateWithRole, ClientCertificateRequest,
+    SignedCertificate,
 };
 pub use decisions::{Decision, Standing};
 pub use files::{FILES, StoredKind, StoredPath, UPLOADS};

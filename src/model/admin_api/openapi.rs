@@ -440,7 +440,7 @@ fn access(api: &mut Api) {
         "listCertificates",
         "List client certificates",
     )
-    .json::<Vec<Certificate>>(
+    .json::<Vec<CertificateWithRole>>(
         200,
         "The certificates by name. Expired ones are kept for a week.",
     );
@@ -471,7 +471,7 @@ fn access(api: &mut Api) {
         409,
         "The client's own certificate was issued with one of them.",
     )
-    .json::<Vec<Certificate>>(
+    .json::<Vec<CertificateWithRole>>(
         200,
         "The revoked certificates, with those that they have issued.",
     );
