@@ -404,9 +404,10 @@ fn damaged_log(lab: &Lab) -> Result<()> {
     let log = cluster.manager.data().join("log.redb");
     let whole = std::fs::read(&log)?;
     let mut flipped = whole.clone();
-    // Damage every copy of the reservation, because old copies are no longer read.
-    let copies: Vec<_> = (0..whole.len() - 6)
-        .filter(|at| whole[*at..].starts_with(b"\"kept\""))
+    // Damage every copy of the encrypted entries, because old copies are no longer read.
+    let prefix = br#"{"format":"encrypted by a newer version"}"#;
+    let copies: Vec<_> = (prefix.len()..whole.len() - 1)
+        .filter(|at| whole[..*at].ends_with(prefix))
         .collect();
     ensure!(!copies.is_empty(), "the reservation is not in the log");
     for at in copies {

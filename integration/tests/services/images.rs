@@ -62,7 +62,10 @@ pub(crate) fn private(lab: &Lab) -> Result<()> {
     cluster.ok("service scale -d web=1")?;
     runs(&cluster, "web", "1/1")?;
     let data = cluster.manager.data();
-    ensure!(files::has(&data, &pinned)?, "the search finds nothing");
+    ensure!(
+        files::has(&data, "encrypted by a newer version")?,
+        "the search finds nothing"
+    );
     for secret in [PASSWORD, AS_SENT] {
         ensure!(!files::has(&data, secret)?, "{secret} is on the disk");
         ensure!(
