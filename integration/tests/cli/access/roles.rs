@@ -153,7 +153,7 @@ fn traefik(lab: &Lab) -> Result<()> {
         "-e PASSWORD=hunter2 busybox sh -c 'echo hello | tee /plain > /task; exec httpd -f -h /'";
     let node = lab.host(0).name();
     cluster.ok(&format!(
-        "run -d --name plain --stop-timeout 0 -p 18081:80 -l com.flotilla.node={node} {} {serve}",
+        "run -d --name plain --stop-timeout 0 -p 18081:80 -l com.flotilla.constraint=node=={node} {} {serve}",
         labels("plain", 18081)
     ))?;
     cluster.ok("network create -d overlay front")?;
