@@ -14,7 +14,6 @@ use crate::lab::{Authority, Host, Lab};
 use crate::{flotilla, http, install, process, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// A request that arrives while the server starts can hang for two minutes.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCESS_KEY: &str = "lab";
 const SECRET_KEY: &str = "secret-of-the-lab";
@@ -42,11 +41,12 @@ impl S3 {
         fs::write(dir.path().join("s3.json"), settings)?;
         Authority::new()?.write_server(dir.path(), &[&ip.to_string()])?;
         // Each lab has its own address, so the default ports are free. The server's sockets go to a private /tmp.
+        // With an idle timeout, a quick response leaves the connection open for that long, and an HTTP/1.0 client waits.
         let script = format!(
             "mount -t tmpfs tmpfs /tmp && exec \"$0\" server -dir={path} -ip={ip} -ip.bind={ip} \
              -master.telemetry=false -master.raftHashicorp -master.electionTimeout=1s -master.volumeSizeLimitMB=1024 \
-             -volume.max=100 -s3 -s3.port.iceberg=0 -s3.config={path}/s3.json -s3.port.https=8443 \
-             -s3.cert.file={path}/cert.pem -s3.key.file={path}/key.pem"
+             -volume.max=100 -s3 -s3.idleTimeout=0 -s3.port.iceberg=0 -s3.config={path}/s3.json \
+             -s3.port.https=8443 -s3.cert.file={path}/cert.pem -s3.key.file={path}/key.pem"
         );
         let mut server = Command::new("unshare");
         server.args(["--mount", "sh", "-c", &script]);
