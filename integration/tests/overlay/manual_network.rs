@@ -332,7 +332,10 @@ pub(crate) fn silence(
     work()?;
     goes_on(count()?.len() + 10)?;
     within(host, from, "kill -INT $(cat /tmp/pid)")?;
-    let numbers = count()?;
+    let mut numbers = count()?;
+    // A reply may be overtaken or repeated while the path changes.
+    numbers.sort_unstable();
+    numbers.dedup();
     let gaps = numbers.windows(2).map(|pair| pair[1] - pair[0] - 1);
     Ok(Duration::from_millis(100) * u32::try_from(gaps.max().unwrap_or_default())?)
 }
