@@ -316,6 +316,8 @@ fn node(number: u64, cpus: u64, gib: u64) -> Candidate {
         name: format!("host{number}").parse().expect("a name"),
         status: NodeStatus::Ready,
         suspect: false,
+        full_disk: None,
+        image_space: None,
         is_flapping: false,
         availability: Availability::Active,
         usage_known: true,

@@ -79,6 +79,11 @@ impl Message {
             body: bytes,
         }))
     }
+
+    /// Returns true if the sender only asks whether it was removed. Such a message changes nothing at the receiver.
+    pub fn is_removal_check(&self) -> bool {
+        self.body == Body::RemovalCheck.encode()
+    }
 }
 
 /// The content of a message.

@@ -28,6 +28,7 @@ fn main() {
         "../agent",
         "../balancer",
         "../keeper",
+        "../sockets",
         "../tunnel",
         "../../Cargo.toml",
         "../../Cargo.lock",

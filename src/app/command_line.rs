@@ -2,8 +2,9 @@
 
 use clap::{Parser, Subcommand};
 use flotilla_cli::{
-    Audit, Backup, ClientCert, Connect, Dashboard, Explain, Files, ImportSwarm, Manager, Network,
-    Node, Plan, Rebalance, Recover, Restore, Settings, StoredFiles, Team, Volume,
+    Alerts, Audit, Backup, ClientCert, Connect, Dashboard, Explain, Files, Gc, ImportSwarm,
+    Manager, Network, Node, Plan, Rebalance, Recover, Restore, RotateKeys, Settings, StoredFiles,
+    Team, Volume,
 };
 
 use crate::completions::Completions;
@@ -35,6 +36,10 @@ pub(crate) enum Command {
     Connect(Connect),
     /// Open the dashboard in a browser, or create a sign-in link
     Dashboard(Dashboard),
+    /// List the active alerts
+    Alerts(Alerts),
+    /// Remove unused images from nodes whose disks are filling up
+    Gc(Gc),
     /// Manage nodes
     Node(Node),
     /// Back up, replicate and move volumes
@@ -59,6 +64,8 @@ pub(crate) enum Command {
     Team(Team),
     /// Show who changed what, and what was refused
     Audit(Audit),
+    /// Replace the cluster's keys, so that removed managers and old backups no longer open it
+    RotateKeys(RotateKeys),
     /// Show why a container runs on its node, or why no node can run it
     Explain(Explain),
     /// Simulate placing containers or losing a node

@@ -7,15 +7,15 @@ use std::sync::Arc;
 use flotilla_control::{Manager, ReplicatedTlsFiles, StateSource};
 use flotilla_engine::Fleet;
 use flotilla_ingress::{IngressServer, Scope};
+use flotilla_model::Endpoint;
 use flotilla_model::encryption::Seal;
 use flotilla_model::policy_settings::set_policy;
-use flotilla_model::{Endpoint, Serial};
+use flotilla_monitor::{Alerter, Graphs, HttpSender};
 use flotilla_peers::storage::data_dir::{self, Data, DataDir};
 use flotilla_peers::{JoinError, Managers, ReadyError};
 use flotilla_planner::requests::nodes::admission::Member;
 use flotilla_planner::view;
 use flotilla_proxy::{AuditLog, Listener, Proxy, Team};
-use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Tasks;
 use flotilla_transport::Transports;
 use flotilla_transport::certificates::{
@@ -26,6 +26,9 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::{Config, Dashboard, Listen, Names};
 use crate::systemd;
+
+/// How long a manager that stops tries to commit the last entries of the history.
+const HISTORY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// A fatal error of a manager.
 #[derive(Debug, thiserror::Error)]
@@ -82,6 +85,7 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
         flotilla_peers::prepare(&dir, invitation, address).await?;
     }
     let audit = Arc::new(AuditLog::new(dir.path().join("audit")));
+    let graphs_directory = dir.path().join("graphs");
     let data = open(dir).await?;
     systemd::notify_ready();
     let reachable = listeners.iter().any(|it| matches!(it, Listener::Tls(_)));
@@ -121,10 +125,7 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
         managers: Arc::clone(&managers) as _,
     };
     let manager = Manager::open(settings, log, Arc::clone(&fleet), tasks.clone()).await?;
-    tasks.spawn_until_stopped(
-        tracing::info_span!("history"),
-        Arc::clone(&manager.core).keep_history(),
-    );
+    manager.start_monitoring();
     manager.protector.set_state_source(state_source(&managers));
     apply_config(&config, &manager).await?;
     enable_services(&config, &manager).await;
@@ -149,11 +150,22 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
     });
     let tls = tls(&config, &manager).await?;
     let team = match &dashboard_listener {
-        Some((dashboard, _)) => {
-            Some(team(dashboard, &config.tls_names, &manager, data.seal).await?)
-        }
+        Some((dashboard, _)) => Some(team(dashboard, &config.tls_names, &manager, data.seal)?),
         None => None,
     };
+    let alerter = Alerter::start(
+        Arc::clone(&manager),
+        Arc::clone(&fleet),
+        Some(Arc::clone(&managers)),
+        Arc::new(HttpSender),
+        &tasks,
+    );
+    let graphs = Graphs::start(
+        Arc::clone(&manager),
+        Arc::clone(&fleet),
+        graphs_directory,
+        &tasks,
+    );
     let proxy = Arc::new(Proxy::new(
         Arc::clone(&manager),
         fleet,
@@ -170,6 +182,8 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
             socket: socket.clone(),
             services_always_on: config.services,
             audit: Some(Arc::clone(&audit)),
+            alerter: Some(alerter),
+            graphs: Some(graphs),
         },
     ));
     tasks.spawn_until_stopped(
@@ -202,6 +216,10 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
         tracing::info_span!("local node"),
         flotilla_proxy::serve_local_node(socket.clone(), Arc::clone(&proxy), tasks.stopping()),
     );
+    tasks.spawn_until_stopped(
+        tracing::info_span!("scoped sockets"),
+        flotilla_proxy::serve_scoped_sockets(Arc::clone(&proxy), tasks.stopping()),
+    );
     if let Some(socket) = socket {
         tasks.spawn_until_stopped(
             tracing::info_span!("node sockets"),
@@ -213,6 +231,7 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
         open = proxy.open().count(),
         "stopping: waiting for requests in progress"
     );
+    let _ = tokio::time::timeout(HISTORY_TIMEOUT, manager.core.store_history()).await;
     if !manager.core.is_alone()
         && managers.leads()
         && let Err(error) = managers.step_down().await
@@ -376,7 +395,7 @@ async fn bind_dashboard(config: &Config) -> Result<Option<(Dashboard, TcpListene
 }
 
 /// Sets up TLS and authentication for the shared dashboard.
-async fn team(
+fn team(
     dashboard: &Dashboard,
     names: &[String],
     manager: &Manager,
@@ -385,11 +404,7 @@ async fn team(
     let address = dashboard.address;
     let tls = match &dashboard.tls {
         Some(dir) => BrowserServer::of_files(dir)?,
-        None => {
-            let authority = manager.core.authority().await?;
-            let serial = Serial::from_random(clock::random_bytes());
-            BrowserServer::of_cluster(&authority, names, address.ip(), serial, clock::now())?
-        }
+        None => BrowserServer::of_cluster(Arc::clone(&manager.core) as _, names, address.ip())?,
     };
     let public_address = advertised(&[address], names, &HostNames::of_this_machine());
     Ok(Arc::new(match &dashboard.proxy {
@@ -402,19 +417,15 @@ async fn team(
     }))
 }
 
-/// Sets up the TLS server. Always opens the cluster CA, so that it is created on the first start.
+/// Sets up the TLS server. Creates the cluster CA on the first start, even without a TLS listener.
 async fn tls(config: &Config, manager: &Arc<Manager>) -> Result<Option<Arc<Server>>, Error> {
-    let authority = manager.core.authority().await?;
+    manager.core.ensure_authority().await?;
     if !config.listen.iter().any(|it| matches!(it, Listen::Tls(_))) {
         return Ok(None);
     }
     let server = match &config.tls {
         Some(dir) => Server::of_files(TlsFiles::within(dir)),
-        None => {
-            let manager = Arc::clone(manager);
-            let admits = Arc::new(move |serial| manager.cluster().admits(serial));
-            Server::of_cluster(authority, config.tls_names.clone(), admits)?
-        }
+        None => Server::of_cluster(Arc::clone(&manager.core) as _, config.tls_names.clone())?,
     };
     Ok(Some(Arc::new(server)))
 }

@@ -111,6 +111,12 @@ impl Backends {
         self.counters.load_full().count()
     }
 
+    /// Counts the response to an HTTP request that arrived at `began`.
+    pub(super) fn count_response(&self, is_error: bool, began: Instant) {
+        let took = runtime::instant().duration_since(began);
+        self.counters.load().count_response(is_error, took);
+    }
+
     /// Closes expired idle connections.
     pub(super) fn close_idle(&self) {
         lock(&self.round_robin)

@@ -6,14 +6,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
-use crate::protocol::Traffic;
+use crate::protocol::{Responses, Traffic};
 use crate::{Balancer, lock};
 
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     requests: AtomicU64,
     open: AtomicU64,
+    responses: AtomicU64,
+    errors: AtomicU64,
+    micros: AtomicU64,
 }
 
 /// Counts a request as open until it is dropped.
@@ -27,10 +31,21 @@ impl Counters {
         ActiveRequest(self)
     }
 
+    pub(super) fn count_response(&self, is_error: bool, took: Duration) {
+        self.responses.fetch_add(1, Relaxed);
+        self.errors.fetch_add(is_error.into(), Relaxed);
+        self.micros.fetch_add(took.as_micros() as u64, Relaxed);
+    }
+
     fn read(&self) -> Traffic {
         Traffic {
             requests: self.requests.load(Relaxed),
             open: self.open.load(Relaxed),
+            responses: Responses {
+                count: self.responses.load(Relaxed),
+                errors: self.errors.load(Relaxed),
+                micros: self.micros.load(Relaxed),
+            },
         }
     }
 }

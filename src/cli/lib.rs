@@ -4,6 +4,7 @@
 //! `flotilla-app`.
 
 mod address;
+mod alerts;
 mod audit;
 mod backup;
 mod client;
@@ -19,6 +20,7 @@ mod drain;
 mod environment;
 mod explain;
 mod files;
+mod gc;
 mod import_swarm;
 mod keywords;
 mod manager;
@@ -35,6 +37,7 @@ mod rebalance_text;
 mod recover;
 mod restore;
 mod rotate;
+mod rotate_keys;
 mod settings;
 mod superseded;
 mod team;
@@ -42,6 +45,7 @@ mod volume;
 
 pub use crate::command::Error;
 pub use address::{Address, Error as AddressError, Origin, Target};
+pub use alerts::Alerts;
 pub use audit::Audit;
 pub use backup::Backup;
 pub use client::Error as ClientError;
@@ -50,6 +54,7 @@ pub use connect::Connect;
 pub use dashboard::Dashboard;
 pub use explain::Explain;
 pub use files::{StoredFiles, read_for_local_client};
+pub use gc::Gc;
 pub use import_swarm::ImportSwarm;
 pub use manager::Manager;
 pub use network::Network;
@@ -59,6 +64,7 @@ pub use rebalance::Rebalance;
 pub use recover::Recover;
 pub use restore::Restore;
 pub use rotate::Files;
+pub use rotate_keys::RotateKeys;
 pub use settings::Settings;
 pub use team::Team;
 pub use volume::Volume;

@@ -1,6 +1,6 @@
 //! `flotilla manager …`: the managers of the cluster.
 
-use std::io::Write;
+use std::io::{self, Write};
 
 use clap::{Args, Subcommand};
 use flotilla_model::admin_api::{
@@ -102,6 +102,12 @@ async fn remove(
             Ok(()) => writeln!(out, "{name}")?,
             Err(error) => failed.push(error),
         }
+    }
+    if failed.len() < managers.len() {
+        writeln!(
+            io::stderr(),
+            "A removed manager still has the cluster's keys: `flotilla rotate-keys` replaces them."
+        )?;
     }
     match failed.len() {
         0 => Ok(()),

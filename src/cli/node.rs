@@ -235,7 +235,9 @@ impl Ls {
                 )?;
             }
         } else {
-            write!(out, "{}", table(&nodes, clock::now()))?;
+            // An older manager does not measure disks.
+            let disks: Vec<_> = client.get(admin_api::DISKS).await.unwrap_or_default();
+            write!(out, "{}", table(&nodes, &disks, clock::now()))?;
         }
         Ok(())
     }

@@ -1,6 +1,8 @@
 //! The table and filters of `flotilla node ls`.
 
-use flotilla_model::admin_api::{Generic, Node, Resources, State};
+use std::collections::BTreeMap;
+
+use flotilla_model::admin_api::{Generic, Node, NodeDisks, Resources, State};
 use flotilla_model::parse::age;
 use flotilla_model::resources::{Kind, Memory};
 use jiff::Timestamp;
@@ -79,7 +81,7 @@ fn has_label(node: &Node, wanted: &str) -> bool {
 }
 
 /// Formats the table. Columns for generic resources and labels are omitted if empty.
-pub(super) fn table(nodes: &[Node], now: Timestamp) -> String {
+pub(super) fn table(nodes: &[Node], disks: &[NodeDisks], now: Timestamp) -> String {
     let mut rows = vec![
         [
             "NAME",
@@ -89,6 +91,7 @@ pub(super) fn table(nodes: &[Node], now: Timestamp) -> String {
             "CPUS RESERVED",
             "MEMORY RESERVED",
             "MEMORY USED",
+            "DISK",
             "RESOURCES RESERVED",
             "ENGINE",
             "ENDPOINT",
@@ -96,7 +99,9 @@ pub(super) fn table(nodes: &[Node], now: Timestamp) -> String {
         ]
         .map(str::to_owned),
     ];
-    rows.extend(nodes.iter().map(|node| row(node, now)));
+    let disks: BTreeMap<_, _> = disks.iter().map(|it| (&it.node, it)).collect();
+    let disks_of = |node: &Node| disks.get(node.spec.name.as_ref()?).copied();
+    rows.extend(nodes.iter().map(|node| row(node, disks_of(node), now)));
     let is_shown = |column: usize| match rows[0][column].as_str() {
         "RESOURCES RESERVED" => nodes.iter().any(|node| !node.generic.is_empty()),
         "LABELS" => nodes.iter().any(|node| !node.spec.labels.is_empty()),
@@ -108,13 +113,14 @@ pub(super) fn table(nodes: &[Node], now: Timestamp) -> String {
     aligned(&rows, &columns)
 }
 
-fn row(node: &Node, now: Timestamp) -> [String; 11] {
+fn row(node: &Node, disks: Option<&NodeDisks>, now: Timestamp) -> [String; 12] {
     let endpoint = node.endpoint.clone();
     let (Some(name), Some(description)) = (&node.spec.name, &node.description) else {
         let nothing = || "-".to_owned();
         return [
             nothing(),
             status(node, now),
+            nothing(),
             nothing(),
             nothing(),
             nothing(),
@@ -144,6 +150,9 @@ fn row(node: &Node, now: Timestamp) -> [String; 11] {
         ),
         node.used_memory_bytes
             .map_or_else(|| "-".to_owned(), |bytes| Memory(bytes).to_string()),
+        disks
+            .and_then(NodeDisks::fullest)
+            .map_or_else(|| "-".to_owned(), |it| it.to_string()),
         generic(node),
         description.engine.engine_version.clone(),
         endpoint,
@@ -221,8 +230,7 @@ pub(super) fn aligned(rows: &[impl AsRef<[String]>], columns: &[usize]) -> Strin
 mod tests {
     use super::*;
     use flotilla_model::Availability;
-    use flotilla_model::admin_api::{Description, Engine, Spec, Status};
-    use std::collections::BTreeMap;
+    use flotilla_model::admin_api::{Description, Disk, Engine, Spec, Status};
 
     fn node(name: &str, state: State, message: &str) -> Node {
         Node {
@@ -283,12 +291,22 @@ mod tests {
             joining(),
         ];
         let expected = "\
-NAME    STATUS                             AVAILABILITY   CONTAINERS      CPUS RESERVED   MEMORY RESERVED   MEMORY USED   ENGINE   ENDPOINT
-alpha   Ready                              active         3 (2 running)   0.5 / 2         512MiB / 8GiB     100MiB        28.5.2   tcp://alpha:2375
-b       Down 41s ago: connection refused   active         3 (2 running)   0.5 / 2         512MiB / 8GiB     -             28.5.2   tcp://b:2375
--       Joining: no route to host          -              -               -               -                 -             -        tcp://late:2375
+NAME    STATUS                             AVAILABILITY   CONTAINERS      CPUS RESERVED   MEMORY RESERVED   MEMORY USED   DISK             ENGINE   ENDPOINT
+alpha   Ready                              active         3 (2 running)   0.5 / 2         512MiB / 8GiB     100MiB        75%, 1GiB free   28.5.2   tcp://alpha:2375
+b       Down 41s ago: connection refused   active         3 (2 running)   0.5 / 2         512MiB / 8GiB     -             -                28.5.2   tcp://b:2375
+-       Joining: no route to host          -              -               -               -                 -             -                -        tcp://late:2375
 ";
-        assert_eq!(table(&nodes, at(41)), expected);
+        let disk = Disk {
+            used_bytes: 3 << 30,
+            free_bytes: 1 << 30,
+            ..Disk::default()
+        };
+        let disks = NodeDisks {
+            node: "alpha".to_owned(),
+            images: Some(disk),
+            ..NodeDisks::default()
+        };
+        assert_eq!(table(&nodes, &[disks], at(41)), expected);
     }
 
     #[test]
@@ -296,7 +314,7 @@ b       Down 41s ago: connection refused   active         3 (2 running)   0.5 / 
         let mut labelled = node("a", State::Ready, "");
         labelled.spec.labels = [("zone".to_owned(), "b".to_owned())].into();
         labelled.spec.availability = Availability::Drain;
-        let text = table(&[labelled, node("b", State::Ready, "")], at(0));
+        let text = table(&[labelled, node("b", State::Ready, "")], &[], at(0));
         let lines: Vec<_> = text.lines().collect();
         assert!(lines[0].ends_with("ENDPOINT       LABELS"), "{text}");
         assert!(
@@ -313,18 +331,18 @@ b       Down 41s ago: connection refused   active         3 (2 running)   0.5 / 
         with_gpus.generic = [("fpga", generic(0, 1)), ("gpu", generic(1, 4))]
             .map(|(name, generic)| (name.to_owned(), generic))
             .into();
-        let text = table(&[with_gpus, node("b", State::Ready, "")], at(0));
+        let text = table(&[with_gpus, node("b", State::Ready, "")], &[], at(0));
         let lines: Vec<_> = text.lines().collect();
         assert!(
-            lines[0].contains("MEMORY USED   RESOURCES RESERVED      ENGINE"),
+            lines[0].contains("MEMORY USED   DISK   RESOURCES RESERVED      ENGINE"),
             "{text}"
         );
         assert!(
-            lines[1].contains("100MiB        fpga 0 / 1, gpu 1 / 4   28.5.2"),
+            lines[1].contains("100MiB        -      fpga 0 / 1, gpu 1 / 4   28.5.2"),
             "{text}"
         );
         assert!(
-            lines[2].contains("100MiB        -                       28.5.2"),
+            lines[2].contains("100MiB        -      -                       28.5.2"),
             "{text}"
         );
     }

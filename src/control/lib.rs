@@ -9,6 +9,7 @@
 //! | `leader/` | [`Core`] | the log, the current term, views, peers and the CA |
 //! | `nodes/` | [`Nodes`] | registration and failure detection |
 //! | `images/` | [`Images`] | tags and image transfers |
+//! | `disks/` | [`Disks`] | disk checks and image garbage collection |
 //! | `cleanup/` | [`Cleanup`] | removed, replaced and superseded containers |
 //! | `networks/` | [`Networks`] | networks and overlay switches |
 //! | `volumes/` | [`Volumes`] | volume creation and removal |
@@ -16,7 +17,7 @@
 //! | `containers/` | [`Containers`] | container creation and lifecycle |
 //! | `services/` | [`Services`] | services, tasks, secrets and configs |
 //! | `autoscaling/` | [`Autoscaler`] | replica counts |
-//! | `agents/` | [`Agents`] | the ingress, the tunnel and the keeper on nodes |
+//! | `agents/` | [`Agents`] | the ingress, the tunnel, the keeper and the socket agent on nodes |
 //! | `rescheduling/` | [`Rescheduler`] | failover, drains, rebalancing and volume moves |
 //! | `protection/` | [`Protector`] | backups and standby copies of volumes |
 //!
@@ -26,6 +27,7 @@ mod agents;
 mod autoscaling;
 mod cleanup;
 mod containers;
+mod disks;
 mod engine_calls;
 mod error;
 mod files;
@@ -42,6 +44,7 @@ mod services;
 mod volumes;
 
 pub use crate::agents::Agents;
+pub use crate::agents::socket_links::SocketClient;
 pub use crate::autoscaling::Autoscaler;
 pub use crate::autoscaling::{TRAFFIC_PATH, WAKE_PATH};
 pub use crate::cleanup::Cleanup;
@@ -49,12 +52,14 @@ pub use crate::containers::Containers;
 pub use crate::containers::create::Created;
 pub use crate::containers::create_spec::{CreateSpec, Error as CreateSpecError};
 pub use crate::containers::ports::PORTS_PATH;
+pub use crate::disks::Disks;
 pub use crate::files::Files;
 pub use crate::images::Images;
 pub use crate::images::moved_tags::TagMove;
 pub use crate::leader::Core;
 pub use crate::leader::Log;
 pub use crate::leader::in_progress::{InProgress, Mark};
+pub use crate::leader::leadership::Leadership;
 pub use crate::leader::peers::{APPLIED, COMMANDS_PATH, HINTS_PATH, Leader, as_forwarded};
 pub use crate::manager::Manager;
 pub use crate::networks::Networks;

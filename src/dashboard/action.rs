@@ -31,10 +31,20 @@ pub enum Action {
     Drain,
     /// Makes a node schedulable again.
     Activate,
+    /// Starts a maintenance window, in which nothing is rescheduled if the node goes down.
+    Maintain,
+    /// Ends that window.
+    EndMaintenance,
+    /// Adds a node.
+    AddNode,
+    /// Changes a service's image, environment, replicas or resources.
+    Edit,
+    /// Starts a backup of a volume.
+    BackUp,
 }
 
 /// The path, button label and required role of each action.
-const ALL: [(Action, &str, &str, Role); 11] = [
+const ALL: [(Action, &str, &str, Role); 16] = [
     (Action::Create, "create", "Create", Role::All),
     (Action::Scale, "scale", "Scale", Role::Operate),
     (
@@ -66,6 +76,21 @@ const ALL: [(Action, &str, &str, Role); 11] = [
     ),
     (Action::Drain, "drain", "Drain", Role::Operate),
     (Action::Activate, "activate", "Activate", Role::Operate),
+    (
+        Action::Maintain,
+        "maintain",
+        "Start maintenance",
+        Role::Operate,
+    ),
+    (
+        Action::EndMaintenance,
+        "end-maintenance",
+        "End maintenance",
+        Role::Operate,
+    ),
+    (Action::AddNode, "add-node", "Add node", Role::All),
+    (Action::Edit, "edit", "Apply", Role::All),
+    (Action::BackUp, "back-up", "Back up now", Role::All),
 ];
 
 /// The buttons and links of one object.

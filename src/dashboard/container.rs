@@ -16,8 +16,6 @@ use crate::overview::Headline;
 use crate::page::pluralize;
 use crate::{Action, Cell, Page, Role, Table, Tone, link};
 
-/// The label with the name of a task's service.
-const SERVICE: &str = "com.docker.swarm.service.name";
 /// The columns of [`row`].
 pub(super) const COLUMNS: &[&str] = &["Container", "State", "Node", "Image"];
 
@@ -27,6 +25,8 @@ pub(super) struct Failure {
     pub(super) exit_code: Option<i32>,
     pub(super) why: String,
     pub(super) last_lines: String,
+    /// The address of its kept log.
+    pub(super) log: Option<String>,
 }
 
 #[derive(Template)]
@@ -80,7 +80,7 @@ pub(super) fn name_cell(container: &Container) -> Cell {
     let name = container.name();
     let short = name
         .rsplit_once('.')
-        .filter(|_| container.label(SERVICE).is_some());
+        .filter(|_| container.label(labels::SERVICE_NAME).is_some());
     Cell::text(short.map_or(&*name, |(short, _)| short)).to(address(container))
 }
 
@@ -137,7 +137,7 @@ fn headline(view: &View<'_>, container: &Container) -> Headline {
     ];
     lines.extend(
         container
-            .label(SERVICE)
+            .label(labels::SERVICE_NAME)
             .map(|name| of("service", "Service", &name)),
     );
     lines.extend(
@@ -180,6 +180,7 @@ impl Failure {
             name: name_cell(container),
             exit_code: container.exit_code(),
             why: String::new(),
+            log: None,
             last_lines,
         }
     }

@@ -19,6 +19,9 @@ const COLLAPSED: [&str; 6] = [
     "constraints",
 ];
 
+const SHELL_NOTICE: &str =
+    "The command has shell syntax, so it runs in a shell (sh -c), which the image must have.";
+
 /// The submitted form.
 #[derive(Debug, Template)]
 #[template(path = "create.html")]
@@ -80,5 +83,6 @@ fn sentences(new: &NewWorkload, plan: &Plan) -> Vec<String> {
         .into_iter()
         .chain(refusal)
         .chain(plan.warning.clone())
+        .chain(new.needs_shell.then(|| SHELL_NOTICE.to_owned()))
         .collect()
 }

@@ -3,19 +3,20 @@
 use std::sync::Arc;
 
 use flotilla_planner::history::{Entry, Kind, Subject};
+use jiff::Timestamp;
 
-use crate::table::ROWS;
 use crate::{Cell, Page, Search, Table, Tone, link};
 
 /// Maximum entries on a container, service or node page.
 const MAX_OBJECT_ENTRIES: usize = 15;
+const COLUMNS: &[&str] = &["When", "Kind", "What happened", "Why"];
 
 /// Renders the matching entries, newest first.
-pub fn page(found: &[Arc<Entry>], search: &Search) -> Page {
-    let (entries, pager) = search.page(found, ROWS);
+pub fn page(found: &[Arc<Entry>], search: &Search, now: Timestamp) -> Page {
+    let (table, pager) = search.table("Events", COLUMNS, found, |entry| row(entry, now));
     Page::new("History")
         .fixed("search", search)
-        .live("history", &table("Newest first", entries))
+        .live("history", &table)
         .live("pager", &pager)
 }
 
@@ -25,10 +26,11 @@ pub fn is_found(entry: &Entry, search: &Search) -> bool {
 }
 
 /// Appends an object's latest entries to its page.
-pub fn below(page: Page, entries: &[Arc<Entry>]) -> Page {
+pub fn below(page: Page, entries: &[Arc<Entry>], now: Timestamp) -> Page {
+    let shown = &entries[..entries.len().min(MAX_OBJECT_ENTRIES)];
     page.live(
         "history",
-        &table("History", &entries[..entries.len().min(MAX_OBJECT_ENTRIES)]),
+        &Table::of("History", COLUMNS, shown, |entry| row(entry, now)),
     )
 }
 
@@ -41,25 +43,13 @@ pub fn last_move(entries: &[Arc<Entry>]) -> Option<String> {
         .then(|| format!("{} because {}", last.what, last.why))
 }
 
-fn table(caption: &str, entries: &[Arc<Entry>]) -> Table {
-    Table::of(
-        caption,
-        &["Time (UTC)", "Kind", "What happened", "Why"],
-        entries,
-        |entry| {
-            let what = Cell {
-                link: address(entry),
-                ..Cell::text(&entry.what)
-            };
-            let kind = Cell::state(entry.kind.name(), tone(entry.kind));
-            vec![
-                Cell::text(entry.at.strftime("%F %T")),
-                kind,
-                what,
-                Cell::text(&entry.why),
-            ]
-        },
-    )
+fn row(entry: &Entry, now: Timestamp) -> Vec<Cell> {
+    let what = Cell {
+        link: address(entry),
+        ..Cell::text(&entry.what)
+    };
+    let kind = Cell::state(entry.kind.name(), tone(entry.kind));
+    vec![Cell::ago(entry.at, now), kind, what, Cell::text(&entry.why)]
 }
 
 /// Returns the most relevant page for an entry. Tasks link to their service; rejected containers have no page.
@@ -77,8 +67,8 @@ fn address(entry: &Entry) -> Option<String> {
 fn tone(kind: Kind) -> Tone {
     match kind {
         Kind::Failure => Tone::Bad,
-        Kind::Move | Kind::Node => Tone::Busy,
-        Kind::Container | Kind::Service => Tone::Plain,
+        Kind::Move | Kind::Node | Kind::Alert => Tone::Busy,
+        Kind::Container | Kind::Service | Kind::Scaling => Tone::Plain,
     }
 }
 
@@ -106,7 +96,11 @@ mod tests {
         let found = all.into_iter().filter(|entry| is_found(entry, &search));
         check(
             "history",
-            &page(&Vec::from_iter(found.map(Arc::new)), &search),
+            &page(
+                &Vec::from_iter(found.map(Arc::new)),
+                &search,
+                Timestamp::UNIX_EPOCH,
+            ),
         );
     }
 }

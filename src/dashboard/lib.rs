@@ -4,22 +4,28 @@
 //!
 //! **Invariant**: nothing here awaits, and page size is bounded regardless of cluster size.
 
+pub mod alerts;
 pub mod assets;
 pub mod container;
 pub mod create;
+pub mod edit;
 pub mod files;
+pub mod graphs;
 pub mod history;
 pub mod lists;
 pub mod logs;
+pub mod managers;
 pub mod node;
 pub mod overview;
 pub mod project;
 pub mod service;
+pub mod volume;
 pub mod waiting;
 
 pub mod access;
 mod action;
 mod archive;
+mod chart;
 mod new_workload;
 mod page;
 mod table;

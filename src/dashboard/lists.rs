@@ -11,18 +11,19 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::project::Project;
-use crate::table::ROWS;
-use crate::{Cell, Page, Role, Search, Table, Tone, container, link, service};
+use crate::{Cell, Page, Role, Search, Tone, container, link, service};
 
 #[derive(Template)]
 #[template(source = "<pre>{{ self.0 }}</pre>", ext = "html")]
 struct Text(String);
 
-/// Renders the containers, newest first. The search matches container and node names.
+/// Renders the containers, newest first. The search matches container and node names, and states.
 pub fn containers(view: &View<'_>, search: &Search) -> Page {
     let mut found = view.inventory.list(false);
     found.retain(|one| {
-        search.matches(one.host.name.as_str()) || one.names.iter().any(|name| search.matches(name))
+        search.is_exactly(one.state.as_str())
+            || search.matches(one.host.name.as_str())
+            || one.names.iter().any(|name| search.matches(name))
     });
     list("Containers", search, container::COLUMNS, &found, |one| {
         container::row(view, one)
@@ -31,30 +32,17 @@ pub fn containers(view: &View<'_>, search: &Search) -> Page {
 
 /// Renders the services, sorted by name.
 pub fn services(view: &View<'_>, search: &Search) -> Page {
-    let mut found: Vec<_> = view
-        .cluster
-        .services()
-        .filter(|one| search.matches(&one.name))
-        .collect();
-    found.sort_by_key(|one| &one.name);
-    list("Services", search, service::COLUMNS, &found, |one| {
-        service::row(view, one)
-    })
+    let rows = view.cluster.services().map(|one| service::row(view, one));
+    filtered("Services", search, service::COLUMNS, rows)
 }
 
 /// Renders the Compose projects and stacks, sorted by name.
 pub fn projects(view: &View<'_>, search: &Search) -> Page {
-    let found: Vec<_> = Project::all(view)
-        .into_iter()
-        .filter(|(name, _)| search.matches(name))
-        .collect();
-    list(
-        "Projects",
-        search,
-        &["Project", "State"],
-        &found,
-        |(name, one)| vec![Cell::named("project", name), one.state(view)],
-    )
+    let all = Project::all(view);
+    let rows = all
+        .iter()
+        .map(|(name, one)| vec![Cell::named("project", name), one.state(view)]);
+    filtered("Projects", search, &["Project", "State"], rows)
 }
 
 /// Renders an image list response.
@@ -72,11 +60,11 @@ pub fn images(response: &Value, search: &Search, role: Role) -> Page {
                 tags.join(", ")
             };
             let id = text(&item["Id"]).trim_start_matches("sha256:");
-            let size = Kind::Memory.amount(item["Size"].as_u64().unwrap_or(0));
+            let size = item["Size"].as_u64().unwrap_or(0);
             vec![
                 inspect_link(&name, link("inspect-image", id), role),
                 Cell::text(format!("{id:.12}")),
-                Cell::text(size),
+                Cell::text(Kind::Memory.amount(size)).ranked(size),
             ]
         },
     )
@@ -88,7 +76,6 @@ pub fn volumes(
     protected: &[VolumeStatus],
     now: Timestamp,
     search: &Search,
-    role: Role,
 ) -> Page {
     let protected: BTreeMap<_, _> = protected.iter().map(|it| (&*it.name, it)).collect();
     static_list(
@@ -112,11 +99,14 @@ pub fn volumes(
             .map(text);
             let status = protected.get(name).copied().cloned().unwrap_or_default();
             vec![
-                inspect_link(name, link("inspect-volume", name), role),
+                Cell::named("volume", name),
                 Cell::text(driver),
                 Cell::text(node),
                 Cell::text(status.copy_text()),
-                Cell::text(status.backup_text(now)),
+                status
+                    .last_backup
+                    .map(|at| Cell::ago(at, now))
+                    .unwrap_or_default(),
                 Cell {
                     tone: if status.problems.is_empty() {
                         Tone::default()
@@ -161,12 +151,24 @@ fn list<T>(
     found: &[T],
     row: impl FnMut(&T) -> Vec<Cell>,
 ) -> Page {
-    let (shown, pager) = search.page(found, ROWS);
-    let table = Table::of(format!("{} found", found.len()), columns, shown, row);
+    let (table, pager) = search.table(&format!("{} found", found.len()), columns, found, row);
     Page::new(title)
         .fixed("search", search)
         .live("list", &table)
         .live("pager", &pager)
+}
+
+/// Renders the rows in which any cell matches the search, by their first cell unless another order is chosen.
+pub(super) fn filtered(
+    title: &str,
+    search: &Search,
+    columns: &'static [&'static str],
+    rows: impl Iterator<Item = Vec<Cell>>,
+) -> Page {
+    let matching = rows.filter(|row| row.iter().any(|cell| search.matches(&cell.text)));
+    let mut rows: Vec<_> = matching.collect();
+    rows.sort_by(|one, other| one[0].text.cmp(&other[0].text));
+    list(title, search, columns, &rows, Vec::clone)
 }
 
 /// Renders a list without live updates, because each refresh could query the engines.
@@ -177,10 +179,7 @@ fn static_list(
     all: &Value,
     row: impl Fn(&Value) -> Vec<Cell>,
 ) -> Page {
-    let mut rows: Vec<_> = items(all).map(row).collect();
-    rows.retain(|row| row.iter().any(|cell| search.matches(&cell.text)));
-    rows.sort_by(|one, other| one[0].text.cmp(&other[0].text));
-    let mut page = list(title, search, columns, &rows, Vec::clone);
+    let mut page = filtered(title, search, columns, items(all).map(row));
     page.parts.iter_mut().for_each(|part| part.is_live = false);
     page
 }

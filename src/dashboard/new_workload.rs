@@ -18,6 +18,8 @@ pub struct NewWorkload {
     pub image: String,
     /// The number of a service's replicas. `None` for a container.
     pub replicas: Option<u32>,
+    /// True if the command has shell syntax, and so runs in `sh -c`.
+    pub needs_shell: bool,
     command: Vec<String>,
     environment: Vec<String>,
     constraints: Vec<String>,
@@ -35,7 +37,12 @@ impl NewWorkload {
             .text("ports")
             .split([',', ' '])
             .filter(|text| !text.is_empty());
+        let command = form.text("command").trim();
+        let words = shlex::split(command).ok_or("Command: a quote is not closed")?;
+        // Options are for the image's entrypoint.
+        let needs_shell = !command.starts_with('-') && has_shell_syntax(command);
         Ok(Self {
+            needs_shell,
             name: field("name").unwrap_or_default().to_owned(),
             image: field("image")
                 .ok_or("Name an image, such as nginx")?
@@ -43,7 +50,10 @@ impl NewWorkload {
             replicas: is_service
                 .then(|| field("replicas").map_or(Ok(1), replicas))
                 .transpose()?,
-            command: shlex::split(form.text("command")).ok_or("Command: a quote is not closed")?,
+            command: match needs_shell {
+                true => ["sh", "-c", command].map(str::to_owned).into(),
+                false => words,
+            },
             environment: lines(form.text("environment")),
             constraints: lines(form.text("constraints")),
             ports: ports.map(port).collect::<Result<_, _>>()?,
@@ -150,7 +160,33 @@ impl NewWorkload {
     }
 }
 
-fn size(bytes: u64) -> String {
+/// Returns true if a shell would do more with the command than split it into words.
+fn has_shell_syntax(command: &str) -> bool {
+    let is_name = |text: &str| {
+        !text.is_empty()
+            && text
+                .chars()
+                .all(|it| it.is_ascii_alphanumeric() || it == '_')
+    };
+    let (mut quote, mut letters) = (None, command.chars());
+    while let Some(letter) = letters.next() {
+        match (quote, letter) {
+            (Some(open), _) if letter == open => quote = None,
+            (Some('\''), _) => {}
+            (_, '\\') => drop(letters.next()),
+            (_, '$' | '`') | (None, ';' | '&' | '|' | '<' | '>' | '(' | ')' | '*' | '\n') => {
+                return true;
+            }
+            (None, '\'' | '"') => quote = Some(letter),
+            _ => {}
+        }
+    }
+    command
+        .split_once('=')
+        .is_some_and(|(name, _)| is_name(name))
+}
+
+pub(super) fn size(bytes: u64) -> String {
     match bytes.is_multiple_of(1 << 20) {
         true => format!("{}m", bytes >> 20),
         false => bytes.to_string(),
@@ -183,6 +219,31 @@ fn port(text: &str) -> Result<(u16, u16), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_command_with_shell_syntax_runs_in_a_shell() {
+        let command = |text: &str| {
+            let mut form = Query::parse_lossy("image=busybox");
+            form.set("command", text);
+            NewWorkload::read(&form, true).unwrap().command
+        };
+        for text in [
+            "echo hello; sleep 10",
+            "a && b",
+            "a | b",
+            "a >f",
+            "echo \"$HOME\"",
+            "A=1 run",
+            "ls *",
+        ] {
+            assert_eq!(command(text), ["sh", "-c", text]);
+        }
+        assert_eq!(command("sh -c 'a; echo $B'"), ["sh", "-c", "a; echo $B"]);
+        assert_eq!(
+            command(r#"nginx -g "daemon off;" \$x --a=b"#),
+            ["nginx", "-g", "daemon off;", "$x", "--a=b"]
+        );
+    }
 
     fn check(form: &str, is_service: bool, expected: &str) {
         let read = NewWorkload::read(&Query::parse_lossy(form), is_service);

@@ -1,21 +1,88 @@
-//! The node page, and the preview of a node's failure or drain.
+//! The list of nodes, the node page, and the preview of a node's failure or drain.
 
+use api_compat::protocol::query::Query;
+use askama::Template;
 use flotilla_model::admin_api::Loss;
-use flotilla_model::{Node, Resources};
+use flotilla_model::parse::age;
+use flotilla_model::resources::Kind;
+use flotilla_model::{Availability, Node, Resources};
 use flotilla_planner::view::View;
+use jiff::Timestamp;
 
 use crate::action::Buttons;
-use crate::overview::{Card, Cards, Headline};
+use crate::overview::{Card, Cards, Headline, is_maintained, state};
 use crate::page::pluralize;
-use crate::{Action, Cell, Page, Role, Table, Tone, container, link};
+use crate::{Action, Cell, Page, Role, Search, Table, Tone, container, link, lists};
+
+/// The form for a new node, with the submitted fields and their error.
+#[derive(Debug, Template)]
+#[template(path = "add_node.html")]
+pub struct AddNode<'a> {
+    /// The fields.
+    pub fields: &'a Query,
+    /// The error of the last submission.
+    pub refusal: Option<&'a str>,
+}
+
+impl AddNode<'_> {
+    /// Renders the form.
+    pub fn page(&self) -> Page {
+        Page::new("Add a node").fixed("form", self)
+    }
+}
+
+/// Renders the list of nodes.
+pub fn list(view: &View<'_>, search: &Search, role: Role) -> Page {
+    let columns = &[
+        "Node",
+        "State",
+        "Running",
+        "CPUs reserved",
+        "Memory reserved",
+        "Disk",
+        "Engine",
+    ];
+    let rows = view.cluster.nodes().map(|node| row(view, node));
+    let mut buttons = Buttons::new("", &[], role);
+    buttons
+        .links
+        .extend((role == Role::All).then(|| Cell::text("Add a node").to("add-node".to_owned())));
+    lists::filtered("Nodes", search, columns, rows)
+        .fixed("buttons", &buttons)
+        .moved_below("search")
+}
+
+fn row(view: &View<'_>, node: &Node) -> Vec<Cell> {
+    let counts = view.inventory.counts(&node.id);
+    let reserved = view
+        .cluster
+        .totals(node.id)
+        .claimed
+        .saturating_add(counts.unmanaged_claims);
+    let share = |kind: Kind| {
+        let (part, all) = (reserved.of(kind), node.capacity().of(kind));
+        Cell::text(format!("{} of {}", kind.amount(part), kind.amount(all))).ranked(part)
+    };
+    let disk = view.cluster.disks(node.id).and_then(|it| it.fullest());
+    vec![
+        Cell::named("node", node.name.as_str()),
+        state(view, node),
+        Cell::text(counts.running).ranked(counts.running as u64),
+        share(Kind::Cpu),
+        share(Kind::Memory),
+        disk.map(|it| Cell::text(it).ranked(it.percent().into()))
+            .unwrap_or_default(),
+        Cell::text(node.engine.as_ref().map_or("", |it| &it.engine_version)),
+    ]
+}
 
 /// Renders the node page. `used` is the resource usage of its containers.
 pub fn page(view: &View<'_>, node: &Node, used: Option<Resources>, role: Role) -> Page {
     let containers = view.inventory.on_node(&node.id).collect();
     Page::new(format!("Node {}", node.name))
         .live("node", &Cards(vec![Card::new(view, node, used, 0)]))
-        .live("buttons", &buttons(node, role))
-        .live("facts", &facts(node))
+        .live("buttons", &buttons(view, node, role))
+        .live("facts", &facts(view, node))
         .live("containers", &container::table(view, containers))
 }
 
@@ -29,24 +96,48 @@ pub fn what_if(node: &Node, lost: &Loss, drained: &Loss, role: Role) -> Page {
         .fixed("buttons", &drain)
 }
 
-fn buttons(node: &Node, role: Role) -> Buttons<'_> {
-    let activate = (!node.is_schedulable()).then_some(Action::Activate);
-    let mut buttons = Buttons::new(node.name.as_str(), activate.as_slice(), role);
+fn buttons<'a>(view: &View<'_>, node: &'a Node, role: Role) -> Buttons<'a> {
+    let mut actions = vec![match is_maintained(view, node) {
+        true => Action::EndMaintenance,
+        false => Action::Maintain,
+    }];
+    actions.extend((!node.is_schedulable()).then_some(Action::Activate));
+    actions.extend((node.availability != Availability::Drain).then_some(Action::Drain));
+    let mut buttons = Buttons::new(node.name.as_str(), &actions, role);
     buttons
         .links
         .push(Cell::text("Preview a drain").to(link("what-if", node.name.as_str())));
     buttons
 }
 
-fn facts(node: &Node) -> Table {
+fn facts(view: &View<'_>, node: &Node) -> Table {
+    let seconds = |from: Timestamp, until: Timestamp| age(until.duration_since(from).as_secs());
     let mut facts = vec![[
         "Status".to_owned(),
-        format!(
-            "{}, since {}",
-            node.status,
-            node.since.strftime("%F %T UTC")
-        ),
+        format!("{}, for {}", node.status, seconds(node.since, view.now)),
     ]];
+    let until = node.maintained_until.filter(|_| is_maintained(view, node));
+    facts.extend(until.map(|until| {
+        [
+            "Maintenance".to_owned(),
+            format!("ends in {}", seconds(view.now, until)),
+        ]
+    }));
+    if let Some(disks) = view.cluster.disks(node.id) {
+        for (name, disk) in [
+            ("Disk for images", disks.images),
+            ("Disk for volumes", disks.volumes),
+        ] {
+            let unknown = || format!("unknown: {}", disks.problem);
+            facts.push([
+                name.to_owned(),
+                disk.map_or_else(unknown, |it| it.to_string()),
+            ]);
+        }
+    }
+    let [cpus, memory] =
+        [Kind::Cpu, Kind::Memory].map(|kind| kind.amount(node.capacity().of(kind)));
+    facts.push(["Capacity".to_owned(), format!("{cpus} CPUs, {memory}")]);
     facts.extend(node.engine.iter().map(|engine| {
         [
             "Engine".to_owned(),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use askama::Template;
-use flotilla_model::admin_api::Loss;
+use flotilla_model::admin_api::{Disk, Loss};
 use flotilla_model::resources::Kind;
 use flotilla_model::{NO_NODES, Node, NodeId, Resources};
 use flotilla_planner::view::View;
@@ -38,7 +38,7 @@ pub(super) struct Card {
     name: String,
     state: Cell,
     is_down: bool,
-    bars: [Bar; 2],
+    bars: Vec<Bar>,
     blocks: Vec<Cell>,
     /// The number of running containers without a block.
     more: usize,
@@ -94,6 +94,10 @@ impl Headline {
             [] => Self::healthy(losses),
             _ => Self::of_problems(problems),
         };
+        if problems.is_empty() && view.cluster.alerts().next().is_some() {
+            headline.sentence =
+                Cell::state("Alerts are active", Tone::Busy).to("alerts".to_owned());
+        }
         headline.lines.push(totals(view));
         headline
     }
@@ -171,27 +175,53 @@ impl Card {
             tone: *tone,
             ..name_cell(one)
         });
+        let disk = view.cluster.disks(node.id).and_then(|it| it.fullest());
         Self {
             name: node.name.to_string(),
-            state: state(node),
+            state: state(view, node),
             is_down: node.is_down(),
-            bars: [bar("CPU", Kind::Cpu), bar("Memory", Kind::Memory)],
+            bars: [bar("CPU", Kind::Cpu), bar("Memory", Kind::Memory)]
+                .into_iter()
+                .chain(disk.map(Bar::of_disk))
+                .collect(),
             blocks: shown.collect(),
             more: running.len().saturating_sub(blocks),
         }
     }
 }
 
-fn state(node: &Node) -> Cell {
+pub(super) fn state(view: &View<'_>, node: &Node) -> Cell {
     match node {
+        _ if is_maintained(view, node) => Cell::state(
+            if node.is_down() {
+                "down for maintenance"
+            } else {
+                "in maintenance"
+            },
+            Tone::Busy,
+        ),
         _ if node.is_down() => Cell::state("down", Tone::Bad),
         _ if !node.is_ready() => Cell::state("joining", Tone::Busy),
         _ if !node.is_schedulable() => Cell::state(node.availability, Tone::Busy),
+        _ if view.cluster.full_disk(node.id).is_some() => Cell::state("disk full", Tone::Bad),
         _ => Cell::state("ready", Tone::Good),
     }
 }
 
+pub(super) fn is_maintained(view: &View<'_>, node: &Node) -> bool {
+    node.maintained_until.is_some_and(|until| until > view.now)
+}
+
 impl Bar {
+    fn of_disk(disk: Disk) -> Self {
+        Self {
+            label: "Disk",
+            summary: disk.to_string(),
+            reserved_percent: 0,
+            used_percent: disk.percent().into(),
+        }
+    }
+
     fn new(
         label: &'static str,
         kind: Kind,

@@ -8,11 +8,14 @@ use crate::Role;
 /// The menu's titles and URLs.
 const MENU: &[(&str, &str)] = &[
     ("Cluster", "./"),
+    ("Alerts", "alerts"),
     ("Waiting", "waiting"),
     ("History", "history"),
     ("Services", "services"),
     ("Projects", "projects"),
     ("Containers", "containers"),
+    ("Nodes", "nodes"),
+    ("Managers", "managers"),
     ("Images", "images"),
     ("Volumes", "volumes"),
     ("Networks", "networks"),
@@ -92,6 +95,16 @@ impl Page {
     #[must_use]
     pub fn fixed(self, id: &'static str, content: &impl Template) -> Self {
         self.with(id, content, false)
+    }
+
+    /// Moves the last part to just below another.
+    #[must_use]
+    pub fn moved_below(mut self, id: &str) -> Self {
+        if let Some(at) = self.parts.iter().position(|part| part.id == id) {
+            let below = &mut self.parts[at + 1..];
+            below.rotate_right(below.len().min(1));
+        }
+        self
     }
 
     fn with(mut self, id: &'static str, content: &impl Template, is_live: bool) -> Self {

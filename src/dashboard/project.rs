@@ -6,6 +6,7 @@ use std::sync::Arc;
 use api_compat::extensions::labels;
 use flotilla_model::Service;
 use flotilla_model::inventory::Container;
+use flotilla_planner::history::{Entry, Kind, Subject};
 use flotilla_planner::view::View;
 
 use crate::action::Buttons;
@@ -15,9 +16,6 @@ use crate::overview::Headline;
 use crate::service::{self, Progress};
 use crate::waiting::{Problem, Problems};
 use crate::{Action, Cell, Page, Role, Table, Tone};
-
-/// The label with the name of a service's stack.
-const STACK: &str = "com.docker.stack.namespace";
 
 /// The members of a compose project, or of a stack.
 #[derive(Debug, Default)]
@@ -63,6 +61,20 @@ impl Project {
                 .push(Arc::clone(service));
         }
         all
+    }
+
+    /// Returns true if the entry is about one of its members.
+    pub fn is_subject(&self, entry: &Entry) -> bool {
+        entry.subjects.iter().any(|subject| match subject {
+            Subject::Service(name) => {
+                entry.kind != Kind::Container && self.services.iter().any(|it| it.name == *name)
+            }
+            Subject::Container(name) => self
+                .containers
+                .iter()
+                .any(|it| it.names.iter().any(|own| **own == **name)),
+            Subject::Node(_) => false,
+        })
     }
 
     /// Returns the most recently failed container.
@@ -139,5 +151,5 @@ fn buttons(name: &str, role: Role) -> Buttons<'_> {
 }
 
 fn stack_of(service: &Service) -> Option<String> {
-    service.spec.read().ok()?.labels.remove(STACK)
+    service.spec.read().ok()?.labels.remove(labels::STACK)
 }

@@ -27,6 +27,7 @@ pub(super) struct Progress {
     pub(super) done: u64,
     pub(super) desired: u64,
     pub(super) is_job: bool,
+    pub(super) is_failing: bool,
     pub(super) update: Option<UpdateState>,
 }
 
@@ -36,6 +37,10 @@ struct Tasks {
     live: Table,
     ended: Option<Table>,
 }
+
+#[derive(Template)]
+#[template(path = "failed_tasks.html")]
+struct FailedTasks(Vec<(Cell, Failure)>);
 
 /// Renders the service page. `last_lines` is the log tail of its [`last_failure`].
 pub fn page(
@@ -56,6 +61,18 @@ pub fn page(
         .live("versions", &Versions::of(service, role))
 }
 
+/// Renders the kept logs of a service's failed tasks, newest first.
+pub fn failed_tasks(view: &View<'_>, service: &Service) -> Page {
+    let mut kept: Vec<_> = view.cluster.failed_tasks_of(service.id).collect();
+    kept.sort_by_key(|it| std::cmp::Reverse(it.task.number));
+    let logs = kept.iter().map(|it| {
+        let failure = failure(view, service, &it.task, it.text());
+        (Cell::ago(it.task.state_since, view.now), failure)
+    });
+    Page::new(format!("Failed tasks of {}", service.name))
+        .fixed("logs", &FailedTasks(logs.collect()))
+}
+
 /// Appends the autoscaler's decision, if any.
 pub fn with_scaling(page: Page, decision: Option<ScaleDecision>) -> Page {
     let Some(decision) = decision else {
@@ -68,9 +85,10 @@ pub fn with_scaling(page: Page, decision: Option<ScaleDecision>) -> Page {
     page.live("scaling", &card)
 }
 
-/// Returns the newest failed task.
-pub fn last_failure<'a>(view: &'a View<'_>, service: &Service) -> Option<&'a Arc<Task>> {
-    let tasks = view.cluster.tasks_of(service.id);
+/// Returns the newest failed task. It may be remembered only for its log.
+pub fn last_failure<'a>(view: &'a View<'_>, service: &Service) -> Option<&'a Task> {
+    let kept = view.cluster.failed_tasks_of(service.id).map(|it| &it.task);
+    let tasks = kept.chain(view.cluster.tasks_of(service.id).map(AsRef::as_ref));
     let failed = tasks.filter(|task| matches!(task.state, TaskState::Failed | TaskState::Rejected));
     failed.max_by_key(|task| task.number)
 }
@@ -101,6 +119,7 @@ impl Progress {
             done,
             desired,
             is_job: mode.is_job(),
+            is_failing: view.why_failing(service).is_some(),
             update,
         }
     }
@@ -108,6 +127,7 @@ impl Progress {
     fn phase(self) -> (&'static str, Tone) {
         match self.update {
             Some(UpdateState::Paused | UpdateState::RollbackPaused) => ("Update paused", Tone::Bad),
+            _ if self.is_failing => ("Failing", Tone::Bad),
             Some(UpdateState::Updating) => ("Updating", Tone::Busy),
             Some(UpdateState::RollbackStarted) => ("Rolling back", Tone::Busy),
             _ if self.is_job && self.done < self.desired => ("Working", Tone::Busy),
@@ -163,6 +183,10 @@ fn headline(view: &View<'_>, service: &Service) -> Headline {
             .iter()
             .map(|update| Cell::text(&update.message)),
     );
+    lines.extend(
+        view.why_failing(service)
+            .map(|why| Cell::text(format!("Failing because {why}"))),
+    );
     Headline {
         sentence: Progress::of(view, service).cell(),
         lines,
@@ -182,15 +206,20 @@ fn buttons(service: &Service, role: Role) -> Buttons<'_> {
     buttons
         .links
         .push(Source::Service(service.name.clone()).link());
-    buttons.links.extend(
-        (role == Role::All)
-            .then(|| Cell::text("Inspect").to(link("inspect-service", &service.name))),
-    );
+    if role == Role::All {
+        let links = [("Edit", "edit"), ("Inspect", "inspect-service")];
+        buttons
+            .links
+            .extend(links.map(|(text, screen)| Cell::text(text).to(link(screen, &service.name))));
+    }
     buttons
 }
 
 fn failure(view: &View<'_>, service: &Service, task: &Task, last_lines: String) -> Failure {
+    let mut kept = view.cluster.failed_tasks_of(service.id);
+    let has_log = kept.any(|it| it.task.id == task.id);
     Failure {
+        log: has_log.then(|| link("failed-tasks", &service.name)),
         name: task_name(view, service, task),
         exit_code: task.exit_code,
         why: task.error.clone().unwrap_or_default(),
@@ -231,7 +260,7 @@ fn task_row(view: &View<'_>, service: &Service, task: &Task) -> Vec<Cell> {
             .unwrap_or_default(),
         task_name(view, service, task),
         Cell::state(shown.state.name(), tone),
-        Cell::text(task.state_since.strftime("%F %T UTC")),
+        Cell::ago(task.state_since, view.now),
         Cell::text(shown.error.unwrap_or_default()),
     ]
 }

@@ -2,21 +2,34 @@
 
 use api_compat::protocol::query::Query;
 use askama::Template;
+use flotilla_model::parse::age;
+use jiff::Timestamp;
 
 use crate::{Tone, link};
 
 /// Maximum rows per page.
 pub(super) const ROWS: usize = 100;
+/// A longer list cannot be sorted, because that needs all its rows.
+const MAX_SORTED: usize = 10_000;
 
 /// A table with a caption.
 #[derive(Debug, Clone, Template)]
 #[template(path = "table.html")]
 pub struct Table {
     caption: String,
-    columns: &'static [&'static str],
+    columns: Vec<Column>,
     rows: Vec<Vec<Cell>>,
     /// The number of omitted rows.
     more: usize,
+}
+
+#[derive(Debug, Clone)]
+struct Column {
+    title: &'static str,
+    /// The address that sorts by it.
+    link: Option<String>,
+    /// `ascending` or `descending`, if the table is sorted by it.
+    order: Option<&'static str>,
 }
 
 /// One value in a table.
@@ -29,14 +42,20 @@ pub struct Cell {
     pub link: Option<String>,
     /// The status colour.
     pub tone: Tone,
+    /// The time that the text describes.
+    pub time: Option<Timestamp>,
+    /// The number by which it is sorted, ahead of its text.
+    pub rank: u64,
 }
 
-/// A search term and page offset. Renders as the search field.
+/// A search term, sort order and page offset. Renders as the search field.
 #[derive(Debug, Clone, Default, Template)]
 #[template(path = "search.html")]
 pub struct Search {
     text: String,
     from: usize,
+    /// The title of the column to sort by, after a `-` for descending order.
+    sort: String,
 }
 
 /// Links to the previous and next page.
@@ -58,7 +77,7 @@ impl Table {
     ) -> Self {
         Self {
             caption: caption.into(),
-            columns,
+            columns: plain(columns),
             rows: items.iter().take(ROWS).map(row).collect(),
             more: items.len().saturating_sub(ROWS),
         }
@@ -68,14 +87,38 @@ impl Table {
     pub fn whole(caption: &str, columns: &'static [&'static str], rows: Vec<Vec<Cell>>) -> Self {
         Self {
             caption: caption.to_owned(),
-            columns,
+            columns: plain(columns),
             rows,
             more: 0,
         }
     }
 }
 
+fn plain(titles: &'static [&'static str]) -> Vec<Column> {
+    let column = |title: &&'static str| Column {
+        title,
+        link: None,
+        order: None,
+    };
+    titles.iter().map(column).collect()
+}
+
 impl Cell {
+    /// Creates a cell that says how long ago something was. The exact time is its tooltip.
+    pub fn ago(at: Timestamp, now: Timestamp) -> Self {
+        let seconds = now.duration_since(at).as_secs();
+        Self {
+            time: Some(at),
+            ..Self::text(format!("{} ago", age(seconds))).ranked(seconds.max(0).unsigned_abs())
+        }
+    }
+
+    /// Sets the number by which it is sorted.
+    #[must_use]
+    pub fn ranked(self, rank: u64) -> Self {
+        Self { rank, ..self }
+    }
+
     /// Creates a plain cell.
     pub fn text(text: impl ToString) -> Self {
         Self::state(text, Tone::Plain)
@@ -85,8 +128,8 @@ impl Cell {
     pub fn state(text: impl ToString, tone: Tone) -> Self {
         Self {
             text: text.to_string(),
-            link: None,
             tone,
+            ..Self::default()
         }
     }
 
@@ -109,6 +152,7 @@ impl Search {
         Self {
             text: query.text("q").trim().to_owned(),
             from: query.text("from").parse().unwrap_or(0),
+            sort: query.text("sort").to_owned(),
         }
     }
 
@@ -117,6 +161,10 @@ impl Search {
         let term = self.text.as_bytes();
         let is_match = |part: &[u8]| part.eq_ignore_ascii_case(term);
         term.is_empty() || text.as_bytes().windows(term.len()).any(is_match)
+    }
+
+    pub(crate) fn is_exactly(&self, word: &str) -> bool {
+        self.text.eq_ignore_ascii_case(word)
     }
 
     /// Returns the current page of up to `size` items, and its pager.
@@ -131,9 +179,57 @@ impl Search {
         (&found[from..to], pager)
     }
 
+    /// Returns the current page of a list in the chosen order, and its pager.
+    pub(super) fn table<T>(
+        &self,
+        caption: &str,
+        columns: &'static [&'static str],
+        found: &[T],
+        mut row: impl FnMut(&T) -> Vec<Cell>,
+    ) -> (Table, Pager) {
+        let (is_sortable, title) = (found.len() <= MAX_SORTED, self.sort.trim_start_matches('-'));
+        let is_descending = self.sort.starts_with('-');
+        let mut found: Vec<_> = found.iter().collect();
+        if let Some(at) = columns
+            .iter()
+            .position(|it| *it == title)
+            .filter(|_| is_sortable)
+        {
+            found.sort_by_cached_key(|item| {
+                row(item)
+                    .into_iter()
+                    .nth(at)
+                    .map(|it| (it.rank, it.text.to_lowercase()))
+            });
+            if is_descending {
+                found.reverse();
+            }
+        }
+        let (shown, pager) = self.page(&found, ROWS);
+        let mut table = Table::of(caption, columns, shown, |item| row(item));
+        for column in table.columns.iter_mut().filter(|_| is_sortable) {
+            let is_chosen = column.title == title;
+            let sign = if is_chosen && !is_descending { "-" } else { "" };
+            let next = Self {
+                sort: format!("{sign}{}", column.title),
+                ..self.clone()
+            };
+            column.link = Some(next.address(0));
+            column.order = is_chosen.then_some(if is_descending {
+                "descending"
+            } else {
+                "ascending"
+            });
+        }
+        (table, pager)
+    }
+
     fn address(&self, from: usize) -> String {
         let mut query = Query::default();
         query.set("q", &self.text);
+        if !self.sort.is_empty() {
+            query.set("sort", &self.sort);
+        }
         format!("?{}&from={from}", query.encode())
     }
 }

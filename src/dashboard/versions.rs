@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::{Cell, Role, Table};
 
 /// The path of the environment variables in a spec.
-const ENVIRONMENT: &str = "TaskTemplate.ContainerSpec.Env";
+pub(super) const ENVIRONMENT: &str = "TaskTemplate.ContainerSpec.Env";
 /// Path prefixes visible to all roles. Commands, labels, and mount and log options may contain passwords.
 const PUBLIC: [&str; 9] = [
     "EndpointSpec.",
@@ -37,19 +37,28 @@ impl Versions {
     pub(super) fn of(service: &Service, role: Role) -> Self {
         let before = service.previous.as_ref().unwrap_or(&service.spec);
         let [before, now] = [before, &service.spec].map(|spec| normalize::service_spec(&spec.text));
-        let changes = changes(&before, &now, role);
         let columns = &["Setting", "Previous version", "This version"];
-        Self(Table::of(
+        Self(table(
             "What the last update changed",
             columns,
-            &changes,
-            |change| change.iter().map(Cell::text).collect(),
+            &changes(&before, &now, role),
         ))
     }
 }
 
+pub(super) fn table(
+    caption: &str,
+    columns: &'static [&'static str],
+    changes: &[[String; 3]],
+) -> Table {
+    let rows = changes
+        .iter()
+        .map(|change| change.iter().map(Cell::text).collect());
+    Table::whole(caption, columns, rows.collect())
+}
+
 /// Returns the path, old value and new value of each changed setting.
-fn changes(before: &str, now: &str, role: Role) -> Vec<[String; 3]> {
+pub(super) fn changes(before: &str, now: &str, role: Role) -> Vec<[String; 3]> {
     let (before, now) = (settings(before), settings(now));
     let paths: BTreeSet<_> = before.keys().chain(now.keys()).collect();
     let shown = |path: &String, settings: &Settings| match settings.get(path) {

@@ -148,6 +148,9 @@ impl Problem {
     }
 
     fn failing(view: &View<'_>, service: &Service) -> Option<Self> {
+        if let Some(why) = view.why_failing(service) {
+            return Some(Self::new("it is failing", &why));
+        }
         let task =
             last_failure(view, service).filter(|task| task.spec_version == service.spec.version)?;
         let successors = view

@@ -18,11 +18,14 @@ use flotilla_runtime::clock;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use raft_store::watch;
 
+use crate::OomKills;
 use crate::changes::Changes;
 
 /// The observed state of all engines.
 #[derive(Debug, Default)]
 pub struct SharedInventory {
+    /// The latest out-of-memory kills.
+    pub oom_kills: OomKills,
     inventory: RwLock<Inventory>,
     publishers: Publishers,
     changes: Arc<Changes>,

@@ -56,7 +56,7 @@ use crate::environment::ManagerEnvironment;
 use crate::host_ports::PeerPorts;
 use crate::port_table::{IngressPort, PortTable, Publication};
 
-pub use self::acme::certificate_failures;
+pub use self::acme::{certificate_failures, certificate_validity};
 pub use crate::host_ports::TAKEN_PORTS_PATH;
 
 /// How long to wait at startup until all reachable nodes are synced. Port ownership is unknown before that.

@@ -24,8 +24,13 @@ impl IngressServer {
     pub fn traffic(&self) -> BTreeMap<ServiceId, Traffic> {
         let own = self.balancer.traffic().into_iter();
         let mut all = own
-            .filter_map(|(id, protocol::Traffic { requests, open })| {
-                Some((id.parse().ok()?, Traffic { requests, open }))
+            .filter_map(|(id, counted)| {
+                let traffic = Traffic {
+                    requests: counted.requests,
+                    open: counted.open,
+                    responses: counted.responses,
+                };
+                Some((id.parse().ok()?, traffic))
             })
             .collect();
         self.manager.agents.add_traffic(&mut all);
@@ -91,14 +96,20 @@ impl IngressServer {
         self.balancer.relay().set_nodes(&nodes.collect());
     }
 
-    /// Periodically cleans up, and follows the addresses of nodes. Never returns.
+    /// Periodically cleans up, and follows the addresses of nodes and the managers' key. Never returns.
     pub(super) async fn sweep(&self) {
+        let mut seed = self.manager.agents.relay_seed();
         loop {
             tokio::time::sleep(SWEEP_INTERVAL).await;
             let cluster = self.manager.cluster();
             self.balancer
                 .sweep(|id| id.parse().is_ok_and(|id| cluster.service(id).is_some()));
             self.update_relays();
+            // One interval late, so that the nodes know a new key before it is used.
+            let due = std::mem::replace(&mut seed, self.manager.agents.relay_seed());
+            if let Err(error) = self.balancer.relay().set_key(&due) {
+                tracing::warn!(%error, "failed to update the relay key");
+            }
         }
     }
 }

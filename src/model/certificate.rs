@@ -6,7 +6,7 @@ use std::str::FromStr;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::{ClientRole, Serial, TeamName};
+use crate::{ClientRole, Digest, Serial, TeamName};
 
 /// The record of a client's certificate that the cluster signed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,7 +24,7 @@ pub struct ClientCertificate {
     /// The time at which it was revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revoked: Option<Timestamp>,
-    /// The permissions, which never change.
+    /// The permissions, which never change, and their origin.
     #[serde(default, skip_serializing_if = "ClientAccess::is_default")]
     pub access: ClientAccess,
 }
@@ -41,6 +41,24 @@ pub struct ClientAccess {
     /// The certificate of the client that requested this one. Revoking that revokes this one too.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub issuer: Option<Serial>,
+    /// The generation of the CA that signed it.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub generation: usize,
+    /// The SHA-256 of its DER form, which exposes a forgery with the same serial number. A certificate of an older
+    /// version gets it at its next connection.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fingerprint: Option<Digest>,
+}
+
+fn is_zero(number: &usize) -> bool {
+    *number == 0
+}
+
+impl ClientCertificate {
+    /// Returns true if it is neither revoked nor expired.
+    pub fn is_valid(&self, now: Timestamp) -> bool {
+        self.revoked.is_none() && now < self.expires
+    }
 }
 
 impl ClientAccess {

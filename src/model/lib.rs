@@ -5,10 +5,14 @@
 #![warn(clippy::wildcard_enum_match_arm)]
 
 pub mod admin_api;
+pub mod disk;
 pub mod encryption;
 pub mod files;
 pub mod generic;
+pub mod history;
 pub mod inventory;
+pub mod keyring;
+pub mod monitoring_settings;
 pub mod parse;
 pub mod policy_settings;
 pub mod resources;
@@ -35,6 +39,7 @@ mod scaling;
 mod sealed;
 mod service;
 mod service_file;
+mod socket;
 mod tag;
 mod team;
 mod volume;
@@ -76,6 +81,7 @@ pub use service::{
     UpdateState, VersionedSpec,
 };
 pub use service_file::ServiceFile;
+pub use socket::{SocketRole, SocketScope};
 pub use tag::Tag;
 pub use team::{BadTeamName, Team, TeamName};
 pub use volume::{

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::generic::Counts;
 use crate::{
     BlobId, ContainerId, NetworkId, NodeId, OnNodeLoss, PortClaim, Realm, RequestId, Resources,
-    Restarts, ServiceId, TaskId, TeamName, Volume,
+    Restarts, ServiceId, SocketRole, SocketScope, TaskId, TeamName, Volume,
 };
 
 /// The record that one container belongs on one node. It lasts from the reservation until the container is removed.
@@ -123,6 +123,9 @@ pub struct RescheduleInfo {
     /// Its create spec has binds that the cluster serves, see [`FileMount`](crate::files::FileMount).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_files: bool,
+    /// The role of the socket that the cluster serves in place of the engine's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub socket: Option<SocketRole>,
     /// The requested restart policy of an exclusive container (one that must never run twice). The cluster applies it
     /// instead of the engine.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -147,6 +150,11 @@ impl Placement {
         let original = self.original.as_ref();
         let of_original = original.and_then(|original| original.placement.create_spec_id);
         self.create_spec_id.into_iter().chain(of_original)
+    }
+
+    /// Returns the scope of its Docker socket, if the cluster serves that.
+    pub fn socket_scope(&self) -> Option<SocketScope> {
+        SocketScope::new(self.if_lost.socket?, self.team.as_ref())
     }
 
     /// Returns true if the container exists and its stored create spec is missing or stale.

@@ -10,6 +10,7 @@ use flotilla_switch_protocol::ingress::HEALTH_PORT;
 use serde::{Deserialize, Serialize};
 
 use crate::files::Limits;
+use crate::monitoring_settings::MonitoringSettings;
 use crate::{HostOptions, Resources};
 
 /// The cluster settings. A container's own settings take precedence.
@@ -60,6 +61,9 @@ pub struct Policy {
     pub encryption: bool,
     /// The lifetime of a node's WireGuard key.
     pub key_rotation: Duration,
+    /// The settings for disks, graphs and alerts.
+    #[serde(skip_serializing_if = "MonitoringSettings::is_default")]
+    pub monitoring: MonitoringSettings,
 }
 
 impl Default for Policy {
@@ -87,6 +91,7 @@ impl Default for Policy {
             ingress_health_port: HEALTH_PORT,
             encryption: false,
             key_rotation: Duration::from_hours(24),
+            monitoring: MonitoringSettings::default(),
         }
     }
 }
@@ -219,6 +224,7 @@ impl Policy {
         Self {
             missing_bind: MissingBind::Auto,
             node_ingress: has_ingress.then(Vec::new),
+            monitoring: MonitoringSettings::of_new_cluster(),
             ..Self::default()
         }
     }

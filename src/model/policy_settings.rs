@@ -21,7 +21,7 @@ use crate::{
 const NONE: &str = "none";
 
 /// The names of all settings.
-pub const KEYS: [&str; 25] = [
+pub const KEYS: [&str; 33] = [
     "strategy",
     "slots",
     "reserve-cpu",
@@ -47,6 +47,14 @@ pub const KEYS: [&str; 25] = [
     "ingress-health-port",
     "encryption",
     "key-rotation",
+    "disk-check-interval",
+    "disk-limit",
+    "image-gc",
+    "log-max-size",
+    "sample-interval",
+    "alert-webhook",
+    "alert-format",
+    "alert-heartbeat",
 ];
 
 /// Changes one setting. The error describes the valid values.
@@ -80,6 +88,7 @@ pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), Stri
         "ingress-health-port" => policy.ingress_health_port = ingress_health_port(text)?,
         "encryption" => policy.encryption = encryption(text)?,
         "key-rotation" => policy.key_rotation = key_rotation(text)?,
+        known if policy.monitoring.set(known, text)? => {}
         _ => {
             let all = KEYS.join(", ");
             return Err(format!(
@@ -150,7 +159,8 @@ pub fn format_policy(policy: &Policy) -> BTreeMap<String, String> {
             MissingBind::Create => "create",
         }
         .to_owned(),
-        _ => format!("{}-{}", ports.first, ports.last),
+        "random-ports" => format!("{}-{}", ports.first, ports.last),
+        _ => policy.monitoring.text(key).unwrap_or_default(),
     };
     KEYS.iter()
         .map(|key| ((*key).to_owned(), value(key)))
@@ -158,7 +168,7 @@ pub fn format_policy(policy: &Policy) -> BTreeMap<String, String> {
 }
 
 /// Returns the amount in the largest unit of which it is a whole number.
-fn memory(bytes: u64) -> String {
+pub(crate) fn memory(bytes: u64) -> String {
     let units = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
     let fits = |(_, size): &&(&str, u64)| bytes > 0 && bytes.is_multiple_of(*size);
     match units.iter().find(fits) {

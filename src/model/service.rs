@@ -12,6 +12,7 @@ use api_compat::protocol::error::ApiError;
 use api_compat::swarm::ingress_spec::IngressSpec;
 use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::task_state::TaskState;
+use flotilla_switch_protocol::ingress::Responses;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -183,6 +184,9 @@ pub struct Traffic {
     pub requests: u64,
     /// Open connections, requests in progress and WebSockets.
     pub open: u64,
+    /// The responses in HTTP mode.
+    #[serde(default)]
+    pub responses: Responses,
 }
 
 /// A rolling update.

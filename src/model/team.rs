@@ -48,7 +48,7 @@ impl Team {
 }
 
 /// A team's name. It is also valid as the first part of an image's name.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct TeamName(Arc<String>);
 

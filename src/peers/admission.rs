@@ -13,8 +13,10 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
 use crate::Managers;
 use crate::contact::{Contact, is_address};
+use crate::members::Error;
 use crate::membership_loop::CHANGE_TIMEOUT;
 use crate::stream::{connect_tcp, with_timeout};
+use crate::token::PART_BYTES;
 use crate::wire::{self, JoinRequest, JoinResponse, MAX_REQUEST_BYTES};
 
 /// Timeout for reading a request after the handshake.
@@ -46,14 +48,18 @@ impl Managers {
     ) -> io::Result<Option<JoinRequest>> {
         let request: JoinRequest =
             with_timeout(REQUEST_TIMEOUT, wire::read(stream, MAX_REQUEST_BYTES)).await?;
-        let generation = self.store.view().join_generation();
-        if self.trust().admits(&request.secret, generation) {
+        if self.admits(&request.secret) {
             return Ok(Some(request));
         }
         tokio::time::sleep(REJECTION_DELAY).await;
         let why = "the token is wrong, or not valid any more: `flotilla manager token` on a manager's host prints the valid one";
         send(stream, &JoinResponse::Refused(why.to_owned())).await?;
         Ok(None)
+    }
+
+    fn admits(&self, secret: &[u8; PART_BYTES]) -> bool {
+        self.trust()
+            .admits(secret, self.store.view().join_generation())
     }
 
     async fn handle_join(&self, request: JoinRequest) -> JoinResponse {
@@ -75,16 +81,32 @@ impl Managers {
                  HOST:PORT, where the other managers reach it"
             ));
         }
-        match request.add {
-            None => JoinResponse::Cluster {
-                cluster: self.trust().cluster(),
-                key: self.trust().seal_key(),
-                engines: self.engines(),
-            },
-            Some(member) => {
-                let contact = Contact::of(&address, request.level);
-                self.add(member, &contact).await
+        // The keys may have been rotated since the secret was checked.
+        let rotated = || JoinResponse::Later("the cluster's keys were rotated".to_owned());
+        let Some(member) = request.add else {
+            let keyring = self.links.keys().seal().keyring();
+            // The old token must not reveal a pending key.
+            return match keyring.until(keyring.generation()) {
+                Some(keyring) if self.admits(&request.secret) => JoinResponse::Cluster {
+                    cluster: self.trust().cluster(),
+                    key: *keyring.current(),
+                    keyring: Some(keyring),
+                    engines: self.engines(),
+                },
+                _ => rotated(),
+            };
+        };
+        match self.lock_membership().await {
+            Ok(_lock) if self.admits(&request.secret) => {
+                self.add(member, &Contact::of(&address, request.level))
+                    .await
             }
+            Ok(_) => rotated(),
+            Err(Error::NotLeader(Some(leader))) => JoinResponse::Leader(leader),
+            Err(Error::NotLeader(None)) => {
+                JoinResponse::Later("no leader can be reached now".to_owned())
+            }
+            Err(error) => JoinResponse::Later(error.to_string()),
         }
     }
 

@@ -23,8 +23,12 @@ pub enum InboundPeer {
     Log(Connection, ManagerId),
     /// HTTP requests for the proxy.
     Api(Connection, ManagerId),
+    /// Raft messages with a retired key. The only response is a notice of the removal.
+    Removed(Connection, ManagerId),
     /// A join request.
     Join(Connection),
+    /// A request during a key rotation.
+    Keys(Connection),
 }
 
 impl Managers {
@@ -35,7 +39,8 @@ impl Managers {
         purpose: Purpose,
     ) -> BoxFuture<'_, io::Result<InboundPeer>> {
         Box::pin(async move {
-            let config = self.trust().server(purpose, clock::now());
+            let (trust, is_retired) = self.links.keys().chosen_by(&start.client_hello(), purpose);
+            let config = trust.server(purpose, clock::now());
             let stream = start.into_stream(config.map_err(io::Error::other)?).await?;
             enable_keepalive(stream.get_ref().0, purpose)?;
             if purpose == Purpose::Join {
@@ -46,12 +51,20 @@ impl Managers {
             let member = subject.and_then(|subject| subject.name.parse::<ManagerId>().ok());
             let member =
                 member.ok_or_else(|| io::Error::other("its certificate names no manager"))?;
+            let id = MemberId(*member.as_bytes());
+            let is_member = self.store.status().borrow().members.contains_key(&id);
+            if is_retired {
+                return match is_member {
+                    true => Err(io::Error::other("its key is retired")),
+                    false => Ok(InboundPeer::Removed(Box::new(stream), member)),
+                };
+            }
             if purpose == Purpose::Log {
                 // Accept removed members too, so that the store can notify them of their removal.
                 return Ok(InboundPeer::Log(Box::new(stream), member));
             }
-            let id = MemberId(*member.as_bytes());
-            match self.store.status().borrow().members.contains_key(&id) {
+            match is_member {
+                true if purpose == Purpose::Keys => Ok(InboundPeer::Keys(Box::new(stream))),
                 true => Ok(InboundPeer::Api(Box::new(stream), member)),
                 false => Err(io::Error::other(
                     "it is no longer a manager of this cluster",
@@ -65,11 +78,24 @@ impl Managers {
         match visit {
             InboundPeer::Api(stream, member) => return Some((stream, member)),
             InboundPeer::Log(stream, member) => {
-                let receiving = self
-                    .links
-                    .clone()
-                    .receive(stream, member, self.store.clone());
+                let receiving =
+                    self.links
+                        .clone()
+                        .receive(stream, member, self.store.clone(), false);
                 spawn_detached(tracing::info_span!("manager", %member), receiving);
+            }
+            InboundPeer::Removed(stream, member) => {
+                let (links, store) = (self.links.clone(), self.store.clone());
+                let receiving = links.receive(stream, member, store, true);
+                spawn_detached(tracing::info_span!("removed manager", %member), receiving);
+            }
+            InboundPeer::Keys(stream) => {
+                let managers = Arc::clone(self);
+                spawn_detached(tracing::info_span!("keys"), async move {
+                    if let Err(error) = managers.serve_keys(stream).await {
+                        tracing::info!(%error, "key request failed");
+                    }
+                });
             }
             InboundPeer::Join(stream) => {
                 let managers = Arc::clone(self);

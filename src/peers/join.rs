@@ -56,7 +56,7 @@ pub enum Error {
     },
     /// The manager and the token belong to different clusters.
     #[error(
-        "the manager at {address} and the token belong to different clusters: give the address and the token \
+        "the manager at {address} and the token belong to different clusters, or the keys were rotated: give the address and the token \
          that `flotilla manager token` prints"
     )]
     WrongCluster {
@@ -84,8 +84,12 @@ pub fn prepare<'a>(
     own_address: &'a str,
 ) -> BoxFuture<'a, Result<(), Error>> {
     Box::pin(async move {
-        if let Some((cluster, key)) = directory.belongs_to()? {
-            if issuer_of(cluster, &key) == invitation.token.issuer {
+        if let Some((cluster, keyring)) = directory.belongs_to()? {
+            // The configuration may have a token from before a rotation.
+            if keyring
+                .all()
+                .any(|key| issuer_of(cluster, key) == invitation.token.issuer)
+            {
                 return Ok(());
             }
             return Err(directory.wrong_cluster_error(cluster).into());
@@ -101,13 +105,14 @@ pub fn prepare<'a>(
             JoinResponse::Cluster {
                 cluster,
                 key,
+                keyring,
                 engines,
             } => {
                 let missed = unreachable(engines).await;
                 if !missed.is_empty() && !invitation.force {
                     return Err(Error::Engines(missed.join("; ")));
                 }
-                Ok(directory.join(cluster, &key)?)
+                Ok(directory.join(cluster, &keyring.unwrap_or_else(|| key.into()))?)
             }
             _ => Err(unexpected()),
         }

@@ -3,6 +3,7 @@
 //! | module | purpose |
 //! | --- | --- |
 //! | `trust` | keys and certificates derived from the cluster's `seal-key` |
+//! | `keys`, `rotation` | the keys in use, and their replacement |
 //! | `purpose`, `inbound` | accepting peer connections on the API port |
 //! | `links`, `outbox` | the transport for Raft messages |
 //! | `contact` | each member's address and feature level |
@@ -28,10 +29,12 @@ pub mod storage;
 
 mod contact;
 mod join;
+mod keys;
 mod links;
 mod members;
 mod outbox;
 mod purpose;
+mod rotation;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -45,7 +48,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_store::{ProposeError, Store, WaitError};
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Notify, Semaphore};
 
 pub use crate::inbound::InboundPeer;
 pub use crate::startup::Error as ReadyError;
@@ -54,6 +57,7 @@ pub use join::{Error as JoinError, JoinOptions, prepare};
 pub use links::Links;
 pub use members::{Error as MemberError, Known, Role};
 pub use purpose::Purpose;
+pub use rotation::PendingKey;
 pub use token::{BadToken, Token};
 pub use trust::Trust;
 
@@ -96,6 +100,10 @@ pub struct Managers {
     /// This manager's advertised `HOST:PORT`. `None` without a peer listener.
     address: Option<String>,
     joins: Semaphore,
+    /// Keeps a manager from joining while a new key is distributed.
+    membership: Mutex<()>,
+    /// Signals a new pending key.
+    key_stored: Notify,
 }
 
 impl Managers {
@@ -107,11 +115,16 @@ impl Managers {
             store: store.clone(),
             address,
             joins: Semaphore::new(MAX_CONCURRENT_JOINS),
+            membership: Mutex::default(),
+            key_stored: Notify::new(),
         });
         spawn_detached(tracing::info_span!("links"), links.follow(store));
         let reconciler = Arc::clone(&managers);
         spawn_detached(tracing::info_span!("managers"), async move {
-            reconciler.reconcile_membership().await;
+            tokio::join!(
+                reconciler.reconcile_membership(),
+                reconciler.follow_rotations()
+            );
         });
         managers
     }
@@ -122,7 +135,11 @@ impl Managers {
             let text = format!("manager {member} is gone, or has no address");
             io::Error::new(io::ErrorKind::NotFound, text)
         })?;
-        let stream = stream::connect(self.trust(), member, &address, Purpose::Api).await?;
+        let stream = self
+            .links
+            .keys()
+            .connect(member, &address, Purpose::Api)
+            .await?;
         Ok(Box::new(stream))
     }
 
@@ -158,9 +175,12 @@ impl Managers {
             let deadline = clock::deadline(CATCH_UP_TIMEOUT);
             let index = self.store.read_index(deadline).await?;
             self.store.at_least(index, deadline).await?;
-            let trust = self.trust();
-            let (cluster, key) = (trust.cluster(), trust.seal_key());
-            Ok(Source::new(self.store.clone(), cluster, key))
+            let seal = Arc::clone(self.links.keys().seal());
+            Ok(Source::new(
+                self.store.clone(),
+                self.trust().cluster(),
+                seal,
+            ))
         })
     }
 
@@ -178,8 +198,8 @@ impl Managers {
         Some(Contact::read(&peer.context)?.address)
     }
 
-    fn trust(&self) -> &Trust {
-        self.links.trust()
+    fn trust(&self) -> Arc<Trust> {
+        self.links.keys().current()
     }
 }
 

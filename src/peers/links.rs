@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use flotilla_model::{Backoff, ManagerId};
+use flotilla_runtime::fd_budget::run_unauthenticated;
 use flotilla_runtime::spawn::spawn_detached;
 use flotilla_state::Cluster;
 use parking_lot::Mutex;
@@ -21,15 +22,17 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader, BufWriter}
 use tokio::sync::Notify;
 
 use crate::contact::Contact;
+use crate::keys::Keys;
 use crate::outbox::{Outbox, Outgoing, outbox};
 use crate::purpose::Purpose;
-use crate::stream::{connect, with_timeout};
-use crate::trust::Trust;
+use crate::stream::with_timeout;
 
 /// The reconnect delay.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// Timeout for writing a batch of messages.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The lifetime of a connection with a retired key.
+const RETIRED_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of messages between two flushes.
 const BATCH: usize = 64;
 /// Size of the buffers of a connection.
@@ -41,7 +44,7 @@ pub struct Links(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    trust: Trust,
+    keys: Keys,
     /// Outbound connections.
     links: Mutex<BTreeMap<ManagerId, Link>>,
     /// Inbound connections.
@@ -70,17 +73,17 @@ const DOWN: u8 = 2;
 
 impl Links {
     /// Creates the links. They stay disconnected until [`Managers::start`](crate::Managers::start).
-    pub fn new(trust: Trust) -> Self {
+    pub(crate) fn new(keys: Keys) -> Self {
         Self(Arc::new(Shared {
-            trust,
+            keys,
             links: Mutex::default(),
             inbound: Mutex::default(),
         }))
     }
 
     /// Returns the keys of the cluster's managers.
-    pub(super) fn trust(&self) -> &Trust {
-        &self.0.trust
+    pub(super) fn keys(&self) -> &Keys {
+        &self.0.keys
     }
 
     /// Returns the transport for the Raft store.
@@ -159,13 +162,14 @@ impl Links {
         let mut backoff = BACKOFF.initial;
         let mut was_logged = false;
         while !outgoing.is_closed() {
-            let connected = connect(self.trust(), member, &address, Purpose::Log).await;
+            let connected = self.keys().connect(member, &address, Purpose::Log).await;
             let error = match connected {
                 Ok(stream) => {
                     state.phase.store(UP, Ordering::Release);
                     tracing::info!("connected to another manager");
                     (backoff, was_logged) = (BACKOFF.initial, false);
-                    self.exchange(stream, member, &mut outgoing, &store).await
+                    self.exchange(stream, member, &mut outgoing, &store, |_| true)
+                        .await
                 }
                 Err(error) => error,
             };
@@ -184,12 +188,14 @@ impl Links {
         }
     }
 
-    /// Serves a connection that another manager has opened.
+    /// Serves a connection that another manager has opened. With a retired key, it can only ask for its removal,
+    /// and has the limits of an unauthenticated one.
     pub(super) async fn receive(
         self,
         stream: impl AsyncRead + AsyncWrite + Send + Unpin,
         from: ManagerId,
         store: Store<Cluster>,
+        is_retired: bool,
     ) {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -198,7 +204,25 @@ impl Links {
         if let Some(link) = self.0.links.lock().get(&from) {
             link.state.retry_now.notify_one();
         }
-        let error = self.exchange(stream, from, &mut outgoing, &store).await;
+        let error = match is_retired {
+            false => {
+                self.exchange(stream, from, &mut outgoing, &store, |_| true)
+                    .await
+            }
+            true => {
+                let exchange = self.exchange(
+                    stream,
+                    from,
+                    &mut outgoing,
+                    &store,
+                    Message::is_removal_check,
+                );
+                let limited = run_unauthenticated(with_timeout(RETIRED_TIMEOUT, async {
+                    Ok(exchange.await)
+                }));
+                limited.await.unwrap_or_else(|error| error)
+            }
+        };
         tracing::debug!(%error, "another manager's connection has ended");
         let mut inbound = self.0.inbound.lock();
         if inbound
@@ -216,10 +240,11 @@ impl Links {
         other: ManagerId,
         outgoing: &mut Outgoing,
         store: &Store<Cluster>,
+        is_allowed: fn(&Message) -> bool,
     ) -> io::Error {
         let (reader, writer) = tokio::io::split(stream);
         let ended = tokio::select! {
-            heard = self.read_messages(reader, other, store) => heard,
+            heard = self.read_messages(reader, other, store, is_allowed) => heard,
             sent = write_messages(writer, outgoing) => sent,
             why = store.ended() => Err(io::Error::other(why.to_string())),
         };
@@ -239,9 +264,10 @@ impl Links {
         reader: impl AsyncRead + Unpin,
         other: ManagerId,
         store: &Store<Cluster>,
+        is_allowed: fn(&Message) -> bool,
     ) -> io::Result<()> {
         let mut reader = BufReader::with_capacity(BUFFER_BYTES, reader);
-        let trust = self.trust();
+        let trust = self.keys().current();
         let expected = (trust.cluster(), other, trust.member());
         while let Some(message) = Message::read(&mut reader, FRAME_BYTES).await? {
             let actual = (
@@ -255,6 +281,9 @@ impl Links {
                     actual.1, actual.2, actual.0
                 );
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+            }
+            if !is_allowed(&message) {
+                continue;
             }
             let delivered = store.deliver(message).await;
             delivered.map_err(|ended| io::Error::other(ended.to_string()))?;

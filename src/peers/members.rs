@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flotilla_model::ManagerId;
+use flotilla_model::admin_api::{self, ManagerRole};
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::poll_until;
 use flotilla_state::FEATURE_LEVEL;
@@ -56,6 +57,23 @@ impl Known {
     }
 }
 
+impl From<Known> for admin_api::Manager {
+    fn from(known: Known) -> Self {
+        Self {
+            id: known.id.to_string(),
+            address: known.address,
+            role: match known.role {
+                Role::Leader => ManagerRole::Leader,
+                Role::Voter => ManagerRole::Voter,
+                Role::Learner => ManagerRole::Learner,
+            },
+            reachable: known.reachable,
+            behind: known.behind,
+            older: known.is_older,
+        }
+    }
+}
+
 /// A failed membership operation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -79,6 +97,19 @@ pub enum Error {
         "no other manager can take over now: `flotilla manager ls` shows which voters are reachable"
     )]
     NoSuccessor,
+    /// The leader could not apply the latest commits.
+    #[error("the leader is not ready ({0}): try again")]
+    Behind(String),
+    /// Not all managers can rotate keys.
+    #[error("a manager runs an older version: upgrade it first (`flotilla manager ls` shows it)")]
+    TooOld,
+    /// Not all managers have stored a new key.
+    #[error(
+        "the keys are unchanged, because every manager must get the new ones: {}. Start it, or remove it with \
+         `flotilla manager rm`",
+        .0.join(", ")
+    )]
+    KeyNotStored(Vec<String>),
     /// The store did not commit the change.
     #[error(transparent)]
     Change(#[from] ChangeError),
@@ -160,7 +191,7 @@ impl Managers {
         })
     }
 
-    fn check_leads(&self) -> Result<(), Error> {
+    pub(super) fn check_leads(&self) -> Result<(), Error> {
         match self.leads() {
             true => Ok(()),
             false => Err(Error::NotLeader(self.leader_address())),

@@ -11,12 +11,14 @@ pub enum Purpose {
     Api,
     /// Join requests.
     Join,
+    /// Requests during a key rotation.
+    Keys,
 }
 
 impl Purpose {
     /// Returns the purpose, or `None` for an API client, which offers other protocols or none.
     pub fn of(hello: &ClientHello<'_>) -> Option<Self> {
-        let all = [Self::Log, Self::Api, Self::Join];
+        let all = [Self::Log, Self::Api, Self::Join, Self::Keys];
         let named = |protocol: &[u8]| all.into_iter().find(|it| it.protocol() == protocol);
         hello.alpn()?.find_map(named)
     }
@@ -27,6 +29,7 @@ impl Purpose {
             Self::Log => b"flotilla-log/1",
             Self::Api => b"flotilla-api/1",
             Self::Join => b"flotilla-join/1",
+            Self::Keys => b"flotilla-keys/1",
         }
     }
 }

@@ -185,7 +185,7 @@ impl Managers {
         let early = || io::Error::other("this manager does not know the cluster's state yet");
         match purpose.ok_or_else(early)? {
             Purpose::Api => Err(early()),
-            purpose @ (Purpose::Log | Purpose::Join) => {
+            purpose @ (Purpose::Log | Purpose::Join | Purpose::Keys) => {
                 let visit = self.accept_handshake(start, purpose).await?;
                 drop(self.receive(visit));
                 Ok(())

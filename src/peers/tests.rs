@@ -1,5 +1,8 @@
 //! Several managers in one process, with real connections.
 
+#[path = "rotation_tests.rs"]
+mod rotation;
+
 use std::path::Path;
 use std::time::Duration;
 
@@ -249,7 +252,7 @@ async fn peer_connections_require_mutual_authentication() {
     let first = Machine::start(directory(), None).await;
     let me = first.managers.me();
     let theirs = |key| Trust::new(first.managers.trust().cluster(), key, me);
-    let good = theirs(first.managers.trust().seal_key());
+    let good = theirs(*first.managers.links.keys().seal().keyring().current());
     let address = &first.address;
     let connected = stream::connect(&good, me, address, Purpose::Log).await;
     connected.expect("the same cluster");
@@ -298,7 +301,7 @@ async fn requests_go_from_one_manager_to_another() {
     });
     let id = second.managers.me();
     let trust = first.managers.trust();
-    let connected = stream::connect(trust, id, &address, Purpose::Api).await;
+    let connected = stream::connect(&trust, id, &address, Purpose::Api).await;
     let mut actual = String::new();
     let mut connection = connected.expect("connected");
     connection.read_to_string(&mut actual).await.expect("read");

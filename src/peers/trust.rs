@@ -1,4 +1,4 @@
-//! The managers' CA and token key, both derived from the `seal-key`.
+//! The managers' CA and token key, both derived from a key in `seal-key`.
 //!
 //! Each manager can therefore issue itself a certificate that all peers trust, without coordination. API clients have a
 //! separate CA, and neither CA's certificates are valid for the other.
@@ -40,7 +40,6 @@ const ED25519_KEY: [u8; 16] = [
 pub struct Trust {
     cluster: ClusterId,
     member: ManagerId,
-    key: [u8; KEY_BYTES],
     issuer: Issuer<'static, KeyPair>,
     issuer_certificate: CertificateDer<'static>,
     tokens: hmac::Key,
@@ -68,7 +67,6 @@ impl Trust {
         Self {
             cluster,
             member,
-            key,
             issuer_certificate: issuer_certificate.into(),
             issuer: Issuer::new(params, issuer_key),
             tokens: hmac::Key::new(hmac::HMAC_SHA256, &derive(cluster, &key, b"join tokens")),
@@ -87,9 +85,10 @@ impl Trust {
         self.member
     }
 
-    /// Returns the root key. It is sent only to joining managers and written to backups.
-    pub(super) fn seal_key(&self) -> [u8; KEY_BYTES] {
-        self.key
+    /// Returns the name of this key, which a client offers as a second ALPN protocol.
+    pub(super) fn protocol(&self) -> Vec<u8> {
+        let issuer = u128::from_be_bytes(fingerprint(self.issuer.key().der_bytes()));
+        format!("flotilla-key/{issuer:032x}").into_bytes()
     }
 
     /// Returns the join token. Each generation has a different secret.
@@ -121,7 +120,7 @@ impl Trust {
         let config = match purpose {
             // A machine that joins has no certificate yet. Its token comes afterwards.
             Purpose::Join => config.with_no_client_auth(),
-            Purpose::Log | Purpose::Api => {
+            Purpose::Log | Purpose::Api | Purpose::Keys => {
                 let provider = Arc::clone(&self.provider);
                 let roots = Arc::new(self.roots()?);
                 let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
@@ -149,7 +148,9 @@ impl Trust {
             .with_safe_default_protocol_versions()?
             .with_root_certificates(self.roots()?)
             .with_client_auth_cert(self.certificates(now)?, self.own_private_key())?;
-        Ok(Arc::new(finish(config, purpose)))
+        let mut config = finish(config, purpose);
+        config.alpn_protocols.push(self.protocol());
+        Ok(Arc::new(config))
     }
 
     fn roots(&self) -> Result<RootCertStore, rustls::Error> {
@@ -292,7 +293,7 @@ mod tests {
             assert_ne!(one.token(0).issuer, other.token(0).issuer);
             assert_ne!(one.token(0).secret, other.token(0).secret);
         }
-        let issuer = issuer_of(one.cluster, &one.key);
+        let issuer = issuer_of(one.cluster, &[1; KEY_BYTES]);
         assert_eq!(issuer, one.token(0).issuer);
     }
 

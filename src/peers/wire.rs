@@ -6,6 +6,7 @@
 use std::io;
 
 use flotilla_model::encryption::KEY_BYTES;
+use flotilla_model::keyring::Keyring;
 use flotilla_model::{ClusterId, ManagerId, NodeName};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -40,8 +41,11 @@ pub(super) enum JoinResponse {
     Cluster {
         /// The cluster's ID.
         cluster: ClusterId,
-        /// Its `seal-key`.
+        /// Its current key.
         key: [u8; KEY_BYTES],
+        /// All its keys. Older versions have only one.
+        #[serde(default)]
+        keyring: Option<Keyring>,
         /// The names and endpoints of its nodes.
         engines: Vec<(NodeName, String)>,
     },

@@ -5,8 +5,11 @@
 pub mod access;
 pub mod acme;
 pub mod agents;
+pub mod alerts;
 pub mod autoscaling;
+pub mod disks;
 pub mod files;
+pub mod graphs;
 pub mod history;
 pub mod overlay;
 pub mod protection;
@@ -14,4 +17,5 @@ pub mod reconcile;
 pub mod requests;
 pub mod routing;
 pub mod scheduler;
+pub mod sockets;
 pub mod view;

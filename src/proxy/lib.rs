@@ -35,6 +35,7 @@ use api_compat::protocol::version::ApiVersion;
 use flotilla_control::Manager;
 use flotilla_engine::Fleet;
 use flotilla_ingress::IngressServer;
+use flotilla_monitor::{Alerter, Graphs};
 use flotilla_peers::Managers;
 use flotilla_planner::scheduler::PullTo;
 use flotilla_transport::certificates::Server;
@@ -48,6 +49,7 @@ pub use docker::swarm::publish_swarm_events;
 pub use server::listener::{Listener, Open, SocketFile, serve, serve_manager, serve_one};
 pub use server::local_node::serve_local_node;
 pub use server::node_sockets::serve_nodes;
+pub use server::scoped_sockets::serve_scoped_sockets;
 pub use server::tls::close_revoked_connections;
 
 /// The API server's settings.
@@ -75,6 +77,10 @@ pub struct Settings {
     pub services_always_on: bool,
     /// The audit log. `None` in a simulation.
     pub audit: Option<Arc<AuditLog>>,
+    /// The alerts. `None` in most simulations.
+    pub alerter: Option<Arc<Alerter>>,
+    /// The data of graphs. `None` in a simulation.
+    pub graphs: Option<Arc<Graphs>>,
 }
 
 /// A handler's future. The type is explicit because the compiler cannot infer that it is `Send`.

@@ -4,6 +4,7 @@
 //! | connections | share of the limit | on overflow |
 //! | --- | --- | --- |
 //! | unauthenticated | an eighth | the oldest is closed |
+//! | containers with a scoped socket | a quarter | the new one is refused |
 //! | API clients | all but the last quarter | the new one is refused |
 //!
 //! **Invariant**: idle unauthenticated connections cannot lock out new ones.
@@ -46,6 +47,11 @@ pub async fn run_unauthenticated<T>(work: impl Future<Output = io::Result<T>>) -
 pub fn exceeds_client_budget(socket: &impl AsRawFd, clients: usize) -> bool {
     let (in_use, limit) = (usize::try_from(socket.as_raw_fd()).unwrap_or(0), limit());
     in_use >= limit / 4 * 3 && clients >= limit / 16
+}
+
+/// Returns the limit for the connections of scoped sockets. Each may hold a connection to an engine.
+pub fn max_socket_clients() -> usize {
+    limit() / 4
 }
 
 fn limit() -> usize {

@@ -6,8 +6,9 @@ use crate::networks::{self, NewNetwork};
 use crate::refusal::{Change, Refusal};
 use crate::{
     Cluster, DeferredJob, Initialisation, audit_marks, cancelled_moves, certificates, deferred,
-    files, images, managers, moves, nodes, placements, promotion, protection, replaced, restarts,
-    rotation, services, stray_volumes, superseded, tasks, teams, uploads, volume_moves, volumes,
+    files, images, managers, monitoring, moves, nodes, placements, promotion, protection, replaced,
+    restarts, rotation, services, stray_volumes, superseded, tasks, teams, uploads, volume_moves,
+    volumes,
 };
 
 impl Cluster {
@@ -68,11 +69,21 @@ impl Cluster {
                 caller.identity,
                 access,
             ),
+            Command::SetFingerprint {
+                serial,
+                fingerprint,
+            } => Ok(crate::key_rotations::set_fingerprint(
+                self,
+                serial,
+                fingerprint,
+            )),
+            Command::RotateKeys(new) => crate::key_rotations::rotate(self, new),
             Command::StepTeam { step } => teams::step(self, step),
             Command::SignOut { session, expires } => {
                 Ok(certificates::sign_out(self, session, expires))
             }
             Command::MarkAuditLog { manager, mark } => Ok(audit_marks::set(self, manager, mark)),
+            Command::StepMonitoring { step } => Ok(monitoring::step(self, step)),
             Command::RevokeCertificates {
                 serials,
                 with_issued,
@@ -122,7 +133,8 @@ impl Cluster {
                 node,
                 sockets,
             } => managers::locate_manager(self, manager, node, sockets),
-            Command::RemoveNode { node, force } => nodes::remove_node(self, node, force),
+            Command::RemoveNode { node, force } => nodes::remove_node(self, node, force)
+                .inspect(|_| monitoring::forget_node(self, node)),
             Command::RetireEngine { endpoint } => nodes::retire_engine(self, endpoint),
             Command::ReportNode { node, engine } => nodes::report_node(self, node, engine),
             Command::MarkNodeReady { node } => nodes::mark_ready(self, node),

@@ -52,6 +52,14 @@ impl Cluster {
         known.is_some_and(|certificate| certificate.revoked.is_none())
     }
 
+    /// Returns true if a certificate that one of the CAs has signed is the one on record, and not revoked.
+    pub fn admits_certificate(&self, serial: Serial, fingerprint: Digest) -> bool {
+        let recorded = self
+            .certificate(serial)
+            .and_then(|it| it.access.fingerprint);
+        self.admits(serial) && recorded.is_none_or(|it| it == fingerprint)
+    }
+
     /// Returns these certificates, those that were issued with them, and so on.
     pub fn with_issued(&self, mut serials: BTreeSet<Serial>) -> BTreeSet<Serial> {
         loop {
@@ -106,6 +114,9 @@ pub(super) fn record_certificate(
     // The request may have been under way while its own certificate was revoked.
     if access.issuer.is_some_and(|issuer| !cluster.admits(issuer)) {
         return Err(Refusal::IssuerRevoked);
+    }
+    if access.generation != cluster.key_rotations.len() {
+        return Err(Refusal::KeysRotated);
     }
     let now = cluster.now;
     // An issuer is kept, so that it can still be revoked with all that it has issued.

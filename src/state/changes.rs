@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_model::{
-    Availability, FileId, Network, NetworkId, NodeId, Owner, Placement, RequestId, ServiceId, Task,
-    VolumeMove,
+    Availability, FileId, Network, NetworkId, NodeId, Owner, Placement, RequestId, ServiceId, Tag,
+    Task, VolumeMove,
 };
 use imbl::ordmap::DiffItem;
 use imbl::ordset::DiffItem as SetDiffItem;
@@ -35,6 +35,21 @@ pub fn protection_differs(cluster: &Cluster, before: &Cluster) -> bool {
         || (!(now.is_empty() && then.is_empty()) && volumes().any(is_protected))
 }
 
+/// Returns true if a node has gained or lost a scoped socket since `before`.
+pub fn sockets_differ(cluster: &Cluster, before: &Cluster) -> bool {
+    let mut changes = before.index.sockets.diff(&cluster.index.sockets);
+    changes.any(|item| !matches!(item, DiffItem::Update { .. }))
+}
+
+/// Returns the tags that differ from `before`: each as it was, and as it is.
+pub fn tags<'a>(cluster: &'a Cluster, before: &'a Cluster) -> impl Iterator<Item = &'a Arc<Tag>> {
+    let items = before.tags.diff(&cluster.tags);
+    items.flat_map(|item| match item {
+        DiffItem::Add(_, tag) | DiffItem::Remove(_, tag) => vec![tag],
+        DiffItem::Update { old, new } => vec![old.1, new.1],
+    })
+}
+
 /// Returns the secrets and configs that differ from `before`.
 pub fn files(cluster: &Cluster, before: &Cluster) -> Vec<FileId> {
     let files = before.files.diff(&cluster.files);
@@ -56,6 +71,7 @@ pub fn nodes(cluster: &Cluster, before: &Cluster) -> BTreeSet<NodeId> {
     let totals = before.index.totals.diff(&cluster.index.totals);
     let generic = before.index.generic.diff(&cluster.index.generic);
     nodes
+        .chain(crate::monitoring::changed_disks(cluster, before))
         .chain(totals.map(|item| key(&item)))
         .chain(generic.map(|item| key(&item).0))
         .collect()

@@ -15,12 +15,13 @@ use flotilla_switch_protocol::agent::{self, Keys};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::monitoring::MonitoringStep;
 use crate::protection::{ProtectionStep, RepositoryStep};
 use crate::uploads::UploadStep;
 use crate::{
-    ACCESS, AGENTS, AuditMark, Authority, DeferredJob, DesiredService, MOVES, NEWER_SETTINGS,
-    NewFile, OVERLAYS, PROTECTION, RestartStep, SAFE_MOVES, SERVICES, ServiceChange, TLS_FILES,
-    TaskStep, TeamStep, UPLOADS,
+    ACCESS, AGENTS, AuditMark, Authority, DeferredJob, DesiredService, KEY_ROTATION, MONITORING,
+    MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, PROTECTION, RestartStep, SAFE_MOVES, SCOPED_SOCKETS,
+    SERVICES, ServiceChange, TLS_FILES, TaskStep, TeamStep, UPLOADS,
 };
 
 /// A change proposed by the leader. The command or its envelope carries all timestamps and new IDs. Every command is
@@ -60,6 +61,15 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "ClientAccess::is_default")]
         access: ClientAccess,
     },
+    /// Records the fingerprint of a certificate that has none.
+    SetFingerprint {
+        /// The certificate's serial number.
+        serial: Serial,
+        /// The SHA-256 of its DER form.
+        fingerprint: Digest,
+    },
+    /// Switches to a new cluster key and CA.
+    RotateKeys(crate::NewKeys),
     /// Changes a team.
     StepTeam {
         /// The change.
@@ -78,6 +88,11 @@ pub enum Command {
         manager: ManagerId,
         /// The entry.
         mark: AuditMark,
+    },
+    /// Records disks, images, alerts or history.
+    StepMonitoring {
+        /// The change.
+        step: MonitoringStep,
     },
     /// Revokes clients' certificates.
     RevokeCertificates {
@@ -673,6 +688,11 @@ impl Command {
         )]
         match self {
             Self::RaiseFeatureLevel { level } => *level,
+            Self::StepMonitoring { .. } => MONITORING,
+            Self::SetPolicy(policy) if !policy.monitoring.is_default() => MONITORING,
+            Self::Reserve(new) if new.if_lost.socket.is_some() => SCOPED_SOCKETS,
+            Self::RotateKeys(_) | Self::SetFingerprint { .. } => KEY_ROTATION,
+            Self::RecordCertificate { access, .. } if access.fingerprint.is_some() => KEY_ROTATION,
             Self::StepTeam { .. } | Self::SignOut { .. } | Self::MarkAuditLog { .. } => ACCESS,
             Self::RecordCertificate { access, .. } if !access.is_default() => ACCESS,
             Self::ProtectVolume { .. }

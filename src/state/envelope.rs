@@ -13,7 +13,7 @@ use crate::Command;
 pub const FORMAT: u32 = 1;
 
 /// The highest feature level that this binary supports. The cluster enables it once all managers do.
-pub const FEATURE_LEVEL: u32 = 7;
+pub const FEATURE_LEVEL: u32 = 9;
 
 /// The feature level that adds sharing of engine TLS files between managers.
 pub const TLS_FILES: u32 = 2;
@@ -40,6 +40,12 @@ pub const AGENTS: u32 = 5;
 pub const PROTECTION: u32 = 6;
 /// The feature level that adds roles, teams and the audit log.
 pub const ACCESS: u32 = 7;
+/// The feature level that adds Docker sockets with limited rights.
+pub const SCOPED_SOCKETS: u32 = 8;
+/// The feature level that adds key rotation.
+pub const KEY_ROTATION: u32 = 8;
+/// The feature level that adds disks, alerts and the stored history.
+pub const MONITORING: u32 = 9;
 
 /// A command, with the facts that are needed to check and apply it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -144,9 +150,9 @@ mod tests {
             "the command has format 2, this binary knows 1 at most: upgrade this manager"
         );
         assert_eq!(
-            refuse(r#"{"format":1,"feature_level":9,"body":{"command":"teleport"}}"#),
+            refuse(r#"{"format":1,"feature_level":99,"body":{"command":"teleport"}}"#),
             format!(
-                "the command has feature level 9, this binary knows {FEATURE_LEVEL} at most: upgrade this manager"
+                "the command has feature level 99, this binary knows {FEATURE_LEVEL} at most: upgrade this manager"
             )
         );
         assert_eq!(refuse("{}"), "the command cannot be read");

@@ -8,8 +8,8 @@ use api_compat::swarm::file_spec::Kind;
 use flotilla_model::generic::Counts;
 use flotilla_model::{
     ContainerId, FileId, Name, NameHolder, Network, NetworkId, Node, NodeId, NodeName, Placement,
-    Protocol, Realm, RequestId, Resources, Service, ServiceFile, ServiceId, Slot, Task, TaskId,
-    TeamName, Volume,
+    Protocol, Realm, RequestId, Resources, Service, ServiceFile, ServiceId, Slot, SocketScope,
+    Task, TaskId, TeamName, Volume,
 };
 use imbl::{OrdMap, OrdSet};
 
@@ -35,6 +35,8 @@ pub(super) struct Index {
     pub(super) team_usage: OrdMap<TeamName, Resources>,
     /// The generic resources that placements hold, by node and kind.
     pub(super) generic: OrdMap<(NodeId, String), u64>,
+    /// The number of placements on each node that have a scoped socket.
+    pub(super) sockets: OrdMap<(NodeId, SocketScope), u32>,
     pub(super) ports: PortTable,
     by_node: OrdSet<(NodeId, RequestId)>,
     /// Placements whose containers do not exist yet.
@@ -155,6 +157,9 @@ impl Index {
             let on_node = (*network, placement.node);
             *self.network_users.entry(on_node).or_insert(0) += 1;
         }
+        if let Some(scope) = placement.socket_scope() {
+            *self.sockets.entry((placement.node, scope)).or_insert(0) += 1;
+        }
         let totals = self.totals.entry(placement.node).or_default();
         totals.placements += 1;
         if placement.holds_resources {
@@ -208,6 +213,9 @@ impl Index {
         }
         for network in &placement.networks {
             decrement(&mut self.network_users, (*network, placement.node));
+        }
+        if let Some(scope) = placement.socket_scope() {
+            decrement(&mut self.sockets, (placement.node, scope));
         }
         if let Some(mut totals) = self.totals.get(&placement.node).copied() {
             totals.placements -= 1;

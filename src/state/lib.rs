@@ -24,8 +24,10 @@ mod format1;
 mod image_ids;
 mod images;
 mod index;
+mod key_rotations;
 mod machine;
 mod managers;
+pub mod monitoring;
 mod moves;
 mod networks;
 mod node_numbers;
@@ -61,8 +63,8 @@ use flotilla_model::generic::{GenericCapacity, GenericRequests, GenericUsage};
 use flotilla_model::{
     Availability, BackupRepository, BlobId, ClientCertificate, ClusterId, ContainerId, Digest,
     FileId, ManagerId, Name, NameHolder, Network, NetworkId, Node, NodeId, NodeName, Placement,
-    Policy, Realm, RequestId, Resources, Serial, Service, ServiceFile, ServiceId, SwarmMode, Tag,
-    Task, TaskId, TeamName, Volume, VolumeMove,
+    Policy, Realm, RequestId, Resources, Serial, Service, ServiceFile, ServiceId, SocketScope,
+    SwarmMode, Tag, Task, TaskId, TeamName, Volume, VolumeMove,
 };
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
@@ -77,14 +79,15 @@ pub use command::{
 };
 pub use deferred::DeferredJob;
 pub use envelope::{
-    ACCESS, AGENTS, BadEnvelope, Envelope, FEATURE_LEVEL, FORMAT, MOVES, NEWER_SETTINGS, OVERLAYS,
-    PROTECTION, SAFE_MOVES, SERVICES, TLS_FILES, UPLOADS,
+    ACCESS, AGENTS, BadEnvelope, Envelope, FEATURE_LEVEL, FORMAT, KEY_ROTATION, MONITORING, MOVES,
+    NEWER_SETTINGS, OVERLAYS, PROTECTION, SAFE_MOVES, SCOPED_SOCKETS, SERVICES, TLS_FILES, UPLOADS,
 };
 pub use files::NewFile;
 pub use format1::Format1Replay;
 pub use image_ids::ImageIds;
 pub use images::{ImageObservation, resolve_image};
 pub use index::Totals;
+pub use key_rotations::{KeyRotation, NewKeys};
 pub use machine::{Outcome, read_outcome};
 pub use node_numbers::{is_full_for, is_number_free};
 pub use ports::{PortHolder, PortTable};
@@ -139,12 +142,14 @@ pub struct Cluster {
     tombstones: Tombstones,
     /// Signs the certificates of clients and managers.
     authority: Option<Arc<Authority>>,
+    key_rotations: Arc<Vec<KeyRotation>>,
     /// The clients' certificates, revoked ones too, until some days after they expire.
     certificates: OrdMap<Serial, Arc<ClientCertificate>>,
     teams: OrdMap<TeamName, teams::TeamRecord>,
     /// The dashboard sessions that were ended early, until they would have expired.
     signed_out: OrdMap<Digest, Timestamp>,
     audit_marks: OrdMap<ManagerId, AuditMark>,
+    monitoring: Arc<monitoring::Monitoring>,
     /// The current generation of join tokens.
     join_generation: u64,
     /// Set while swarm mode is enabled.
@@ -371,6 +376,20 @@ impl Cluster {
         self.index
             .requests_on(node)
             .filter_map(|request| self.placements.get(&request))
+    }
+
+    /// Returns the scoped sockets that placements need, by node.
+    pub fn scoped_sockets(&self) -> impl Iterator<Item = &(NodeId, SocketScope)> {
+        self.index.sockets.keys()
+    }
+
+    /// Returns the scoped sockets that the placements on one node need.
+    pub fn scoped_sockets_on(&self, node: NodeId) -> impl Iterator<Item = &SocketScope> {
+        let from = self
+            .index
+            .sockets
+            .range((node, SocketScope::Discovery(None))..);
+        from.map_while(move |((on, scope), _)| (*on == node).then_some(scope))
     }
 
     /// Returns the sums over the placements on a node.

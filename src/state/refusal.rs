@@ -20,6 +20,8 @@ pub enum Change {
     Initialised(ClusterId),
     /// The settings were updated.
     Policy,
+    /// The monitoring records were updated.
+    Monitoring,
     /// The cluster has a certificate authority.
     Authority,
     /// The certificates were recorded or revoked.
@@ -105,6 +107,19 @@ pub enum Refusal {
     /// The certificate with which another was requested has been revoked.
     #[error("your certificate was revoked")]
     IssuerRevoked,
+    /// The request was prepared with keys that have been replaced.
+    #[error("the cluster's keys were rotated at the same time: try again")]
+    KeysRotated,
+    /// Certificates that an older version has issued could not be told from forgeries after a rotation.
+    #[error(
+        "these certificates have not been used since the upgrade, and would stop working: {}. Run any command with \
+         each, or revoke them with `flotilla client-cert revoke ID`",
+        clients.join(", ")
+    )]
+    NoFingerprint {
+        /// Their names and IDs.
+        clients: Vec<String>,
+    },
     /// The team was removed or never existed.
     #[error("No such team: {team}")]
     NoSuchTeam {

@@ -18,12 +18,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::envelope::FEATURE_LEVEL;
 use crate::index::Index;
+use crate::monitoring::StoredMonitoring;
 use crate::services::{self, ServiceRecords};
 use crate::teams::TeamRecord;
 use crate::tombstones::Tombstones;
 use crate::{
-    AuditMark, Authority, Cluster, DeferredJob, Initialisation, Replaced, Retired, Tombstone,
-    VolumeWatch, volumes,
+    AuditMark, Authority, Cluster, DeferredJob, Initialisation, KeyRotation, Replaced, Retired,
+    Tombstone, VolumeWatch, volumes,
 };
 
 /// The layout of snapshots that this binary writes.
@@ -62,6 +63,8 @@ struct SnapshotRef<'a> {
     retired: BTreeMap<&'a str, &'a Retired>,
     tombstones: Vec<&'a Tombstone>,
     authority: Option<&'a Authority>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    key_rotations: &'a [KeyRotation],
     certificates: Vec<&'a ClientCertificate>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     teams: Vec<&'a TeamRecord>,
@@ -69,6 +72,8 @@ struct SnapshotRef<'a> {
     signed_out: Vec<(&'a Digest, &'a Timestamp)>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     audit_marks: Vec<(&'a ManagerId, &'a AuditMark)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    monitoring: Option<StoredMonitoring>,
     join_generation: u64,
     services: ServiceRecords,
 }
@@ -108,6 +113,8 @@ struct Snapshot {
     #[serde(default)]
     authority: Option<Authority>,
     #[serde(default)]
+    key_rotations: Vec<KeyRotation>,
+    #[serde(default)]
     certificates: Vec<ClientCertificate>,
     #[serde(default)]
     teams: Vec<TeamRecord>,
@@ -115,6 +122,8 @@ struct Snapshot {
     signed_out: Vec<(Digest, Timestamp)>,
     #[serde(default)]
     audit_marks: Vec<(ManagerId, AuditMark)>,
+    #[serde(default)]
+    monitoring: StoredMonitoring,
     #[serde(default)]
     join_generation: u64,
     #[serde(default)]
@@ -210,6 +219,7 @@ impl Cluster {
             retired: read.retired.into_iter().collect(),
             tombstones: Tombstones::restored(read.tombstones),
             authority: read.authority.map(Arc::new),
+            key_rotations: Arc::new(read.key_rotations),
             certificates: read
                 .certificates
                 .into_iter()
@@ -222,6 +232,7 @@ impl Cluster {
                 .collect(),
             signed_out: read.signed_out.into_iter().collect(),
             audit_marks: read.audit_marks.into_iter().collect(),
+            monitoring: Arc::new(read.monitoring.into()),
             join_generation: read.join_generation,
             swarm: None,
             services: OrdMap::new(),
@@ -276,10 +287,12 @@ pub(super) fn to_snapshot(cluster: &Cluster) -> Bytes {
             .collect(),
         tombstones: cluster.tombstones.all().collect(),
         authority: cluster.authority.as_deref(),
+        key_rotations: &cluster.key_rotations,
         certificates: cluster.certificates.values().map(Arc::as_ref).collect(),
         teams: cluster.teams.values().collect(),
         signed_out: cluster.signed_out.iter().collect(),
         audit_marks: cluster.audit_marks.iter().collect(),
+        monitoring: cluster.monitoring.stored(),
         join_generation: cluster.join_generation,
         services: services::service_records(cluster),
     };

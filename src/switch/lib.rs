@@ -25,6 +25,7 @@
 //! | [`resolv_conf`] | Replaces the name servers in a container's `resolv.conf` |
 //! | [`prober`] | Probes the peers |
 //! | [`port_probe`] | Tests the hosts' ports for `flotilla doctor` |
+//! | [`disk_probe`] | Measures the host's disks |
 //! | [`daemon`] | The event loop |
 //!
 //! The kernel forwards all frames; none passes through this process. A switch therefore needs little memory, and
@@ -34,6 +35,7 @@
 
 pub mod daemon;
 pub mod data_plane;
+pub mod disk_probe;
 pub mod dns;
 pub mod encrypted;
 pub mod forwarder;

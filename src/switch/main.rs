@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-use flotilla_switch::{daemon, port_check, port_probe, resolv_conf};
+use flotilla_switch::{daemon, disk_probe, port_check, port_probe, resolv_conf};
+use flotilla_switch_protocol::disk_check;
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
@@ -10,6 +11,7 @@ fn main() -> ExitCode {
         Some(resolv_conf::COMMAND) => resolv_conf::set(arguments),
         Some(port_check::COMMAND) => port_probe::run(&arguments.next().unwrap_or_default())
             .map_err(|error| error.to_string()),
+        Some(disk_check::COMMAND) => disk_probe::run().map_err(|error| error.to_string()),
         _ => daemon::run(),
     };
     match outcome {

@@ -18,6 +18,7 @@ use crate::extensions::dns_names;
 use crate::extensions::generic_resources::GenericRequests;
 use crate::extensions::labels;
 use crate::extensions::original_request::Requested;
+use crate::extensions::scoped_socket;
 use crate::json::edit::{Change, Edit, quote};
 use crate::json::view::{Malformed, View};
 
@@ -88,8 +89,15 @@ struct NodeFields<'a> {
 /// sent them.
 pub fn edit(inspect: &[u8], rendering: &RenderOptions<'_>) -> Result<Vec<u8>, Malformed> {
     let mut edit = Edit::new(inspect)?;
+    // The socket is the last edit of a create, so it is undone before the others.
+    let mut all_labels = edit.root().at(&["Config", "Labels"]);
+    let requested = all_labels.and_then(|all| scoped_socket::restore_inspect(edit.root(), all));
+    if let Some(requested) = &requested {
+        edit = Edit::new(requested)?;
+        all_labels = edit.root().at(&["Config", "Labels"]);
+    }
     let root = edit.root();
-    if let Some(all) = root.at(&["Config", "Labels"]) {
+    if let Some(all) = all_labels {
         let mut has_files = false;
         edit.members(all, |name, _| {
             if labels::is_hidden(name) {

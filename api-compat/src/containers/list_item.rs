@@ -17,6 +17,7 @@ use crate::containers::compression::{compress, decompress};
 use crate::containers::published_ports::{Row, Rows};
 use crate::extensions::client_files;
 use crate::extensions::labels;
+use crate::extensions::scoped_socket;
 use crate::json::edit::{Change, Edit, quote};
 use crate::json::view::{Malformed, View, compact};
 use crate::protocol::version::ApiVersion;
@@ -505,10 +506,11 @@ fn with_comma(object: View<'_>, key: &str) -> Option<Range<usize>> {
 
 fn edit_labels(edit: &mut Edit<'_>, node: &str) {
     if let Some(rendered) = edit.root().get("Labels") {
-        let mut has_files = false;
+        let (mut has_files, mut has_socket) = (false, false);
         edit.members(rendered, |name, _| {
             if labels::is_hidden(name) {
                 has_files |= name == labels::FILES;
+                has_socket |= name == labels::SOCKET_BINDS;
                 Change::Drop
             } else {
                 Change::Keep
@@ -516,6 +518,9 @@ fn edit_labels(edit: &mut Edit<'_>, node: &str) {
         });
         if has_files {
             client_files::restore(edit, rendered);
+        }
+        if has_socket {
+            scoped_socket::restore_item(edit, rendered);
         }
         if compose::shows_engine_in(rendered) {
             edit.set(&["Labels", compose::ENGINE], &quote(node));

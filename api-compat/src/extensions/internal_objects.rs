@@ -17,14 +17,18 @@ pub const SWITCH_NAME_PREFIX: &str = "flotilla-switch-";
 /// The repository of switch images, with the colon before the tag.
 pub const SWITCH_IMAGE_PREFIX: &str = "flotilla-switch:";
 
+/// The value of [`labels::SWITCH`] on the short-lived container that measures a node's disks.
+pub const DISK_CHECK: &str = "disk-check";
+
 /// The labels that change how a managed container is routed to, restarted or resolved. An empty value means unset.
-const RESERVED: [&str; 7] = [
+const RESERVED: [&str; 8] = [
     labels::FILES,
     labels::INGRESS,
     labels::NAMES,
     labels::RESTART,
     labels::SERVICE_ID,
     labels::SOCKETS,
+    labels::SOCKET_BINDS,
     labels::TEAM,
 ];
 /// The events that a container can have without ever being started.
@@ -83,6 +87,16 @@ pub fn is_switch_event(event: &Event<'_>) -> bool {
         labels::ID => event.request().is_some(),
         _ => event.attribute(label).is_some(),
     })
+}
+
+/// Returns true for the list item of the container that measures a node's disks.
+pub fn is_disk_check(item: &ItemFields<'_>) -> bool {
+    item.label(labels::SWITCH) == Some(DISK_CHECK) && is_switch_item(item)
+}
+
+/// [`is_disk_check`] for an event.
+pub fn is_disk_check_event(event: &Event<'_>) -> bool {
+    event.attribute(labels::SWITCH) == Some(DISK_CHECK) && is_switch_event(event)
 }
 
 /// Removes the switch images from a list of images. Returns `None` if it has none.

@@ -23,11 +23,12 @@ const HOST_CONFIG_FIELDS: &str = "Annotations AutoRemove Binds BlkioDeviceReadBp
     Privileged PublishAllPorts ReadonlyPaths ReadonlyRootfs RestartPolicy Runtime SecurityOpt ShmSize StorageOpt Sysctls \
     Tmpfs UTSMode Ulimits UsernsMode VolumeDriver VolumesFrom";
 /// The labels that are read from a create request, before the engine adds those of the image.
-const READ_AT_CREATE: [&str; 4] = [
+const READ_AT_CREATE: [&str; 5] = [
     labels::CONSTRAINT,
     labels::AFFINITY,
     labels::STRATEGY,
     labels::EXCLUSIVE,
+    labels::SOCKET,
 ];
 
 /// Returns the warning for a label that only the cluster sets.

@@ -36,6 +36,9 @@ pub const REQUESTED: &str = "com.flotilla.requested";
 pub const INGRESS: &str = "com.flotilla.ingress";
 /// The container paths that expose the manager's socket, as a JSON array. Hidden from clients.
 pub const SOCKETS: &str = "com.flotilla.sockets";
+/// The requested binds of the Docker socket that a scoped one replaces, see [`super::scoped_socket`]. Hidden from
+/// clients.
+pub const SOCKET_BINDS: &str = "com.flotilla.socket.binds";
 /// On a container, the binds that the cluster serves, see [`super::client_files`]; hidden from clients. On a volume, the
 /// client's path that it stands for.
 pub const FILES: &str = "com.flotilla.files";
@@ -44,6 +47,10 @@ pub const FILES: &str = "com.flotilla.files";
 pub const TEAM: &str = "com.flotilla.team";
 /// The ID of the service that a task belongs to, as swarm mode labels its containers.
 pub const SERVICE_ID: &str = "com.docker.swarm.service.id";
+/// The name of a task's service.
+pub const SERVICE_NAME: &str = "com.docker.swarm.service.name";
+/// The name of the stack that a service or task belongs to.
+pub const STACK: &str = "com.docker.stack.namespace";
 /// The name of a task, which is also that of its container.
 pub const TASK_NAME: &str = "com.docker.swarm.task.name";
 /// Marks a helper container, through which the manager writes to volumes. The value is the ID of the volume move, or of
@@ -71,6 +78,8 @@ pub const ON_NODE_LOSS: &str = "com.flotilla.on-node-loss";
 pub const MIN_AVAILABLE: &str = "com.flotilla.min-available";
 /// `true` for a container or task that must never run twice, even during a network partition.
 pub const EXCLUSIVE: &str = "com.flotilla.exclusive";
+/// `discovery` limits the Docker socket of a container or task to that role.
+pub const SOCKET: &str = "com.flotilla.socket";
 /// Members of `HostConfig` for a service's containers that swarm mode has no option for, as JSON.
 pub const HOST_CONFIG: &str = "com.flotilla.hostconfig";
 /// The times at which a job runs, as in a crontab: `0 3 * * *`. A time zone may follow.
@@ -191,6 +200,7 @@ pub fn is_hidden(name: &str) -> bool {
         REQUESTED,
         INGRESS,
         SOCKETS,
+        SOCKET_BINDS,
         FILES,
         TEAM,
     ];
@@ -198,7 +208,7 @@ pub fn is_hidden(name: &str) -> bool {
 }
 
 /// The labels that users may set on containers, in addition to generic resources.
-const CONTAINER_LABELS: [&str; 7] = [
+const CONTAINER_LABELS: [&str; 8] = [
     CONSTRAINT,
     AFFINITY,
     STRATEGY,
@@ -206,9 +216,10 @@ const CONTAINER_LABELS: [&str; 7] = [
     ON_NODE_LOSS,
     MIN_AVAILABLE,
     EXCLUSIVE,
+    SOCKET,
 ];
 /// The labels that users may set on services, in addition to generic resources.
-const SERVICE_LABELS: [&str; 13] = [
+const SERVICE_LABELS: [&str; 14] = [
     HTTP,
     ROUTE,
     TLS,
@@ -222,6 +233,7 @@ const SERVICE_LABELS: [&str; 13] = [
     DEPENDS_ON,
     SCALE,
     EXCLUSIVE,
+    SOCKET,
 ];
 /// The labels for other object types.
 const OTHER_LABELS: [(&str, &str); 3] =
@@ -431,7 +443,7 @@ mod tests {
         check("com.flotilla.volume", "it applies to volumes");
         let all = "valid container labels are com.flotilla.constraint, com.flotilla.affinity, com.flotilla.strategy, \
                    com.flotilla.entry, com.flotilla.on-node-loss, com.flotilla.min-available, com.flotilla.exclusive, \
-                   com.flotilla.resource.NAME";
+                   com.flotilla.socket, com.flotilla.resource.NAME";
         check("com.flotilla.zone", all);
         check("com.flotilla.", all);
         check("com.flotilla.ü", all);
@@ -447,7 +459,7 @@ mod tests {
                         com.flotilla.http, com.flotilla.route, com.flotilla.tls, com.flotilla.backend-protocol, \
                         com.flotilla.trusted-proxies, com.flotilla.proxy-protocol, com.flotilla.listen, \
                         com.flotilla.hostconfig, com.flotilla.schedule, com.flotilla.drain, com.flotilla.depends-on, com.flotilla.scale, \
-                        com.flotilla.exclusive, com.flotilla.resource.NAME";
+                        com.flotilla.exclusive, com.flotilla.socket, com.flotilla.resource.NAME";
         assert_eq!(actual, Err(expected.to_owned()));
     }
 

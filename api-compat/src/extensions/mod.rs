@@ -11,4 +11,5 @@ pub mod label_warnings;
 pub mod labels;
 pub mod original_request;
 pub mod policies;
+pub mod scoped_socket;
 pub mod values;

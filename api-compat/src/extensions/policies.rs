@@ -75,6 +75,7 @@ impl Policies {
         let given = body.edit().root().get_folded("Labels");
         for label in given.iter().flat_map(View::members) {
             labels::check_of_container(&label.key)?;
+            super::scoped_socket::check_label(&label.key, &label.value.str().unwrap_or_default())?;
         }
         let entries = body.edit().root().get_folded("Env");
         for entry in entries.iter().flat_map(View::elements) {

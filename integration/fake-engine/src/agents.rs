@@ -67,6 +67,9 @@ impl Agent {
 
     fn status(&self) -> Option<Value> {
         let keys = self.keys.filter(|_| self.phase == Phase::Active)?;
+        if self.kind == Kind::Sockets {
+            return Some(json!({"listening": self.configuration["scopes"]}));
+        }
         if self.kind == Kind::Keeper {
             let (key, status) = (keys.current, self.keeper_status.clone()?);
             return serde_json::to_value(keeper::Status { key, ..status }).ok();
@@ -117,7 +120,7 @@ impl Engine {
             agent.configuration = match agent.kind {
                 Kind::Ingress => filled(new.configuration, agent.ingress())?,
                 Kind::Tunnel => filled(new.configuration, agent.tunnel())?,
-                Kind::Keeper => new.configuration,
+                Kind::Keeper | Kind::Sockets => new.configuration,
             };
             agent.revision = new.revision;
             let key = [id.as_bytes().get(..24)?, &new.revision.to_be_bytes()].concat();

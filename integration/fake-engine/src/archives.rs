@@ -50,6 +50,11 @@ impl Engine {
     /// Extracts an archive from [`Self::read_archive`] into the root of a container.
     pub(super) fn write_archive(&self, container: &str, archive: &[u8]) -> Result<(), ApiError> {
         let damaged = || (400, "archive/tar: invalid tar header".to_owned());
+        // Nothing follows links here.
+        let first = archive.get(..BLOCK).map(Header::from_byte_slice);
+        if first.is_some_and(|it| it.entry_type() == EntryType::Symlink) {
+            return self.lock().resolve_container(container).map(drop);
+        }
         let header = archive.get(BLOCK..2 * BLOCK).ok_or_else(damaged)?;
         let header = Header::from_byte_slice(header);
         let name = String::from_utf8_lossy(&header.path_bytes()).into_owned();

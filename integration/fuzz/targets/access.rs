@@ -4,6 +4,7 @@
 
 use flotilla_model::Team;
 use flotilla_planner::access::container::{Source, judge};
+use flotilla_planner::sockets::with_socket_in;
 use serde_json::Value;
 
 #[cfg(not(test))]
@@ -14,7 +15,15 @@ pub(crate) fn check(input: &[u8]) {
     let Ok(body) = judge(&team, input, Source::Client) else {
         return;
     };
-    assert_eq!(host_access(&body["HostConfig"]), None, "{body}");
+    let mut sent = body.clone();
+    if body.to_string().contains("docker.sock") {
+        // The directory is relative, so that only this one does not count as a path of the host.
+        let Ok(scoped) = with_socket_in(body.to_string().as_bytes(), "scoped", &[]) else {
+            return;
+        };
+        sent = serde_json::from_slice(&scoped).expect("JSON");
+    }
+    assert_eq!(host_access(&sent["HostConfig"]), None, "{body}");
     // Rescheduling creates a container from the result.
     let again = judge(&team, body.to_string().as_bytes(), Source::Client);
     assert_eq!(again.ok().as_ref(), Some(&body));

@@ -39,6 +39,14 @@ const KEYS: [Key; policy_settings::KEYS.len()] = [
     ("ingress-health-port", |from| &from.ingress_health_port),
     ("encryption", |from| &from.encryption),
     ("key-rotation", |from| &from.key_rotation),
+    ("disk-check-interval", |from| &from.disk_check_interval),
+    ("disk-limit", |from| &from.disk_limit),
+    ("image-gc", |from| &from.image_gc),
+    ("log-max-size", |from| &from.log_max_size),
+    ("sample-interval", |from| &from.sample_interval),
+    ("alert-webhook", |from| &from.alert_webhook),
+    ("alert-format", |from| &from.alert_format),
+    ("alert-heartbeat", |from| &from.alert_heartbeat),
 ];
 
 /// Returns the configured cluster settings by name. The others keep their current values.

@@ -283,6 +283,59 @@ pub struct Settings {
     #[serde(deserialize_with = "text_or_bool")]
     pub rebalance: Option<String>,
 
+    /// Interval between measurements of a node's disks, or `off` [default: 1m]
+    ///
+    /// Each runs a container for a moment. Without them, --disk-limit, --image-gc and --log-max-size have no effect.
+    #[arg(long, value_name = "DURATION")]
+    #[serde(deserialize_with = "text_or_bool")]
+    pub disk_check_interval: Option<String>,
+
+    /// Disk or inode usage at which a node takes no new work, or `off` [default: 90%]
+    ///
+    /// A disk with 10 GiB of free space is not full.
+    #[arg(long, value_name = "PERCENT")]
+    #[serde(deserialize_with = "text_or_bool")]
+    pub disk_limit: Option<String>,
+
+    /// Disk usage at which a node's unused images are removed, or `off` [default: 85%]
+    ///
+    /// A cluster that was created by an earlier release starts with off.
+    #[arg(long, value_name = "PERCENT")]
+    #[serde(deserialize_with = "text_or_bool")]
+    pub image_gc: Option<String>,
+
+    /// Size of each of a new container's three log files, or `off` [default: 10MiB]
+    ///
+    /// Applies to the json-file driver, unless the container or its engine sets max-size. A cluster that was created by
+    /// an earlier release starts with off.
+    #[arg(long, value_name = "SIZE")]
+    #[serde(deserialize_with = "text_or_bool")]
+    pub log_max_size: Option<String>,
+
+    /// Interval between the samples of the dashboard's graphs, or `off` [default: 30s]
+    #[arg(long, value_name = "DURATION")]
+    #[serde(deserialize_with = "text_or_bool")]
+    pub sample_interval: Option<String>,
+
+    /// Send a message to this URL when an alert begins or ends
+    #[arg(long, value_name = "URL")]
+    #[serde(deserialize_with = "text_or_bool")]
+    pub alert_webhook: Option<String>,
+
+    /// Format of those messages: `alertmanager`, `slack` or `auto` [default: auto]
+    ///
+    /// `auto` means alertmanager for a URL with the path /api/v2/alerts.
+    #[arg(long, value_name = "FORMAT")]
+    #[serde(deserialize_with = "text_or_bool")]
+    pub alert_format: Option<String>,
+
+    /// Interval between heartbeats to the webhook, or `off` [default: 24h]
+    ///
+    /// Alertmanager gets one at least every minute.
+    #[arg(long, value_name = "DURATION")]
+    #[serde(deserialize_with = "text_or_bool")]
+    pub alert_heartbeat: Option<String>,
+
     /// Cluster name shown by `docker info` [default: flotilla]
     #[arg(long, value_name = "NAME")]
     pub cluster_name: Option<String>,
@@ -360,6 +413,14 @@ impl Settings {
             ingress_health_port: one("ingress-health-port"),
             encryption: one("encryption"),
             key_rotation: one("key-rotation"),
+            disk_check_interval: one("disk-check-interval"),
+            disk_limit: one("disk-limit"),
+            image_gc: one("image-gc"),
+            log_max_size: one("log-max-size"),
+            sample_interval: one("sample-interval"),
+            alert_webhook: one("alert-webhook"),
+            alert_format: one("alert-format"),
+            alert_heartbeat: one("alert-heartbeat"),
             services: one("services"),
             strategy: one("strategy"),
             slots: one("slots"),
@@ -454,7 +515,7 @@ fn text_or_bool<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Stri
     enum TextOrBool {
         Text(String),
         Bool(bool),
-        Number(u8),
+        Number(u64),
     }
     Ok(Some(match TextOrBool::deserialize(from)? {
         TextOrBool::Text(text) => text,

@@ -161,7 +161,14 @@ fn every_flag_is_a_variable_and_a_key() {
             "log-format" => "json",
             "log" => "debug",
             "drain" | "node-timeout" | "engine-grace" | "outage-grace" | "keep-replaced" => "7s",
-            "max-body" => "1m",
+            "max-body"
+            | "log-max-size"
+            | "disk-check-interval"
+            | "sample-interval"
+            | "alert-heartbeat" => "1m",
+            "disk-limit" | "image-gc" => "70%",
+            "alert-webhook" => "http://x",
+            "alert-format" => "slack",
             "api-advertise" => "1.44",
             _ => "x",
         };

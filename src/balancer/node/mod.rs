@@ -109,7 +109,11 @@ impl Agent for NodeIngress {
             relay.set_served(
                 &configuration.node,
                 &configuration.ports,
-                configuration.manager_key,
+                configuration
+                    .manager_key
+                    .into_iter()
+                    .chain(configuration.former_manager_keys.iter().copied())
+                    .collect(),
             );
             relay.set_nodes(&configuration.nodes);
             self.environment.configure(configuration);

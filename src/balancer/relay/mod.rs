@@ -49,13 +49,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// One end of the relay: a node's, or a manager's, which only connects.
 #[derive(Debug)]
 pub struct Relay {
-    identity: Identity,
+    identity: Mutex<Arc<Identity>>,
     port: u16,
     /// This node. `None` on a manager.
     own: Mutex<Option<String>>,
     /// The other nodes, each with the task that keeps a link to it.
     peers: Mutex<BTreeMap<String, (Arc<Peer>, Task)>>,
-    manager_key: Mutex<Option<PublicKey>>,
+    manager_keys: Mutex<Vec<PublicKey>>,
     /// The tasks of this node, each with its own address.
     tasks: watch::Sender<BTreeMap<Destination, Option<SocketAddr>>>,
     /// The connections that peers were asked to open.
@@ -71,17 +71,23 @@ impl Relay {
     /// Creates an end with the Ed25519 key from `seed`.
     pub fn new(seed: &[u8; 32]) -> io::Result<Self> {
         Ok(Self {
-            identity: Identity::new(seed)?,
+            identity: Mutex::new(Arc::new(Identity::new(seed)?)),
             port: RELAY_PORT,
             own: Mutex::default(),
             peers: Mutex::default(),
-            manager_key: Mutex::default(),
+            manager_keys: Mutex::default(),
             tasks: watched(BTreeMap::new()),
             callbacks: Mutex::default(),
             next_callback: AtomicU64::new(0),
             reverse_connections: Arc::default(),
             is_retired: AtomicBool::new(false),
         })
+    }
+
+    /// Changes a manager's key for new connections.
+    pub fn set_key(&self, seed: &[u8; 32]) -> io::Result<()> {
+        *lock(&self.identity) = Arc::new(Identity::new(seed)?);
+        Ok(())
     }
 
     /// Sets the nodes. Those without a key are not trusted.
@@ -105,10 +111,10 @@ impl Relay {
         }
     }
 
-    /// Sets this node, the tasks that it serves, and the managers' key. A node that is added again has a new ID.
-    pub(crate) fn set_served(&self, node: &str, ports: &[Port], manager_key: Option<PublicKey>) {
+    /// Sets this node, the tasks that it serves, and the managers' keys. A node that is added again has a new ID.
+    pub(crate) fn set_served(&self, node: &str, ports: &[Port], manager_keys: Vec<PublicKey>) {
         *lock(&self.own) = Some(node.to_owned());
-        *lock(&self.manager_key) = manager_key;
+        *lock(&self.manager_keys) = manager_keys;
         let mut tasks = BTreeMap::new();
         for port in ports {
             let backends = port.services.iter().flat_map(|it| &it.backends);
@@ -119,7 +125,11 @@ impl Relay {
     }
 
     pub(crate) fn key(&self) -> PublicKey {
-        self.identity.key
+        lock(&self.identity).key
+    }
+
+    fn identity(&self) -> Arc<Identity> {
+        Arc::clone(&lock(&self.identity))
     }
 
     pub(crate) fn is_own(&self, node: &str) -> bool {
@@ -161,7 +171,7 @@ impl Relay {
     /// Opens a connection to a node's relay, or to one that forwards to it.
     async fn open(&self, node: &str, may_forward: bool) -> io::Result<Stream> {
         if self.is_retired.load(Relaxed) {
-            return Stream::connect(&self.identity, ("127.0.0.1", self.port), self.key()).await;
+            return Stream::connect(&self.identity(), ("127.0.0.1", self.port), self.key()).await;
         }
         let peer = self
             .peer(node)
@@ -192,7 +202,7 @@ impl Relay {
 
     async fn dial(&self, peer: &Peer) -> io::Result<Stream> {
         Box::pin(Stream::connect(
-            &self.identity,
+            &self.identity(),
             (&peer.address, self.port),
             peer.key,
         ))
@@ -217,9 +227,13 @@ impl Relay {
             .cloned()
     }
 
+    fn is_manager(&self, key: PublicKey) -> bool {
+        lock(&self.manager_keys).contains(&key)
+    }
+
     fn trusts(&self, key: PublicKey) -> bool {
         key == self.key()
-            || Some(key) == *lock(&self.manager_key)
+            || self.is_manager(key)
             || self.find_peer(|peer| peer.key == key).is_some()
     }
 }

@@ -31,7 +31,7 @@ pub(crate) async fn serve(
     client: TcpStream,
     released: impl Future<Output = ()>,
 ) -> io::Result<()> {
-    let mut stream = timeout(TIMEOUT, Stream::accept(&relay.identity, client)).await??;
+    let mut stream = timeout(TIMEOUT, Stream::accept(&relay.identity(), client)).await??;
     if !relay.trusts(stream.key) {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
@@ -65,10 +65,13 @@ pub(super) async fn connect_back(relay: &Relay, peer: &Peer, number: u64) -> io:
 
 async fn join(relay: &Relay, stream: Stream, to: Destination) -> io::Result<()> {
     let (key, socket) = (stream.key, Arc::clone(&stream.socket));
+    // A manager's connections outlast a rotation of its key.
+    let is_manager = relay.is_manager(key);
+    let is_trusted = || relay.trusts(key) || (is_manager && !lock(&relay.manager_keys).is_empty());
     let ended = tokio::select! {
         biased;
         ended = Box::pin(forward(relay, stream, to)) => ended,
-        () = poll_until(TRUST_INTERVAL, || !relay.trusts(key)) => return Ok(()),
+        () = poll_until(TRUST_INTERVAL, || !is_trusted()) => return Ok(()),
     };
     linger::close(&socket.stream).await;
     ended

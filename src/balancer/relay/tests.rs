@@ -54,7 +54,7 @@ impl Site {
     }
 
     fn configure(&self, relay: &Arc<Relay>, node: &str) {
-        relay.set_served(node, &[], Some(self.manager.key()));
+        relay.set_served(node, &[], vec![self.manager.key()]);
         relay
             .tasks
             .send_replace([(self.task_on(node), None)].into());

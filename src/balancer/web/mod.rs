@@ -44,7 +44,7 @@ use self::upstream::Lease;
 use crate::linger;
 use crate::protocol::Tls;
 use crate::routing::Upstream;
-use crate::runtime::{Connections, spawn_detached};
+use crate::runtime::{self, Connections, spawn_detached};
 use crate::socket::{Peer, Socket, Transport};
 use crate::web::headers::Origin;
 
@@ -275,7 +275,11 @@ impl Client {
         if crate::web::headers::needs_http2(request.headers(), site.spec.backend_protocol) {
             crate::web::headers::to_http2(&mut request).ok_or(Failure::BadHost)?;
         }
-        self.forward(&site, request).await
+        let began = runtime::instant();
+        let response = self.forward(&site, request).await;
+        let is_error = !response.as_ref().is_ok_and(|it| it.status().as_u16() < 500);
+        site.backends.count_response(is_error, began);
+        response
     }
 
     /// Returns the address to which the client connected. It stands in for the host that an HTTP/1.0 client may omit, since

@@ -1,4 +1,4 @@
-//! Runs the ingress, the tunnel and the keeper on the nodes that need them.
+//! Runs the ingress, the tunnel, the keeper and the socket agent on the nodes that need them.
 //!
 //! | module | purpose |
 //! | --- | --- |
@@ -7,12 +7,14 @@
 //! | `tracker` | what the leader knows about each agent; waiting for updates |
 //! | `queries` | reports on demand |
 //! | `jobs` | work for keepers |
+//! | `socket_links` | connections from the scoped sockets of containers |
 //!
 //! **Invariant**: a slow node delays no other node's configuration.
 
 pub(crate) mod jobs;
 pub(crate) mod queries;
 mod rounds;
+pub(crate) mod socket_links;
 mod sync;
 pub(crate) mod tracker;
 
@@ -34,6 +36,9 @@ pub(crate) use self::sync::remove_all;
 /// The interval at which each manager refreshes its warnings.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The purpose for which the managers' relay key is derived.
+const RELAY_KEY: &[u8] = b"relay key";
+
 /// Manages the node agents.
 #[derive(Debug)]
 pub struct Agents {
@@ -44,6 +49,7 @@ pub struct Agents {
     warnings: Mutex<Vec<String>>,
     /// Keeps a node's agents from importing their image twice.
     creating: KeyedLock<NodeId>,
+    socket_clients: Arc<socket_links::SocketClients>,
 }
 
 impl Agents {
@@ -59,12 +65,13 @@ impl Agents {
             traffic: Mutex::default(),
             warnings: Mutex::default(),
             creating: KeyedLock::default(),
+            socket_clients: socket_links::SocketClients::new(core),
         })
     }
 
     /// Returns the private key with which all managers connect to relays.
     pub fn relay_seed(&self) -> [u8; 32] {
-        self.core.seal.derive(b"relay key")
+        self.core.seal.derive(RELAY_KEY)
     }
 
     /// Returns the token with which processes on a node's host hand sockets to each other.
@@ -108,15 +115,11 @@ impl Agents {
         }
     }
 
-    fn relay_key(&self) -> PublicKey {
-        let pair = Ed25519KeyPair::from_seed_unchecked(&self.relay_seed())
-            .expect("any 32 bytes are a seed");
-        PublicKey(
-            pair.public_key()
-                .as_ref()
-                .try_into()
-                .expect("an Ed25519 key has 32 bytes"),
-        )
+    /// Returns the public key that belongs to [`Self::relay_seed`] in a generation.
+    fn relay_key(&self, generation: usize) -> Option<PublicKey> {
+        let seed = self.core.seal.of_generation(generation)?.derive(RELAY_KEY);
+        let pair = Ed25519KeyPair::from_seed_unchecked(&seed).ok()?;
+        pair.public_key().as_ref().try_into().ok().map(PublicKey)
     }
 
     /// Stretches a polling interval beyond 50 nodes, so that the rate of requests stays the same.

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use flotilla_model::inventory::RunState;
 use flotilla_model::{Backoff, BlobId, ContainerId, NodeId};
-use flotilla_planner::agents::ingress::{Draft, NodeConfiguration};
+use flotilla_planner::agents::ingress::{self, Draft, NodeConfiguration};
 use flotilla_planner::agents::lifecycle::{Goal, next_upgrade};
-use flotilla_planner::agents::{Configuration, Plan, keeper, tunnel};
+use flotilla_planner::agents::{Configuration, Plan, keeper, sockets, tunnel};
 use flotilla_planner::overlay::protocol::agent::{Kind, PublicKey, Secret};
 use flotilla_planner::overlay::protocol::ingress::Certificate;
 use flotilla_planner::view::View;
@@ -60,7 +60,8 @@ enum Ended {
 struct Rounds<'a> {
     agents: &'a Agents,
     term: &'a Term,
-    relay_key: PublicKey,
+    /// The generation of the cluster key, and the relay key in it.
+    relay_key: (usize, Option<PublicKey>),
     slots: BTreeMap<(Kind, NodeId), Slot>,
     in_progress: FuturesUnordered<BoxFuture<'a, Ended>>,
     long_polls: BTreeSet<ContainerId>,
@@ -75,7 +76,7 @@ impl Agents {
         let mut rounds = Rounds {
             agents: &self,
             term: &term,
-            relay_key: self.relay_key(),
+            relay_key: (0, self.relay_key(0)),
             slots: BTreeMap::new(),
             in_progress: FuturesUnordered::new(),
             long_polls: BTreeSet::new(),
@@ -144,7 +145,9 @@ impl Rounds<'_> {
                     .configuration()?
                 {
                     Configuration::Tunnel(applied) => Some(applied),
-                    Configuration::Ingress(_) | Configuration::Keeper(_) => None,
+                    Configuration::Ingress(_)
+                    | Configuration::Keeper(_)
+                    | Configuration::Sockets(_) => None,
                 }
             });
             drop(known);
@@ -154,6 +157,7 @@ impl Rounds<'_> {
                 (Kind::Ingress, ingress),
                 (Kind::Tunnel, tunnels),
                 (Kind::Keeper, keepers),
+                (Kind::Sockets, Some(sockets::plan(view.cluster))),
             ] {
                 plan.into_iter()
                     .for_each(|plan| self.update_slots(view, kind, plan));
@@ -186,7 +190,14 @@ impl Rounds<'_> {
                 pem,
             });
         }
-        Some(draft.finish(certificates, self.relay_key))
+        let core = &self.agents.core;
+        let generation = core.seal.generation();
+        if generation != self.relay_key.0 {
+            self.relay_key = (generation, self.agents.relay_key(generation));
+        }
+        let former = core.view(ingress::former_generations).into_iter();
+        let former = former.filter_map(|it| self.agents.relay_key(it)).collect();
+        Some(draft.finish(certificates, self.relay_key.1?, former))
     }
 
     fn update_slots(&mut self, view: &View<'_>, kind: Kind, mut plan: Plan) {
@@ -218,6 +229,8 @@ impl Rounds<'_> {
         );
         // A successor has no previous configuration.
         let upgrade = upgrade.filter(|node| plan.get(node).is_some_and(Configuration::is_complete));
+        // A key rotation changes the handover token, which is sent with the configuration.
+        let generation = self.agents.core.seal.generation() as u64;
         for node in nodes {
             let closing = || Configuration::Ingress(NodeConfiguration::closing(node));
             let (goal, configuration) = match plan.remove(&node) {
@@ -228,7 +241,7 @@ impl Rounds<'_> {
             let target = Target {
                 kind,
                 goal,
-                configuration: configuration.map(|it| (it.hash(), Arc::new(it))),
+                configuration: configuration.map(|it| (it.hash() ^ generation, Arc::new(it))),
             };
             let containers = view.inventory.switches.agents(node, kind);
             let containers: Vec<_> = containers.iter().map(|it| (it.id, it.state)).collect();
@@ -345,4 +358,5 @@ fn affects_agents(now: &Cluster, before: &Cluster) -> bool {
         && changes::updated_nodes(now, before).is_empty()
         && changes::files(now, before).is_empty())
         || changes::protection_differs(now, before)
+        || changes::sockets_differ(now, before)
 }

@@ -10,7 +10,7 @@ use flotilla_engine::{Host, Removal, StartOutcome};
 use flotilla_model::inventory::{AgentId, RunState};
 use flotilla_model::{ClusterId, ContainerId, Key};
 use flotilla_planner::agents::lifecycle::{Goal, Step, next_step};
-use flotilla_planner::agents::{self, Configuration, REPORT_REQUEST, Report, Status};
+use flotilla_planner::agents::{self, Configuration, REPORT_REQUEST, Report, Status, sockets};
 use flotilla_planner::overlay::Program;
 use flotilla_planner::overlay::protocol::agent::{Kind, Phase};
 use flotilla_planner::overlay::protocol::keeper::own_volume;
@@ -57,6 +57,13 @@ impl Agents {
         target: &Target,
     ) -> Result<bool, Error> {
         let instances = |view: &View<'_>| term.agents.instances(view, host.info.id, target.kind);
+        // Mark first: a container that then needs a socket either waits for this sync, or is in the state read below.
+        let mark =
+            (target.kind == Kind::Sockets).then(|| term.agents.socket_syncs.mark(host.info.id));
+        let planned = target.configuration.as_ref().map(|(_, it)| &**it);
+        if mark.is_some() && sockets::is_outdated(&self.core.cluster(), host.info.id, planned) {
+            return Ok(false);
+        }
         let is_settled = self.update_all(term, host, target).await?;
         let before = self.core.view(instances);
         let Some(step) = next_step(&before, target.goal) else {
@@ -98,7 +105,10 @@ impl Agents {
         for instance in instances.iter().filter(|it| it.state == RunState::Running) {
             let report = self.update(term, host, instance.id, target).await?;
             let active = report.as_deref().filter(|it| it.phase == Phase::Active);
-            keys = keys.or(active.and_then(|it| Some(it.status.as_ref()?.keys())));
+            keys = keys.or(active.and_then(|it| it.status.as_ref()?.keys()));
+            if active.and_then(Status::of_sockets).is_some() {
+                self.ensure_link(term, node, instance.id);
+            }
             is_settled &=
                 active.is_some_and(|it| it.status.is_some() && !is_draining_tasks(it, target));
         }
@@ -162,10 +172,13 @@ impl Agents {
             .clone()
             .filter(|it| it.revision == known.revision);
         // After an error, such as a full disk, the configuration is sent again.
+        let is_applied = |it: &Report| {
+            it.error.is_none() && Status::of_sockets(it).is_none_or(|it| it.failed.is_empty())
+        };
         known.applied = target
             .configuration
             .clone()
-            .filter(|_| confirmed.as_ref().is_some_and(|it| it.error.is_none()));
+            .filter(|_| confirmed.as_deref().is_some_and(is_applied));
         if let Some(report) = &known.report {
             if report.revision > known.revision {
                 // Only a manager that still leads may overrule a later revision.

@@ -20,6 +20,8 @@ use flotilla_planner::view::View;
 use parking_lot::Mutex;
 use raft_store::watch;
 
+use crate::InProgress;
+
 /// The agents as one term knows them.
 #[derive(Debug)]
 pub(crate) struct AgentTracker {
@@ -31,6 +33,10 @@ pub(crate) struct AgentTracker {
     pub(super) completed: watch::Sender<u64>,
     /// True if the next round queries every ingress.
     pub(super) needs_reports: AtomicBool,
+    /// The socket agents to which a task keeps a link.
+    pub(super) links: InProgress<ContainerId>,
+    /// The nodes whose socket agents are being synced, so that their reports may be outdated.
+    pub(super) socket_syncs: InProgress<NodeId>,
 }
 
 /// One agent.
@@ -52,6 +58,8 @@ impl Default for AgentTracker {
             requested: watch::Sender::new(0),
             completed: watch::Sender::new(0),
             needs_reports: AtomicBool::new(false),
+            links: InProgress::default(),
+            socket_syncs: InProgress::default(),
         }
     }
 }
@@ -124,9 +132,38 @@ impl AgentTracker {
                     .filter_map(|it| port_id(it.port.protocol, it.port.number));
                 match agent.configuration() {
                     Some(Configuration::Ingress(applied)) => ports.any(|port| applied.opens(port)),
-                    Some(Configuration::Tunnel(_) | Configuration::Keeper(_)) | None => true,
+                    Some(
+                        Configuration::Tunnel(_)
+                        | Configuration::Keeper(_)
+                        | Configuration::Sockets(_),
+                    )
+                    | None => true,
                 }
             })
+    }
+
+    /// Fails with the reason unless a node's socket of this scope accepts connections.
+    pub(crate) fn check_socket(
+        &self,
+        view: &View<'_>,
+        node: NodeId,
+        scope: &str,
+    ) -> Result<(), String> {
+        let mut why = None;
+        let is_syncing = self.socket_syncs.contains(&node);
+        let agents = view.inventory.switches.agents(node, Kind::Sockets);
+        let running = agents.iter().filter(|it| it.state == RunState::Running);
+        for report in running.filter_map(|it| self.get(it.id).report) {
+            let status = Status::of_sockets(&report);
+            if !is_syncing && status.is_some_and(|it| it.listening.contains(scope)) {
+                return Ok(());
+            }
+            let failure = status.and_then(|it| it.failed.get(scope));
+            why = why
+                .or_else(|| report.error.clone())
+                .or_else(|| failure.map(|it| format!("cannot listen: {it}")));
+        }
+        Err(why.unwrap_or_else(|| "does not respond: see the leader's log".to_owned()))
     }
 
     /// Returns the latest report of a reachable node's newest keeper.

@@ -11,7 +11,7 @@ use flotilla_planner::autoscaling::scaled_service::Load;
 use flotilla_planner::view::{TaskObservation, View, services};
 use flotilla_runtime::clock;
 use flotilla_transport::full;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use http::Request;
 use http_body_util::{BodyExt as _, Limited};
 
@@ -97,6 +97,17 @@ impl Autoscaler {
             }
         }
         meter
+    }
+
+    /// Returns the counters of each manager that responds. The leader's include those of the nodes.
+    pub fn traffic_by_manager(&self) -> BoxFuture<'_, BTreeMap<ManagerId, Counts>> {
+        let managers = self.core.other_managers().into_iter().chain([self.core.me]);
+        let requests = managers.map(|manager| async move {
+            let counts = tokio::time::timeout(TIMEOUT, self.counts_at(manager)).await;
+            Some((manager, counts.ok()??))
+        });
+        let responses = join_all(requests);
+        Box::pin(async move { responses.await.into_iter().flatten().collect() })
     }
 
     async fn counts_at(&self, manager: ManagerId) -> Option<Counts> {

@@ -90,7 +90,7 @@ impl Autoscaler {
             self.grant(&term, &mut recommendations).await;
             for (one, recommendation) in all.values_mut().zip(&recommendations) {
                 if let Some(news) = one.conclude(recommendation) {
-                    let entry = Entry::new(clock::now(), Kind::Service, &news)
+                    let entry = Entry::new(clock::now(), Kind::Scaling, &news)
                         .because(&recommendation.reason());
                     self.core.record(
                         entry.about([Subject::Service(recommendation.service.name.clone())]),

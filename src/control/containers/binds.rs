@@ -16,6 +16,7 @@ use flotilla_planner::files::placement::{self, Position};
 use flotilla_planner::files::sources::{Facts, Plan, Survey};
 use flotilla_planner::files::stored;
 use flotilla_planner::scheduler::{CreateInput, Unplaceable};
+use flotilla_planner::sockets;
 use futures_util::future::BoxFuture;
 
 use super::Containers;
@@ -54,7 +55,10 @@ impl Containers {
             }
             let body =
                 Json::parse(input.body).map_err(|error| Error::Conflict(error.to_string()))?;
-            let (binds, project) = (Bind::all(body), Project::of(body));
+            let (mut binds, project) = (Bind::all(body), Project::of(body));
+            if sockets::role_of(input.wanted, input.caller.team.is_some()).is_some() {
+                binds.retain(|bind| !sockets::is_socket(&bind.source));
+            }
             let is_single_node = self.core.fleet.only().is_some();
             let position = match project.is_some() && !is_single_node {
                 true => self

@@ -9,9 +9,11 @@
 //! | create the networks that the container joins | the same; see `networks` |
 //! | create the volumes that the container mounts | see `volumes` |
 //! | put the client's files on the node | unused copies are collected; see `files` |
+//! | wait for its scoped socket (`sockets`) | the socket is closed with the reservation |
 //! | the engine creates the container, with the cluster's labels | the manager finds it by its labels and adopts it |
 //! | reply to the client, and commit the binding in the background (first, with several managers or a new volume) | the same |
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,12 +24,12 @@ use flotilla_model::inventory::Details;
 use flotilla_model::{
     BlobId, Caller, ContainerId, NodeId, NodeName, PortClaim, Realm, RequestId, Team,
 };
-use flotilla_planner::access;
 use flotilla_planner::requests::containers::retry::Step;
 use flotilla_planner::scheduler::{
     Choice, CreateInput, PendingContainer, Scheduler, Unplaceable, has_client_files,
 };
 use flotilla_planner::view::{Image, images};
+use flotilla_planner::{access, sockets};
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::poll_until;
 use flotilla_state::{Cause, Cluster, Command, Refusal};
@@ -323,9 +325,12 @@ impl Containers {
         choice: &Choice,
         host: &Arc<Host>,
     ) -> Result<EngineReply, Error> {
-        let paths = &input.wanted.host_paths;
+        let mut paths = Cow::Borrowed(&input.wanted.host_paths[..]);
+        if sockets::role_of(input.wanted, input.caller.team.is_some()).is_some() {
+            paths.to_mut().retain(|path| !sockets::is_socket(path));
+        }
         if input.paths_must_exist && !paths.is_empty() {
-            let response = host.within(PATHS_TIMEOUT, bind_paths::path_probe(host, paths));
+            let response = host.within(PATHS_TIMEOUT, bind_paths::path_probe(host, &paths));
             bind_paths::check_path_probe(&response.await?, &host.info.name)?;
         }
         if choice.foreign.is_some() {
@@ -378,6 +383,7 @@ impl Containers {
             .networks
             .default_dns_options(host, choice.joins.ids())
             .await?;
+        self.core.until_log_options_known(host.info.id).await;
         let prepared = Prepared {
             name,
             request,
@@ -400,6 +406,20 @@ impl Containers {
             .filter(|_| has_client_files(input.wanted))
         {
             *body = self.files.prepare(host, input.wanted, body).await?.into();
+        }
+        if let Some(body) = call
+            .body
+            .as_mut()
+            .filter(|_| sockets::binds_socket(input.wanted))
+        {
+            let image = images
+                .get(&*input.wanted.image)
+                .map_or(&*input.wanted.image, String::as_str);
+            let scoped =
+                Box::pin(self.with_scoped_socket(host, request, input.wanted, image, body));
+            if let Some(scoped) = scoped.await? {
+                *body = scoped.into();
+            }
         }
         let creation = host.creation(request).await;
         let reply = tokio::time::timeout(CREATE_TIMEOUT, host.call(call)).await;

@@ -17,6 +17,7 @@ use flotilla_engine::{EngineCall, EngineReply};
 use flotilla_model::inventory::Image;
 use flotilla_model::{ContainerId, RequestId, SubnetLayout};
 use flotilla_planner::access::check_inherited_labels;
+use flotilla_planner::disks::log_limit::with_log_limit;
 use flotilla_planner::overlay::protocol::Subnet;
 use flotilla_planner::overlay::switch_resolver_count;
 use flotilla_planner::requests::containers::retry::Failure;
@@ -84,6 +85,7 @@ pub(crate) fn call(
     });
     let body = with_cluster_names(view, body.finish(), prepared, input.version)?;
     let body = Requested::record_more(input.body, body, Some(&request));
+    let body = with_log_limit(body, view.cluster, prepared.choice.node);
     let mut query = input.query.clone();
     query.set("name", prepared.name);
     let target = format!("/containers/create?{}", query.encode());

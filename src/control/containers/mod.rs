@@ -12,6 +12,7 @@ pub(crate) mod ports;
 mod restarts;
 mod resumed_create;
 mod reverts;
+mod sockets;
 pub(crate) mod spec_refresh;
 pub(crate) mod spec_store;
 

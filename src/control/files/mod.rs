@@ -77,7 +77,10 @@ impl Files {
     /// Derives a value from the cluster key. The fixed nonce is safe because the message is fixed too. Each team has its
     /// own value, so no upload has two owners.
     fn salt(&self, team: Option<&TeamName>) -> Digest {
-        let salt = Hasher::of(self.core.seal.seal(b"upload salt", [0; _], b""));
+        // The IDs of uploads must survive a key rotation.
+        let first = self.core.seal.of_generation(0);
+        let seal = first.as_ref().unwrap_or(&self.core.seal);
+        let salt = Hasher::of(seal.seal(b"upload salt", [0; _], b""));
         team.map_or(salt, |team| Hasher::of(format!("{salt} {team}")))
     }
 

@@ -1,13 +1,15 @@
-//! Starts containers whose engines could not restart them, because a reboot has erased their secrets.
+//! Starts containers whose engines could not restart them, because a reboot has erased their secrets or the file
+//! of their scoped socket.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_compat::extensions::scoped_socket::HOST_PREFIX;
 use api_compat::json::view::View;
 use flotilla_engine::{Host, StartOutcome};
 use flotilla_model::inventory::RunState;
-use flotilla_model::{ContainerId, Placement};
+use flotilla_model::{ContainerId, Placement, SocketScope};
 use flotilla_planner::view::moves;
 use flotilla_state::uploads;
 
@@ -24,7 +26,8 @@ impl Files {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let (cluster, before) = (self.core.cluster(), std::mem::take(&mut checked));
-            if uploads::all(&cluster).next().is_none() {
+            if uploads::all(&cluster).next().is_none() && cluster.scoped_sockets().next().is_none()
+            {
                 continue;
             }
             for placement in cluster.placements() {
@@ -46,16 +49,26 @@ impl Files {
     fn may_wait_for_secrets(&self, placement: &Placement) -> Option<(Arc<Host>, ContainerId)> {
         // The cluster restarts exclusive containers anyway.
         let policy = placement.if_lost;
-        let id = placement
-            .container
-            .filter(|_| policy.has_files && policy.restarts && policy.exclusive.is_none())?;
+        let id = placement.container.filter(|_| {
+            (policy.has_files || policy.socket.is_some())
+                && policy.restarts
+                && policy.exclusive.is_none()
+        })?;
         let may_start = self.core.view(|view| {
+            // Waiting for one node's agent would delay the containers of all others.
+            let listens = |scope: SocketScope| {
+                let agents = &self.core.term().agents;
+                agents
+                    .check_socket(view, placement.node, &scope.name())
+                    .is_ok()
+            };
             view.inventory
                 .get(&id)
                 .is_some_and(|it| it.state == RunState::Exited)
                 && view.cluster.placement_of(id).is_some()
                 && view.is_observable(placement.node)
                 && !moves::must_not_start(view, placement)
+                && placement.socket_scope().is_none_or(listens)
         });
         Some((
             self.core
@@ -77,7 +90,9 @@ impl Files {
         let error = View::parse(&inspect)
             .ok()
             .and_then(|it| it.at(&["State", "Error"])?.str());
-        if !error.is_some_and(|error| error.contains(SECRETS_DIRECTORY)) {
+        if !error
+            .is_some_and(|error| error.contains(SECRETS_DIRECTORY) || error.contains(HOST_PREFIX))
+        {
             return Ok(());
         }
         self.before_start(host, placement).await?;

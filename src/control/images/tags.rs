@@ -93,6 +93,10 @@ impl Images {
 
     /// Points a tag at an image. `tag` may be any reference that a client wrote; one that is not a tag is ignored.
     pub async fn point_tag(&self, tag: &str, image: &str, caller: &Caller) -> Result<(), Error> {
+        self.core
+            .image_notes
+            .lock()
+            .note_tagged(image, clock::now());
         let Some(tag) = tag_name(tag) else {
             return Ok(());
         };
@@ -217,6 +221,11 @@ impl Images {
         let Some(image) = self.core.image(reference) else {
             return Ok(None);
         };
+        let now = clock::now();
+        self.core
+            .image_notes
+            .lock()
+            .note_use(host.info.id, &image.ids, now);
         if image.resolves_on(&host.images(), reference) {
             return Ok(None);
         }
@@ -225,6 +234,18 @@ impl Images {
             .as_ref()
             .filter(|tag| !self.may_be_on_unreachable_node(tag, &image))
         {
+            if self
+                .tag_before(tag)
+                .is_none_or(|it| !image.ids.contains(&it.image))
+            {
+                let mut notes = self.core.image_notes.lock();
+                for node in &image.holders {
+                    image
+                        .ids
+                        .iter()
+                        .for_each(|id| notes.note_foreign(*node, id, now));
+                }
+            }
             self.point_tag(tag, &image.id, caller).await?;
         }
         let id = match image.id_on(&host.images()) {

@@ -171,6 +171,10 @@ impl Images {
     }
 
     pub(crate) async fn run_transfer(&self, image: &Image, host: &Arc<Host>) -> Outcome {
+        self.core
+            .image_notes
+            .lock()
+            .note_use(host.info.id, &image.ids, clock::now());
         let semaphores = self.transfers.semaphores(host.info.id);
         // The semaphore is never closed, so this cannot fail.
         let _permit = semaphores.acquire().await;

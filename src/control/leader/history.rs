@@ -1,42 +1,179 @@
-//! Keeps this manager's history.
+//! Collects history entries and scheduling decisions, and commits them in batches.
 //!
-//! **Invariant**: no commit waits for the history.
+//! Every manager derives entries from the state, but only the leader commits them. A follower holds its own until the next
+//! batch, in case it succeeds a leader that did not get to it.
+//!
+//! **Invariant**: no other commit waits for the history.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use flotilla_planner::history::{Entry, Kind, Subject, changes};
+use flotilla_model::RequestId;
+use flotilla_model::history::StoredDecision;
+use flotilla_planner::history::{Entry, History, Kind, Subject, changes};
 use flotilla_planner::scheduler::Unplaceable;
 use flotilla_runtime::clock;
+use flotilla_state::MONITORING;
+use flotilla_state::monitoring::MonitoringStep;
 use futures_util::future::BoxFuture;
 
 use super::Core;
-use crate::Error;
+use crate::{Error, Leader};
+
+/// The interval between batches.
+const BATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What the state does not have yet.
+#[derive(Debug, Default)]
+pub(super) struct Unstored {
+    /// The entries of this manager as the leader, or in a cluster that cannot store them.
+    own: History,
+    /// Those that it has derived as a follower.
+    derived: History,
+    /// The batch that is being committed. It is repeated until that succeeds.
+    batch: Option<Batch>,
+    /// The ID of the last batch that this manager has made.
+    last_batch: Option<RequestId>,
+}
+
+#[derive(Debug, Clone)]
+struct Batch {
+    id: RequestId,
+    entries: Vec<Entry>,
+    decisions: Vec<StoredDecision>,
+}
 
 impl Core {
-    /// Adds an entry to the history of this manager.
+    /// Adds an entry to the history.
     pub fn record(&self, entry: Entry) {
-        self.history.lock().add(entry);
+        let is_own = self.leader() == Leader::Me || self.cluster().feature_level() < MONITORING;
+        let mut unstored = self.history.lock();
+        match is_own {
+            true => unstored.own.add(entry),
+            false => unstored.derived.add(entry),
+        }
     }
 
     /// Returns the matching history entries, newest first.
     pub fn history(&self, is_wanted: impl Fn(&Entry) -> bool) -> Vec<Arc<Entry>> {
-        self.history.lock().newest(is_wanted)
+        let unstored = self.history.lock();
+        let cluster = self.cluster();
+        let batch = unstored
+            .batch
+            .iter()
+            .filter(|it| cluster.last_history_batch() != Some(it.id));
+        let in_batch = batch.flat_map(|it| it.entries.iter().rev());
+        let mut all = unstored.own.newest(&is_wanted);
+        all.extend(in_batch.filter(|it| is_wanted(it)).cloned().map(Arc::new));
+        drop(unstored);
+        all.extend(cluster.history().newest(is_wanted));
+        // An alert is recorded at once, and may overtake the batch with its cause.
+        all.sort_by_key(|entry| std::cmp::Reverse(entry.at));
+        all
     }
 
     /// Records the changes of the state. Runs until it is cancelled.
-    pub fn keep_history(self: Arc<Self>) -> BoxFuture<'static, ()> {
+    pub(super) fn derive_history(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        let mut news = self.watch();
+        let mut before = self.cluster();
         Box::pin(async move {
-            let mut news = self.watch();
-            let mut before = self.cluster();
             while news.changed().await.is_ok() {
                 let now = self.cluster();
                 let why_there = |request| self.term().scheduler.lock().recent.summary(request);
-                for entry in changes(&before, &now, why_there) {
-                    self.record(entry);
+                let batch = now.last_history_batch();
+                if batch != before.last_history_batch() && batch != self.history.lock().last_batch {
+                    // Another leader has recorded what happened until now.
+                    self.history.lock().derived = History::default();
+                } else {
+                    changes(&before, &now, why_there)
+                        .into_iter()
+                        .for_each(|it| self.record(it));
+                }
+                for id in flotilla_state::changes::tags(&now, &before).flat_map(|tag| tag.ids()) {
+                    self.image_notes.lock().note_tagged(id, clock::now());
                 }
                 before = now;
             }
         })
+    }
+
+    /// Commits a batch every second. Runs until it is cancelled.
+    pub(super) async fn keep_history(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(BATCH_INTERVAL).await;
+            self.store_history().await;
+        }
+    }
+
+    /// Commits the new entries and decisions, if this manager is the leader.
+    pub fn store_history(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let Some(term) = self.monitoring_term() else {
+                return self.hold_history();
+            };
+            let decisions = match self.has_open_batch() {
+                true => Vec::new(),
+                false => term
+                    .0
+                    .scheduler
+                    .lock()
+                    .recent
+                    .take_unstored(&self.cluster()),
+            };
+            let Some(Batch {
+                id,
+                entries,
+                decisions,
+            }) = self.next_batch(decisions)
+            else {
+                return;
+            };
+            let step = MonitoringStep::Record {
+                batch: id,
+                entries,
+                decisions,
+            };
+            match self.step_monitoring(&term, step).await {
+                Ok(()) => drop(self.history.lock().batch.take_if(|it| it.id == id)),
+                Err(error) => tracing::debug!(%error, "failed to store the history"),
+            }
+        })
+    }
+
+    /// Returns true if the last batch must be repeated.
+    fn has_open_batch(&self) -> bool {
+        let (mut unstored, cluster) = (self.history.lock(), self.cluster());
+        unstored
+            .batch
+            .take_if(|it| cluster.last_history_batch() == Some(it.id));
+        unstored.batch.is_some()
+    }
+
+    fn next_batch(&self, decisions: Vec<StoredDecision>) -> Option<Batch> {
+        let mut unstored = self.history.lock();
+        if unstored.batch.is_none() {
+            let mut entries = std::mem::take(&mut unstored.derived).oldest_first();
+            entries.extend(std::mem::take(&mut unstored.own).oldest_first());
+            unstored.batch = (!entries.is_empty() || !decisions.is_empty()).then(|| Batch {
+                id: RequestId::from_bytes(clock::random_bytes()),
+                entries,
+                decisions,
+            });
+        }
+        unstored.last_batch = Some(unstored.batch.as_ref()?.id);
+        unstored.batch.clone()
+    }
+
+    /// Treats all entries as a follower's while another manager leads.
+    fn hold_history(&self) {
+        if matches!(self.leader(), Leader::Other(_)) && self.cluster().feature_level() >= MONITORING
+        {
+            let mut unstored = self.history.lock();
+            // The new leader has derived them too, unless they were committed.
+            unstored.batch = None;
+            let own = std::mem::take(&mut unstored.own).oldest_first();
+            unstored.derived.extend(own);
+        }
     }
 
     /// Records that no node fits a new container, and returns the error. A missing image is not recorded: the client

@@ -13,7 +13,14 @@ use crate::{Error, Leader};
 
 /// The term in which the handling of a request began.
 #[derive(Debug)]
-pub struct Leadership(Arc<Term>);
+pub struct Leadership(pub(super) Arc<Term>);
+
+impl Leadership {
+    /// Returns when the term began, which also identifies it.
+    pub fn began(&self) -> std::time::Instant {
+        self.0.began
+    }
+}
 
 impl Core {
     /// Returns the current term, for [`Self::confirm_unchanged`].

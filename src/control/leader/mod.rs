@@ -5,17 +5,20 @@ pub(crate) mod attempts;
 mod barriers;
 mod certificates;
 mod expected_state;
+mod failed_tasks;
 mod history;
 pub(crate) mod in_progress;
 mod join_tokens;
-mod leadership;
+pub(crate) mod leadership;
 pub(crate) mod log;
+mod monitoring;
 pub(crate) mod passes;
 pub(crate) mod peers;
 mod queries;
 pub(crate) mod term;
 mod work_queue;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
@@ -23,7 +26,7 @@ use flotilla_engine::Fleet;
 use flotilla_model::encryption::Seal;
 use flotilla_model::inventory::Classification;
 use flotilla_model::{Caller, ClusterId, ManagerId, NodeId, Policy, Protocol, RequestId};
-use flotilla_planner::history::History;
+use flotilla_planner::disks::records::ImageNotes;
 use flotilla_planner::scheduler::{Random, Scheduler};
 use flotilla_planner::view::{Image, Settings, TagCache, View};
 use flotilla_runtime::clock;
@@ -73,7 +76,11 @@ pub struct Core {
     pub(crate) settings: Settings,
     term: ArcSwap<Term>,
     tags: Mutex<TagCache>,
-    history: Mutex<History>,
+    history: Mutex<history::Unstored>,
+    /// What has happened to images since the last disk checks.
+    pub(crate) image_notes: Mutex<ImageNotes>,
+    /// Set once the tasks that check disks and store the history are started.
+    is_monitoring: AtomicBool,
     /// Host ports that the scheduler must not allocate. See [`Self::avoid_ports`].
     avoided: OnceLock<PortFilter>,
     pub(crate) tasks: Tasks,
@@ -103,6 +110,8 @@ impl Core {
             settings: settings.clone(),
             tags: Mutex::default(),
             history: Mutex::default(),
+            image_notes: Mutex::default(),
+            is_monitoring: AtomicBool::new(false),
             avoided: OnceLock::new(),
             tasks,
             began: clock::instant(),

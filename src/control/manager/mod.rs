@@ -22,7 +22,7 @@ use crate::leader::peers::Leader;
 use crate::metrics::Metrics;
 use crate::nodes::registration::FIRST_SYNC_TIMEOUT;
 use crate::{
-    Autoscaler, Cleanup, Containers, Core, Error, Images, Log, Networks, Nodes, Protector,
+    Autoscaler, Cleanup, Containers, Core, Disks, Error, Images, Log, Networks, Nodes, Protector,
     Rescheduler, Services, Volumes,
 };
 
@@ -37,6 +37,8 @@ pub struct Manager {
     pub nodes: Arc<Nodes>,
     /// Tracks tags and distributes images.
     pub images: Arc<Images>,
+    /// Measures disks and collects unused images.
+    pub disks: Arc<Disks>,
     /// Retires containers that were removed, replaced or superseded.
     pub cleanup: Arc<Cleanup>,
     /// Manages networks and overlay switches.
@@ -71,6 +73,7 @@ impl Manager {
             let core = Core::open(settings, log, fleet, tasks).await?;
             let nodes = Nodes::new(&core);
             let images = Images::new(&core);
+            let disks = Disks::new(&core, &images);
             let cleanup = Cleanup::new(&core);
             let networks = Networks::new(&core, &cleanup);
             let volumes = Volumes::new(&core, &cleanup);
@@ -97,6 +100,7 @@ impl Manager {
                 core,
                 nodes,
                 images,
+                disks,
                 cleanup,
                 networks,
                 volumes,

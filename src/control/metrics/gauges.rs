@@ -26,6 +26,9 @@ const ACTIVE: Name = ("node_active", "1 unless the node is paused or drained");
 const CONTAINERS: Name = ("node_containers", "The containers of the node");
 const CPU: Name = ("node_cpu_cores", "The CPUs of the node");
 const MEMORY: Name = ("node_memory_bytes", "The memory of the node");
+const DISK: Name = ("node_disk_bytes", "The space on the node's disks");
+const INODES: Name = ("node_disk_inodes", "The inodes on the node's disks");
+const ALERT: Name = ("alert_active", "1 for each active alert");
 const TASKS: Name = ("service_tasks", "The tasks of the service");
 const SCALE: Name = (
     "service_scale_replicas",
@@ -80,6 +83,16 @@ impl Gauges {
         for node in view.cluster.nodes() {
             gauges.node(view, node);
             gauges.resources(view, node, used(node.id));
+            gauges.disks(view, node);
+        }
+        for (_, alert) in view.cluster.alerts() {
+            let labels = [
+                ("alert", &*alert.name),
+                ("severity", &alert.severity),
+                ("object_type", &alert.object_type),
+                ("object", &alert.object),
+            ];
+            gauges.set(ALERT, &labels, 1.0);
         }
         for service in view.cluster.services() {
             gauges.service(view, service);
@@ -162,6 +175,28 @@ impl Gauges {
         }
         if let Some(used) = used {
             self.amount(node, "used", used.cpu_nanos, used.memory_bytes);
+        }
+    }
+
+    fn disks(&mut self, view: &View<'_>, node: &Node) {
+        let Some(status) = view.cluster.disks(node.id) else {
+            return;
+        };
+        for (storage, disk) in [("images", status.images), ("volumes", status.volumes)] {
+            let Some(disk) = disk else { continue };
+            for (name, kind, value) in [
+                (DISK, "used", disk.used_bytes),
+                (DISK, "free", disk.free_bytes),
+                (INODES, "used", disk.used_inodes),
+                (INODES, "free", disk.free_inodes),
+            ] {
+                let labels = [
+                    ("node", node.name.as_str()),
+                    ("storage", storage),
+                    ("kind", kind),
+                ];
+                self.set(name, &labels, value as f64);
+            }
         }
     }
 

@@ -29,7 +29,7 @@ mod engines;
 pub(crate) mod health;
 mod name_servers;
 mod orphans;
-mod overlay;
+pub(crate) mod overlay;
 mod redirects;
 mod switch_round;
 mod switch_updates;

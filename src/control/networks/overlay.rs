@@ -321,10 +321,26 @@ async fn has_switches(host: &Host) -> Result<bool, flotilla_engine::Error> {
 
 /// Removes the switches' images, also those of earlier versions, unless a container has them.
 pub(crate) async fn prune_images(host: &Host) -> Result<(), flotilla_engine::Error> {
+    prune_images_except(host, &[]).await
+}
+
+/// Like [`prune_images`], but keeps these.
+pub(crate) async fn prune_images_except(
+    host: &Host,
+    kept: &[SwitchImage],
+) -> Result<(), flotilla_engine::Error> {
+    let is_kept = |image: Json<'_>| {
+        let hash = image
+            .at(&["Labels", labels::SWITCH])
+            .and_then(|it| it.str());
+        hash.is_some_and(|hash| kept.iter().any(|it| it.name().ends_with(&*hash)))
+    };
     let listed = host.list_images(labels::SWITCH).await?;
     let listed = Json::parse(&listed).map_err(|why| host.client.invalid_response(why))?;
     // A prune by label would also take the images of users that have it.
-    let switch_images = listed.elements().filter(|image| is_switch_image(*image));
+    let switch_images = listed
+        .elements()
+        .filter(|image| is_switch_image(*image) && !is_kept(*image));
     let ids: Vec<_> = switch_images.map(|image| image.text_of("Id")).collect();
     for id in ids {
         match host.remove_image(&id).await {

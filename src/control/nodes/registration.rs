@@ -137,6 +137,7 @@ impl Nodes {
         let is_installing = flotilla_state::protection::installing_on(&self.core.cluster(), node)
             .next()
             .is_some();
+        let was_checked = self.core.cluster().image_records(node).is_some();
         self.core
             .commit(Command::RemoveNode { node, force })
             .await?;
@@ -148,6 +149,9 @@ impl Nodes {
                 is_installing,
             ))
             .await;
+            if was_checked {
+                Box::pin(crate::disks::remove_traces(&host, self.core.cluster_id())).await;
+            }
         }
         self.core.fleet.remove(&node).await;
         Ok(())

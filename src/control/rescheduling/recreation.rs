@@ -451,6 +451,9 @@ impl Rescheduler {
             return Err(JobError::container(&placement.name, error));
         }
         self.containers.files.before_start(host, placement).await?;
+        self.core
+            .until_socket_listens(host, placement.request)
+            .await?;
         self.containers
             .release_ports(host.info.id, &placement.ports)
             .await;

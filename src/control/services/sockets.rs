@@ -10,6 +10,8 @@
 //! directory, and its own path becomes a symbolic link into it. Where no link is possible, the task binds the file and is replaced
 //! after the manager has restarted.
 //!
+//! Tasks with a [scoped socket](flotilla_planner::sockets) get neither.
+//!
 //! **Invariant**: without that constraint, container calls refer to the task's own node, as per-node agents expect.
 
 use std::path::Path;
@@ -23,6 +25,7 @@ use api_compat::swarm::task_spec::{Placement as PlacementSpec, RestartCondition}
 use flotilla_engine::Host;
 use flotilla_model::{ContainerId, Node, NodeId, Owner, Placement, Service};
 use flotilla_planner::scheduler::{binds_engine_socket, is_engine_socket, requires_role};
+use flotilla_planner::sockets::label_warning;
 use flotilla_state::Cluster;
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
@@ -106,7 +109,10 @@ impl Services {
     /// Returns a warning about the sockets that a service's tasks bind, if any.
     pub fn socket_warning(&self, service: &Service) -> Option<String> {
         let spec = service.spec.read().ok()?;
-        self.core.view(|view| view.socket_warning(&spec))
+        match service.team.is_some() || spec.limits_socket() {
+            true => label_warning(spec.limits_socket(), binds_engine_socket(&spec)),
+            false => self.core.view(|view| view.socket_warning(&spec)),
+        }
     }
 
     /// Returns the body of a create with [`NODE_SOCKET`] in place of the engine's socket, if it is a task's and a
@@ -120,7 +126,9 @@ impl Services {
         let cluster = self.core.cluster();
         let node = cluster.node(placement.node);
         let directory = node.and_then(|node| node.socket_directory());
-        let Some(directory) = directory.filter(|_| placement.belongs_to_task()) else {
+        let has_all_rights = placement.team.is_none() && placement.if_lost.socket.is_none();
+        let Some(directory) = directory.filter(|_| placement.belongs_to_task() && has_all_rights)
+        else {
             return Ok(body);
         };
         let Some(changed) = bind_socket_directory(&body, directory, NODE_SOCKET) else {

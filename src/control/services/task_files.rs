@@ -110,6 +110,9 @@ impl Services {
     ) -> Result<StartOutcome, Error> {
         let starting = async {
             self.link_sockets(cluster, placement, host, id).await?;
+            self.containers
+                .link_scoped_socket(host, placement, id)
+                .await?;
             host.start_container(&id).await
         };
         let Some(known) = WithFiles::find(cluster, placement) else {

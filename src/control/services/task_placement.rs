@@ -198,6 +198,8 @@ impl Services {
         fits.map_err(Error::Refused)?;
         self.volumes.discount_listed(&mut reserved);
         let node = cluster.node(reserved.node).map(AsRef::as_ref);
+        // A manager's socket has all rights.
+        let node = node.filter(|_| reserved.if_lost.socket.is_none());
         let spec = CreateSpec {
             version: ApiVersion::MAX,
             query: Query::default(),

@@ -155,7 +155,9 @@ impl Gate {
     }
 
     fn open(&self, path: &str, cookie: &[u8]) -> Option<Session> {
-        let plain = self.seal.open(&context(path), &BASE64.decode(cookie).ok()?);
+        let plain = self
+            .seal
+            .open_current(&context(path), &BASE64.decode(cookie).ok()?);
         serde_json::from_slice(&plain.ok()?).ok()
     }
 

@@ -338,7 +338,6 @@ fn api_responses_render_as_lists() {
             &[],
             jiff::Timestamp::UNIX_EPOCH,
             search,
-            Role::All,
         ),
     );
     check("inspect", &lists::inspect("data", &items[0]));

@@ -27,6 +27,14 @@ impl Host {
         self.get(path(Operation::ContainerChanges, container))
     }
 
+    /// Reads the last lines of a container's log, with timestamps and details.
+    pub fn container_log(&self, container: Name<'_>, lines: usize) -> Pending<'_, Bytes> {
+        let path = path(Operation::ContainerLogs, container);
+        self.get(format!(
+            "{path}?stdout=1&stderr=1&timestamps=1&details=1&tail={lines}"
+        ))
+    }
+
     /// Inspects an image.
     pub fn inspect_image(&self, image: Name<'_>) -> Pending<'_, EngineReply> {
         self.call(EngineCall::get(path(Operation::ImageInspect, image)))

@@ -24,8 +24,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::{EngineCall, Fleet, Host};
-use reading::Reading;
 
+pub use reading::Reading;
 pub use samples::Used;
 use samples::{SECOND_SAMPLE_DELAY, Samples};
 
@@ -81,6 +81,13 @@ impl Fleet {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         })
+    }
+}
+
+impl Host {
+    /// Reads a container's counters once. `None` if the engine does not respond.
+    pub fn read_counters(&self, container: ContainerId) -> BoxFuture<'_, Option<Reading>> {
+        Box::pin(read(self, container))
     }
 }
 

@@ -1,19 +1,25 @@
-//! Parses a container's CPU and memory stats.
+//! Parses a container's stats.
 //!
 //! **Invariant**: no reported value can cause an overflow.
+
+use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde::Deserialize;
 
 /// A container's counters at one moment. All are zero for a container that does not run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Reading {
+pub struct Reading {
     /// The time by the engine's clock, so that a slow network does not distort rates.
-    pub(super) at: Timestamp,
+    pub at: Timestamp,
     /// The CPU time since the container's start.
-    pub(super) cpu_time_nanos: u64,
+    pub cpu_time_nanos: u64,
     /// Memory as in `docker stats`: excluding the reclaimable file cache.
-    pub(super) memory_bytes: u64,
+    pub memory_bytes: u64,
+    /// The bytes read from and written to block devices since its start.
+    pub disk_bytes: [u64; 2],
+    /// The bytes received and sent since its start.
+    pub network_bytes: [u64; 2],
 }
 
 #[derive(Deserialize)]
@@ -23,6 +29,28 @@ struct Stats {
     cpu_stats: Cpu,
     #[serde(default)]
     memory_stats: Memory,
+    #[serde(default)]
+    blkio_stats: BlockIo,
+    networks: Option<BTreeMap<String, Interface>>,
+}
+
+#[derive(Default, Deserialize)]
+struct BlockIo {
+    io_service_bytes_recursive: Option<Vec<Transfer>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Transfer {
+    op: String,
+    value: u64,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Interface {
+    rx_bytes: u64,
+    tx_bytes: u64,
 }
 
 #[derive(Default, Deserialize)]
@@ -54,11 +82,29 @@ struct Cache {
 
 impl Reading {
     /// Parses the response to `GET /containers/{id}/stats`.
-    pub(super) fn parse(body: &[u8]) -> Option<Self> {
+    pub fn parse(body: &[u8]) -> Option<Self> {
         let all: Stats = serde_json::from_slice(body).ok()?;
         let Memory { usage, stats } = all.memory_stats;
         let cache = stats.total_inactive_file.or(stats.inactive_file);
+        let transfers = all
+            .blkio_stats
+            .io_service_bytes_recursive
+            .unwrap_or_default();
+        let transferred = |operation: &str| {
+            let matching = transfers
+                .iter()
+                .filter(|it| it.op.eq_ignore_ascii_case(operation));
+            matching.fold(0_u64, |sum, it| sum.saturating_add(it.value))
+        };
+        let add = |[received, sent]: [u64; 2], it: &Interface| {
+            [
+                received.saturating_add(it.rx_bytes),
+                sent.saturating_add(it.tx_bytes),
+            ]
+        };
         Some(Self {
+            disk_bytes: ["read", "write"].map(transferred),
+            network_bytes: all.networks.unwrap_or_default().values().fold([0; 2], add),
             at: all.read,
             cpu_time_nanos: all.cpu_stats.cpu_usage.total_usage,
             memory_bytes: usage.checked_sub(cache.unwrap_or(0)).unwrap_or(usage),
@@ -66,7 +112,7 @@ impl Reading {
     }
 
     /// Returns the billionths of a CPU used since `before`. `None` if the container was restarted or the clock set back.
-    pub(super) fn cpu_nanos_since(&self, before: &Self) -> Option<u64> {
+    pub fn cpu_nanos_since(&self, before: &Self) -> Option<u64> {
         let used = self.cpu_time_nanos.checked_sub(before.cpu_time_nanos)?;
         let passed = u128::try_from(self.at.duration_since(before.at).as_nanos()).ok()?;
         let rate = (u128::from(used) * 1_000_000_000).checked_div(passed)?;

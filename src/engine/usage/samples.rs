@@ -147,6 +147,8 @@ mod tests {
         for second in 0..seconds {
             let now = started_at + Duration::from_secs(second.into());
             let reading = Reading {
+                disk_bytes: [0; 2],
+                network_bytes: [0; 2],
                 at: Timestamp::from_second(second.into()).unwrap(),
                 cpu_time_nanos: 7 * u64::from(second),
                 memory_bytes: 100,

@@ -6,17 +6,18 @@ use std::time::{Duration, Instant};
 
 use api_compat::extensions::client_files::COPY_PREFIX;
 use api_compat::extensions::internal_objects::{
-    SWITCH_IMAGE_PREFIX, is_switch_event, may_be_helper_event,
+    SWITCH_IMAGE_PREFIX, is_disk_check_event, is_switch_event, may_be_helper_event,
 };
-use api_compat::extensions::labels::PLACEHOLDER_IMAGE;
+use api_compat::extensions::labels::{PLACEHOLDER_IMAGE, SERVICE_NAME, SWITCH};
 use api_compat::json::edit::Edit;
 use api_compat::json::view::Malformed;
 use api_compat::swarm::task_files;
 use api_compat::system::event::Event;
 use bytes::{Buf as _, BytesMut};
-use flotilla_model::inventory::{Container, is_keepers_volume};
+use flotilla_model::inventory::{Container, OomKill, is_keepers_volume};
 use flotilla_model::{ContainerId, RequestId};
 use flotilla_runtime::clock;
+use jiff::Timestamp;
 
 use super::subject::{Subject, changes_list_item, is_emitted_early, subject};
 use super::{IMAGES, Object, Watcher};
@@ -65,6 +66,9 @@ impl Watcher {
             return;
         }
         self.publish_event(event);
+        if event.action == "oom" {
+            self.note_oom_kill(event);
+        }
         if at <= history.0 && clock::instant() < history.1 {
             return;
         }
@@ -80,7 +84,22 @@ impl Watcher {
     /// labels.
     fn is_of_helper(&self, event: &Event<'_>) -> bool {
         let is_known = |id: ContainerId| self.inventory.get(&id).is_some();
-        may_be_helper_event(event) && !event.actor.parse().is_ok_and(is_known)
+        (may_be_helper_event(event) || is_disk_check_event(event))
+            && !event.actor.parse().is_ok_and(is_known)
+    }
+
+    fn note_oom_kill(&self, event: &Event<'_>) {
+        let service = event.attribute(SERVICE_NAME).filter(|it| !it.is_empty());
+        let at = event.time_nanos.saturating_sub(self.clock_ahead_nanos);
+        self.inventory.oom_kills.note(OomKill {
+            name: service
+                .or(event.attribute("name"))
+                .unwrap_or_default()
+                .to_owned(),
+            is_service: service.is_some(),
+            node: self.host.info.id,
+            at: Timestamp::from_nanosecond(at.into()).unwrap_or_default(),
+        });
     }
 
     /// Publishes an event to clients, unless it concerns a switch, or a hidden volume or image.
@@ -89,7 +108,7 @@ impl Watcher {
             && (task_files::task_of(&event.actor).is_some()
                 || event.actor.starts_with(COPY_PREFIX)
                 || is_keepers_volume(&event.actor));
-        if is_of_files || self.is_of_switch(event) || self.is_of_empty_image(event) {
+        if is_of_files || self.is_of_switch(event) || self.is_of_hidden_image(event) {
             return;
         }
         let at = event.time_nanos;
@@ -162,16 +181,22 @@ impl Watcher {
         }
     }
 
-    /// Returns true for the import and deletion of an empty image. Only the import has its label.
-    fn is_of_empty_image(&mut self, event: &Event<'_>) -> bool {
+    /// Returns true for the import and deletion of an empty image or a switch's. Only the import has its label.
+    fn is_of_hidden_image(&mut self, event: &Event<'_>) -> bool {
         const REMEMBERED: usize = 256;
+        let is_labelled = || {
+            event
+                .attribute(PLACEHOLDER_IMAGE)
+                .or(event.attribute(SWITCH))
+                .is_some()
+        };
         match (&*event.kind, &*event.action) {
-            ("image", "import") if event.attribute(PLACEHOLDER_IMAGE).is_some() => {
-                self.empty_images.push_front(event.actor.to_string());
-                self.empty_images.truncate(REMEMBERED);
+            ("image", "import") if is_labelled() => {
+                self.hidden_images.push_front(event.actor.to_string());
+                self.hidden_images.truncate(REMEMBERED);
                 true
             }
-            ("image", "delete") => self.empty_images.iter().any(|id| *id == event.actor),
+            ("image", "delete" | "untag") => self.hidden_images.iter().any(|id| *id == event.actor),
             _ => false,
         }
     }

@@ -118,8 +118,8 @@ pub(super) struct Watcher {
     stale_images: StaleImages,
     /// The switches seen in events. Their events are hidden from clients.
     switches: BTreeSet<ContainerId>,
-    /// The latest empty images that were imported for helpers. Their events are hidden too.
-    empty_images: VecDeque<String>,
+    /// The latest images that were imported for helpers and switches. Their events are hidden too.
+    hidden_images: VecDeque<String>,
     /// The engine's clock minus the manager's.
     clock_ahead_nanos: i64,
 }
@@ -153,7 +153,7 @@ impl Watcher {
             recent: RecentEvents::default(),
             stale_images: StaleImages::default(),
             switches: BTreeSet::new(),
-            empty_images: VecDeque::new(),
+            hidden_images: VecDeque::new(),
             clock_ahead_nanos: 0,
         }
     }

@@ -32,6 +32,7 @@ use jiff::Timestamp;
 use self::failures::{Failure, backoff};
 
 pub use self::failures::certificate_failures;
+pub use self::renewal::validity as certificate_validity;
 
 /// The label of a certificate's secret with the time of its renewal.
 const RENEW: &str = "com.flotilla.acme.renew";

@@ -77,7 +77,8 @@ fn time_within((start, end): Period, (from, until): Period, seed: u64) -> Option
     Timestamp::from_second(picked.min(until - (until - from) / 6)).ok()
 }
 
-fn validity(pem: &[u8]) -> Option<Period> {
+/// Returns when the first certificate of a chain becomes valid and when it expires, in Unix seconds.
+pub fn validity(pem: &[u8]) -> Option<Period> {
     let leaf = CertificateDer::from_pem_slice(pem).ok()?;
     let (_, leaf) = x509_parser::parse_x509_certificate(&leaf).ok()?;
     let valid = leaf.validity();

@@ -5,10 +5,13 @@
 //!
 //! **Invariant**: unknown request fields are rejected instead of ignored. Responses may gain fields.
 
+mod alerts;
 mod audit;
 mod certificates;
 mod decisions;
+mod disks;
 mod files;
+mod keys;
 mod links;
 mod managers;
 mod networks;
@@ -24,13 +27,16 @@ mod scaling;
 mod teams;
 mod volumes;
 
+pub use alerts::{ALERTS, Alert, Alerts};
 pub use audit::{AUDIT, AuditEntry, AuditLog, Verdict};
 pub use certificates::{
     Certificate, CertificateRequest, CertificateWithRole, ClientCertificateRequest,
     SignedCertificate,
 };
 pub use decisions::{Decision, Standing};
+pub use disks::{CollectedImage, DISKS, Disk, IMAGE_GC, ImageGcRequest, NodeDisks};
 pub use files::{FILES, StoredKind, StoredPath, UPLOADS};
+pub use keys::{KeyRotation, KeyRotationRequest, ROTATE_KEYS};
 pub use links::{LINKS, Link, LinkRequest};
 pub use managers::{JoinToken, JoinTokenRequest, Manager, ManagerRole};
 pub use networks::{

@@ -43,6 +43,7 @@ fn document() -> Value {
     access(&mut api);
     teams(&mut api);
     audit(&mut api);
+    monitoring(&mut api);
     managers(&mut api);
 
     let mut schemas = api.requests.take_definitions(true);
@@ -134,6 +135,18 @@ fn nodes(api: &mut Api) {
     .error(409, "The node is reachable.");
 }
 
+fn monitoring(api: &mut Api) {
+    api.operation("get", ALERTS, "listAlerts", "List the active alerts")
+        .json::<Alerts>(200, "The alerts.");
+    api.operation("get", DISKS, "listDisks", "List the disks of nodes")
+        .json::<Vec<NodeDisks>>(200, "The nodes by name.");
+    api.operation("post", IMAGE_GC, "collectImages", "Remove unused images")
+        .body::<ImageGcRequest>()
+        .json::<Vec<CollectedImage>>(200, "The images by node, least recently used first.")
+        .error(404, "No such node.")
+        .error(409, "Disk checks are off.");
+}
+
 fn scheduling(api: &mut Api) {
     type Settings = BTreeMap<String, String>;
     let decisions = [
@@ -155,10 +168,7 @@ fn scheduling(api: &mut Api) {
         "The decision.",
         json_content(json!({"oneOf": decisions})),
     )
-    .error(
-        404,
-        "No decision is known. The latest 256 are kept, in memory.",
-    );
+    .error(404, "No decision is known. The latest 1,000 are kept.");
     api.operation(
         "post",
         PLAN,
@@ -501,6 +511,10 @@ fn managers(api: &mut Api) {
     .body::<JoinTokenRequest>()
     .json::<JoinToken>(200, "The credentials for `flotilla serve --join`.")
     .error(409, "The manager does not listen for peers.");
+    api.operation("post", ROTATE_KEYS, "rotateKeys", "Rotate the cluster's keys")
+        .body::<KeyRotationRequest>()
+        .json::<KeyRotation>(200, "The new keys are in use.")
+        .error(409, "A manager is unreachable or too old, or a client certificate must be used or revoked first.");
     api.operation(
         "post",
         &format!("{MANAGERS}/step-down"),

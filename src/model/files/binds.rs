@@ -43,7 +43,7 @@ impl Bind {
     }
 
     /// Reads an entry of `Binds` or `Mounts`.
-    pub(super) fn read(entry: View<'_>) -> Option<Self> {
+    pub fn read(entry: View<'_>) -> Option<Self> {
         let bind = match entry.str() {
             Some(text) => Self::of_text(&text)?,
             None => Self::of_mount(entry)?,

@@ -9,7 +9,9 @@ mod upload;
 
 pub use binds::{Bind, Project};
 pub use manifest::{Content, Delta, Entry, Hasher, InvalidManifest, Manifest, Totals};
-pub use mounts::{DATA_PREFIX, FileMount, Origin, Storage, with_node_paths, without_client_binds};
+pub use mounts::{
+    DATA_PREFIX, FileMount, Origin, Storage, edit_list, with_node_paths, without_client_binds,
+};
 pub use protocol::{
     Challenge, Check, Description, HEADER, Layout, Limits, LocalRead, MAX_ROUNDS, Need, Process,
     READER_COMMAND, Report, Source, SourceKind, Version, Wanted, concerns_files,

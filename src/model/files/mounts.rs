@@ -244,7 +244,13 @@ fn volume_mounts(files: &[FileMount], of_data: bool) -> Vec<Value> {
     files.map(mount).collect()
 }
 
-fn edit_list(body: &mut Body<'_>, name: &str, stays: impl Fn(&View<'_>) -> bool, added: &[Value]) {
+/// Filters and extends a list in `HostConfig`, such as `Binds`.
+pub fn edit_list(
+    body: &mut Body<'_>,
+    name: &str,
+    stays: impl Fn(&View<'_>) -> bool,
+    added: &[Value],
+) {
     let Some(host) = body.edit().root().get_folded("HostConfig") else {
         return;
     };

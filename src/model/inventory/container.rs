@@ -11,7 +11,7 @@ use api_compat::containers::compose;
 use api_compat::containers::dns::ContainerDns;
 use api_compat::containers::list_item::{ItemFields, RenderOptions, Template};
 use api_compat::containers::status::{ContainerStatus, Since as Age};
-use api_compat::extensions::internal_objects::{is_helper, is_switch_item};
+use api_compat::extensions::internal_objects::{is_disk_check, is_helper, is_switch_item};
 use api_compat::extensions::labels;
 use api_compat::json::view::{Malformed, View};
 use api_compat::protocol::version::ApiVersion;
@@ -275,8 +275,8 @@ impl Container {
                 .then(|| AgentId::of(&head))
                 .flatten(),
             volumes: volumes(&head),
-            is_helper: head.label(labels::HELPER).is_some()
-                && View::parse(raw).is_ok_and(is_helper),
+            is_helper: is_disk_check(&head)
+                || head.label(labels::HELPER).is_some() && View::parse(raw).is_ok_and(is_helper),
             mounts_images: head.mounts.iter().any(is_image),
             is_of_another_cluster: cluster.is_some() && !is_managed,
             labels: label_hashes(&head, host.name.as_str()),

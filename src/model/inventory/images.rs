@@ -28,6 +28,12 @@ pub struct Image {
 }
 
 impl Image {
+    /// Returns its size in bytes, including the layers that it shares with other images.
+    pub fn size(&self) -> u64 {
+        let item = View::parse(self.raw.get().as_bytes());
+        item.map_or(0, |item| item.int_of("Size").try_into().unwrap_or(0))
+    }
+
     /// Returns the list item if it may contain cluster labels. Few images do, so most creates skip parsing it.
     pub fn with_cluster_labels(&self) -> Option<&[u8]> {
         let item = self.raw.get();

@@ -5,7 +5,7 @@ use api_compat::protocol::error::ApiError;
 use flotilla_model::files::{Bind, FileMount, paths};
 use flotilla_model::{Grant, Team};
 
-use super::{admin_only, needs_grant, refusal};
+use super::{needs_grant, refusal};
 use crate::scheduler::is_engine_socket;
 
 /// Files that many Compose files mount read-only, and that reveal nothing.
@@ -34,9 +34,12 @@ pub fn check(team: &Team, body: &[u8]) -> Result<(), ApiError> {
     check_all(team, Bind::all(body).into_iter())
 }
 
-/// Fails if the team was not granted one of these paths of a host.
+/// Fails if the team was not granted one of these paths of a host. The Docker socket needs no grant, because the
+/// team gets a [scoped one](crate::sockets).
 pub fn check_all(team: &Team, mut binds: impl Iterator<Item = Bind>) -> Result<(), ApiError> {
-    let Some(bind) = binds.find(|it| !is_granted(team, &it.source, it.is_read_only)) else {
+    let is_allowed =
+        |it: &Bind| is_engine_socket(&it.source) || is_granted(team, &it.source, it.is_read_only);
+    let Some(bind) = binds.find(|it| !is_allowed(it)) else {
         return Ok(());
     };
     let what = format!(
@@ -44,7 +47,6 @@ pub fn check_all(team: &Team, mut binds: impl Iterator<Item = Bind>) -> Result<(
         bind.source
     );
     Err(match bind.is_read_only {
-        _ if is_engine_socket(&bind.source) => admin_only(team, what),
         true => needs_grant(team, what, &Grant::BindReadOnly(bind.source)),
         false => needs_grant(team, what, &Grant::Bind(bind.source)),
     })

@@ -20,6 +20,7 @@ pub(super) const CONTAINER_LABELS: &[&str] = &[
     labels::MIN_AVAILABLE,
     labels::NODE,
     labels::ON_NODE_LOSS,
+    labels::SOCKET,
     labels::STRATEGY,
 ];
 

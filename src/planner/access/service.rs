@@ -22,7 +22,7 @@ use crate::view::View;
 /// Tasks beyond the quota stay pending, and cost the managers memory.
 const MAX_TASKS: u64 = 1000;
 /// Flotilla's labels that a team may put on services, besides those for autoscaling.
-const LABELS: [&str; 11] = [
+const LABELS: [&str; 12] = [
     labels::BACKEND_PROTOCOL,
     labels::DEPENDS_ON,
     labels::DRAIN,
@@ -32,6 +32,7 @@ const LABELS: [&str; 11] = [
     labels::PROXY_PROTOCOL,
     labels::ROUTE,
     labels::SCHEDULE,
+    labels::SOCKET,
     labels::TLS,
     labels::TRUSTED_PROXIES,
 ];

@@ -6,8 +6,11 @@ use api_compat::extensions::internal_objects::SWITCH_NAME_PREFIX;
 use api_compat::extensions::labels;
 use flotilla_model::inventory::AgentId;
 use flotilla_switch_protocol::agent::Kind;
-use flotilla_switch_protocol::{keeper, tunnel};
+use flotilla_switch_protocol::{keeper, sockets, tunnel};
 use serde_json::{Value, json};
+
+use crate::overlay::ENTRYPOINT;
+use crate::sockets::host_directory;
 
 /// What a keeper needs to read and write files of any owner, with their attributes.
 const KEEPER_CAPABILITIES: &[&str] = &[
@@ -30,12 +33,26 @@ pub fn tunnel_bind(cluster: &str) -> String {
     format!("/run/flotilla-tunnel-{cluster:.8}:{}", tunnel::DIRECTORY)
 }
 
+/// Returns the command that opens a link to the socket agent in whose container it runs.
+pub fn link_command() -> [&'static str; 2] {
+    [ENTRYPOINT, sockets::LINK_COMMAND]
+}
+
 /// Returns the body for `POST /containers/create`.
 pub fn create_body(cluster: &str, image: &str, AgentId { kind, generation }: AgentId) -> Value {
     let (capabilities, binds) = match kind {
         // With user namespaces, another user owns the root file system.
         Kind::Ingress => (&["NET_BIND_SERVICE", "DAC_OVERRIDE"][..], Vec::new()),
         Kind::Tunnel => (tunnel::CAPABILITIES, vec![tunnel_bind(cluster)]),
+        // With user namespaces, another user owns the directories that the engine has created.
+        Kind::Sockets => (
+            &["DAC_OVERRIDE", "FOWNER"][..],
+            vec![format!(
+                "{}:{}",
+                host_directory(cluster),
+                sockets::DIRECTORY
+            )],
+        ),
         Kind::Keeper => (
             KEEPER_CAPABILITIES,
             vec![

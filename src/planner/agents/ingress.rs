@@ -22,6 +22,17 @@ use crate::overlay::Program;
 use crate::view::{View, overlay};
 use crate::{acme, routing, scheduler};
 
+/// How long relays still accept the managers' key from before a rotation. The managers switch within seconds, and the
+/// rest allows for the clock of a new leader.
+const KEY_OVERLAP: jiff::SignedDuration = jiff::SignedDuration::from_mins(2);
+
+/// Returns the earlier generations whose keys relays must still accept.
+pub fn former_generations(view: &View<'_>) -> Vec<usize> {
+    let all = view.cluster.key_rotations().iter().enumerate();
+    let recent = all.filter(|(_, next)| view.now.duration_since(next.at) < KEY_OVERLAP);
+    recent.map(|(generation, _)| generation).collect()
+}
+
 /// A plan that still lacks the secrets.
 #[derive(Debug, Default)]
 pub struct Draft {
@@ -128,7 +139,15 @@ impl Draft {
     }
 
     /// Completes the plan.
-    pub fn finish(mut self, certificates: Vec<Certificate>, manager_key: PublicKey) -> Plan {
+    pub fn finish(
+        mut self,
+        certificates: Vec<Certificate>,
+        manager_key: PublicKey,
+        former_keys: Vec<PublicKey>,
+    ) -> Plan {
+        if self.needs_relay {
+            self.shared.former_manager_keys = former_keys;
+        }
         self.shared.certificates = certificates;
         self.shared.manager_key = self.needs_relay.then_some(manager_key);
         let shared = Shared::new(self.shared);

@@ -1,5 +1,5 @@
-//! Node agents: which nodes need an ingress, a tunnel or a keeper, their configurations, and the steps that get them there. See
-//! `docs/architecture/agents.md`.
+//! Node agents: which nodes need an ingress, a tunnel, a keeper or a socket agent, their configurations, and the steps
+//! that get them there. See `docs/architecture/agents.md`.
 //!
 //! **Invariant**: containers that the leader has not observed yet keep their traffic, and delay no other change.
 
@@ -9,6 +9,7 @@ pub mod keeper;
 pub mod lifecycle;
 pub mod problems;
 mod report;
+pub mod sockets;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -23,7 +24,7 @@ use flotilla_switch_protocol as protocol;
 use flotilla_switch_protocol::agent::{Desired, Keys, Kind, Partial as _, Request, Secret};
 use serde::Serialize;
 
-pub use self::container::{create_body, name, tunnel_bind};
+pub use self::container::{create_body, link_command, name, tunnel_bind};
 pub use self::report::{REPORT_REQUEST, Report, Status, reports};
 pub use self::traffic::NodeTraffic;
 
@@ -39,6 +40,8 @@ pub enum Configuration {
     Tunnel(protocol::tunnel::Configuration),
     /// That of a keeper.
     Keeper(protocol::keeper::Configuration),
+    /// That of a socket agent.
+    Sockets(protocol::sockets::Configuration),
 }
 
 impl Configuration {
@@ -48,6 +51,7 @@ impl Configuration {
             Self::Ingress(ingress) => ingress.hash(),
             Self::Tunnel(tunnel) => hash(tunnel),
             Self::Keeper(keeper) => hash(keeper),
+            Self::Sockets(sockets) => hash(sockets),
         }
     }
 
@@ -60,6 +64,11 @@ impl Configuration {
                 configuration: ingress.expand(),
             })),
             Self::Keeper(configuration) => json(&Request::Configure(Desired {
+                revision,
+                token,
+                configuration,
+            })),
+            Self::Sockets(configuration) => json(&Request::Configure(Desired {
                 revision,
                 token,
                 configuration,
@@ -79,6 +88,7 @@ impl Configuration {
             Self::Ingress(ingress) => ingress.is_complete(),
             Self::Tunnel(tunnel) => tunnel.is_complete(),
             Self::Keeper(keeper) => keeper.is_complete(),
+            Self::Sockets(sockets) => sockets.is_complete(),
         }
     }
 
@@ -87,6 +97,7 @@ impl Configuration {
         match self {
             Self::Ingress(ingress) => ingress.has_relay(),
             Self::Tunnel(_) | Self::Keeper(_) => true,
+            Self::Sockets(_) => false,
         }
     }
 }

@@ -166,7 +166,7 @@ pub fn diagnose_tunnels(check: &mut NetworkCheck, reports: &BTreeMap<String, Rep
     for (node, report) in reports {
         let status = match &report.status {
             Some(Status::Tunnel(status)) => Some(status),
-            Some(Status::Ingress(_) | Status::Keeper(_)) | None => None,
+            Some(Status::Ingress(_) | Status::Keeper(_) | Status::Sockets(_)) | None => None,
         };
         if let Some(why) = status
             .and_then(|it| it.problem.as_ref())

@@ -2,7 +2,7 @@
 
 use api_compat::protocol::stream::Decoder;
 use flotilla_switch_protocol::agent::{self, Keys};
-use flotilla_switch_protocol::{ingress, keeper, tunnel};
+use flotilla_switch_protocol::{ingress, keeper, sockets, tunnel};
 use serde::Deserialize;
 
 /// The line that requests a report, after one that ends any partial line.
@@ -21,18 +21,21 @@ pub enum Status {
     Tunnel(tunnel::Status),
     /// That of a keeper.
     Keeper(keeper::Status),
+    /// That of a socket agent.
+    Sockets(sockets::Status),
 }
 
 impl Status {
-    /// Returns the agent's public keys.
-    pub fn keys(&self) -> Keys {
+    /// Returns the agent's public keys, if it has any.
+    pub fn keys(&self) -> Option<Keys> {
         match self {
             Self::Ingress(ingress::Status { key, .. })
-            | Self::Keeper(keeper::Status { key, .. }) => Keys {
+            | Self::Keeper(keeper::Status { key, .. }) => Some(Keys {
                 current: *key,
                 next: None,
-            },
-            Self::Tunnel(status) => status.keys,
+            }),
+            Self::Tunnel(status) => Some(status.keys),
+            Self::Sockets(_) => None,
         }
     }
 
@@ -40,7 +43,7 @@ impl Status {
     pub fn of_ingress(report: &Report) -> Option<&ingress::Status> {
         match report.status.as_ref()? {
             Self::Ingress(status) => Some(status),
-            Self::Tunnel(_) | Self::Keeper(_) => None,
+            Self::Tunnel(_) | Self::Keeper(_) | Self::Sockets(_) => None,
         }
     }
 
@@ -48,7 +51,15 @@ impl Status {
     pub fn of_keeper(report: &Report) -> Option<&keeper::Status> {
         match report.status.as_ref()? {
             Self::Keeper(status) => Some(status),
-            Self::Ingress(_) | Self::Tunnel(_) => None,
+            Self::Ingress(_) | Self::Tunnel(_) | Self::Sockets(_) => None,
+        }
+    }
+
+    /// Returns the status in the report of a socket agent.
+    pub fn of_sockets(report: &Report) -> Option<&sockets::Status> {
+        match report.status.as_ref()? {
+            Self::Sockets(status) => Some(status),
+            Self::Ingress(_) | Self::Tunnel(_) | Self::Keeper(_) => None,
         }
     }
 }

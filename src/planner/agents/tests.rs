@@ -38,10 +38,12 @@ fn configurations(world: &World) -> Vec<wire::Configuration> {
         pem: Secret::default(),
     };
     let draft = world.view(ingress::Draft::of).unwrap();
-    let plan = draft.finish(vec![certificate], PublicKey([0; 32]));
+    let plan = draft.finish(vec![certificate], PublicKey([0; 32]), Vec::new());
     let complete = |configuration| match configuration {
         Configuration::Ingress(ingress) => ingress.expand(),
-        Configuration::Tunnel(_) | Configuration::Keeper(_) => panic!("not an ingress"),
+        Configuration::Tunnel(_) | Configuration::Keeper(_) | Configuration::Sockets(_) => {
+            panic!("not an ingress")
+        }
     };
     plan.into_values().map(complete).collect()
 }
@@ -124,4 +126,29 @@ fn a_node_cannot_claim_the_key_of_another() {
     assert_eq!(change(&world, 2, keys(2, None)), None);
     assert_eq!(change(&world, 2, keys(3, Some(1))), None);
     assert!(change(&world, 2, keys(3, None)).is_some());
+}
+
+#[test]
+fn relays_accept_the_managers_former_key_for_two_minutes() {
+    let mut world = World::new(1);
+    assert_eq!(world.view(ingress::former_generations), [0; 0]);
+    world.apply(Command::RaiseFeatureLevel {
+        level: flotilla_state::KEY_ROTATION,
+    });
+    world.apply(Command::RotateKeys(flotilla_state::NewKeys {
+        generation: 1,
+        key: flotilla_model::Digest::from_bytes([1; 32]),
+        authority: flotilla_state::Authority {
+            certificate: String::new(),
+            sealed_key: Vec::new(),
+        },
+        revoke_certificates: false,
+    }));
+    for (seconds, expected) in [(119, vec![0]), (120, vec![])] {
+        let former = world.view(|view| {
+            let now = view.cluster.now() + jiff::SignedDuration::from_secs(seconds);
+            ingress::former_generations(&crate::view::View { now, ..*view })
+        });
+        assert_eq!(former, expected);
+    }
 }

@@ -12,7 +12,7 @@ use flotilla_switch_protocol::ingress;
 #[derive(Debug, Default)]
 pub struct NodeTraffic {
     latest: BTreeMap<ContainerId, BTreeMap<ServiceId, ingress::Traffic>>,
-    requests: BTreeMap<ServiceId, u64>,
+    totals: BTreeMap<ServiceId, Traffic>,
 }
 
 impl NodeTraffic {
@@ -24,11 +24,12 @@ impl NodeTraffic {
         let counters: BTreeMap<ServiceId, _> = counters.collect();
         if let Some(before) = self.latest.get(&agent) {
             for (service, now) in &counters {
-                let before = before.get(service).map_or(0, |it| it.requests);
+                let before = before.get(service).copied().unwrap_or_default();
                 // An agent that has restarted counts from 0.
-                let new = now.requests.checked_sub(before).unwrap_or(now.requests);
-                let total = self.requests.entry(*service).or_default();
-                *total = total.saturating_add(new);
+                let new = now.requests.checked_sub(before.requests);
+                let total = self.totals.entry(*service).or_default();
+                total.requests = total.requests.saturating_add(new.unwrap_or(now.requests));
+                total.responses.add(now.responses.since(before.responses));
             }
         }
         self.latest.insert(agent, counters);
@@ -41,14 +42,15 @@ impl NodeTraffic {
         has_service: impl Fn(ServiceId) -> bool,
     ) {
         self.latest.retain(|agent, _| has_agent(agent));
-        self.requests.retain(|service, _| has_service(*service));
+        self.totals.retain(|service, _| has_service(*service));
     }
 
     /// Adds this traffic to a manager's own.
     pub fn add_to(&self, all: &mut BTreeMap<ServiceId, Traffic>) {
-        for (service, requests) in &self.requests {
+        for (service, total) in &self.totals {
             let sum = all.entry(*service).or_default();
-            sum.requests = sum.requests.saturating_add(*requests);
+            sum.requests = sum.requests.saturating_add(total.requests);
+            sum.responses.add(total.responses);
         }
         for (service, traffic) in self.latest.values().flatten() {
             let sum = all.entry(*service).or_default();
@@ -70,7 +72,14 @@ mod tests {
             (2, 0, (5, 2)),
             (1, 3, (8, 2)),
         ] {
-            let counters = [(service.to_string(), ingress::Traffic { requests, open: 1 })];
+            let counters = [(
+                service.to_string(),
+                ingress::Traffic {
+                    requests,
+                    open: 1,
+                    ..Default::default()
+                },
+            )];
             traffic.record(ContainerId::from_bytes([agent; 32]), &counters.into());
             let mut all = BTreeMap::new();
             traffic.add_to(&mut all);

@@ -23,18 +23,21 @@ impl StateDiff<'_> {
     }
 
     fn service(&self, id: ServiceId) -> Vec<Entry> {
-        let plain = |what: &str| [Some((what.to_owned(), String::new())), None];
+        let plain = |what: &str| [None, Some((what.to_owned(), String::new()))];
         let (name, events) = match (self.before.service(id), self.now.service(id)) {
             (Some(old), Some(new)) => (&new.name, [scaled(old, new), updated(old, new)]),
             (None, Some(new)) => (&new.name, plain("was created")),
             (Some(old), None) => (&old.name, plain("was removed")),
             (None, None) => return Vec::new(),
         };
-        let entry = |(what, why): Event| {
-            let entry = self.entry(Kind::Service, &format!("service {name} {what}"));
+        let entry = |kind, (what, why): Event| {
+            let entry = self.entry(kind, &format!("service {name} {what}"));
             entry.because(&why).about([Subject::Service(name.clone())])
         };
-        events.into_iter().flatten().map(entry).collect()
+        let events = [Kind::Scaling, Kind::Service].into_iter().zip(events);
+        events
+            .filter_map(|(kind, event)| Some(entry(kind, event?)))
+            .collect()
     }
 
     /// Returns the entry for a task that failed or was evicted from its node.

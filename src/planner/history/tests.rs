@@ -162,19 +162,3 @@ fn service_changes_are_recorded() {
         );
     }
 }
-
-#[test]
-fn entries_are_evicted_per_kind() {
-    let (mut history, at) = (History::default(), Timestamp::UNIX_EPOCH);
-    history.add(Entry::new(at, Kind::Node, "lost"));
-    for number in 0..3000 {
-        history
-            .add(Entry::new(at, Kind::Container, &number.to_string()).because(&"a€".repeat(999)));
-    }
-    let all = history.newest(|_| true);
-    assert_eq!(
-        (all.len(), &*all[0].what, &*all[MAX_ENTRIES].what),
-        (MAX_ENTRIES + 1, "2999", "lost")
-    );
-    assert!(all[0].why.len() <= TEXT_BYTES + "…".len());
-}

@@ -15,6 +15,8 @@ use ring::digest::{SHA256, digest};
 
 const REPOSITORY: &str = "flotilla-switch";
 const FILE: &str = "flotilla-switch";
+/// The path of the executable in every such image.
+pub(crate) const ENTRYPOINT: &str = "/flotilla-switch";
 /// Number of bytes of the hash in the tag.
 const HASH_BYTES: usize = 8;
 
@@ -23,7 +25,7 @@ const HASH_BYTES: usize = 8;
 pub enum Program {
     /// The switch.
     Switch,
-    /// The ingress and the tunnel.
+    /// The ingress, the tunnel and the socket agent.
     Agents,
     /// The keeper.
     Keeper,
@@ -33,7 +35,7 @@ impl Program {
     /// Returns the program of an agent.
     pub const fn of(kind: Kind) -> Self {
         match kind {
-            Kind::Ingress | Kind::Tunnel => Self::Agents,
+            Kind::Ingress | Kind::Tunnel | Kind::Sockets => Self::Agents,
             Kind::Keeper => Self::Keeper,
         }
     }
@@ -155,7 +157,7 @@ impl SwitchImage {
         query.set("repo", REPOSITORY);
         query.set("tag", self.tag());
         let changes = format!(
-            "ENTRYPOINT [\"/{FILE}\"]\nLABEL {}={}",
+            "ENTRYPOINT [\"{ENTRYPOINT}\"]\nLABEL {}={}",
             labels::SWITCH,
             self.tag()
         );

@@ -16,6 +16,7 @@ mod switch;
 
 pub use bridge::bridge;
 pub use flotilla_switch_protocol as protocol;
+pub(crate) use image::ENTRYPOINT;
 pub use image::{InvalidExecutable, Program, SwitchImage};
 pub(crate) use problems::problem;
 pub use problems::{problems, warnings};

@@ -25,7 +25,8 @@ pub(super) fn orphans(view: &View<'_>, node: NodeId) -> Vec<Action> {
     jobs.map(|job| Action::Run(node, job)).collect()
 }
 
-/// Returns true if the node has the switch image but no overlay bridge or switch, not even another cluster's.
+/// Returns true if the node has the switch image but no overlay bridge or switch, not even another cluster's, and
+/// no disk checks.
 pub fn is_switch_image_unused(view: &View<'_>, node: NodeId) -> bool {
     let is_bridge = |network: &RawValue| {
         let network = json_view::View::parse(network.get().as_bytes());
@@ -33,6 +34,7 @@ pub fn is_switch_image_unused(view: &View<'_>, node: NodeId) -> bool {
     };
     view.inventory.node(node).is_some_and(|seen| {
         seen.images.has_switch_image()
+            && view.cluster.image_records(node).is_none()
             && !seen.networks.items.iter().any(|it| is_bridge(it))
             && view.inventory.switches.on(node).next().is_none()
             && !crate::agents::ingress::wanted_nodes(view).contains_key(&node)

@@ -30,6 +30,8 @@ pub struct CreateInput<'a> {
     pub body: &'a [u8],
     /// The bind-mounted paths must already exist on the node.
     pub paths_must_exist: bool,
+    /// A node with a full disk may be chosen.
+    pub tolerates_full_disk: bool,
     /// The query parameters except the name.
     pub query: Query,
     /// The client's API version.
@@ -60,6 +62,7 @@ impl<'a> CreateInput<'a> {
             preferred: None,
             body: &[],
             paths_must_exist: false,
+            tolerates_full_disk: false,
             query: Query::default(),
             version: ApiVersion::MAX,
             caller,

@@ -120,7 +120,7 @@ pub fn place(request: &Request, candidates: &[Candidate]) -> Result<Chosen, Refu
     }
 }
 
-/// The sort key of fitting nodes; the greatest wins. Nodes that are neither suspect nor flapping come first, then those
+/// The sort key of fitting nodes; the greatest wins. Nodes that are not suspect, flapping or full come first, then those
 /// that meet more preferences. The strategy breaks ties.
 type Score = (Reverse<bool>, Reverse<usize>, strategies::Rank);
 
@@ -134,7 +134,9 @@ fn ranking_score(request: &Request, candidate: &Candidate) -> Score {
 
 /// Returns the number of preferences that a node does not meet.
 fn broken(request: &Request, candidate: &Candidate) -> usize {
-    filters::constraints::broken(request, candidate) + filters::affinity::broken(request, candidate)
+    filters::constraints::broken(request, candidate)
+        + filters::affinity::broken(request, candidate)
+        + filters::disk::broken(request, candidate)
 }
 
 /// Returns true if a node passes all filters. Agrees with [`reason`], but builds no text.
@@ -149,6 +151,7 @@ fn passes(request: &Request, candidate: &Candidate, sources: &Sources<'_>) -> bo
         && filters::affinity::passes(request, candidate)
         && filters::ports::passes(request, candidate)
         && filters::constraints::passes(request, candidate)
+        && filters::disk::passes(request, candidate)
         && filters::image::passes(request, candidate, sources)
 }
 
@@ -165,6 +168,7 @@ fn reason(request: &Request, candidate: &Candidate, sources: &Sources<'_>) -> Op
         .or_else(|| filters::slots::reason(candidate))
         .or_else(|| filters::generic::reason(request, candidate))
         .or_else(|| filters::resources::reason(request, candidate))
+        .or_else(|| filters::disk::reason(request, candidate))
         .or_else(|| filters::image::reason(request, candidate, sources))
 }
 

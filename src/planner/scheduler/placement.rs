@@ -95,14 +95,17 @@ impl Choice {
 
 /// Returns the order's rescheduling policy, as far as the oldest manager supports it.
 fn if_lost(view: &View<'_>, input: &CreateInput<'_>) -> RescheduleInfo {
-    match view.cluster.feature_level() < MOVES {
+    let policy = match view.cluster.feature_level() < MOVES {
         // Exclusivity must not be ignored, so keep it and let the commit fail.
         true => RescheduleInfo {
             exclusive: input.wanted.exclusive,
             ..RescheduleInfo::default()
         },
         false => reschedule_info_of(input.wanted, input.policies),
-    }
+    };
+    // The same goes for the socket.
+    let socket = crate::sockets::role_of(input.wanted, input.caller.team.is_some());
+    RescheduleInfo { socket, ..policy }
 }
 
 /// Returns the rescheduling policy of a create request.
@@ -176,7 +179,7 @@ impl Scheduler {
         let ports = port_claims(input.wanted);
         let joins = view.joins(input.wanted);
         let replaced = view.replaced(input);
-        let request = self.request(view, input, &joins, random)?;
+        let request = self.request(view, input, image, &joins, random)?;
         let colocation = self.colocation_hint(view, input.wanted, &joins);
         let nodes = self
             .nodes
@@ -258,13 +261,19 @@ impl Scheduler {
         &self,
         view: &View<'_>,
         input: &CreateInput<'_>,
+        image: Option<&Image>,
         joins: &Joins,
         random: &Random<'_>,
     ) -> Result<Request, Unplaceable> {
         let strategy = input.strategy.unwrap_or(view.policy().strategy);
         let replaced = view.replaced(input);
         let affinities = &input.policies.affinities;
+        let dependencies = pins::pins(view, input.wanted, joins)?;
         Ok(Request {
+            image_bytes: image.map_or(0, |image| image.size),
+            tolerates_full_disk: input.tolerates_full_disk
+                || replaced.is_some()
+                || dependencies.iter().any(|pin| pin.nodes.len() == 1),
             claim: view.claim(input.wanted),
             generic: view.cluster.tracked_resources(input.wanted.generic.clone()),
             ports: port_claims(input.wanted)
@@ -275,7 +284,7 @@ impl Scheduler {
             can_transfer_image: true,
             platform: Platform::parse_requested(input.query.text("platform")),
             constraints: input.policies.constraints.clone(),
-            pins: [pins::pins(view, input.wanted, joins)?, input.pins.clone()].concat(),
+            pins: [dependencies, input.pins.clone()].concat(),
             affinities: affinities::near(view, affinities, &self.pending, replaced.as_deref()),
             features: input.features.clone(),
             strategy,

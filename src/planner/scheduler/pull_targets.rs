@@ -31,12 +31,14 @@ pub struct Receiver {
     pub node: NodeId,
     /// The availability that an operator has set.
     pub availability: Availability,
+    /// True if one of its disks is nearly full.
+    pub is_full: bool,
     /// The node's platform, if known.
     pub platform: Option<Platform>,
 }
 
 /// Returns the nodes that receive the image `name`, in the order of `all`. `platforms` lists the image's platforms, if
-/// known. Inactive nodes and nodes of other platforms are used only if there are no others; the engine then reports a
+/// known. Inactive nodes, full nodes and nodes of other platforms are used only if there are no others; the engine then reports a
 /// platform mismatch.
 pub fn receivers(
     pull_to: PullTo,
@@ -49,8 +51,13 @@ pub fn receivers(
         platforms.is_empty() || receiver.platform.as_ref().is_none_or(runs)
     };
     let is_active = |receiver: &&Receiver| receiver.availability == Availability::Active;
+    let has_space = |receiver: &&Receiver| !receiver.is_full;
     let mut fit: Vec<&Receiver> = all.iter().collect();
-    for preference in [&runs_it as &dyn Fn(&&Receiver) -> bool, &is_active] {
+    for preference in [
+        &runs_it as &dyn Fn(&&Receiver) -> bool,
+        &is_active,
+        &has_space,
+    ] {
         if fit.iter().any(preference) {
             fit.retain(preference);
         }
@@ -79,6 +86,7 @@ mod tests {
     fn nodes(marks: &str) -> Vec<Receiver> {
         let read = |(number, marks): (usize, &str)| Receiver {
             node: NodeId::from_bytes([u8::try_from(number).expect("a small number"); 16]),
+            is_full: marks.contains('f'),
             availability: if marks.contains('p') {
                 Availability::Pause
             } else {

@@ -18,6 +18,11 @@ pub struct Request {
     pub ports: Vec<PublishedPort>,
     /// The image, as the user wrote it.
     pub image: String,
+    /// The image's size in bytes, or 0 if it is unknown.
+    pub image_bytes: u64,
+    /// A node with a full disk is the last resort, instead of being excluded. This is for work that already exists, or
+    /// that can run nowhere else.
+    pub tolerates_full_disk: bool,
     /// A node without the image is allowed if another node has the image.
     pub can_transfer_image: bool,
     /// The platform that the user requested.

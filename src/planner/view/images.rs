@@ -28,6 +28,8 @@ pub struct Image {
     pub holders: Vec<NodeId>,
     /// The build time, in Unix seconds.
     pub created: i64,
+    /// The size in bytes.
+    pub size: u64,
 }
 
 impl Image {
@@ -145,7 +147,11 @@ impl View<'_> {
                 holders.push(*node);
             }
         }
+        let first = holders
+            .first()
+            .and_then(|node| ids.iter().find_map(|id| node.images.with_id(id)));
         let image = Image {
+            size: first.map_or(0, |image| image.size()),
             id,
             ids,
             tag,
@@ -220,6 +226,7 @@ pub fn image_of_node(view: &View<'_>, reference: &str) -> Option<Image> {
         ids: vec![there.id.clone()],
         tag: None,
         created: there.created,
+        size: there.size(),
         holders: vec![node.info.id],
     })
 }

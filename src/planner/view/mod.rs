@@ -10,6 +10,7 @@
 mod container_names;
 mod containers;
 mod exit_causes;
+mod failing;
 mod host_checks;
 pub mod images;
 mod isolation;

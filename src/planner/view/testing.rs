@@ -91,6 +91,7 @@ pub fn image_of_tasks() -> super::Image {
         tag: None,
         holders: vec![node(1)],
         created: 0,
+        size: 0,
     }
 }
 

@@ -56,7 +56,7 @@ const OWN: [(&str, &str); 7] = [
     (
         "operator viewer",
         "GET /flotilla/dashboard/, GET nodes, GET nodes/x, GET decisions/x, GET rebalance, GET settings, GET volumes, \
-         GET volumes/x/move, GET volumes/x/snapshots, GET volume-jobs/x, POST dashboard-links",
+         GET volumes/x/move, GET volumes/x/snapshots, GET volume-jobs/x, GET alerts, GET disks, POST dashboard-links",
     ),
     (
         "operator",
@@ -73,7 +73,7 @@ const OWN: [(&str, &str); 7] = [
          DELETE nodes/x, POST nodes/x/endpoint, POST nodes/x/confirm-lost, POST rebalance, POST settings, \
          POST volumes/x/move, DELETE volumes/x/move, POST volumes/x/protect, POST volumes/x/backup, \
          POST volumes/x/restore, POST volumes/x/promote, GET repository, POST repository, DELETE repository, \
-         POST managers/token, POST managers/step-down, DELETE managers/x, POST teams, POST teams/x/update, DELETE teams/x",
+         POST image-gc, POST keys/rotate, POST managers/token, POST managers/step-down, DELETE managers/x, POST teams, POST teams/x/update, DELETE teams/x",
     ),
 ];
 const EVERYBODY: &str = "operator operator+ viewer viewer+ discovery discovery+ deployer deployer+";

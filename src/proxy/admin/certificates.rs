@@ -30,13 +30,11 @@ pub(super) async fn sign(
         .core
         .sign_client(&request.request, name, expires, access, caller);
     let certificate = signed.await.map_err(from_manager)?;
-    let authority = manager
-        .cluster()
-        .authority()
-        .map(|it| it.certificate.clone());
+    let cluster = manager.cluster();
+    let authorities = cluster.authorities_in_use(clock::now());
     reply::ok_json(&SignedCertificate {
         certificate,
-        authority: authority.unwrap_or_default(),
+        authority: authorities.map(|it| it.certificate.as_str()).collect(),
         expires,
         address: proxy.settings.tls_address.clone(),
         cluster: proxy.settings.cluster_name.clone(),
@@ -68,6 +66,7 @@ fn access_of(
         role: request.role,
         team: team.map(|team| team.name),
         issuer: caller.certificate.filter(|_| records_issuers),
+        ..ClientAccess::default()
     })
 }
 

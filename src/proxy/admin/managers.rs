@@ -2,8 +2,8 @@
 
 use api_compat::protocol::error::ApiError;
 use flotilla_model::Caller;
-use flotilla_model::admin_api::{JoinToken, JoinTokenRequest, Manager, ManagerRole};
-use flotilla_peers::{Known, Managers, MemberError, Role};
+use flotilla_model::admin_api::{JoinToken, JoinTokenRequest, Manager};
+use flotilla_peers::{Managers, MemberError};
 use http::StatusCode;
 
 use crate::Proxy;
@@ -13,7 +13,7 @@ use crate::forward::reply::{self, Outcome, from_manager};
 pub(super) fn list(proxy: &Proxy) -> Outcome {
     let mut all = managers(proxy)?.list();
     all.sort_by(|a, b| (&a.address, a.id).cmp(&(&b.address, b.id)));
-    reply::ok_json(&all.into_iter().map(render).collect::<Vec<_>>())
+    reply::ok_json(&all.into_iter().map(Manager::from).collect::<Vec<_>>())
 }
 
 /// Responds with the join token for managers.
@@ -53,34 +53,21 @@ pub(super) fn managers(proxy: &Proxy) -> Result<&Managers, ApiError> {
     managers.ok_or_else(|| ApiError::unavailable("this manager has no peers"))
 }
 
-fn member_error(error: MemberError) -> ApiError {
+pub(super) fn member_error(error: MemberError) -> ApiError {
     let text = error.to_string();
     match error {
         MemberError::Unknown(_) => ApiError::not_found(text),
         MemberError::Ambiguous(_) => ApiError::bad_parameter(text),
-        MemberError::IsLeader(_) | MemberError::StillReachable(_) | MemberError::NoSuccessor => {
-            ApiError::conflict(text)
-        }
+        MemberError::IsLeader(_)
+        | MemberError::StillReachable(_)
+        | MemberError::NoSuccessor
+        | MemberError::TooOld
+        | MemberError::KeyNotStored(_) => ApiError::conflict(text),
         // This status makes the forwarding manager retry on the new leader.
         MemberError::NotLeader(_) => ApiError {
             status: StatusCode::MISDIRECTED_REQUEST,
             message: text,
         },
-        MemberError::Change(_) => ApiError::unavailable(text),
-    }
-}
-
-fn render(known: Known) -> Manager {
-    Manager {
-        id: known.id.to_string(),
-        address: known.address,
-        role: match known.role {
-            Role::Leader => ManagerRole::Leader,
-            Role::Voter => ManagerRole::Voter,
-            Role::Learner => ManagerRole::Learner,
-        },
-        reachable: known.reachable,
-        behind: known.behind,
-        older: known.is_older,
+        MemberError::Change(_) | MemberError::Behind(_) => ApiError::unavailable(text),
     }
 }

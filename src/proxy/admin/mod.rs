@@ -9,8 +9,10 @@ mod actions;
 mod backup;
 mod certificates;
 mod endpoint_errors;
+mod keys;
 mod managers;
 pub(crate) mod metrics;
+mod monitoring;
 mod move_status;
 mod networks;
 mod protection;
@@ -167,7 +169,12 @@ async fn perform(
             let begun = proxy.manager.rescheduler.rebalance(request.max_moves).await;
             reply::ok_json(&begun.map_err(from_manager)?)
         }
-        Operation::Settings => reply::ok_json(&format_policy(proxy.manager.cluster().policy())),
+        Operation::Settings => monitoring::settings(proxy, &caller),
+        Operation::Alerts => monitoring::alerts(proxy),
+        Operation::Disks => monitoring::disks(proxy),
+        Operation::CollectImages => {
+            monitoring::collect_images(proxy, requests::read_json(body)?).await
+        }
         Operation::ChangeSettings => {
             let before = proxy.manager.cluster().policy().clone();
             let policy = crate::admin::requests::policy(body, before.clone())?;
@@ -223,6 +230,9 @@ async fn perform(
         Operation::Managers => managers::list(proxy),
         Operation::JoinToken => {
             managers::token(proxy, crate::admin::requests::read_json(body)?, caller).await
+        }
+        Operation::RotateKeys => {
+            Box::pin(keys::rotate(proxy, requests::read_json(body)?, caller)).await
         }
         Operation::StepDown => managers::step_down(proxy).await,
         Operation::RemoveManager(manager) => {

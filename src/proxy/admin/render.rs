@@ -208,7 +208,7 @@ pub(super) fn no_decision(
     found: Option<&Container>,
     wait_reason: Option<String>,
 ) -> ApiError {
-    let retention = "only the last 256 since the manager started are kept";
+    let retention = "only the last 1,000 are kept";
     let Some(found) = found else {
         return ApiError::not_found(format!(
             "no decision about {container} is remembered: {retention}"

@@ -39,6 +39,7 @@ pub(super) enum Operation {
     Backup,
     Managers,
     JoinToken,
+    RotateKeys,
     StepDown,
     RemoveManager(String),
     Networks,
@@ -48,6 +49,9 @@ pub(super) enum Operation {
     UpdateTeam(String),
     RemoveTeam(String),
     Audit,
+    Alerts,
+    Disks,
+    CollectImages,
 }
 
 /// The requests about backups and standby copies. The text is a volume, or a job's ID.
@@ -85,8 +89,13 @@ pub(super) fn lookup(method: &Method, path: &str) -> Option<Operation> {
             _ => None,
         };
     }
-    if path == admin_api::AUDIT {
-        return (method == Method::GET).then_some(Operation::Audit);
+    match (method.as_str(), path) {
+        ("POST", admin_api::ROTATE_KEYS) => return Some(Operation::RotateKeys),
+        ("GET", admin_api::AUDIT) => return Some(Operation::Audit),
+        ("GET", admin_api::ALERTS) => return Some(Operation::Alerts),
+        ("GET", admin_api::DISKS) => return Some(Operation::Disks),
+        ("POST", admin_api::IMAGE_GC) => return Some(Operation::CollectImages),
+        _ => {}
     }
     if let Some(rest) = path.strip_prefix(admin_api::TEAMS) {
         return match (method.as_str(), &*rest.split('/').collect::<Vec<_>>()) {

@@ -1,13 +1,14 @@
 //! Executes form submissions with the requests that the docker CLI would send.
 //!
-//! **Invariant**: request paths contain only IDs, so a name cannot select a different operation.
+//! **Invariant**: request paths contain only IDs and escaped names, so a name cannot select a different operation.
 
 use api_compat::images::progress;
 use api_compat::images::reference::ImageRef;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::query::Query;
-use flotilla_dashboard::{Action, NewWorkload, link};
+use flotilla_dashboard::{Action, NewWorkload, edit, link};
 use flotilla_model::admin_api;
+use flotilla_model::parse::read_duration;
 use flotilla_state::Refusal;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -20,6 +21,8 @@ const UPDATE_TRIES: usize = 4;
 
 /// The address of the page that shows the result.
 type Next = Result<String, ApiError>;
+/// Returns the new spec of a service.
+type Change<'a> = &'a (dyn Fn(&Value) -> Result<Value, ApiError> + Sync);
 
 pub(super) async fn perform(visitor: Visitor, action: Action, form: Query) -> Next {
     let (visitor, name) = (&visitor, form.text("name"));
@@ -43,8 +46,30 @@ pub(super) async fn perform(visitor: Visitor, action: Action, form: Query) -> Ne
         Action::RemoveContainer => {
             remove(visitor, "containers", container_id(visitor, name)?).await
         }
-        Action::Drain => set_availability(visitor, name, "drain").await,
-        Action::Activate => set_availability(visitor, name, "active").await,
+        Action::Drain => update_node(visitor, name, json!({"Availability": "drain"})).await,
+        Action::Activate => update_node(visitor, name, json!({"Availability": "active"})).await,
+        Action::Maintain => {
+            let duration = read_duration(form.text("duration")).map_err(ApiError::bad_parameter)?;
+            update_node(
+                visitor,
+                name,
+                json!({"MaintenanceSeconds": duration.as_secs()}),
+            )
+            .await
+        }
+        Action::EndMaintenance => {
+            update_node(visitor, name, json!({"MaintenanceSeconds": 0})).await
+        }
+        Action::AddNode => add_node(visitor, form.text("endpoint"), name.trim()).await,
+        Action::Edit => {
+            let edit = |spec: &Value| edit::apply(spec, &form).map_err(ApiError::conflict);
+            replace_spec(visitor, name, "", &edit).await
+        }
+        Action::BackUp => {
+            let target = format!("{}/{}/backup", admin_api::VOLUMES, escaped(name));
+            visitor.call(Method::POST, &target, None).await?;
+            Ok(link("volume", name))
+        }
     }
 }
 
@@ -108,21 +133,30 @@ fn force_update(spec: &mut Value) {
     *count = count.as_u64().unwrap_or(0).wrapping_add(1).into();
 }
 
-/// Updates a service. Retries on version conflicts, because a rolling update also increments the version.
 async fn update_service(
     visitor: &Visitor,
     name: &str,
     options: &str,
     change: impl Fn(&mut Value) + Sync,
 ) -> Next {
+    let changed = |spec: &Value| {
+        let mut spec = spec.clone();
+        change(&mut spec);
+        Ok(spec)
+    };
+    replace_spec(visitor, name, options, &changed).await
+}
+
+/// Updates a service. Retries on version conflicts, because a rolling update also increments the version.
+async fn replace_spec(visitor: &Visitor, name: &str, options: &str, change: Change<'_>) -> Next {
     let path = format!("/services/{}", find_service(visitor, name)?.id);
-    let mut outcome = try_update(visitor, &path, options, &change).await;
+    let mut outcome = try_update(visitor, &path, options, change).await;
     for _ in 1..UPDATE_TRIES {
         if outcome
             .as_ref()
             .is_err_and(|error| error.message.contains(&Refusal::OutOfSequence.to_string()))
         {
-            outcome = try_update(visitor, &path, options, &change).await;
+            outcome = try_update(visitor, &path, options, change).await;
         }
     }
     outcome.map(|()| link("service", name))
@@ -132,16 +166,16 @@ async fn try_update(
     visitor: &Visitor,
     path: &str,
     options: &str,
-    change: &(dyn Fn(&mut Value) + Sync),
+    change: Change<'_>,
 ) -> Result<(), ApiError> {
-    let mut service: Value = visitor.get(path).await?;
-    change(&mut service["Spec"]);
+    let service: Value = visitor.get(path).await?;
+    let spec = change(&service["Spec"])?;
     let target = format!(
         "{path}/update?version={}{options}",
         service["Version"]["Index"]
     );
     visitor
-        .call(Method::POST, &target, Some(&service["Spec"]))
+        .call(Method::POST, &target, Some(&spec))
         .await
         .map(drop)
 }
@@ -186,18 +220,19 @@ async fn remove(visitor: &Visitor, list: &str, id: String) -> Next {
     Ok(list.to_owned())
 }
 
-async fn set_availability(visitor: &Visitor, name: &str, availability: &str) -> Next {
+async fn update_node(visitor: &Visitor, name: &str, change: Value) -> Next {
     let target = format!(
         "{}/{}/update",
         admin_api::NODES,
         find_node(visitor, name)?.id
     );
-    visitor
-        .call(
-            Method::POST,
-            &target,
-            Some(&json!({"Availability": availability})),
-        )
-        .await?;
+    visitor.call(Method::POST, &target, Some(&change)).await?;
     Ok(link("node", name))
+}
+
+async fn add_node(visitor: &Visitor, endpoint: &str, name: &str) -> Next {
+    let request =
+        json!({"Endpoint": endpoint.trim(), "Name": Some(name).filter(|it| !it.is_empty())});
+    let added: admin_api::Node = visitor.post(admin_api::NODES, &request).await?;
+    Ok(link("node", &added.spec.name.unwrap_or_default()))
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use api_compat::protocol::stream::Decoder;
 use flotilla_model::ContainerId;
+use flotilla_model::history::{FailedTask, LogLine};
 use flotilla_model::inventory::Container;
 use http::Method;
 use parking_lot::Mutex;
@@ -16,6 +17,8 @@ use super::visitor::Visitor;
 
 /// Maximum number of cached failures.
 const CACHE_SIZE: usize = 128;
+/// Number of lines per failure.
+const LINES: usize = 10;
 /// Maximum log size per failure.
 const MAX_BYTES: usize = 8 << 10;
 /// Timeout for the engine.
@@ -40,8 +43,15 @@ pub(super) async fn last_lines(visitor: &Visitor, container: Option<&Arc<Contain
     lines
 }
 
+/// Returns the last lines of a log that the cluster has kept.
+pub(super) fn last_kept_lines(failed: &FailedTask) -> String {
+    let lines = &failed.lines[failed.lines.len().saturating_sub(LINES)..];
+    let text: String = lines.iter().map(LogLine::text).collect();
+    text[text.ceil_char_boundary(text.len().saturating_sub(MAX_BYTES))..].to_owned()
+}
+
 async fn read(visitor: &Visitor, id: ContainerId) -> String {
-    let target = format!("/containers/{id}/logs?stdout=1&stderr=1&tail=10");
+    let target = format!("/containers/{id}/logs?stdout=1&stderr=1&tail={LINES}");
     let log = match tokio::time::timeout(TIMEOUT, visitor.call(Method::GET, &target, None)).await {
         Ok(Ok(log)) => without_frames(&log).unwrap_or_else(|| log.to_vec()),
         Ok(Err(error)) => format!("(no log: {})", error.message).into(),

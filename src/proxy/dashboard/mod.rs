@@ -2,7 +2,7 @@
 //!
 //! | file | responsibility |
 //! | --- | --- |
-//! | `screens.rs`, `problems.rs`, `last_lines.rs` | gather each screen's data |
+//! | `screens.rs`, `problems.rs`, `graphs.rs`, `last_lines.rs` | gather each screen's data |
 //! | `logs.rs`, `files.rs` | read logs and files from engines |
 //! | `live.rs` | streams updates to open pages |
 //! | `actions.rs` | executes forms |
@@ -13,6 +13,7 @@
 
 mod actions;
 mod files;
+mod graphs;
 mod last_lines;
 mod live;
 mod logs;
@@ -26,6 +27,7 @@ use std::sync::Arc;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::query::Query;
 use bytes::Bytes;
+use flotilla_dashboard::node::AddNode;
 use flotilla_dashboard::{Action, Page, Role, assets};
 use flotilla_model::admin_api;
 use flotilla_runtime::spawn::run_to_completion;
@@ -43,7 +45,7 @@ use crate::server::cross_origin::Transport;
 use visitor::Visitor;
 
 /// Maximum form size, in bytes.
-const FORM_MAX_BYTES: usize = 64 << 10;
+const FORM_MAX_BYTES: usize = 1 << 20;
 
 /// Caches shared by all visitors, so that fifty cost about as much as one.
 #[derive(Debug, Default)]
@@ -135,6 +137,15 @@ async fn post(visitor: &Visitor, name: &str, form: Query) -> Outcome {
                 &page,
                 &live::address(name, form),
             ))
+        }
+        Err(error) if action == Action::AddNode => {
+            let refusal = Some(&*error.message);
+            let page = AddNode {
+                fields: &form,
+                refusal,
+            }
+            .page();
+            Ok(document(visitor, error.status, &page, ""))
         }
         Err(error) => Err(error),
     }

@@ -8,18 +8,22 @@ use std::sync::Arc;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::query::Query;
 use flotilla_dashboard::create::Form;
+use flotilla_dashboard::node::AddNode;
 use flotilla_dashboard::project::Project;
 use flotilla_dashboard::{NewWorkload, Page, Role, Search, history, lists};
 use flotilla_engine::Used;
-use flotilla_model::admin_api::{self, Plan};
+use flotilla_model::admin_api::{self, Plan, VolumeStatus};
 use flotilla_model::inventory::Container;
 use flotilla_model::{Node, NodeId, Resources, Service};
-use flotilla_planner::history::Subject;
+use flotilla_planner::graphs::Series;
+use flotilla_planner::history::{Entry, Kind, Subject};
 use flotilla_planner::view::View;
+use flotilla_runtime::clock;
 use flotilla_state::MoveReason;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::last_lines::last_lines;
+use super::graphs::with_graphs;
+use super::last_lines::{last_kept_lines, last_lines};
 use super::visitor::{Visitor, escaped};
 use super::{files, logs, problems};
 
@@ -33,16 +37,42 @@ pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Ga
         Ok(visitor.proxy.manager.view(|view| list(view, search)))
     };
     match screen {
-        "" => Ok(overview(visitor, search).await),
+        "" => Ok(overview(visitor, query).await),
+        "alerts" => alerts(visitor, search).await,
+        "managers" => {
+            let all: Vec<_> = visitor.get(admin_api::MANAGERS).await?;
+            Ok(flotilla_dashboard::managers::page(&all, search))
+        }
+        "nodes" => Ok(visitor
+            .proxy
+            .manager
+            .view(|view| flotilla_dashboard::node::list(view, search, role))),
+        "add-node" => {
+            visitor.needs(Role::All)?;
+            Ok(AddNode {
+                fields: query,
+                refusal: None,
+            }
+            .page())
+        }
+        "edit" => edit(visitor, query).await,
+        "failed-tasks" => {
+            let service = find_service(visitor, name)?;
+            Ok(visitor
+                .proxy
+                .manager
+                .view(|view| flotilla_dashboard::service::failed_tasks(view, &service)))
+        }
+        "volume" => volume(visitor, name).await,
         "waiting" => Ok(flotilla_dashboard::waiting::page(
             &problems::all(&visitor.proxy).await,
             search,
         )),
         "create" => create(visitor, query, None).await,
-        "node" => node(visitor, name),
+        "node" => node(visitor, query).await,
         "what-if" => what_if(visitor, name).await,
-        "service" => service(visitor, name).await,
-        "project" => project(visitor, name).await,
+        "service" => service(visitor, query).await,
+        "project" => project(visitor, query).await,
         "container" => container(visitor, name).await,
         "history" => Ok(time_line(visitor, search)),
         "logs" => logs::page(visitor, query).await,
@@ -58,9 +88,8 @@ pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Ga
         "volumes" => Ok(lists::volumes(
             &visitor.get("/volumes").await?,
             &visitor.get::<Vec<_>>(admin_api::VOLUMES).await?,
-            flotilla_runtime::clock::now(),
+            clock::now(),
             search,
-            role,
         )),
         "networks" => Ok(lists::networks(
             &visitor.get("/networks").await?,
@@ -71,19 +100,79 @@ pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Ga
     }
 }
 
-async fn overview(visitor: &Visitor, search: &Search) -> Page {
-    let proxy = &visitor.proxy;
+async fn overview(visitor: &Visitor, query: &Query) -> Page {
+    let (proxy, search) = (&visitor.proxy, &Search::of(query));
     let problems = problems::all(proxy).await;
     // Problems replace the node-loss plans on the page, and the scheduler has more urgent work then.
     let losses = match problems.is_empty() {
         true => problems::losses(proxy).await,
         false => None,
     };
-    proxy.manager.view(|view| {
-        flotilla_dashboard::overview::page(view, search, &problems, losses.as_deref(), &|node| {
-            used(visitor, node)
-        })
+    let page = proxy.manager.view(|view| {
+        let used = |node| used(visitor, node);
+        let page =
+            flotilla_dashboard::overview::page(view, search, &problems, losses.as_deref(), &used);
+        let alerts: Vec<_> = view.cluster.alerts().map(|(_, alert)| alert).collect();
+        flotilla_dashboard::alerts::on_overview(page, &alerts, view.now)
+    });
+    with_graphs(proxy, page, query, (Series::CLUSTER, None), |it| {
+        it.kind != Kind::Container
     })
+    .await
+}
+
+async fn alerts(visitor: &Visitor, search: &Search) -> Gathered {
+    let (all, manager) = (
+        visitor.get(admin_api::ALERTS).await?,
+        &visitor.proxy.manager,
+    );
+    let webhook = manager
+        .cluster()
+        .policy()
+        .monitoring
+        .alert_webhook
+        .as_ref()
+        .map(|it| it.redacted());
+    let page = flotilla_dashboard::alerts::page(&all, webhook.as_deref(), search, clock::now());
+    Ok(history::below(
+        page,
+        &manager.core.history(|it| it.kind == Kind::Alert),
+        clock::now(),
+    ))
+}
+
+async fn edit(visitor: &Visitor, form: &Query) -> Gathered {
+    visitor.needs(Role::All)?;
+    let service = find_service(visitor, form.text("name"))?;
+    let inspected: Value = visitor.get(&format!("/services/{}", service.id)).await?;
+    Ok(flotilla_dashboard::edit::page(
+        &service.name,
+        &inspected["Spec"],
+        form,
+    ))
+}
+
+async fn volume(visitor: &Visitor, name: &str) -> Gathered {
+    let all: Vec<VolumeStatus> = visitor.get(admin_api::VOLUMES).await?;
+    let known = all.into_iter().find(|it| it.name == name);
+    let path = format!("{}/{}/snapshots", admin_api::VOLUMES, escaped(name));
+    let snapshots = visitor.get(&path).await.map_err(|error| error.message);
+    // The backups of a volume outlast it, and a plugin's volume has no status.
+    if known.is_none() && !snapshots.as_ref().is_ok_and(|all: &Vec<_>| !all.is_empty()) {
+        visitor
+            .get::<Value>(&format!("/volumes/{}", escaped(name)))
+            .await?;
+    }
+    let status = known.unwrap_or(VolumeStatus {
+        name: name.to_owned(),
+        ..VolumeStatus::default()
+    });
+    Ok(flotilla_dashboard::volume::page(
+        &status,
+        &snapshots,
+        visitor.role,
+        clock::now(),
+    ))
 }
 
 /// Returns a node's usage, and keeps its containers sampled for a while.
@@ -98,6 +187,7 @@ fn time_line(visitor: &Visitor, search: &Search) -> Page {
             .core
             .history(|entry| history::is_found(entry, search)),
         search,
+        clock::now(),
     )
 }
 
@@ -108,6 +198,7 @@ fn with_history(visitor: &Visitor, page: Page, subject: &Subject) -> Page {
         &manager
             .core
             .history(|entry| entry.subjects.contains(subject)),
+        clock::now(),
     )
 }
 
@@ -138,12 +229,23 @@ async fn plan(visitor: &Visitor, form: &Form<'_>) -> Result<(NewWorkload, Plan),
     Ok((new, plan.map_err(|error| error.message)?))
 }
 
-fn node(visitor: &Visitor, name: &str) -> Gathered {
+async fn node(visitor: &Visitor, query: &Query) -> Gathered {
+    let name = query.text("name");
     let node = find_node(visitor, name)?;
     let page = visitor.proxy.manager.view(|view| {
         flotilla_dashboard::node::page(view, &node, used(visitor, node.id), visitor.role)
     });
     let subject = Subject::Node(name.to_owned());
+    let is_marked = |it: &Entry| it.kind == Kind::Move && it.subjects.contains(&subject);
+    let page = with_graphs(
+        &visitor.proxy,
+        page,
+        query,
+        (Series::node(name), None),
+        is_marked,
+    )
+    .await;
+    let page = page.moved_below("buttons");
     Ok(with_history(visitor, page, &subject))
 }
 
@@ -159,13 +261,26 @@ async fn what_if(visitor: &Visitor, name: &str) -> Gathered {
     ))
 }
 
-async fn service(visitor: &Visitor, name: &str) -> Gathered {
-    let (manager, service) = (&visitor.proxy.manager, find_service(visitor, name)?);
-    let failed = manager.view(|view| {
-        view.container_of_task(flotilla_dashboard::service::last_failure(view, &service)?)
-            .cloned()
+async fn service(visitor: &Visitor, query: &Query) -> Gathered {
+    let (manager, service) = (
+        &visitor.proxy.manager,
+        find_service(visitor, query.text("name"))?,
+    );
+    let (kept, container) = manager.view(|view| {
+        let task = flotilla_dashboard::service::last_failure(view, &service);
+        let kept = view
+            .cluster
+            .failed_tasks_of(service.id)
+            .find(|it| task.is_some_and(|task| task.id == it.task.id));
+        (
+            kept.cloned(),
+            task.and_then(|task| view.container_of_task(task).cloned()),
+        )
     });
-    let lines = last_lines(visitor, failed.as_ref()).await;
+    let lines = match kept {
+        Some(kept) => last_kept_lines(&kept),
+        None => last_lines(visitor, container.as_ref()).await,
+    };
     let obstacle = problems::obstacle(&visitor.proxy, &service);
     let page = manager.view(|view| {
         flotilla_dashboard::service::page(view, &service, obstacle.as_ref(), lines, visitor.role)
@@ -175,10 +290,14 @@ async fn service(visitor: &Visitor, name: &str) -> Gathered {
         manager.autoscaler.explain_scaling(&service),
     );
     let subject = Subject::Service(service.name.clone());
+    let is_marked = |it: &Entry| it.kind != Kind::Container && it.subjects.contains(&subject);
+    let series = (Series::service(&service.name), Some(&*service));
+    let page = with_graphs(&visitor.proxy, page, query, series, is_marked).await;
     Ok(with_history(visitor, page, &subject))
 }
 
-async fn project(visitor: &Visitor, name: &str) -> Gathered {
+async fn project(visitor: &Visitor, query: &Query) -> Gathered {
+    let name = query.text("name");
     let (proxy, project) = (&visitor.proxy, find_project(visitor, name)?);
     let has_member = |node: &Node| project.containers.iter().any(|one| one.host.id == node.id);
     let mut problems = problems::of_nodes(proxy, has_member).await;
@@ -189,9 +308,15 @@ async fn project(visitor: &Visitor, name: &str) -> Gathered {
             .filter_map(|one| problems::of_service(proxy, one)),
     );
     let lines = last_lines(visitor, project.last_failure()).await;
-    Ok(proxy
+    let page = proxy
         .manager
-        .view(|view| project.page(view, name, &problems, lines, visitor.role)))
+        .view(|view| project.page(view, name, &problems, lines, visitor.role));
+    Ok(
+        with_graphs(proxy, page, query, (Series::project(name), None), |it| {
+            project.is_subject(it)
+        })
+        .await,
+    )
 }
 
 async fn container(visitor: &Visitor, name: &str) -> Gathered {

@@ -10,6 +10,7 @@ use flotilla_control::{
     WAKE_PATH,
 };
 use flotilla_ingress::TAKEN_PORTS_PATH;
+use flotilla_monitor::GRAPHS_PATH;
 use flotilla_transport::Body;
 use http::{HeaderValue, Request, StatusCode};
 
@@ -50,6 +51,7 @@ pub(crate) async fn respond_to_manager(
         path if path.starts_with(REACHED_PATH) => Ok(is_reachable(proxy, path)),
         path if path.starts_with(CONNECTIONS_PATH) => has_connections(proxy, path),
         path if path.starts_with(CONTAINERS_PATH) => find_container(proxy, path).await,
+        path if path.starts_with(GRAPHS_PATH) => Box::pin(read_frame(proxy, path)).await,
         audit::PEER_PATH => Box::pin(audit::read_for_peer(proxy, request.body_mut())).await,
         _ => match take_caller(request.headers(), &mut peer) {
             Ok(()) => Ok(proxy.respond_to_client(request, peer).await),
@@ -75,6 +77,22 @@ fn has_connections(proxy: &Proxy, path: &str) -> Outcome {
         .parse()
         .map_err(|_| ApiError::bad_parameter(format!("invalid container ID: {id}")))?;
     reply::ok_json(&proxy.manager.services.routes_clients_to(id))
+}
+
+/// Responds with the data of graphs that the path names.
+async fn read_frame(proxy: &Proxy, path: &str) -> Outcome {
+    let graphs = proxy
+        .settings
+        .graphs
+        .as_ref()
+        .ok_or_else(ApiError::page_not_found)?;
+    let read = graphs.read_for_peer(path.strip_prefix(GRAPHS_PATH).unwrap_or_default());
+    let bytes = read.await.ok_or_else(ApiError::page_not_found)?;
+    Ok(reply::with_type(
+        StatusCode::OK,
+        "application/octet-stream",
+        bytes,
+    ))
 }
 
 /// Wakes the service that the path names.

@@ -14,4 +14,5 @@ pub(crate) mod raw_hijack;
 pub(crate) mod raw_http;
 pub(crate) mod read_ahead;
 pub(crate) mod repoll;
+pub(crate) mod scoped_sockets;
 pub(crate) mod tls;

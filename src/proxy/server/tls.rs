@@ -12,10 +12,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use api_compat::protocol::error::ApiError;
+use flotilla_model::files::Hasher;
 use flotilla_model::{Caller, ClientCertificate, ClientName, Serial};
 use flotilla_peers::{InboundPeer, Managers, Purpose};
 use flotilla_runtime::clock;
-use flotilla_state::{Cluster, changes};
+use flotilla_state::{Cluster, KEY_ROTATION, changes};
 use flotilla_transport::Connection;
 use flotilla_transport::certificates::{HostNames, Subject};
 use futures_util::future::BoxFuture;
@@ -143,8 +144,13 @@ pub(crate) async fn handshake(stream: TcpStream, proxy: &Proxy) -> io::Result<Tl
             Arc::make_mut(&mut config).alpn_protocols = vec![HTTP2.to_vec()];
         }
         let stream = start.into_stream(config).await?;
-        let certificate = stream.get_ref().1.peer_certificates();
-        let subject = certificate.and_then(|all| Subject::of(all.first()?));
+        let presented = stream
+            .get_ref()
+            .1
+            .peer_certificates()
+            .and_then(<[_]>::first);
+        let fingerprint = presented.map(Hasher::of);
+        let subject = presented.and_then(|it| Subject::of(it));
         let subject = subject.ok_or_else(|| io::Error::other("its certificate has no subject"))?;
         // An external CA may issue names that are reserved for other callers here.
         let caller = match subject.name.parse::<ClientName>() {
@@ -165,6 +171,15 @@ pub(crate) async fn handshake(stream: TcpStream, proxy: &Proxy) -> io::Result<Tl
             let revoked = ApiError::forbidden("its certificate was revoked");
             crate::audit::record_refusal(proxy, &caller, "client.connect", &revoked);
             return Err(io::Error::other(revoked.message));
+        }
+        if let Some((record, fingerprint)) = record.zip(fingerprint)
+            && record.access.fingerprint.is_none()
+            && cluster.feature_level() >= KEY_ROTATION
+        {
+            proxy
+                .manager
+                .core
+                .record_fingerprint(record.serial, fingerprint);
         }
         let peer = Peer::new(caller.clone(), caller.identity, Transport::Tls);
         Ok(TlsPeer::Client(Box::new(connection), peer))

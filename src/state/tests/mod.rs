@@ -7,6 +7,7 @@ mod certificates;
 mod files;
 mod images;
 mod managers;
+mod monitoring;
 mod moves;
 mod networks;
 mod protection;

@@ -63,6 +63,7 @@ fn issue(number: u8, issuer: Option<u8>, team: Option<TeamName>) -> Command {
             role,
             team,
             issuer: issuer.map(serial),
+            ..ClientAccess::default()
         },
     }
 }

@@ -1,5 +1,5 @@
-//! The messages between a manager and a node agent: the [ingress](crate::ingress), the [tunnel](crate::tunnel) or the
-//! [keeper](crate::keeper).
+//! The messages between a manager and a node agent: the [ingress](crate::ingress), the [tunnel](crate::tunnel), the
+//! [keeper](crate::keeper) or the [socket agent](crate::sockets).
 //!
 //! As with a switch, they are JSON lines on the container's standard input and output, unknown fields are ignored, and
 //! new fields need a default. An agent responds to each request with a [`Report`].
@@ -27,11 +27,13 @@ pub enum Kind {
     Tunnel,
     /// Copies volumes to standby nodes and to the backup repository.
     Keeper,
+    /// Passes connections from the scoped sockets of containers to the leader.
+    Sockets,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 3] = [Self::Ingress, Self::Tunnel, Self::Keeper];
+    pub const ALL: [Self; 4] = [Self::Ingress, Self::Tunnel, Self::Keeper, Self::Sockets];
 
     /// Returns the subcommand that runs the agent. Its arguments are the cluster's ID and the agent's generation.
     pub const fn name(self) -> &'static str {
@@ -39,6 +41,7 @@ impl Kind {
             Self::Ingress => "ingress",
             Self::Tunnel => "tunnel",
             Self::Keeper => "keeper",
+            Self::Sockets => "sockets",
         }
     }
 

@@ -32,6 +32,9 @@ pub struct Configuration {
     pub is_draining: bool,
     /// The managers' key. Set if the relay is needed.
     pub manager_key: Option<PublicKey>,
+    /// The managers' previous keys, shortly after a rotation.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_manager_keys: Vec<PublicKey>,
     /// The certificates of HTTPS services.
     pub certificates: Vec<Certificate>,
     /// The thumbprints of ACME accounts, by directory URL.
@@ -292,6 +295,42 @@ pub struct Traffic {
     pub requests: u64,
     /// Those in progress.
     pub open: u64,
+    /// The responses in HTTP mode.
+    #[serde(default)]
+    pub responses: Responses,
+}
+
+/// Counts HTTP responses.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Responses {
+    /// The total.
+    pub count: u64,
+    /// Those with a status of 500 or more, including the ingress's own.
+    pub errors: u64,
+    /// The sum of the times from a request until its response's headers.
+    pub micros: u64,
+}
+
+impl Responses {
+    /// Returns the increase since an earlier reading. A process that has restarted counts from 0.
+    #[must_use]
+    pub fn since(self, before: Self) -> Self {
+        match self.count.checked_sub(before.count) {
+            Some(count) => Self {
+                count,
+                errors: self.errors.saturating_sub(before.errors),
+                micros: self.micros.saturating_sub(before.micros),
+            },
+            None => self,
+        }
+    }
+
+    /// Adds other responses.
+    pub fn add(&mut self, other: Self) {
+        self.count = self.count.saturating_add(other.count);
+        self.errors = self.errors.saturating_add(other.errors);
+        self.micros = self.micros.saturating_add(other.micros);
+    }
 }
 
 #[cfg(test)]

@@ -3,10 +3,12 @@
 pub mod agent;
 pub mod clients;
 pub mod configuration;
+pub mod disk_check;
 pub mod ingress;
 pub mod keeper;
 pub mod lease;
 pub mod port_check;
+pub mod sockets;
 pub mod subnet;
 pub mod tunnel;
 

@@ -5,15 +5,18 @@
 //! **Invariant**: a client certificate is never valid for a server, or vice versa.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::time::Duration;
 
 use flotilla_model::encryption::DecryptionError;
-use flotilla_model::{ClientName, ClusterId, Serial};
+use flotilla_model::files::Hasher;
+use flotilla_model::{ClientName, ClusterId, Digest, Serial};
 use jiff::Timestamp;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, date_time_ymd,
 };
+use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
@@ -30,6 +33,9 @@ pub enum Error {
         "the certificate request cannot be used: {0} (it must be PEM, as `openssl req -new` writes it)"
     )]
     Request(rcgen::Error),
+    /// No manager has created the CA yet.
+    #[error("the cluster has no certificate authority yet")]
+    Missing,
     /// The CA's key cannot be decrypted.
     #[error("the key of the cluster's certificate authority cannot be used: {0}")]
     Sealed(DecryptionError),
@@ -45,6 +51,35 @@ pub struct Authority {
     certificate: String,
 }
 
+/// The CAs that clients depend on. There are several after a rotation.
+#[derive(Debug)]
+pub struct Authorities {
+    /// The one that every client trusts, which signs the managers' certificates.
+    pub oldest: Authority,
+    /// The certificates of all of them, as PEM.
+    pub bundle: String,
+}
+
+impl Authorities {
+    pub(super) fn roots(&self) -> Result<RootCertStore, Error> {
+        let mut roots = RootCertStore::empty();
+        for certificate in CertificateDer::pem_slice_iter(self.bundle.as_bytes()) {
+            let added = certificate.ok().and_then(|it| roots.add(it).ok());
+            added.ok_or(rcgen::Error::CouldNotParseCertificate)?;
+        }
+        Ok(roots)
+    }
+}
+
+/// The cluster's CAs and its records of certificates, as they are now.
+pub trait Records: fmt::Debug + Send + Sync {
+    /// Opens the CAs.
+    fn authorities(&self) -> Result<Authorities, Error>;
+
+    /// Returns true if this certificate is on record and not revoked.
+    fn admits(&self, serial: Serial, fingerprint: Digest) -> bool;
+}
+
 /// The parts of a new CA to persist.
 pub struct NewAuthority {
     /// Its certificate, as PEM.
@@ -57,11 +92,17 @@ impl Authority {
     /// Creates the CA of a cluster. Its certificate does not expire.
     pub fn create(
         cluster: ClusterId,
+        generation: usize,
         serial: Serial,
         now: Timestamp,
     ) -> Result<NewAuthority, Error> {
         let key = KeyPair::generate()?;
-        let mut params = params(&format!("Flotilla cluster {cluster}"), serial, now);
+        // Some clients find an issuer by its name alone.
+        let name = match generation {
+            0 => format!("Flotilla cluster {cluster}"),
+            _ => format!("Flotilla cluster {cluster} G{generation}"),
+        };
+        let mut params = params(&name, serial, now);
         // RFC 5280 uses this date for certificates that never expire.
         params.not_after = date_time_ymd(9999, 12, 31) + (DAY - Duration::from_secs(1));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -87,12 +128,7 @@ impl Authority {
         &self.certificate
     }
 
-    pub(super) fn certificate_der(&self) -> Result<CertificateDer<'static>, Error> {
-        CertificateDer::from_pem_slice(self.certificate.as_bytes())
-            .map_err(|_| Error::Authority(rcgen::Error::CouldNotParseCertificate))
-    }
-
-    /// Signs a client's certificate, and returns it as PEM. Takes only the public key from the request.
+    /// Signs a client's certificate, and returns it as PEM with its fingerprint. Takes only the public key from the request.
     pub fn sign_client(
         &self,
         request: &str,
@@ -100,12 +136,13 @@ impl Authority {
         serial: Serial,
         now: Timestamp,
         expires: Timestamp,
-    ) -> Result<String, Error> {
+    ) -> Result<(String, Digest), Error> {
         let request = CertificateSigningRequestParams::from_pem(request).map_err(Error::Request)?;
         let mut params = params(name.as_str(), serial, now);
         params.not_after = date_time_ymd(1970, 1, 1) + since_epoch(expires);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        Ok(params.signed_by(&request.public_key, &self.issuer)?.pem())
+        let signed = params.signed_by(&request.public_key, &self.issuer)?;
+        Ok((signed.pem(), Hasher::of(signed.der())))
     }
 
     /// Signs a manager's certificate for these names and IP addresses.

@@ -2,12 +2,14 @@
 //!
 //! **Invariant**: browsers are never prompted for a certificate. If a proxy is configured, only it can connect.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
 use flotilla_model::Serial;
-use jiff::Timestamp;
+use flotilla_runtime::clock;
+use parking_lot::Mutex;
 use rcgen::KeyPair;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
@@ -16,7 +18,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, DistinguishedName, ServerConfig};
 
-use super::authority::{self, Authority};
+use super::authority::{self, Records};
 use super::files::{BadFile, Reloading, TlsFiles, bad_key, certificates, private_key, read};
 use super::names::{HostNames, server_names};
 use super::server::{Error, provider, settings};
@@ -31,27 +33,52 @@ pub struct BrowserServer {
 
 #[derive(Debug)]
 enum Source {
-    Signed(Arc<CertifiedKey>),
+    Cluster(Box<Signer>),
     Files(Box<Reloading<CertifiedKey>>),
+}
+
+/// Issues a certificate whenever the CA has changed.
+#[derive(Debug)]
+struct Signer {
+    records: Arc<dyn Records>,
+    names: BTreeSet<String>,
+    /// The CA's certificate, and the one that it has signed.
+    last: Mutex<Option<(String, Arc<CertifiedKey>)>>,
+}
+
+impl Signer {
+    fn current(&self) -> Result<Arc<CertifiedKey>, Error> {
+        let authority = self.records.authorities()?.oldest;
+        let mut last = self.last.lock();
+        if let Some((_, certified)) = last.as_ref().filter(|it| it.0 == authority.certificate()) {
+            return Ok(Arc::clone(certified));
+        }
+        let key = KeyPair::generate().map_err(authority::Error::from)?;
+        let serial = Serial::from_random(clock::random_bytes());
+        let certificate = authority.sign_for_browsers(&key, &self.names, serial, clock::now())?;
+        let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
+        let certified = Arc::new(CertifiedKey::from_der(vec![certificate], key, &provider())?);
+        *last = Some((authority.certificate().to_owned(), Arc::clone(&certified)));
+        Ok(certified)
+    }
 }
 
 impl BrowserServer {
     /// Issues one certificate from the cluster CA for all connections, since browsers warn again about each new one.
     pub fn of_cluster(
-        authority: &Authority,
+        records: Arc<dyn Records>,
         names: &[String],
         address: IpAddr,
-        serial: Serial,
-        now: Timestamp,
     ) -> Result<Self, Error> {
         let host = HostNames::of_this_machine();
         let outward = host.address.filter(|_| address.is_unspecified());
-        let names = server_names(&host, names, outward.unwrap_or(address));
-        let key = KeyPair::generate().map_err(authority::Error::from)?;
-        let certificate = authority.sign_for_browsers(&key, &names, serial, now)?;
-        let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-        let certified = CertifiedKey::from_der(vec![certificate], key, &provider())?;
-        Ok(Self::new(Source::Signed(Arc::new(certified))))
+        let signer = Signer {
+            records,
+            names: server_names(&host, names, outward.unwrap_or(address)),
+            last: Mutex::default(),
+        };
+        signer.current()?;
+        Ok(Self::new(Source::Cluster(Box::new(signer))))
     }
 
     /// Uses `cert.pem` and `key.pem` in `dir`, and reloads them when they change.
@@ -80,7 +107,7 @@ impl BrowserServer {
     /// Returns the configuration for a new connection.
     pub fn config(&self) -> Result<Arc<ServerConfig>, Error> {
         let certified = match &self.certificate {
-            Source::Signed(certified) => Arc::clone(certified),
+            Source::Cluster(signer) => signer.current()?,
             Source::Files(files) => files.current_or_last()?,
         };
         let resolver = Arc::new(SingleCertAndKey::from(certified));

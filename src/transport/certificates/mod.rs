@@ -26,7 +26,7 @@ mod server;
 mod signatures;
 mod subject;
 
-pub use authority::{Authority, Error as AuthorityError, NewAuthority};
+pub use authority::{Authorities, Authority, Error as AuthorityError, NewAuthority, Records};
 pub use browsers::BrowserServer;
 pub use content::TlsContent;
 pub use files::{BadFile, TlsFiles};
@@ -35,5 +35,5 @@ pub use machine::outward_address;
 pub use names::is_name;
 pub use names::{HostNames, advertised};
 pub use request::Request;
-pub use server::{Error as ServerError, SerialCheck, Server, check_files};
+pub use server::{Error as ServerError, Server, check_files};
 pub use subject::Subject;

@@ -11,6 +11,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use flotilla_model::Serial;
+use flotilla_model::files::Hasher;
 use jiff::Timestamp;
 use rcgen::KeyPair;
 use rustls::crypto::CryptoProvider;
@@ -20,14 +21,11 @@ use rustls::server::{NoServerSessionStorage, ResolvesServerCert, WebPkiClientVer
 use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
 use rustls::{CertificateError, DistinguishedName, RootCertStore, ServerConfig};
 
-use super::authority::Authority;
+use super::authority::Records;
 use super::files::{BadFile, Reloading, TlsFiles, bad_key, certificates, private_key, roots};
 use super::names::{HostNames, server_names};
 use super::subject::Subject;
 use crate::verify_signatures;
-
-/// Returns true if the certificate with this serial number is authorised.
-pub type SerialCheck = Arc<dyn Fn(Serial) -> bool + Send + Sync>;
 
 /// A failure to build the TLS configuration.
 #[derive(Debug, thiserror::Error)]
@@ -54,13 +52,12 @@ pub enum Server {
 
 /// Signs a certificate for each connection.
 pub struct ClusterServer {
-    authority: Authority,
+    records: Arc<dyn Records>,
     /// Additional names from the operator.
     names: Vec<String>,
     key: KeyPair,
     signing_key: Arc<dyn SigningKey>,
     provider: Arc<CryptoProvider>,
-    verifier: Arc<dyn ClientCertVerifier>,
 }
 
 impl fmt::Debug for ClusterServer {
@@ -71,29 +68,17 @@ impl fmt::Debug for ClusterServer {
 
 impl Server {
     /// Uses the cluster CA. `names` are added to the machine's own.
-    pub fn of_cluster(
-        authority: Authority,
-        names: Vec<String>,
-        admits: SerialCheck,
-    ) -> Result<Self, Error> {
+    pub fn of_cluster(records: Arc<dyn Records>, names: Vec<String>) -> Result<Self, Error> {
         let key = KeyPair::generate().map_err(super::authority::Error::from)?;
         let provider = provider();
         let signing_key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
         let signing_key = provider.key_provider.load_private_key(signing_key)?;
-        let mut roots = RootCertStore::empty();
-        roots.add(authority.certificate_der()?)?;
-        let verifier = Arc::new(RevocationVerifier {
-            signed: verifier(roots, &provider)?,
-            admits,
-            provider: Arc::clone(&provider),
-        });
         Ok(Self::Cluster(Box::new(ClusterServer {
-            authority,
+            records,
             names,
             key,
             signing_key,
             provider,
-            verifier,
         })))
     }
 
@@ -118,14 +103,20 @@ impl Server {
         match self {
             Self::Cluster(server) => {
                 let names = server_names(host, &server.names, local);
-                let certificate = server
-                    .authority
-                    .sign_server(&server.key, &names, serial, now)?;
+                let authorities = server.records.authorities()?;
+                let certificate =
+                    authorities
+                        .oldest
+                        .sign_server(&server.key, &names, serial, now)?;
                 let signing_key = Arc::clone(&server.signing_key);
                 let certified = CertifiedKey::new(vec![certificate], signing_key);
                 let resolver = Arc::new(SingleCertAndKey::from(certified));
-                let (provider, verifier) = (&server.provider, &server.verifier);
-                let config = settings(Arc::clone(provider), Arc::clone(verifier), resolver)?;
+                let verifier = Arc::new(RevocationVerifier {
+                    signed: verifier(authorities.roots()?, &server.provider)?,
+                    records: Arc::clone(&server.records),
+                    provider: Arc::clone(&server.provider),
+                });
+                let config = settings(Arc::clone(&server.provider), verifier, resolver)?;
                 Ok(Arc::new(config))
             }
             Self::Files(files) => Ok(files.current_or_last()?),
@@ -184,7 +175,7 @@ pub(super) fn settings(
 /// Accepts only certificates that the cluster has on record.
 struct RevocationVerifier {
     signed: Arc<dyn ClientCertVerifier>,
-    admits: SerialCheck,
+    records: Arc<dyn Records>,
     provider: Arc<CryptoProvider>,
 }
 
@@ -209,7 +200,7 @@ impl ClientCertVerifier for RevocationVerifier {
             .signed
             .verify_client_cert(certificate, intermediates, now)?;
         let serial = Subject::of(certificate).and_then(|subject| subject.serial);
-        if serial.is_some_and(|serial| (self.admits)(serial)) {
+        if serial.is_some_and(|serial| self.records.admits(serial, Hasher::of(certificate))) {
             Ok(verified)
         } else {
             Err(CertificateError::Revoked.into())

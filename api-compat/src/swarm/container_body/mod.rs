@@ -208,8 +208,10 @@ pub(super) fn check(spec: &ServiceSpec) -> Result<(), ApiError> {
 pub(super) fn container_affecting_labels(
     spec: &ServiceSpec,
 ) -> impl Iterator<Item = (&String, &String)> {
-    let is_relevant =
-        |label: &str| label == labels::HOST_CONFIG || generic_resources::resource(label).is_some();
+    let is_relevant = |label: &str| {
+        [labels::HOST_CONFIG, labels::SOCKET].contains(&label)
+            || generic_resources::resource(label).is_some()
+    };
     spec.labels
         .iter()
         .filter(move |(label, _)| is_relevant(label))
@@ -362,10 +364,9 @@ fn build_labels(task: &TaskContext<'_>, spec: &ServiceSpec) -> BTreeMap<String, 
         protocol: port.protocol.clone(),
     });
     let ingress: Vec<_> = ingress.collect();
-    let own = spec
-        .labels
-        .iter()
-        .filter(|(label, _)| generic_resources::resource(label).is_some());
+    let own = spec.labels.iter().filter(|(label, _)| {
+        *label == labels::SOCKET || generic_resources::resource(label).is_some()
+    });
     let container_labels = spec.task.container.labels.iter();
     let own = own.chain(
         container_labels

@@ -17,6 +17,7 @@ use super::ingress_spec::{self, IngressSpec};
 use super::task_spec::{NetworkAttachment, TaskSpec};
 use super::{container_body, names};
 use crate::extensions::labels;
+use crate::extensions::scoped_socket;
 use crate::extensions::values;
 use crate::go::strconv::quote;
 use crate::protocol::error::ApiError;
@@ -242,6 +243,12 @@ impl ServiceSpec {
         }
     }
 
+    /// Returns true if the service or its containers have the label [`labels::SOCKET`].
+    pub fn limits_socket(&self) -> bool {
+        self.labels.contains_key(labels::SOCKET)
+            || self.task.container.labels.contains_key(labels::SOCKET)
+    }
+
     fn check_ports(&self) -> Result<(), ApiError> {
         let reject = |reason: &str| Err(ApiError::bad_parameter(format!("EndpointSpec: {reason}")));
         let mut seen = BTreeSet::new();
@@ -262,6 +269,8 @@ impl ServiceSpec {
         let container_labels = &self.task.container.labels;
         let mut all = self.labels.keys().chain(container_labels.keys());
         all.try_for_each(|label| labels::check_of_service(label))?;
+        let mut all = self.labels.iter().chain(container_labels);
+        all.try_for_each(|(label, value)| scoped_socket::check_label(label, value))?;
         depends_on::read(&self.name, &self.labels)?;
         let mut service_only = ingress_spec::LABELS.into_iter().chain([labels::DEPENDS_ON]);
         if let Some(label) = service_only.find(|label| container_labels.contains_key(*label)) {

@@ -75,6 +75,7 @@
 //! | `kill`, `power-off` | crashes the first manager, which restarts after 2 s |
 //! | `kill-at n1: create`, `power-off-at …` | crashes it at the next step that contains this text |
 //! | `disk-full`, `disk-room` | fills or frees the first manager's disk |
+//! | `webhook up`, `webhook down` | starts alerts and the stored history, with a webhook that accepts or times out |
 //! | `partition-first-manager` | isolates the first manager, which the client uses if there are three, from its peers |
 //! | `new-term` | discards the leader's per-term state |
 //! | `shut-down` | stops the first manager's background tasks while its requests finish; `kill` ends it |
@@ -325,6 +326,7 @@ impl Runner {
             ["blackout"] => world.black_out(),
             ["boot", names @ ..] => site::boot(world, names)?,
             ["protect-work"] => drop(world.protect_work()),
+            ["webhook", state @ ("up" | "down")] => world.monitor(*state == "down"),
             ["disk-full"] => world.fill_disk(true),
             ["disk-room"] => world.fill_disk(false),
             ["partition-first-manager"] => site::partition_first_manager(world),

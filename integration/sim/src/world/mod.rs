@@ -3,6 +3,7 @@
 //! **Invariant**: the safety invariants of the state and the engines are checked whenever the state changes.
 
 mod dialers;
+mod monitoring;
 mod site;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -129,6 +130,8 @@ struct State {
     crashes: u64,
     /// True while no manager fails.
     is_stable: bool,
+    /// The webhook, if managers monitor the cluster.
+    webhook: Option<Arc<monitoring::PrintingWebhook>>,
 }
 
 /// A simulated cluster.
@@ -451,6 +454,8 @@ impl World {
             socket: None,
             services_always_on: false,
             audit: None,
+            alerter: None,
+            graphs: None,
         };
         // Ingress is off because it would open real sockets.
         let (cluster, hosts) = (Arc::clone(&manager), Arc::clone(&fleet));
@@ -465,6 +470,7 @@ impl World {
             incarnation,
             tasks,
         });
+        self.start_monitoring(number);
         self.steps.print(format!("{} serves", self.name_of(number)));
         Err(ManagerError::Failed(manager.core.failed().await))
     }

@@ -13,7 +13,7 @@ use std::io::{self, BufRead, BufReader, Read};
 
 use bytes::Bytes;
 use flotilla_model::ClusterId;
-use flotilla_model::encryption::KEY_BYTES;
+use flotilla_model::keyring::Keyring;
 use jiff::Timestamp;
 use raft_store::{Blob, BlobId};
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 
 pub use source::Source;
 
-/// The version of the format that this binary writes.
-const VERSION: u32 = 1;
+/// The newest version of the format. It differs from version 1 in allowing several keys.
+const VERSION: u32 = 2;
 /// Size limit of the first line.
 const MAX_HEADER_BYTES: u64 = 4 << 10;
 /// Size limit of a part. A create spec is smaller than a log command, which is limited to 8 MiB.
@@ -54,8 +54,8 @@ struct Version {
 /// A part of a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Part {
-    /// The key of the cluster.
-    Key([u8; KEY_BYTES]),
+    /// The keys of the cluster. They are repeated if a rotation has changed them during the backup.
+    Key(Keyring),
     /// An encrypted create spec.
     CreateSpec(Blob),
     /// The next chunk of the state.
@@ -94,9 +94,9 @@ struct Writer(Context);
 
 impl Writer {
     /// Creates a writer, and returns it with the encoded header.
-    fn new(cluster: ClusterId, created: Timestamp) -> (Self, Bytes) {
+    fn new(cluster: ClusterId, created: Timestamp, keyring: &Keyring) -> (Self, Bytes) {
         let head = Header {
-            flotilla_backup: VERSION,
+            flotilla_backup: if keyring.is_single() { 1 } else { VERSION },
             cluster,
             created,
             by: env!("CARGO_PKG_VERSION").to_owned(),
@@ -113,7 +113,7 @@ impl Writer {
 
     fn part(&mut self, part: &Part) -> Bytes {
         let bytes = match part {
-            Part::Key(key) => framed(KEY, &[key]),
+            Part::Key(key) => framed(KEY, &[&key.encode()]),
             Part::CreateSpec(blob) => framed(CREATE_SPEC, &[&blob.id.0, &blob.bytes]),
             Part::State(piece) => framed(STATE, &[piece]),
         };
@@ -193,7 +193,7 @@ impl<R: Read> Reader<R> {
         self.digest.update(&frame);
         self.digest.update(&content);
         let part = match tag {
-            KEY => Part::Key(content.try_into().map_err(|_| Error::Damaged)?),
+            KEY => Part::Key(Keyring::decode(&content).ok_or(Error::Damaged)?),
             CREATE_SPEC => {
                 let (id, _) = content.split_first_chunk().ok_or(Error::Damaged)?;
                 let id = BlobId(*id);
@@ -230,7 +230,7 @@ mod tests {
             bytes: Bytes::from_static(b"sealed"),
         };
         vec![
-            Part::Key([7; KEY_BYTES]),
+            Part::Key([7; 32].into()),
             Part::CreateSpec(blob),
             Part::State(Bytes::from_static(b"{\"format\"")),
             Part::State(Bytes::from_static(b":1}")),
@@ -238,7 +238,11 @@ mod tests {
     }
 
     fn written() -> Vec<u8> {
-        let (mut writer, head) = Writer::new(ClusterId::from_bytes([9; 16]), Timestamp::UNIX_EPOCH);
+        let (mut writer, head) = Writer::new(
+            ClusterId::from_bytes([9; 16]),
+            Timestamp::UNIX_EPOCH,
+            &[7; 32].into(),
+        );
         let mut bytes = head.to_vec();
         parts()
             .iter()

@@ -5,10 +5,12 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_model::encryption::KEY_BYTES;
+use flotilla_model::encryption::Seal;
+use flotilla_model::keyring::Keyring;
 use flotilla_model::{BlobId, ClusterId};
 use flotilla_runtime::clock;
 use flotilla_state::Cluster;
@@ -25,6 +27,9 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// A backup in progress.
 pub struct Source {
     store: Store<Cluster>,
+    seal: Arc<Seal>,
+    /// The keys that were written.
+    keyring: Keyring,
     /// `None` once the backup is complete.
     writer: Option<Writer>,
     /// The header and key, until they are emitted.
@@ -39,11 +44,14 @@ pub struct Source {
 
 impl Source {
     /// Begins a backup.
-    pub fn new(store: Store<Cluster>, cluster: ClusterId, key: [u8; KEY_BYTES]) -> Self {
-        let (mut writer, head) = Writer::new(cluster, clock::now());
-        let key = writer.part(&Part::Key(key));
+    pub fn new(store: Store<Cluster>, cluster: ClusterId, seal: Arc<Seal>) -> Self {
+        let keyring = seal.keyring();
+        let (mut writer, head) = Writer::new(cluster, clock::now(), &keyring);
+        let key = writer.part(&Part::Key(keyring.clone()));
         Self {
             store,
+            seal,
+            keyring,
             writer: Some(writer),
             first: Some([head, key].concat().into()),
             done: BTreeSet::new(),
@@ -68,6 +76,11 @@ impl Source {
             && let Some(spec) = self.next_create_spec().await?
         {
             let part = Part::CreateSpec(spec);
+            return Ok(self.writer.as_mut().map(|writer| writer.part(&part)));
+        }
+        if self.keyring != self.seal.keyring() {
+            self.keyring = self.seal.keyring();
+            let part = Part::Key(self.keyring.clone());
             return Ok(self.writer.as_mut().map(|writer| writer.part(&part)));
         }
         match &mut self.state {

@@ -63,7 +63,7 @@ pub enum Error {
     },
     /// The directory belongs to a different cluster than the one to join.
     #[error(
-        "the data directory {} belongs to cluster {cluster}, and --join is for another one: leave --join out, or give another \
+        "the data directory {} belongs to cluster {cluster}, and --join is for another one, or for newer keys: leave --join out, or give another \
          directory with --data",
         path.display()
     )]

@@ -1,10 +1,10 @@
 //! The data directory.
 //!
-//! `lock` excludes other managers, `cluster-id` holds the cluster ID, `log.redb` the Raft log, and `seal-key` the key
+//! `lock` excludes other managers, `cluster-id` holds the cluster ID, `log.redb` the Raft log, and `seal-key` the keys
 //! for the log's encrypted parts. All managers share the `seal-key` and authenticate each other with it.
 //!
 //! **Invariant**: files that are corrupt or belong to another cluster are rejected and left untouched. No file is
-//! overwritten, except a log in format 1 after it has been backed up.
+//! overwritten, except the keys by a rotation, and a log in format 1 after it has been backed up.
 
 mod error;
 mod migration;
@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use flotilla_model::encryption::{KEY_BYTES, Seal};
+use flotilla_model::keyring::Keyring;
 use flotilla_model::{ClusterId, ManagerId};
 use flotilla_runtime::clock;
 use flotilla_state::Cluster;
@@ -23,7 +24,8 @@ use raft_store::{
     DurableDisk, FileLock, Format1Log, Identity, MemberId, OpenError, Options, Store,
 };
 
-use crate::{Links, Trust};
+use crate::Links;
+use crate::keys::Keys;
 
 pub use error::Error;
 pub(crate) use migration::needs_migration;
@@ -67,7 +69,7 @@ impl DataDir {
     }
 
     /// Returns the cluster ID and `seal-key`, or `None` if the directory is not fully initialised.
-    pub fn belongs_to(&self) -> Result<Option<(ClusterId, [u8; KEY_BYTES])>, Error> {
+    pub fn belongs_to(&self) -> Result<Option<(ClusterId, Keyring)>, Error> {
         let files = [self.path.join("cluster-id"), self.path.join("seal-key")];
         if !DurableDisk::exists(&self.path) || !files.iter().all(|file| file.exists()) {
             return Ok(None);
@@ -89,7 +91,7 @@ impl DataDir {
     }
 
     /// Initialises the directory for a joining manager, with a log that awaits the cluster state.
-    pub fn join(&self, cluster: ClusterId, key: &[u8; KEY_BYTES]) -> Result<(), Error> {
+    pub fn join(&self, cluster: ClusterId, key: &Keyring) -> Result<(), Error> {
         let path = &self.path;
         self.write(cluster, key, |identity| {
             if DurableDisk::exists(path) {
@@ -103,7 +105,7 @@ impl DataDir {
     pub fn restore(
         &self,
         cluster: ClusterId,
-        key: &[u8; KEY_BYTES],
+        key: &Keyring,
         fill: impl FnOnce(&mut DurableDisk) -> io::Result<()>,
     ) -> Result<(), Error> {
         self.write(cluster, key, |identity| {
@@ -114,7 +116,7 @@ impl DataDir {
     fn write(
         &self,
         cluster: ClusterId,
-        key: &[u8; KEY_BYTES],
+        key: &Keyring,
         log: impl FnOnce(Identity) -> Result<DurableDisk, OpenError>,
     ) -> Result<(), Error> {
         let path = &self.path;
@@ -122,7 +124,7 @@ impl DataDir {
         if id_file.exists() {
             write_or_compare(path, &id_file, id_text.as_bytes())?;
         }
-        write_or_compare(path, &path.join("seal-key"), key)?;
+        write_or_compare(path, &path.join("seal-key"), &key.encode())?;
         let identity = Identity {
             cluster: raft_store::ClusterId(*cluster.as_bytes()),
             member: new_member(),
@@ -147,9 +149,14 @@ impl Data {
         let disk = open_log(path, cluster)?;
         let id = disk.identity().member;
         let member = ManagerId::from_bytes(id.0);
-        let links = Links::new(Trust::new(cluster, key, member));
+        let seal = Arc::new(Seal::from(key));
+        let links = Links::new(Keys::new(
+            path.to_owned(),
+            cluster,
+            Arc::clone(&seal),
+            member,
+        ));
         let options = Options::new(clock::instant);
-        let seal = Arc::new(Seal::new(&key));
         let state = Cluster::with_key(Arc::clone(&seal));
         let store = Store::open_with(id, state, disk, links.transport(), options);
         Ok(Self {
@@ -257,22 +264,27 @@ fn lost_cluster_id(data: &Path, path: PathBuf) -> Error {
 }
 
 /// Reads the encryption key, or creates one at the first start. Only this user can read the file.
-fn seal_key(data: &Path) -> Result<[u8; KEY_BYTES], Error> {
+fn seal_key(data: &Path) -> Result<Keyring, Error> {
     let path = data.join("seal-key");
     let lost = || Error::LostKey {
         path: path.clone(),
         log: DurableDisk::path(data),
     };
     match std::fs::read(&path) {
-        Ok(key) => key.try_into().map_err(|_| lost()),
+        Ok(key) => Keyring::decode(&key).ok_or_else(lost),
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(unusable(&path)(error)),
         Err(_) if DurableDisk::exists(data) => Err(lost()),
         Err(_) => {
             let key: [u8; KEY_BYTES] = clock::random_bytes();
             write_atomically(data, &path, &key).map_err(unusable(&path))?;
-            Ok(key)
+            Ok(key.into())
         }
     }
+}
+
+/// Replaces the keys during a rotation.
+pub(crate) fn replace_keys(data: &Path, keyring: &Keyring) -> io::Result<()> {
+    write_atomically(data, &data.join("seal-key"), &keyring.encode())
 }
 
 /// Writes a file, unless it exists with the same content.
@@ -380,19 +392,23 @@ mod tests {
     async fn join_accepts_an_empty_or_partially_initialised_directory() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path();
-        let (cluster, key) = (ClusterId::from_bytes([7; 16]), [8; KEY_BYTES]);
+        let (cluster, key) = (
+            ClusterId::from_bytes([7; 16]),
+            Keyring::from([8; KEY_BYTES]),
+        );
         let join = |key| DataDir::lock(path)?.join(cluster, key);
         join(&key).expect("joins");
         let (_, member) = open_and_end(path).await;
         let known = DataDir::lock(path).and_then(|directory| directory.belongs_to());
-        assert_eq!(known.expect("there"), Some((cluster, key)));
+        assert_eq!(known.expect("there"), Some((cluster, key.clone())));
         // After a crash before the last file was written, the join resumes with the same ID.
         std::fs::remove_file(path.join("cluster-id")).expect("removes");
         let known = DataDir::lock(path).and_then(|directory| directory.belongs_to());
         assert_eq!(known.expect("readable"), None);
         join(&key).expect("joins again");
         assert_eq!(open_and_end(path).await, (cluster, member));
-        let refused = join(&[9; KEY_BYTES]).expect_err("another key").to_string();
+        let other = [9; KEY_BYTES].into();
+        let refused = join(&other).expect_err("another key").to_string();
         assert!(refused.contains("seal-key already exists"), "{refused}");
     }
 

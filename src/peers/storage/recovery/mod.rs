@@ -11,8 +11,10 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use flotilla_model::encryption::{KEY_BYTES, Seal};
+use flotilla_model::encryption::Seal;
+use flotilla_model::keyring::Keyring;
 use flotilla_model::{ClusterId, ManagerId};
 use flotilla_runtime::clock;
 use flotilla_state::Cluster;
@@ -90,7 +92,7 @@ pub fn restore(file: &Path, data: &Path) -> Result<Contents, Error> {
 /// A backup without its create specs.
 struct Backup {
     id: ClusterId,
-    key: [u8; KEY_BYTES],
+    key: Keyring,
     cluster: Cluster,
 }
 
@@ -107,10 +109,17 @@ fn read_state(mut backup: Reader<impl io::Read>) -> Result<Backup, backup::Error
             Part::CreateSpec(_) => {}
         }
     }
-    let key = key.ok_or(backup::Error::Damaged)?;
-    let mut cluster = Cluster::with_key(Seal::new(&key).into());
+    let mut key = key.ok_or(backup::Error::Damaged)?;
+    let seal = Arc::new(Seal::from(key.clone()));
+    let mut cluster = Cluster::with_key(Arc::clone(&seal));
     let restored = cluster.restore(&state);
     restored.map_err(|error| backup::Error::State(error.to_string()))?;
+    // A rotation during the backup leaves the keys ahead of the state, or the other way round.
+    key.follow(cluster.key_rotations().iter().map(|it| it.key));
+    let key = key
+        .until(cluster.key_rotations().len())
+        .ok_or(backup::Error::Damaged)?;
+    seal.set_keyring(key.clone());
     Ok(Backup {
         id: backup.head.cluster,
         key,
@@ -185,7 +194,7 @@ fn read_log(directory: &DataDir) -> Result<(DurableDisk, Survivor<Cluster>), Err
     let (_, key) = directory
         .belongs_to()?
         .ok_or_else(|| Error::NoState(data.to_owned()))?;
-    let survivor = Survivor::read(&mut disk, member, Cluster::with_key(Seal::new(&key).into()));
+    let survivor = Survivor::read(&mut disk, member, Cluster::with_key(Seal::from(key).into()));
     let survivor = survivor.map_err(|cause| Error::Log {
         path: data.to_owned(),
         cause,
@@ -316,8 +325,7 @@ mod tests {
         let at = |name: &str| directory.path().join(name);
         let old = cluster_in(&at("old")).await;
         let key = std::fs::read(at("old/seal-key")).expect("reads");
-        let sealed = key.clone().try_into().expect("a key");
-        let mut source = Source::new(old.store.clone(), old.cluster, sealed);
+        let mut source = Source::new(old.store.clone(), old.cluster, old.seal.clone());
         let mut bytes = Vec::new();
         while let Some(more) = source.next().await.expect("goes on") {
             bytes.extend_from_slice(&more);

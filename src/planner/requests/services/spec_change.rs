@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use api_compat::extensions::labels::{EXCLUSIVE, HOST_CONFIG, LISTEN, SCHEDULE};
+use api_compat::extensions::labels::{EXCLUSIVE, HOST_CONFIG, LISTEN, SCHEDULE, SOCKET};
 use api_compat::protocol::error::ApiError;
 use api_compat::swarm::container_spec::ContainerSpec;
 use api_compat::swarm::ingress_spec::IngressSpec;
@@ -15,7 +15,7 @@ use flotilla_model::{
     FileId, JoinedNetwork, NetworkId, Protocol, ScaleSpec, Scaling, Sealed, Service, ServiceId,
     ServicePort, VersionedSpec, with_replicas,
 };
-use flotilla_state::{Cluster, DesiredService, Refusal, SAFE_MOVES, ServiceChange};
+use flotilla_state::{Cluster, DesiredService, Refusal, SAFE_MOVES, SCOPED_SOCKETS, ServiceChange};
 
 use crate::requests::Error;
 
@@ -71,6 +71,12 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
         if read.is_exclusive() && self.cluster.feature_level() < SAFE_MOVES {
             return Err(Error::Conflict(format!(
                 "an older manager does not support the label {EXCLUSIVE} on services: upgrade all managers first"
+            )));
+        }
+        // An older leader would give its tasks the engine's socket.
+        if read.limits_socket() && self.cluster.feature_level() < SCOPED_SOCKETS {
+            return Err(Error::Conflict(format!(
+                "an older manager does not support the label {SOCKET}: upgrade all managers first"
             )));
         }
         let networks = networks_of(&read.task);

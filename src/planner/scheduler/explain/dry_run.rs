@@ -77,7 +77,7 @@ impl Scheduler {
     ) -> Result<Request, Unplaceable> {
         let input = creates.input;
         let joins = view.joins(input.wanted);
-        let mut request = self.request(view, input, &joins, random)?;
+        let mut request = self.request(view, input, creates.image, &joins, random)?;
         let mut colocation = self.colocation_hint(view, input.wanted, &joins);
         let mut network_pins = pins::network_pins(view, &joins);
         let mut ledger = self

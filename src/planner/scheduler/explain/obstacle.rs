@@ -39,6 +39,9 @@ impl Incompatible {
             Reason::LacksGeneric(shortfall) => {
                 format!("request less {}, or add some there", shortfall.name)
             }
+            Reason::DiskFull(_) | Reason::ImageTooLarge { .. } => {
+                format!("free space there; see flotilla gc --all --dry-run {node}")
+            }
             Reason::Image { image } => format!("docker pull {image}"),
         }
     }

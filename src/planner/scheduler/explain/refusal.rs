@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use api_compat::ApiVersion;
+use flotilla_model::admin_api::Disk;
 use flotilla_model::generic::GenericShortfall;
+use flotilla_model::resources::Memory;
 use flotilla_model::{NO_NODES, NodeName, Platform, PublishedPort, Shortfall};
 
 /// The reason why a container cannot be placed.
@@ -144,6 +146,15 @@ pub enum Reason {
     Lacks(Shortfall),
     /// The node has too little of a generic resource, or none.
     LacksGeneric(GenericShortfall),
+    /// A disk of the node is nearly full.
+    DiskFull(Disk),
+    /// The image does not fit on the node's disk.
+    ImageTooLarge {
+        /// The image's size in bytes.
+        need: u64,
+        /// The free bytes.
+        free: u64,
+    },
     /// The node lacks the image.
     Image {
         /// The image.
@@ -310,6 +321,14 @@ fn write_group(f: &mut fmt::Formatter<'_>, group: &[&Incompatible]) -> fmt::Resu
             }
         }
         Reason::LacksGeneric(shortfall) => write!(f, " {shortfall}"),
+        Reason::DiskFull(disk) => write!(f, " {are} low on disk ({disk})"),
+        Reason::ImageTooLarge { need, free } => {
+            let (need, free) = (Memory(*need), Memory(*free));
+            write!(
+                f,
+                " {lack} disk space for the image (need {need}; {free} free)"
+            )
+        }
         Reason::Image { image } => write!(f, " {lack} image {image}"),
     }
 }

@@ -7,7 +7,7 @@ use flotilla_model::resources::Kind;
 use crate::scheduler::{Reason, Refusal, Unplaceable};
 
 /// All kinds. A node rejected for a later kind came closer to fitting.
-pub const REFUSAL_KINDS: [&str; 13] = [
+pub const REFUSAL_KINDS: [&str; 14] = [
     "conflict",
     "unavailable",
     "platform",
@@ -20,6 +20,7 @@ pub const REFUSAL_KINDS: [&str; 13] = [
     "cpu",
     "memory",
     "generic",
+    "disk",
     "image",
 ];
 
@@ -58,6 +59,7 @@ fn kind(reason: &Reason) -> &'static str {
         Reason::Lacks(lack) if lack.kind == Kind::Cpu => "cpu",
         Reason::Lacks(_) => "memory",
         Reason::LacksGeneric(_) => "generic",
+        Reason::DiskFull(_) | Reason::ImageTooLarge { .. } => "disk",
         Reason::Image { .. } => "image",
     }
 }

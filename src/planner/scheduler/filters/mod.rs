@@ -2,6 +2,7 @@
 
 pub(crate) mod affinity;
 pub(crate) mod constraints;
+pub(crate) mod disk;
 pub(crate) mod features;
 pub(crate) mod generic;
 pub(crate) mod image;

@@ -114,6 +114,12 @@ impl Scheduler {
         FailoverHeadroom::new(view).at_risk(&mut self.survival)
     }
 
+    /// Returns the nodes whose containers would not fit on the others. The scheduler is not needed for this, only a
+    /// cache of plans.
+    pub fn without_headroom(view: &View<'_>, survival: &mut Survival) -> Vec<NodeId> {
+        FailoverHeadroom::new(view).at_risk(survival)
+    }
+
     /// Returns true if the cluster could lose any one node. It cannot lose its only one, even if that is empty.
     pub(super) fn can_lose_any(&mut self, view: &View<'_>) -> bool {
         let headroom = FailoverHeadroom::new(view);

@@ -166,7 +166,7 @@ pub fn best_fit<'a>(
         .iter()
         .filter(|candidate| passes(request, candidate, &sources));
     let left = |candidate: &Candidate| candidate.free().saturating_sub(request.claim);
-    let best = fits.min_by_key(|candidate| (size(left(candidate)), candidate.node));
+    let best = fits.min_by_key(|it| (it.full_disk.is_some(), size(left(it)), it.node));
     best.ok_or_else(|| refuse(request, candidates, &sources))
 }
 

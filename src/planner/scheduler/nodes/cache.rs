@@ -145,6 +145,12 @@ pub(crate) fn candidate(view: &View<'_>, id: NodeId) -> Option<Candidate> {
             .saturating_add(u32::try_from(counts.unmanaged).unwrap_or(u32::MAX)),
         slots: slots(view, node, seen),
         newest_api: engine.map(|engine| engine.api.max),
+        full_disk: view.cluster.full_disk(id),
+        image_space: view
+            .policy()
+            .monitoring
+            .disk_limit
+            .and_then(|_| Some(view.cluster.disks(id)?.images?.free_bytes)),
         has_image: false,
         taken: Vec::new(),
         attributes: Arc::new(attributes(node, seen)),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_compat::ApiVersion;
+use flotilla_model::admin_api::Disk;
 use flotilla_model::generic::GenericCapacity;
 use flotilla_model::{
     Availability, NodeId, NodeName, NodeStatus, Platform, PublishedPort, Resources,
@@ -44,6 +45,10 @@ pub struct Candidate {
     pub slots: Option<u32>,
     /// The newest API version of the node's engine, or `None` if it was never reached.
     pub newest_api: Option<ApiVersion>,
+    /// The disk that is nearly full, if there is one.
+    pub full_disk: Option<Disk>,
+    /// The free bytes for images, if they are known.
+    pub image_space: Option<u64>,
     /// The node has the image.
     pub has_image: bool,
     /// Host ports that are taken on the node. Ports that the request does not request may be missing.
@@ -72,7 +77,7 @@ pub struct Attributes {
 impl Candidate {
     /// Returns true if the node gets new work only if no other node can take it.
     pub fn is_doubtful(&self) -> bool {
-        self.suspect || self.is_flapping
+        self.suspect || self.is_flapping || self.full_disk.is_some()
     }
 
     /// Returns the CPU and memory that are free on the node.

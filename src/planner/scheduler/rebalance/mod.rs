@@ -320,7 +320,9 @@ impl Scheduler {
         let sources = Sources::new(ledger.nodes());
         let fits = |id: &NodeId| {
             let known = ledger.node(*id);
-            let known = known.filter(|node| !node.suspect && request.claim.fits_in(node.free()));
+            let known = known.filter(|node| {
+                !node.suspect && node.full_disk.is_none() && request.claim.fits_in(node.free())
+            });
             known.is_some_and(|node| {
                 let mut node = node.clone();
                 // Some other node has the image.

@@ -89,6 +89,7 @@ pub fn second_copy_target(view: &View<'_>, reference: &str, image: &Image) -> Op
             && node.is_ready()
             && node.is_schedulable()
             && view.is_up(node.id)
+            && view.cluster.full_disk(node.id).is_none()
             && (!is_by_id || store(node.id) == store(*holder))
             && platform(node.id).iter().eq(&needed)
     };
@@ -96,6 +97,7 @@ pub fn second_copy_target(view: &View<'_>, reference: &str, image: &Image) -> Op
     let others = others.map(|node| Receiver {
         node: node.id,
         availability: node.availability,
+        is_full: false,
         platform: platform(node.id),
     });
     let others: Vec<_> = others.collect();

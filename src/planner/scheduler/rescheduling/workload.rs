@@ -187,6 +187,7 @@ impl Scheduler {
                 constraints: spec.policies.constraints.clone(),
                 pins: unmanaged_networks(view, placement, &spec.networks),
                 affinities: affinities::near(view, &spec.policies.affinities, &self.pending, None),
+                tolerates_full_disk: true,
                 ..Request::default()
             },
             hints: of_origin(PortOrigin::Exposed),

@@ -27,6 +27,7 @@ use crate::overlay::Program;
 use crate::routing::is_encrypted;
 use crate::scheduler::tasks::{ports, sockets};
 use crate::scheduler::{self, CreateInput, Pin, Random, Scheduler, Unplaceable, constraints};
+use crate::sockets::role_of;
 use crate::view::overlay::program_obstacle;
 use crate::view::{Image, View, with_ingress_network, with_private_ports};
 
@@ -74,14 +75,17 @@ impl Scheduler {
             ..Policies::default()
         };
         let name = waiting.name();
-        let input = CreateInput {
+        let mut input = CreateInput {
             name: Some(name.clone()),
             features: waiting.features(),
             pins: waiting.pins(view, &wanted),
             ..CreateInput::new(&wanted, &policies, caller.clone(), request)
         };
         let named = (request, &*name);
-        let attempts = sockets::managers_first(view, &waiting.spec, waiting.fuller_nodes(view));
+        let attempts = match role_of(&wanted, waiting.team.is_some()) {
+            Some(_) => waiting.fuller_nodes(view),
+            None => sockets::managers_first(view, &waiting.spec, waiting.fuller_nodes(view)),
+        };
         let has_headroom = waiting.service.spec.autoscaled().is_some() && self.can_lose_any(view);
         if has_headroom
             && let Some(choice) = self.place_safely(view, &input, image, &attempts, named, random)
@@ -89,7 +93,15 @@ impl Scheduler {
             return waiting.on_node(view, choice.reservation(view, &input, named, None));
         }
         let mut refused = Unplaceable::Conflict("the cluster has no nodes".to_owned());
-        for excluded_nodes in attempts {
+        let last_resort = waiting
+            .continues_work(view)
+            .then(|| (BTreeSet::new(), true));
+        let attempts = attempts.into_iter().map(|excluded| (excluded, false));
+        for (excluded_nodes, tolerates_full_disk) in attempts.chain(last_resort) {
+            if tolerates_full_disk && !matches!(refused.kind(), "disk" | "image") {
+                break;
+            }
+            input.tolerates_full_disk = tolerates_full_disk;
             match self.place_with_headroom(view, &input, image, &excluded_nodes, named, random) {
                 Ok(_) if has_headroom && waiting.preserves_headroom => {
                     return Err(Unplaceable::Conflict(NEEDS_RESERVE.to_owned()));
@@ -151,6 +163,12 @@ impl Waiting {
                 task.attempts.all > 0 || scaling.is_some_and(|scaling| !scaling.why.is_empty())
             }
         }
+    }
+
+    /// Returns true if the task replaces another one, or belongs to one node. A full disk must not stop such work.
+    fn continues_work(&self, view: &View<'_>) -> bool {
+        let mut same_slot = view.cluster.tasks_in(self.service.id, self.task.slot);
+        matches!(self.task.slot, Slot::OnNode(_)) || same_slot.any(|task| task.node.is_some())
     }
 
     /// Returns the body of the container's create.
@@ -254,7 +272,10 @@ impl Waiting {
         reserved.new_volumes = scheduler::new_volumes(view, &parsed, reserved.node);
         reserved.owner = self.task.owner();
         reserved.team.clone_from(&self.service.team);
-        reserved.if_lost = RescheduleInfo::default();
+        reserved.if_lost = RescheduleInfo {
+            socket: role_of(&parsed, self.service.team.is_some()),
+            ..RescheduleInfo::default()
+        };
         Ok((reserved, body))
     }
 

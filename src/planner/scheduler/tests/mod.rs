@@ -62,6 +62,8 @@ fn host(number: u8) -> Candidate {
         containers: 0,
         slots: None,
         newest_api: Some(ApiVersion::MAX),
+        full_disk: None,
+        image_space: None,
         has_image: true,
         taken: Vec::new(),
         attributes: Arc::default(),
@@ -241,6 +243,40 @@ fn each_filter_has_a_message() {
         "host1 lacks CPU (need 5 CPUs, 4 free of 4) | \
          host1, host2 lack CPU (need 5 CPUs; 4, 4 free of 4)",
     );
+}
+
+#[test]
+fn a_node_needs_room_on_its_disk() {
+    let full = Candidate {
+        full_disk: Some(flotilla_model::admin_api::Disk {
+            used_bytes: 19 * GIB,
+            free_bytes: GIB,
+            ..Default::default()
+        }),
+        ..host(1)
+    };
+    let small = |has_image| Candidate {
+        image_space: Some(GIB),
+        has_image,
+        ..host(2)
+    };
+    let large = Request {
+        image_bytes: 2 * GIB,
+        ..request()
+    };
+    assert_eq!(chosen(&large, &[full.clone(), small(true)]), "host2");
+    assert_eq!(
+        refused(&large, &[full.clone(), small(false)]),
+        "no node fits: host1 is low on disk (95%, 1GiB free); \
+         host2 lacks disk space for the image (need 2GiB; 1GiB free)"
+    );
+    let replacement = Request {
+        tolerates_full_disk: true,
+        ..large
+    };
+    assert_eq!(chosen(&replacement, &[full]), "host1");
+    let busy = with_free_memory(3, GIB);
+    assert_eq!(chosen(&replacement, &[small(false), busy]), "host3");
 }
 
 fn with_gpus(number: u8, has: u64, taken: &GenericRequests) -> Candidate {

@@ -12,6 +12,7 @@ use flotilla_planner::requests::containers::create::{
     CreateRequest, parse_body, uses_exposed_ports,
 };
 use flotilla_planner::scheduler::{self, CreateInput};
+use flotilla_planner::sockets;
 use flotilla_transport::full;
 use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, StatusCode};
@@ -46,7 +47,9 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         check_name(&name)?;
     }
     query.remove("name");
-    let sees_one_node = wanted.mounts_engine_socket() && proxy.fleet.hosts().len() > 1;
+    let is_scoped = sockets::role_of(wanted, exchange.peer.caller.team.is_some()).is_some();
+    let sees_one_node =
+        wanted.mounts_engine_socket() && !is_scoped && proxy.fleet.hosts().len() > 1;
     let body = Requested::record_first(&bytes, body.finish());
     let input = CreateInput {
         name: (!name.is_empty()).then_some(name),
@@ -86,6 +89,11 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
             networks,
         ));
     }
+    let has_label = wanted
+        .labels
+        .iter()
+        .any(|(label, _)| label == labels::SOCKET);
+    warnings.extend(sockets::label_warning(has_label, is_scoped));
     if sees_one_node {
         warnings.push(format!(
             "this container is given the engine socket of node {} and sees that node only: to work with the whole cluster, \

@@ -181,6 +181,11 @@ async fn start(
             .and_then(|id| proxy.manager.cluster().placement(id).cloned());
         if let Some(placement) = placement.filter(|_| host.is_up()) {
             proxy.manager.files.before_start(&host, &placement).await?;
+            if placement.if_lost.socket.is_some() {
+                containers
+                    .prepare_socket(&host, &placement, container.id)
+                    .await?;
+            }
         }
         containers.reserve_for_start(&container, &caller).await
     };

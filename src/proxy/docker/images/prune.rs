@@ -40,10 +40,15 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     .await;
     let needs_manual_prune = |host: &Arc<Host>| {
         let node = host.observed();
+        // No container holds the image of disk checks. Old engines cannot list by `until`.
+        let would_prune_own = prunes_all(&wanted)
+            && wanted.get("until").next().is_none()
+            && proxy.manager.cluster().disks(host.info.id).is_some();
         host.is_up()
-            && proxy
-                .manager
-                .view(|view| would_prune_used_image(view, &node))
+            && (would_prune_own
+                || proxy
+                    .manager
+                    .view(|view| would_prune_used_image(view, &node)))
     };
     let (manual, plain): (Vec<_>, Vec<_>) = hosts.iter().cloned().partition(needs_manual_prune);
     let by_engines = fan_out::send(plain, &call, PRUNE_TIMEOUT);
@@ -155,14 +160,17 @@ async fn with_timeout(
     host.within(PRUNE_TIMEOUT, response).await
 }
 
+fn prunes_all(wanted: &Filters) -> bool {
+    wanted
+        .get("dangling")
+        .any(|value| matches!(value, "false" | "0"))
+}
+
 /// Returns the request target that lists the images matching these prune filters, used or not.
 fn candidates(wanted: &Filters) -> String {
     let mut filters = wanted.clone();
-    let all = wanted
-        .get("dangling")
-        .any(|value| matches!(value, "false" | "0"));
     filters.remove("dangling");
-    if !all {
+    if !prunes_all(wanted) {
         filters.add("dangling", "true");
     }
     let mut query = Query::default();

@@ -204,6 +204,7 @@ fn receivers(proxy: &Proxy, name: &str, platforms: &[Platform]) -> Vec<Arc<Host>
             Receiver {
                 node: host.info.id,
                 availability: node.map_or(Availability::Active, |node| node.availability),
+                is_full: cluster.full_disk(host.info.id).is_some(),
                 platform: Some(Platform {
                     os: facts.os.clone(),
                     arch: facts.arch.clone(),

@@ -83,7 +83,7 @@ pub(super) fn handle(proxy: &Proxy, exchange: &Exchange) -> Outcome {
         Operation::TaskInspect => {
             let found = proxy.manager.view(|view| {
                 let task = find_task(view, exchange.name())?;
-                Ok::<_, ApiError>(Arc::clone(task))
+                Ok::<_, ApiError>(Arc::new(task.clone()))
             });
             let task = found?;
             let waiting = Waiting::of(proxy, [&task].into_iter());
@@ -117,9 +117,16 @@ pub(crate) fn find_service<'a>(
     find("service", reference, all.into_iter())
 }
 
-/// Finds a task by ID, name, or ID prefix.
-pub(crate) fn find_task<'a>(view: &View<'a>, reference: &str) -> Result<&'a Arc<Task>, ApiError> {
-    find("task", reference, all_tasks(view)).map(|found| found.task)
+/// Finds a task by ID, name, or ID prefix. One that is only remembered for its log is found by its ID, which
+/// `docker service logs` looks up for each line.
+pub(crate) fn find_task<'a>(view: &View<'a>, reference: &str) -> Result<&'a Task, ApiError> {
+    let found = find("task", reference, all_tasks(view)).map(|found| &**found.task);
+    found.or_else(|error| {
+        let mut failed = view.cluster.failed_tasks().map(|it| &it.task);
+        failed
+            .find(|task| task.id.to_string() == reference)
+            .ok_or(error)
+    })
 }
 
 fn all_tasks<'a>(view: &View<'a>) -> impl Iterator<Item = NamedTask<'a>> + Clone {

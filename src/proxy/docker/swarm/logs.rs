@@ -1,6 +1,7 @@
 //! `GET /services/{id}/logs` and `GET /tasks/{id}/logs`: the logs of all containers of a service, as one.
 //!
-//! Tasks that have ended are part of it as long as their containers are kept. A client that follows gets new tasks too.
+//! Tasks that have ended are part of it as long as their containers are kept, and the last failed ones even
+//! longer. A client that follows gets new tasks too.
 //!
 //! **Invariant**: the end of one container's log never ends the whole.
 
@@ -8,11 +9,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_compat::go::timestamp;
 use api_compat::json::view as json_view;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::headers::{MULTIPLEXED_STREAM, RAW_STREAM};
 use api_compat::protocol::query::Query;
 use api_compat::protocol::route::Operation;
+use api_compat::protocol::stream::Stream;
 use api_compat::protocol::version::ApiVersion;
 use api_compat::swarm::task_logs::{Line, LogFormat, LogSource};
 use bytes::Bytes;
@@ -21,6 +24,7 @@ use flotilla_engine::Fleet;
 use flotilla_model::inventory::RunState;
 use flotilla_model::{ContainerId, ServiceId, Task, TaskId};
 use flotilla_planner::view::View;
+use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Stopping;
 use flotilla_transport::BoxError;
 use futures_util::stream;
@@ -90,6 +94,7 @@ pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
         next_poll: Instant::now(),
         stopping: proxy.fleet.stopping(),
     };
+    logs.join_kept();
     logs.join_new();
     // `tail` applies only to existing containers.
     logs.query.remove("tail");
@@ -152,6 +157,14 @@ fn for_engines(query: &Query) -> Query {
     forwarded
 }
 
+fn source(task: &Task) -> LogSource {
+    LogSource {
+        node: task.node.map(|node| node.to_string()).unwrap_or_default(),
+        service: task.service.to_string(),
+        task: task.id.to_string(),
+    }
+}
+
 impl Logs {
     /// Returns the next line and its writer, or `None` when the stream is over.
     async fn next(&mut self) -> Option<(LogSource, Line)> {
@@ -186,6 +199,48 @@ impl Logs {
         }
     }
 
+    /// Adds the kept logs of failed tasks whose containers are gone or unreachable.
+    fn join_kept(&mut self) {
+        let since = timestamp::parse(self.query.text("since"), clock::now())
+            .ok()
+            .flatten();
+        let tail = self.query.text("tail").parse().unwrap_or(usize::MAX);
+        let cluster = self.manager.cluster();
+        let kept = cluster.failed_tasks_of(self.selection.service);
+        for failed in kept.filter(|it| self.selection.task.is_none_or(|only| only == it.task.id)) {
+            let container = self.manager.view(|view| {
+                let container = view.container_of_task(&failed.task)?;
+                Some((container.id, view.is_up(container.host.id)))
+            });
+            match container {
+                Some((_, true)) => continue,
+                Some((id, false)) => drop(self.known.insert(id)),
+                None => {}
+            }
+            let lines = failed
+                .lines
+                .iter()
+                .skip(failed.lines.len().saturating_sub(tail));
+            let lines = lines.filter(|it| {
+                self.query
+                    .bool(if it.is_stderr { "stderr" } else { "stdout" })
+            });
+            let lines = lines.map(|it| {
+                let stream = if it.is_stderr {
+                    Stream::Stderr
+                } else {
+                    Stream::Stdout
+                };
+                Line::read(stream, it.raw.clone().into_bytes())
+            });
+            let lines: Vec<_> = lines
+                .filter(|it| since.is_none_or(|since| it.at >= since))
+                .collect();
+            self.merged
+                .add(source(&failed.task), Box::pin(stream::iter(lines)));
+        }
+    }
+
     /// Adds the logs of containers that have started since.
     fn join_new(&mut self) {
         self.next_poll = Instant::now() + POLL_INTERVAL;
@@ -210,12 +265,7 @@ impl Logs {
         let tasks = view.cluster.tasks_of(self.selection.service);
         let started = tasks.filter(is_wanted).filter_map(|task| {
             let container = view.container_of_task(task)?;
-            let writer = LogSource {
-                node: container.host.id.to_string(),
-                service: task.service.to_string(),
-                task: task.id.to_string(),
-            };
-            (container.state != RunState::Created).then_some((container.id, writer))
+            (container.state != RunState::Created).then_some((container.id, source(task)))
         });
         started.collect()
     }

@@ -1,0 +1,139 @@
+//! Sends notifications to the webhook in order, and repeats each until it is accepted.
+//!
+//! **Invariant**: a notification is marked only after it was accepted. A leader that is lost in between causes a
+//! duplicate, never a gap.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_model::Backoff;
+use flotilla_model::admin_api::Alert;
+use flotilla_model::monitoring_settings::{AlertFormat, Webhook};
+use flotilla_planner::alerts::messages::{self, Notification, Writer};
+use flotilla_runtime::clock;
+use flotilla_state::monitoring::MonitoringStep;
+use serde_json::Value;
+
+use super::Alerter;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+
+/// What this manager has sent, beyond what the state records.
+#[derive(Default)]
+struct Progress {
+    /// The notification that was accepted last, in case marking it has failed.
+    accepted: Option<(u64, bool)>,
+    /// Its own alert that it has no leader.
+    leaderless: Option<Alert>,
+    /// The length and the number of the current period. Periods count from the Unix epoch, so that they do not depend on
+    /// who leads.
+    period: Option<(Duration, u64)>,
+}
+
+impl Alerter {
+    /// Runs until it is cancelled.
+    pub(super) async fn deliver(self: Arc<Self>) {
+        let (mut progress, mut failures) = (Progress::default(), 0);
+        loop {
+            let settings = self.manager.cluster().policy().monitoring.clone();
+            let sent = match settings.webhook() {
+                Some((webhook, format)) => {
+                    Box::pin(self.send_next(webhook, format, &mut progress)).await
+                }
+                None => Ok(false),
+            };
+            *self.delivery_problem.lock() = sent.clone().err();
+            failures = if sent.is_ok() { 0 } else { failures + 1 };
+            match sent {
+                Ok(true) => {}
+                Ok(false) => tokio::time::sleep(POLL_INTERVAL).await,
+                Err(why) => {
+                    if failures == 1 {
+                        tracing::warn!(why, "failed to reach the alert webhook; retrying");
+                    }
+                    let is_changed = self
+                        .manager
+                        .core
+                        .until_state(|now| now.policy().monitoring != settings);
+                    let _ = tokio::time::timeout(BACKOFF.delay(failures), is_changed).await;
+                }
+            }
+        }
+    }
+
+    /// Sends the message that is due. Returns true if another may follow at once.
+    async fn send_next(
+        &self,
+        webhook: &Webhook,
+        format: AlertFormat,
+        progress: &mut Progress,
+    ) -> Result<bool, String> {
+        let (core, cluster) = (&self.manager.core, self.manager.cluster());
+        let writer = Writer {
+            format,
+            cluster: &core.settings().cluster_name,
+            now: clock::now(),
+        };
+        let post = |body: Value| self.sender.post(webhook, body.to_string());
+        let leaderless = self.leaderless.lock().clone();
+        if leaderless != progress.leaderless {
+            let ended = progress.leaderless.as_ref().map(|_| writer.now);
+            let alert = progress
+                .leaderless
+                .clone()
+                .or(leaderless)
+                .unwrap_or_default();
+            post(writer.notification(&Notification {
+                alert: alert.clone(),
+                ended,
+            }))
+            .await?;
+            progress.leaderless = ended.is_none().then_some(alert);
+            return Ok(true);
+        }
+        let term = core.monitoring_term();
+        if let Some(term) = &term
+            && let Some((number, notification)) = messages::next(&cluster)
+        {
+            let is_end = notification.ended.is_some();
+            if progress.accepted != Some((number, is_end)) {
+                // A new leader may not have applied its predecessor's last mark, and a deposed one never will.
+                if core.confirm_unchanged(term).await.is_err()
+                    || messages::next(&self.manager.cluster()).as_ref()
+                        != Some(&(number, notification.clone()))
+                {
+                    return Ok(false);
+                }
+                post(writer.notification(&notification)).await?;
+                progress.accepted = Some((number, is_end));
+            }
+            let marked =
+                core.step_monitoring(term, MonitoringStep::MarkDelivered { number, is_end });
+            return Ok(marked.await.is_ok());
+        }
+        let length = messages::period(format, cluster.policy().monitoring.alert_heartbeat);
+        let period = length.map(|it| {
+            (
+                it,
+                writer.now.as_second().unsigned_abs() / it.as_secs().max(1),
+            )
+        });
+        // Alertmanager needs its first refresh soon. A chat needs no heartbeat for each restart.
+        let is_due = period != progress.period
+            && (progress.period.is_some() || format == AlertFormat::Alertmanager);
+        let message = match (&term, leaderless) {
+            _ if !is_due => None,
+            (Some(_), _) => writer.periodic(&cluster),
+            (None, Some(alert)) if format == AlertFormat::Alertmanager => {
+                Some(writer.notification(&Notification { alert, ended: None }))
+            }
+            (None, _) => None,
+        };
+        if let Some(message) = message {
+            post(message).await?;
+        }
+        progress.period = period;
+        Ok(false)
+    }
+}

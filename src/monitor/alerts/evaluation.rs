@@ -1,0 +1,189 @@
+//! Gathers the facts for [`conditions`], and commits the alerts that begin or end.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api_compat::extensions::labels;
+use api_compat::swarm::file_spec::Kind;
+use api_compat::swarm::ingress_spec::Tls;
+use flotilla_control::{Leader, Leadership};
+use flotilla_model::{FileId, NodeId, ServiceFile, ServiceId, Task};
+use flotilla_planner::acme;
+use flotilla_planner::alerts::{Expiry, Facts, NO_LEADER, Tracker, conditions};
+use flotilla_planner::scheduler::{Scheduler, Survival};
+use flotilla_runtime::clock;
+use flotilla_state::Cluster;
+use jiff::{SignedDuration, Timestamp};
+
+use super::Alerter;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// The pause after a round as a multiple of its work, so that a large cluster is checked less often.
+const PAUSE_FACTOR: u32 = 200;
+const LONGEST_PAUSE: Duration = Duration::from_secs(20);
+/// The interval for the facts that are expensive to gather.
+const SLOW_INTERVAL: Duration = Duration::from_secs(20);
+/// How long a task may wait for a node.
+const PENDING_TIME: SignedDuration = SignedDuration::from_mins(1);
+
+/// What a leader remembers between rounds.
+struct Memory {
+    term: Instant,
+    tracker: Tracker,
+    survival: Survival,
+    slow_facts_due: Instant,
+    without_headroom: Vec<NodeId>,
+    certificates: BTreeMap<FileId, (String, Expiry)>,
+}
+
+impl Alerter {
+    /// Runs until it is cancelled.
+    pub(super) async fn evaluate(self: Arc<Self>) {
+        let (mut memory, mut pause) = (None::<Memory>, INTERVAL);
+        let mut last_led = clock::instant();
+        loop {
+            tokio::time::sleep(pause).await;
+            self.watch_leader(&mut last_led);
+            memory.take_if(|it| {
+                self.manager
+                    .core
+                    .monitoring_term()
+                    .is_none_or(|term| term.began() != it.term)
+            });
+            pause = match self.manager.core.monitoring_term() {
+                Some(term) => {
+                    let memory = memory.get_or_insert_with(|| Memory::new(term.began()));
+                    let worked = Box::pin(self.round(&term, memory)).await;
+                    (worked * PAUSE_FACTOR).clamp(INTERVAL, LONGEST_PAUSE)
+                }
+                None => INTERVAL,
+            };
+        }
+    }
+
+    fn watch_leader(&self, last_led: &mut Instant) {
+        let (now, mut leaderless) = (clock::instant(), self.leaderless.lock());
+        if self.manager.leader() != Leader::Nobody {
+            (*last_led, *leaderless) = (now, None);
+        } else if leaderless.is_none() && now >= *last_led + NO_LEADER.delay {
+            let address = self.managers.as_ref().and_then(|it| it.address());
+            let name = address.map_or_else(|| self.manager.id().to_string(), str::to_owned);
+            let message = format!(
+                "manager {name} has no leader: it is cut off, or the cluster has lost its quorum"
+            );
+            *leaderless = Some(
+                NO_LEADER
+                    .about(("manager", &name), &message, clock::now())
+                    .alert,
+            );
+        }
+    }
+
+    /// Returns the time that finding the conditions has taken.
+    async fn round(&self, term: &Leadership, memory: &mut Memory) -> Duration {
+        let cluster = self.manager.cluster();
+        if clock::instant() >= memory.slow_facts_due {
+            memory.slow_facts_due = clock::deadline(SLOW_INTERVAL);
+            memory.without_headroom = self
+                .manager
+                .view(|view| Scheduler::without_headroom(view, &mut memory.survival));
+            self.read_certificates(&cluster, &mut memory.certificates)
+                .await;
+        }
+        let began = clock::instant();
+        let managers = self.managers.iter().flat_map(|it| it.list());
+        let facts = Facts {
+            managers: managers.map(Into::into).collect(),
+            without_headroom: memory.without_headroom.clone(),
+            pending: self.pending(&cluster),
+            oom_kills: self.fleet.inventory.oom_kills.all(),
+            volumes: self.manager.protector.list(true),
+            certificates: memory.certificates.values().cloned().collect(),
+        };
+        let found = self.manager.view(|view| conditions(view, &facts));
+        let step = memory
+            .tracker
+            .update(&cluster, found, began.duration_since(memory.term));
+        let worked = clock::instant().duration_since(began);
+        if let Some(step) = step
+            && let Err(error) = self.manager.core.step_monitoring(term, step).await
+        {
+            tracing::debug!(%error, "failed to commit alerts");
+        }
+        worked
+    }
+
+    fn pending(&self, cluster: &Cluster) -> BTreeMap<ServiceId, String> {
+        let now = clock::now();
+        let is_overdue = |task: &Task| {
+            task.is_waiting()
+                && now.duration_since(task.not_before.unwrap_or(task.created_at)) > PENDING_TIME
+        };
+        let overdue = cluster.tasks().filter(|task| is_overdue(task));
+        let overdue: BTreeMap<_, _> = overdue.map(|task| (task.service, task)).collect();
+        let why = |task: &Task| {
+            let obstacle = self.manager.services.task_obstacle(task).map(|it| it.why);
+            obstacle.or_else(|| self.manager.view(|view| view.why_pending(task)))
+        };
+        overdue
+            .into_iter()
+            .map(|(id, task)| (id, why(task).unwrap_or_default()))
+            .collect()
+    }
+
+    /// Updates the validity of the certificates that services use. A secret's data never changes.
+    async fn read_certificates(
+        &self,
+        cluster: &Cluster,
+        known: &mut BTreeMap<FileId, (String, Expiry)>,
+    ) {
+        let secrets = certificate_secrets(cluster);
+        known.retain(|id, _| secrets.iter().any(|it| it.id == *id));
+        for secret in secrets {
+            if !known.contains_key(&secret.id)
+                && let Ok(pem) = self.manager.services.file_data(&secret).await
+                && let Some((from, until)) = flotilla_ingress::certificate_validity(&pem)
+                && let (Ok(from), Ok(until)) =
+                    (Timestamp::from_second(from), Timestamp::from_second(until))
+            {
+                known.insert(secret.id, (secret.name.clone(), Expiry { from, until }));
+            }
+        }
+    }
+}
+
+impl Memory {
+    fn new(term: Instant) -> Self {
+        Self {
+            term,
+            tracker: Tracker::default(),
+            survival: Survival::default(),
+            slow_facts_due: clock::instant(),
+            without_headroom: Vec::new(),
+            certificates: BTreeMap::new(),
+        }
+    }
+}
+
+fn certificate_secrets(cluster: &Cluster) -> Vec<Arc<ServiceFile>> {
+    let mut secrets = Vec::new();
+    for service in cluster
+        .services()
+        .filter(|it| it.spec.text.contains(labels::TLS))
+    {
+        let ingress = service.spec.entry();
+        match &ingress.tls {
+            Some(Tls::Secret(name)) => {
+                secrets.extend(cluster.file_named(Kind::Secret, name).cloned())
+            }
+            Some(Tls::Acme(directory)) => {
+                let hosts = ingress.routes.iter().map(|route| &route.host);
+                secrets
+                    .extend(hosts.filter_map(|host| acme::secrets(cluster, directory, host).pop()));
+            }
+            None => {}
+        }
+    }
+    secrets
+}
