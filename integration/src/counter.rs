@@ -11,6 +11,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
+/// The arguments of a manager whose requests are counted. Sampling for graphs would add some at arbitrary times.
+pub const WITHOUT_SAMPLING: &[&str] = &["--sample-interval", "off"];
+
 /// A stage of a proxied request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moment {

@@ -216,6 +216,12 @@ impl Flotilla {
         for own in ["BIN", "CLIENTS", "LAB", "LAB_DIR"] {
             command.env_remove(format!("FLOTILLA_{own}"));
         }
+        // Disk checks run a container on every node, which tests that count containers, images or requests would see. A
+        // flag or `LAB_DISK_CHECKS` switches them on.
+        if self.program.is_none() {
+            let interval = std::env::var_os("LAB_DISK_CHECKS").unwrap_or_else(|| "off".into());
+            command.env("FLOTILLA_DISK_CHECK_INTERVAL", interval);
+        }
         Ok(command)
     }
 

@@ -65,4 +65,5 @@ pub mod s3;
 pub mod small_disk;
 pub mod wait;
 pub mod web;
+pub mod webhook;
 pub mod wire;

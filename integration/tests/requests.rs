@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use integration::cluster::Cluster;
-use integration::counter::Counter;
+use integration::counter::{Counter, WITHOUT_SAMPLING};
 use integration::harness::{self, Case, case};
 use integration::lab::{Host, HostSpec, Lab, Spec};
 use integration::wait;
@@ -53,7 +53,7 @@ fn counted(lab: &Lab) -> Result<(Cluster, Counter)> {
 
 fn counted_on(host: &Host) -> Result<(Cluster, Counter)> {
     let counter = Counter::events_first(&host.tcp())?;
-    let cluster = Cluster::of(&[counter.endpoint()], &[])?;
+    let cluster = Cluster::of(&[counter.endpoint()], WITHOUT_SAMPLING)?;
     settled(&counter)?;
     Ok((cluster, counter))
 }
@@ -300,7 +300,7 @@ fn images(lab: &Lab) -> Result<()> {
 fn listed_once(lab: &Lab) -> Result<()> {
     let host = lab.host(1);
     let counter = Counter::before(&host.tcp())?;
-    let cluster = Cluster::of(&[lab.host(0).tcp(), counter.endpoint()], &[])?;
+    let cluster = Cluster::of(&[lab.host(0).tcp(), counter.endpoint()], WITHOUT_SAMPLING)?;
     settled(&counter)?;
     let dir = tempfile::tempdir()?;
     let file = "FROM busybox\nRUN echo built >/it\nCMD [\"cat\", \"/it\"]\n";
@@ -439,7 +439,7 @@ fn open_pages(lab: &Lab) -> Result<()> {
         Counter::before(&lab.host(0).tcp())?,
         Counter::before(&lab.host(1).tcp())?,
     );
-    let cluster = Cluster::of(&[shown.endpoint(), hidden.endpoint()], &[])?;
+    let cluster = Cluster::of(&[shown.endpoint(), hidden.endpoint()], WITHOUT_SAMPLING)?;
     let run = |node| {
         cluster.ok(&format!(
             "run -d -e constraint:node=={node} busybox sleep 600"

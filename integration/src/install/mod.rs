@@ -261,8 +261,7 @@ pub fn recent_pebble() -> Result<PathBuf, Unavailable> {
     let root = client("recent-pebble", |root| {
         print_line("fetching a recent pebble (about 5 MB)");
         fs::create_dir_all(root)?;
-        let unpack = |suite| Archive::open(suite)?.unpack(&["pebble"], root);
-        unpack(NEW_SUITES[0]).or_else(|_| unpack(NEW_SUITES[1]))
+        unpack_recent("pebble", root)
     })?;
     Ok(root.join("usr/bin"))
 }
@@ -270,6 +269,43 @@ pub fn recent_pebble() -> Result<PathBuf, Unavailable> {
 /// Returns the path of Traefik.
 pub fn traefik() -> Result<PathBuf, Unavailable> {
     Ok(from_conda_forge("traefik", "3.7.1")?.join("bin/traefik"))
+}
+
+/// Returns the path of Prometheus.
+pub fn prometheus() -> Result<PathBuf, Unavailable> {
+    Ok(from_conda_forge("prometheus", "2.34.0")?.join("bin/prometheus"))
+}
+
+/// Returns the path of `promtool`.
+pub fn promtool() -> Result<PathBuf, Unavailable> {
+    let root = client("promtool", |root| {
+        print_line("fetching promtool (about 20 MB)");
+        fs::create_dir_all(root)?;
+        unpack_recent("promtool", root)
+    })?;
+    Ok(root.join("usr/bin/promtool"))
+}
+
+/// Returns a command that runs Debian's Alertmanager.
+pub fn alertmanager() -> Result<Command, Unavailable> {
+    const NAME: &str = "prometheus-alertmanager";
+    let root = client(NAME, |root| {
+        print_line("fetching Alertmanager (about 10 MB)");
+        fs::create_dir_all(root)?;
+        unpack_recent(NAME, root)
+    })?;
+    // The path of its templates is fixed.
+    let script =
+        format!(r#"mount --bind "$0/usr/share" /usr/share && exec "$0/usr/bin/{NAME}" "$@""#);
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-c", &script]).arg(root);
+    Ok(command)
+}
+
+/// Unpacks a package from the first recent Debian suite that has it.
+fn unpack_recent(package: &str, root: &Path) -> Result<()> {
+    let unpack = |suite| Archive::open(suite)?.unpack(&[package], root);
+    unpack(NEW_SUITES[0]).or_else(|_| unpack(NEW_SUITES[1]))
 }
 
 /// Installs a package, and returns its prefix.
@@ -315,8 +351,7 @@ pub fn wireguard() -> Result<PathBuf, Unavailable> {
         print_line("fetching wireguard-go (about 2 MB)");
         fs::create_dir_all(root)?;
         Archive::open(OLD_SUITE)?.unpack(&["wireguard-tools"], root)?;
-        let unpack = |suite| Archive::open(suite)?.unpack(&["wireguard-go"], root);
-        unpack(NEW_SUITES[0]).or_else(|_| unpack(NEW_SUITES[1]))
+        unpack_recent("wireguard-go", root)
     })?;
     Ok(root.join("usr/bin"))
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use integration::cluster::Cluster;
-use integration::counter::{Counter, Moment, Watcher};
+use integration::counter::{Counter, Moment, WITHOUT_SAMPLING, Watcher};
 use integration::harness::{Case, case};
 use integration::lab::{Host, Lab};
 use integration::registry::Registry;
@@ -594,7 +594,7 @@ fn lost_building(lab: &Lab, lose: fn(&Host) -> Result<()>) -> Result<()> {
     let counters = hosts.iter().map(|host| Counter::before(&host.tcp()));
     let counters: Vec<_> = counters.collect::<Result<_>>()?;
     let engines: Vec<_> = counters.iter().map(Counter::endpoint).collect();
-    let mut cluster = Cluster::of(&engines, &[])?;
+    let mut cluster = Cluster::of(&engines, WITHOUT_SAMPLING)?;
     let dir = tempfile::tempdir()?;
     let dockerfile = dir.path().join("Dockerfile");
     std::fs::write(&dockerfile, "FROM busybox\nRUN echo begun-it; sleep 600\n")?;

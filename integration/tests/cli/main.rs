@@ -23,6 +23,7 @@ mod ingress;
 mod inherited_labels;
 mod interrupted_operations;
 mod lookup;
+mod monitoring;
 mod network_faults;
 mod networks;
 mod nodes;
@@ -48,6 +49,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn main() -> ExitCode {
     let cases = [
+        monitoring::cases(),
         access::cases(),
         containers::cases(),
         streams::cases(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use integration::cluster::Cluster;
 use integration::compose::Project;
-use integration::counter::Counter;
+use integration::counter::{Counter, WITHOUT_SAMPLING};
 use integration::harness::{Case, case};
 use integration::lab::{Host, Lab};
 use integration::{wait, wire};
@@ -743,7 +743,7 @@ fn costs(lab: &Lab) -> Result<()> {
         .map(|host| Counter::events_first(&host.tcp()))
         .collect::<Result<_>>()?;
     let engines: Vec<_> = counters.iter().map(Counter::endpoint).collect();
-    let cluster = Cluster::of(&engines, &[])?;
+    let cluster = Cluster::of(&engines, WITHOUT_SAMPLING)?;
     cluster.ok("network create front")?;
     cluster.ok("run -d --name=first --network front busybox sleep 600")?;
     let quiet = || {

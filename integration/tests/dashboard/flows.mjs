@@ -42,6 +42,19 @@ async function takePicture() {
 }
 
 await run({
+  async "a node is added"() {
+    const [Endpoint] = (await lab("flotilla node ls")).match(/(?<=^host3 .* )\S+$/m);
+    await lab("flotilla node rm --force host3");
+    await me.follow("Nodes");
+    await me.sees("2 found");
+    await me.follow("Add a node");
+    await me.fill({ Endpoint });
+    await me.press("Add node");
+    await me.follow("Nodes");
+    await me.sees(/host3\s+ready/);
+    await me.follow("Cluster");
+  },
+
   async "the cluster shows what comes, and why it is where it is"() {
     await me.sees("0 containers running on 3 nodes");
     const shop = "--restart always -l com.docker.compose.project=shop";
@@ -146,12 +159,53 @@ await run({
     await me.sees(/Running 3\/3.*COLOUR\s+green\s+blue/);
   },
 
-  async "every screen that a link leads to opens, and can be read in the dark"() {
+  async "a command with shell syntax runs in a shell, and its service is edited"() {
+    await fillInCreate({ Name: "hello", Command: "echo hello; sleep 10" });
+    await me.sees("docker service create.*sh -c 'echo hello; sleep 10'");
+    await me.press("Create");
+    await me.sees("Running 1/1");
+    assert.match(await lab("docker service logs --raw hello"), /^hello(\nhello)*$/);
+    await me.follow("Edit");
+    await me.fill({ Environment: "GREETING=hi", Replicas: 0 });
+    await me.press("Review changes");
+    await me.sees(/GREETING.*hi/);
+    const spec = () => lab("docker service inspect -f {{.Spec.TaskTemplate.ContainerSpec.Env}}{{.Spec.Mode.Replicated.Replicas}} hello");
+    assert.equal(await spec(), "[]1");
+    await me.press("Apply");
+    assert.equal(await spec(), "[GREETING=hi]0");
+    await remove();
+  },
+
+  async "a crash loop is failing, and has an alert"() {
+    await lab("docker service create -d --name loop --no-resolve-image --restart-delay 100ms busybox sh -c 'echo no database; exit 1'");
+    await me.open("service?name=loop");
+    await me.sees("Failing.*Logs of failed tasks");
+    await me.follow("Logs of failed tasks");
+    await me.sees("no database");
+    await me.follow("Alerts");
+    await me.sees(/CrashLoop\s+critical\s+service loop/);
+    await lab("docker service rm loop");
+  },
+
+  async "a node is maintained, and one that does not exist is not added"() {
+    await me.open(`node?name=${await nodeOf("db")}`);
+    await me.press("Start maintenance");
+    await me.sees("in maintenance");
+    await me.press("End maintenance");
+    await me.sees("Start maintenance");
+    await me.open("add-node");
+    await me.fill({ Endpoint: "ftp://nowhere" });
+    await me.press("Add node");
+    assert.match(await me.page.getByRole("alert").innerText(), /ftp/);
+  },
+
+  async "every screen that a link leads to opens, and can be read in the dark and on a phone"() {
     const screens = new Map([[new URL(me.address("./")).pathname, me.address("./")]]);
     await me.page.emulateMedia({ colorScheme: "dark" });
     for (const address of screens.values()) {
       assert.equal((await me.open(address)).status(), 200, address);
       await me.audit("dark");
+      await me.fitsPhone();
       const links = await me.page.locator("a:not([download])").evaluateAll((all) => all.map((link) => [link.pathname, link.href]));
       for (const [screen, link] of links) if (!screens.has(screen)) screens.set(screen, link);
     }

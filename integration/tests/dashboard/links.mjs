@@ -90,6 +90,15 @@ await run({
     for (const one of [me, other]) await one.page.close();
   },
 
+  async "a key rotation ends all sessions"() {
+    const before = await signIn("--role viewer");
+    await lab("flotilla rotate-keys");
+    assert.equal((await before.page.reload()).status(), 403);
+    const after = await signIn("--role viewer");
+    assert.equal((await after.page.reload()).status(), 200);
+    for (const one of [before, after]) await one.page.close();
+  },
+
   async "a sign-in outlives the manager, but not the certificate that made it"() {
     const files = join(tmpdir(), "alice");
     await lab(`flotilla client-cert alice --out ${files}`);

@@ -124,6 +124,19 @@ export class Person {
     return text.match(pattern);
   }
 
+  /** Checks that the page needs no sideways scrolling on a phone. `SCREENSHOTS=DIR` keeps pictures at both sizes. */
+  async fitsPhone() {
+    const desktop = this.page.viewportSize();
+    const screen = new URL(this.page.url()).pathname.split("/").pop() || "cluster";
+    for (const size of [{ width: 375, height: 667 }, desktop]) {
+      await this.page.setViewportSize(size);
+      const width = await this.page.evaluate(() => document.documentElement.scrollWidth);
+      if (width > size.width) problems.push(`${screen} is ${width} pixels wide on a screen of ${size.width}`);
+      const dir = this.scripts && process.env.SCREENSHOTS;
+      if (dir) await this.page.screenshot({ fullPage: true, path: join(dir, `${screen}-${size.width}.png`) });
+    }
+  }
+
   /** Checks accessibility, once for each mix of elements and classes on a screen. */
   async audit(colours = "light") {
     if (!this.scripts) return;

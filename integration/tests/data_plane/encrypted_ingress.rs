@@ -8,7 +8,9 @@ use integration::lab::{ClientNetwork, Host, Lab};
 use integration::web::{curl, gets};
 
 use crate::ingress::serves;
-use crate::traffic::{MARKER, assert_encrypted, echo, echo_connection, large_echo, udp_echo};
+use crate::traffic::{
+    MARKER, assert_encrypted, echo, echo_connection, large_echo, udp_echo, under_load,
+};
 use crate::with_cluster;
 use crate::workloads::{ECHO, assert_private, member, reaches, service, task};
 
@@ -62,6 +64,22 @@ pub(crate) fn setting(lab: &Lab) -> Result<()> {
         echo(&mut stream)?;
         ClientNetwork::of_host(first)?.run(|| echo_connection("127.0.0.1", 7003))?;
         assert_encrypted(capture)
+    })
+}
+
+/// The manager's connections to a relay, old and new, outlast the time in which its former key is accepted.
+pub(crate) fn key_rotation(lab: &Lab) -> Result<()> {
+    with_cluster(lab, Cluster::over(lab)?, |cluster| {
+        cluster.flotilla("settings encryption=on")?.ok()?;
+        service(cluster, "echo", &format!("-p 7002:7 {ECHO}"))?;
+        let mut stream = echo_connection("127.0.0.1", 7002)?;
+        let request =
+            || echo(&mut stream).and_then(|()| echo_connection("127.0.0.1", 7002).map(drop));
+        under_load(request, || {
+            cluster.flotilla("rotate-keys")?.ok()?;
+            std::thread::sleep(std::time::Duration::from_secs(135));
+            Ok(())
+        })
     })
 }
 

@@ -62,6 +62,11 @@ fn main() -> ExitCode {
             encrypted_ingress::setting,
         ),
         case(
+            "a_key_rotation_drops_no_relayed_connection",
+            encrypted_ingress::key_rotation,
+        )
+        .long(),
+        case(
             "an_encrypted_stack_with_nat_needs_no_manager",
             encrypted_ingress::stack,
         ),

@@ -3,8 +3,11 @@
 //!
 //! `ROUNDS` is the number of repetitions of each fault (default 1).
 
+mod keys;
+mod monitoring;
 mod operator;
 mod retries;
+mod sockets;
 mod stored_data;
 mod upgrade;
 mod workload;
@@ -92,6 +95,18 @@ fn cases() -> Vec<Case> {
             ],
         ),
         case("state_survives_killing_all_managers", all_killed),
+        case("rotated_keys_lock_out_a_stolen_backup", keys::rotation),
+        case(
+            "rotated_keys_keep_an_old_certificate",
+            keys::old_certificate,
+        ),
+        case("rotated_keys_keep_all_data", keys::old_data),
+        case("the_next_leader_serves_a_scoped_socket", sockets::failover),
+        case(
+            "alerts_and_history_outlast_the_leader",
+            monitoring::failover,
+        ),
+        case("a_lost_quorum_is_reported", monitoring::without_a_quorum).long(),
         case("an_engine_is_lost_with_the_leader", machine_lost),
         case(
             "a_full_disk_on_one_manager_does_not_affect_clients",

@@ -63,7 +63,7 @@ pub(crate) fn losses(lab: &Lab) -> Result<()> {
     goes_on(&Flotilla::start_on(&data, &lab.endpoints()[..1])?, &before)
 }
 
-fn has(output: &str, part: &str) -> Result<()> {
+pub(crate) fn has(output: &str, part: &str) -> Result<()> {
     ensure!(output.contains(part), "{part:?} is not in: {output}");
     Ok(())
 }

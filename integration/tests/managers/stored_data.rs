@@ -13,6 +13,8 @@ use integration::lab::{ClientNetwork, Lab};
 use integration::managers::SETTLE_TIMEOUT;
 use integration::{http, install, wait};
 
+use crate::keys;
+
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The system calls by which a migration changes the data directory. C libraries differ in which of the last three they use.
@@ -129,7 +131,14 @@ pub(crate) fn three_managers(_: &Lab) -> Result<()> {
                 })?;
             }
         }
-        Ok(())
+        wait::until_true("the feature level to be raised", SETTLE_TIMEOUT, || {
+            let seen = http::get(&managers[0].unix(), admin_api::MANAGERS, REQUEST_TIMEOUT)?;
+            let seen: Vec<admin_api::Manager> = serde_json::from_slice(&seen.body)?;
+            Ok(seen.iter().all(|one| !one.older))
+        })?;
+        keys::command(&managers[0], "rotate-keys --revoke-certificates")?
+            .ok()
+            .map(drop)
     })
 }
 

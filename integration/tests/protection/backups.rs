@@ -44,6 +44,12 @@ pub(crate) fn s3(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let all = snapshots(cluster)?;
     ensure!(all.len() == 2 && all[1].added_bytes < 10_000, "{all:?}");
 
+    let page = cluster.call("GET", "/flotilla/dashboard/volume?name=data", b"")?;
+    contains(
+        &page.text(),
+        &format!("flotilla volume restore data {:.8}", all[0].id),
+    )?;
+
     let line = format!("volume restore data {:.8} --to old --node host3", all[0].id);
     cluster.flotilla(&line)?.ok()?;
     ensure!(in_volume(cluster, "old", DESCRIBE)? == first);

@@ -135,6 +135,11 @@ fn at_rest(lab: &Lab) -> Result<()> {
     let mut cluster = cluster(lab, 1)?;
     cluster.ok("service create -d --name web --replicas 0 -e PASSWORD=hunter2 busybox")?;
     cluster.ok("service update -d --env-add TOKEN=hunter2 web")?;
+    let inspect = "service inspect -f {{.Spec.TaskTemplate.ContainerSpec.Env}} web";
+    // The CLI sends the variables of an update in random order.
+    let environment = cluster.ok(inspect)?;
+    contains(&environment, "PASSWORD=hunter2")?;
+    contains(&environment, "TOKEN=hunter2")?;
     let dir = tempfile::tempdir()?;
     let (backup, data) = (dir.path().join("backup"), dir.path().join("data"));
     cluster
@@ -159,12 +164,11 @@ fn at_rest(lab: &Lab) -> Result<()> {
             file.display()
         );
     }
-    let inspect = "service inspect -f {{.Spec.TaskTemplate.ContainerSpec.Env}} web";
     cluster.manager.start_again()?;
-    cluster.assert_output(inspect, "[PASSWORD=hunter2 TOKEN=hunter2]")?;
+    cluster.assert_output(inspect, &environment)?;
     cluster.manager.stop()?;
     let restored = Cluster::behind(Flotilla::start_on(&data, &lab.endpoints()[..1])?, 1)?;
-    restored.assert_output(inspect, "[PASSWORD=hunter2 TOKEN=hunter2]")
+    restored.assert_output(inspect, &environment)
 }
 
 fn cascade(lab: &Lab) -> Result<()> {

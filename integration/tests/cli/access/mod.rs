@@ -3,6 +3,7 @@
 mod audit;
 mod hosts;
 mod roles;
+mod sockets;
 mod teams;
 
 use std::process::Command;
@@ -22,6 +23,7 @@ pub(crate) fn cases() -> Vec<Case> {
         audit::cases(),
         hosts::cases(),
         roles::cases(),
+        sockets::cases(),
         teams::cases(),
     ]
     .into_iter()

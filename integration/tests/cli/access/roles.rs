@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use integration::companion::Companion;
 use integration::harness::{Case, case};
 use integration::lab::Lab;
@@ -17,6 +17,10 @@ pub(super) fn cases() -> Vec<Case> {
     vec![
         case("viewers_and_operators_see_no_environment", viewers),
         case("traefik_routes_with_the_role_discovery", traefik),
+        case(
+            "prometheus_finds_targets_with_the_role_discovery",
+            prometheus,
+        ),
     ]
 }
 
@@ -199,4 +203,54 @@ fn traefik(lab: &Lab) -> Result<()> {
         "not allowed for the role discovery",
     )?;
     contains(&user.call("GET /metrics", "")?.1, "flotilla_")
+}
+
+fn prometheus(lab: &Lab) -> Result<()> {
+    let cluster = cluster(lab, 2)?;
+    let user = User::of(&cluster, "prometheus --role discovery")?;
+    cluster.ok("run -d --name plain --stop-timeout 0 --expose 9100 busybox sleep 600")?;
+    cluster.ok("service create -q --name task --stop-grace-period 0s --update-monitor 1s -p mode=host,published=18083,target=80 busybox sleep 600")?;
+    let (manager, dir) = (&user.address, user.dir.path().display());
+    let tls = "tls_config: {ca_file: tls/ca.pem, cert_file: tls/cert.pem, key_file: tls/key.pem}";
+    let host = format!("host: 'https://{manager}', refresh_interval: 1s, {tls}");
+    // The targets that are discovered are only listed, not scraped.
+    let drop = "relabel_configs: [{action: drop, source_labels: [__address__], regex: '.*'}]";
+    let settings = format!(
+        "global: {{scrape_interval: 1s}}
+scrape_configs:
+- {{job_name: managers, scheme: https, {tls}, static_configs: [{{targets: ['{manager}']}}]}}
+- {{job_name: containers, docker_sd_configs: [{{{host}}}], {drop}}}
+- {{job_name: swarm, dockerswarm_sd_configs: [{{role: tasks, {host}}}, {{role: nodes, {host}}}], {drop}}}"
+    );
+    user.write("prometheus.yml", &settings)?;
+    let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+    let mut prometheus = Command::new(install::prometheus()?);
+    prometheus.args([
+        format!("--config.file={dir}/prometheus.yml"),
+        format!("--storage.tsdb.path={dir}/data"),
+        format!("--web.listen-address={address}"),
+    ]);
+    let log = user.dir.path().join("log");
+    let _prometheus = Companion::start(&prometheus, &log)?;
+    wait::until_true(
+        "Prometheus to find all targets",
+        Duration::from_secs(60),
+        || {
+            let targets =
+                wire::call(&format!("tcp://{address}"), "GET", "/api/v1/targets", b"")?.text();
+            for expected in [
+                r#""health":"up""#,
+                r#""__meta_docker_container_name":"/plain""#,
+                r#""__meta_dockerswarm_service_name":"task""#,
+                r#""__meta_dockerswarm_node_engine_version""#,
+            ] {
+                contains(&targets, expected)
+                    .with_context(|| std::fs::read_to_string(&log).unwrap_or_default())?;
+            }
+            Ok(true)
+        },
+    )?;
+    let audit = cluster.flotilla("audit --user prometheus")?.ok()?;
+    ensure!(!audit.contains("denied"), "{audit}");
+    Ok(())
 }
