@@ -21,7 +21,7 @@ use super::explain::recent_decisions::RecentDecisions;
 use super::explain::report::to_report;
 use super::nodes::cache::NodeCache;
 use super::ports::host::{Number, Random, port_claims, waiting};
-use super::{CreateInput, Pin, Refusal, Request, Survival, explain};
+use super::{CreateInput, Pin, Refusal, Request, Survival};
 use crate::scheduler::ports::{host, ingress};
 use crate::scheduler::{self, affinities, pins};
 use crate::view::{Image, Joins, View};
@@ -181,10 +181,8 @@ impl Scheduler {
         let replaced = view.replaced(input);
         let request = self.request(view, input, image, &joins, random)?;
         let colocation = self.colocation_hint(view, input.wanted, &joins);
-        let nodes = self
-            .nodes
+        self.nodes
             .for_request(view, &request, image, replaced.as_deref());
-        let nodes = nodes.without(excluded_nodes);
         let mut refusal = None;
         let mut foreign = None;
         let attempts = relax(request, colocation);
@@ -198,14 +196,13 @@ impl Scheduler {
                 request
             });
         for request in preferred.into_iter().chain(attempts) {
-            let outcome = nodes.choose(&request);
+            let decision = self.nodes.decide(&request, excluded_nodes);
             if let Some((id, name)) = named {
                 let relaxed = refusal.as_ref().filter(|_| request.ports.is_empty());
-                let decision = explain(outcome.clone(), &request, nodes.nodes());
                 let decision = to_report(input, name, &request, &decision, relaxed, view.now);
                 self.recent.keep(id, decision);
             }
-            match outcome {
+            match decision.outcome {
                 Ok(chosen) => {
                     let mut ports = match request.ports.as_slice() {
                         [] => waiting(ports),

@@ -12,7 +12,7 @@ use crate::scheduler::{
 };
 
 /// Maximum number of fitting nodes that are shown.
-const MAX_SHOWN: usize = 16;
+pub(crate) const MAX_SHOWN: usize = 16;
 
 /// A decision with its reasons.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,7 +97,7 @@ impl Decision {
     }
 }
 
-fn shown(request: &Request, candidate: &Candidate) -> RankedNode {
+pub(crate) fn shown(request: &Request, candidate: &Candidate) -> RankedNode {
     RankedNode {
         node: candidate.name.clone(),
         suspect: candidate.suspect,

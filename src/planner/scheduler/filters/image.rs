@@ -21,12 +21,20 @@ impl<'a> Sources<'a> {
         }
     }
 
+    pub(crate) fn of_platforms(platforms: &'a [Option<Platform>]) -> Self {
+        let platforms: Vec<_> = platforms.iter().map(Option::as_ref).collect();
+        Self {
+            candidates: &[],
+            platforms: platforms.into(),
+        }
+    }
+
     /// Returns true if no node could send the image.
     pub(crate) fn is_empty(&self) -> bool {
         self.platforms().is_empty()
     }
 
-    fn platforms(&self) -> &[Option<&'a Platform>] {
+    pub(crate) fn platforms(&self) -> &[Option<&'a Platform>] {
         self.platforms.get_or_init(|| platforms(self.candidates))
     }
 }
@@ -35,14 +43,15 @@ fn platforms(candidates: &[Candidate]) -> Vec<Option<&Platform>> {
     let mut platforms = Vec::new();
     for candidate in candidates {
         let platform = candidate.platform.as_ref();
-        if candidate.has_image
-            && candidate.status == NodeStatus::Ready
-            && !platforms.contains(&platform)
-        {
+        if can_send(candidate) && !platforms.contains(&platform) {
             platforms.push(platform);
         }
     }
     platforms
+}
+
+pub(crate) fn can_send(candidate: &Candidate) -> bool {
+    candidate.has_image && candidate.status == NodeStatus::Ready
 }
 
 pub(crate) fn passes(request: &Request, candidate: &Candidate, sources: &Sources<'_>) -> bool {

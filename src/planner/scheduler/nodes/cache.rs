@@ -11,7 +11,10 @@ use std::sync::Arc;
 use flotilla_model::{NodeId, Placement, Resources, inventory};
 use flotilla_state::{Cluster, changes};
 
-use crate::scheduler::{Attributes, Candidate, Ledger, Request, SLOTS_LABELS, TakenPort};
+use crate::scheduler::nodes::ranking::Rankings;
+use crate::scheduler::{
+    Attributes, Candidate, Decision, Ledger, Request, SLOTS_LABELS, TakenPort, explain,
+};
 use crate::view::{Image, View};
 
 /// The nodes as of the last decision.
@@ -19,6 +22,10 @@ use crate::view::{Image, View};
 pub struct NodeCache {
     cluster: Arc<Cluster>,
     nodes: Ledger,
+    /// Every change to `nodes` must invalidate the node here.
+    rankings: Rankings,
+    /// The nodes with the image of the last request, in the image's order.
+    holders: Vec<NodeId>,
     /// Nodes that are marked as having the image of the last request.
     with_image: BTreeSet<NodeId>,
     /// Nodes that are marked as having taken ports of the last request.
@@ -34,6 +41,7 @@ impl NodeCache {
         changed.extend(changes::nodes(view.cluster, &self.cluster));
         changed.extend(self.without_one.take());
         for id in changed {
+            self.rankings.invalidate(id);
             match candidate(view, id) {
                 Some(mut candidate) => {
                     candidate.has_image = self.with_image.contains(&id);
@@ -54,15 +62,9 @@ impl NodeCache {
         image: Option<&Image>,
         replaced: Option<&Placement>,
     ) -> &Ledger {
-        let holders = image.into_iter().flat_map(|image| &image.holders);
-        let with_image: BTreeSet<_> = holders.copied().collect();
-        for id in with_image.symmetric_difference(&self.with_image) {
-            let has_image = with_image.contains(id);
-            self.nodes.change(*id, |node| node.has_image = has_image);
-        }
-        self.with_image = with_image;
+        self.mark_holders(image.map_or(&[], |image| &image.holders));
         for id in std::mem::take(&mut self.with_ports) {
-            self.nodes.change(id, |node| node.taken.clear());
+            self.change(id, |node| node.taken.clear());
         }
         if let Some(replaced) = replaced {
             let mut held = Request::default();
@@ -71,6 +73,7 @@ impl NodeCache {
                 held.generic = view.cluster.tracked_resources((&replaced.generic).into());
             }
             self.nodes.release(replaced.node, &held);
+            self.rankings.invalidate(replaced.node);
             self.without_one = Some(replaced.node);
         }
         if !request.ports.is_empty() {
@@ -79,11 +82,38 @@ impl NodeCache {
                 let taken = taken(view, request, id);
                 if !taken.is_empty() {
                     self.with_ports.insert(id);
-                    self.nodes.change(id, |node| node.taken = taken);
+                    self.change(id, |node| node.taken = taken);
                 }
             }
         }
         &self.nodes
+    }
+
+    /// Chooses among the nodes that are not excluded, and explains the choice. Call it after [`Self::for_request`].
+    pub(crate) fn decide(&mut self, request: &Request, excluded: &BTreeSet<NodeId>) -> Decision {
+        let ranked = self.rankings.decide(&self.nodes, request, excluded);
+        let scan = || {
+            let nodes = self.nodes.without(excluded);
+            explain(nodes.choose(request), request, nodes.nodes())
+        };
+        debug_assert!(ranked.as_ref().is_none_or(|ranked| *ranked == scan()));
+        ranked.unwrap_or_else(scan)
+    }
+
+    fn mark_holders(&mut self, holders: &[NodeId]) {
+        if self.holders == holders {
+            return;
+        }
+        let with_image: BTreeSet<_> = holders.iter().copied().collect();
+        for id in &with_image ^ &self.with_image {
+            self.change(id, |node| node.has_image = with_image.contains(&id));
+        }
+        (self.holders, self.with_image) = (holders.to_vec(), with_image);
+    }
+
+    fn change(&mut self, id: NodeId, change: impl FnOnce(&mut Candidate)) {
+        self.nodes.change(id, change);
+        self.rankings.invalidate(id);
     }
 
     /// Describes any differences between the cache and a fresh build; there should be none. Call it after

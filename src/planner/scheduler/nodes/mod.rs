@@ -3,5 +3,6 @@
 pub(crate) mod cache;
 pub(crate) mod candidate;
 pub(crate) mod ledger;
+pub(crate) mod ranking;
 pub(crate) mod resources;
 pub(crate) mod usage;

@@ -25,8 +25,19 @@ impl View<'_> {
         last: Option<NodeId>,
     ) -> Vec<BTreeSet<NodeId>> {
         let keys: Vec<_> = placement.spread_keys().collect();
-        let nodes = self.cluster.nodes().map(|node| node.id);
-        let branches = nodes.map(|node| (node, branch(self, node, &keys)));
+        let all = self.cluster.nodes().map(|node| node.id);
+        let nodes: Vec<_> = if keys.is_empty() {
+            // Nodes without a task are never excluded, so one of them stands for all.
+            let is_empty = |node: &NodeId| !counts.contains_key(node) && last != Some(*node);
+            let used = counts.keys().copied().chain(last);
+            let used = used.filter(|node| self.cluster.node(*node).is_some());
+            used.chain(all.filter(is_empty).take(1)).collect()
+        } else {
+            all.collect()
+        };
+        let branches = nodes
+            .into_iter()
+            .map(|node| (node, branch(self, node, &keys)));
         fuller(&branches.collect(), counts, last)
     }
 }
@@ -122,10 +133,12 @@ fn fuller(
     }
     // Compared from left to right: the outermost branch first, the node itself in the end.
     let load = |node: NodeId, branch: &Branch| {
-        let mut load = vec![u64::from(last == Some(node))];
-        load.extend((1..=branch.len()).map(|depth| in_branch[&branch[..depth]]));
-        load.push(count(&node));
-        load
+        let branches = (1..=branch.len()).map(|depth| in_branch[&branch[..depth]]);
+        (
+            last == Some(node),
+            branches.collect::<Vec<_>>(),
+            count(&node),
+        )
     };
     let loads: Vec<_> = branches
         .iter()

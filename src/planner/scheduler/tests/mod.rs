@@ -2,6 +2,7 @@
 //! requests.
 
 mod properties;
+mod rankings;
 mod rebalance;
 mod scale_up;
 mod strategies;
