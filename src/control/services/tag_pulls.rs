@@ -20,7 +20,7 @@ use flotilla_planner::access::images::is_used_by_others;
 use flotilla_planner::scheduler::Waiting;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use raft_store::watch;
 
@@ -31,6 +31,9 @@ use crate::services::images::{PULL_STALL_TIMEOUT, begin_pull};
 
 /// How long tasks wait for a registry's first response. The pull itself continues.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a pull also serves later tasks of the same change. Otherwise each batch of a rolling update would wait for the
+/// registry.
+const REUSE_WITHIN_CHANGE: SignedDuration = SignedDuration::from_secs(10);
 /// How long the result of a pull is remembered at least.
 const RESULT_TTL: Duration = Duration::from_secs(3600);
 
@@ -82,6 +85,12 @@ fn step(need: Need, latest: Option<(Timestamp, Progress)>) -> Step {
         _ if need.created <= began => Step::Join,
         _ if need.requested.is_some_and(|requested| began < requested) => Step::Start,
         Progress::Connecting | Progress::Downloading => Step::Join,
+        Progress::Pulled
+            if need.requested.is_some()
+                && need.created.duration_since(began) < REUSE_WITHIN_CHANGE =>
+        {
+            Step::Join
+        }
         Progress::Pulled => Step::Start,
         Progress::Failed => Step::StartInBackground,
     }
@@ -235,12 +244,15 @@ mod tests {
         check(10, Some(9), Progress::Pulled, Step::Join);
         check(10, Some(9), Progress::Failed, Step::Join);
         // The next tasks of a rolling update, and restarts.
+        check(19, Some(9), Progress::Pulled, Step::Join);
+        check(19, None, Progress::Pulled, Step::Start);
         for requested in [Some(9), None] {
             check(20, requested, Progress::Pulled, Step::Start);
             check(20, requested, Progress::Connecting, Step::Join);
             check(20, requested, Progress::Failed, Step::StartInBackground);
         }
         // Another update.
+        check(12, Some(11), Progress::Pulled, Step::Start);
         check(20, Some(19), Progress::Failed, Step::Start);
         check(20, Some(19), Progress::Connecting, Step::Start);
     }
