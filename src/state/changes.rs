@@ -175,12 +175,20 @@ pub fn services(cluster: &Cluster, before: &Cluster) -> BTreeSet<ServiceId> {
             changed.insert(*service);
         }
     }
-    let affects_all =
-        || cluster.policy() != before.policy() || !updated_nodes(cluster, before).is_empty();
-    if !cluster.services.is_empty() && affects_all() {
+    if !cluster.services.is_empty() && affects_all_services(cluster, before) {
         changed.extend(cluster.services.keys());
     }
     changed
+}
+
+/// Returns true if a setting or a node has changed since `before`.
+pub fn affects_all_services(cluster: &Cluster, before: &Cluster) -> bool {
+    cluster.policy() != before.policy() || !updated_nodes(cluster, before).is_empty()
+}
+
+/// Returns the tasks that differ from `before`. Removed tasks appear as they were.
+pub fn tasks<'a>(cluster: &'a Cluster, before: &'a Cluster) -> impl Iterator<Item = &'a Arc<Task>> {
+    before.tasks.diff(&cluster.tasks).map(latest)
 }
 
 /// Returns the old and new value of each task that was modified since `before`.

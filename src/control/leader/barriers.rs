@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_model::{ContainerId, Key};
-use flotilla_planner::reconcile::{Action, Progress, reconcile};
+use flotilla_planner::reconcile::{Action, Progress, reconcile_with};
 use flotilla_planner::view::View;
 use flotilla_runtime::wait::{either, next, wait_until};
 use flotilla_state::Cluster;
@@ -40,6 +40,7 @@ impl Core {
         let cluster = term.log.expected();
         let (in_use, stale_tags) = (term.in_use.lock(), term.stale_tags.lock());
         let unschedulable = term.unschedulable.lock();
+        let mut backlogs = term.backlogs.lock();
         let progress = Progress {
             is_busy: &|request| term.busy.contains(&request),
             was_tried: &|node, job| term.attempts.lock().was_tried(node, job),
@@ -56,7 +57,7 @@ impl Core {
             {
                 term.attempts.lock().forget(node);
             }
-            reconcile(view, &progress, key)
+            reconcile_with(view, &progress, &mut backlogs, key)
         })
     }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use flotilla_model::{ContainerId, Key, NetworkId, RequestId, ServiceId, TaskId};
-use flotilla_planner::reconcile::StaleTag;
+use flotilla_planner::reconcile::{Backlogs, StaleTag};
 use flotilla_planner::scheduler::Scheduler;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Tasks;
@@ -59,6 +59,8 @@ pub(crate) struct Term {
     pub(crate) unanswered: Mutex<BTreeSet<RequestId>>,
     /// The objects to check.
     pub(crate) queue: WorkQueue,
+    /// The slots that rolling updates still have to visit.
+    pub(crate) backlogs: Mutex<Backlogs>,
     /// Limits the concurrent refreshes of create specs.
     pub(crate) spec_refreshes: Semaphore,
     /// The overlay networks whose switches may need an update.
@@ -103,6 +105,7 @@ impl Term {
             first_starts: InProgress::default(),
             pending_network_removals: Mutex::default(),
             queue: WorkQueue::default(),
+            backlogs: Mutex::default(),
             spec_refreshes: Semaphore::new(spec_refresh::MAX_CONCURRENCY),
             switches: SwitchQueue::default(),
             agents: AgentTracker::default(),

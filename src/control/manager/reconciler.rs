@@ -64,11 +64,11 @@ impl Manager {
             // Not in the branch above, which a busy cluster might never reach.
             if clock::instant() >= next_resync {
                 next_resync = clock::deadline(RESYNC_INTERVAL);
+                term.backlogs.lock().clear();
                 term.queue.add(self.core.view(all_keys));
             }
             let now = self.core.cluster();
             term.queue.add(changed_keys(&seen, &now));
-            seen = now;
             let observed: BTreeSet<_> = self
                 .core
                 .fleet
@@ -77,6 +77,8 @@ impl Manager {
                 .take_keys()
                 .into_iter()
                 .collect();
+            term.backlogs.lock().note_changes(&seen, &now, &observed);
+            seen = now;
             term.queue.add(services_of(&seen, &observed));
             term.queue.add(observed);
             let due = term.queue.take(clock::instant());
@@ -265,12 +267,15 @@ fn request_and_node(view: &View<'_>, id: ContainerId) -> Option<(RequestId, Node
     (!view.inventory.was_destroyed(&id)).then_some((placement.request, placement.node))
 }
 
-/// Returns the throttling delay for a large service. Its tasks change constantly, and each pass blocks inventory
-/// updates.
+/// Returns the throttling delay for a large service. Its tasks change constantly, and a pass over all of them blocks
+/// inventory updates.
 fn throttle_delay(term: &Term, key: Key) -> Option<Duration> {
     let Key::Service(id) = key else {
         return None;
     };
+    if term.backlogs.lock().covers(id) {
+        return None;
+    }
     let tasks = term.log.expected().tasks_of(id).count();
     let tasks = u32::try_from(tasks).unwrap_or(u32::MAX);
     (tasks > MANY_TASKS).then(|| THROTTLE_PER_TASK * tasks)
@@ -286,6 +291,9 @@ async fn committed(term: &Term, proposed: Vec<(Key, Proposed)>) {
 }
 
 fn not_committed(term: &Term, key: Key, error: &Error, command: Option<&Command>) {
+    if matches!(key, Key::Service(_)) {
+        term.backlogs.lock().clear();
+    }
     let again = match error {
         // Another command has already recorded the change, or the node has just left.
         Error::Refused(

@@ -4,7 +4,7 @@
 //! execute. Keys come from state changes, inventory changes and timers. A new leader reconciles every object. A missed
 //! event is harmless, because the next pass finds the same difference.
 //!
-//! **Invariant**: nothing here awaits, reads a clock or mutates state. Once an object's actions are done, it yields no
+//! **Invariant**: nothing here awaits, reads a clock or changes the state. Once an object's actions are done, it yields no
 //! more.
 
 #![warn(clippy::wildcard_enum_match_arm)]
@@ -44,7 +44,7 @@ pub use container::{
 pub use image::StaleTag;
 pub use network::{is_orphaned, is_switch_image_unused};
 pub use node::engine_facts;
-pub use service::failed_task;
+pub use service::{Backlogs, failed_task};
 pub use stray_volume::{StrayVerdict, has_lasting_user, replaced_stray, stray_verdict};
 pub use volume::{is_volume_recorded_on, missing_volumes};
 
@@ -176,13 +176,23 @@ pub struct Progress<'a> {
 
 /// Returns the actions for one object. Omits jobs for unreachable nodes, whose objects are reconciled when they return.
 pub fn reconcile(view: &View<'_>, progress: &Progress<'_>, key: Key) -> Vec<Action> {
+    reconcile_with(view, progress, &mut Backlogs::default(), key)
+}
+
+/// Like [`reconcile`], but faster during rolling updates. The caller must report all changes to `backlogs`.
+pub fn reconcile_with(
+    view: &View<'_>,
+    progress: &Progress<'_>,
+    backlogs: &mut Backlogs,
+    key: Key,
+) -> Vec<Action> {
     let mut actions = match key {
         Key::Node(node) => node::node(view, progress, node),
         Key::ContainersOf(node) => container::all_on(view, progress, node),
         Key::Network(network) => network::parts(view, network),
         Key::Container(container) => container::container(view, progress, container),
         Key::Request(request) => container::request(view, progress, request),
-        Key::Service(id) => service::service(view, progress, id),
+        Key::Service(id) => service::service(view, progress, backlogs, id),
     };
     actions.retain(|action| !matches!(action, Action::Run(node, _) if !view.is_up(*node)));
     actions

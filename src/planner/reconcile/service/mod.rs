@@ -14,11 +14,13 @@
 //! | Prune the task history | `history.rs` |
 //!
 //! The stages run in this order. The first that yields steps is committed, and the service is then reconciled again.
+//! During a rolling update they see only the slots that `backlog.rs` selects.
 //!
 //! **Invariant**: a slot has two running tasks only during a `start-first` replacement. Decisions depend only on
 //! committed and observed state, so a new leader can resume at any point.
 
 mod addresses;
+mod backlog;
 mod exclusive;
 mod failover;
 mod history;
@@ -44,6 +46,8 @@ use jiff::Timestamp;
 use super::{Action, Job, Progress};
 use crate::scheduler;
 use crate::view::{TaskObservation, View, services};
+
+pub use backlog::Backlogs;
 
 /// Maximum number of steps per command, which must fit in a log entry. The next pass produces the rest.
 const MAX_STEPS: usize = 5000;
@@ -83,6 +87,8 @@ struct ServiceContext<'a> {
     spec: ServiceSpec,
     /// The tasks of each slot, oldest first.
     slots: BTreeMap<Slot, Vec<ObservedTask<'a>>>,
+    /// True if `slots` leaves out steady slots, some of which are outdated.
+    is_partial: bool,
     /// The nodes that do not meet its constraints.
     unfit: BTreeSet<NodeId>,
     /// The nodes that its tasks leave if they can.
@@ -129,8 +135,25 @@ fn after(at: Timestamp, pause: Duration) -> Timestamp {
 }
 
 /// Returns the actions for a service, or for the remaining tasks of a removed one.
-pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -> Vec<Action> {
-    let tasks: Vec<_> = view.cluster.tasks_of(id).collect();
+pub(super) fn service(
+    view: &View<'_>,
+    progress: &Progress<'_>,
+    backlogs: &mut Backlogs,
+    id: ServiceId,
+) -> Vec<Action> {
+    let service = view.cluster.service(id).map(AsRef::as_ref);
+    let backlog = backlogs.take(id, service);
+    let tasks: Vec<_> = match &backlog {
+        Some(backlog) => {
+            let tasks = backlog
+                .slots()
+                .flat_map(|slot| view.cluster.tasks_in(id, slot));
+            let mut tasks: Vec<_> = tasks.collect();
+            tasks.sort_unstable_by_key(|task| task.id);
+            tasks
+        }
+        None => view.cluster.tasks_of(id).collect(),
+    };
     let seen = tasks.iter().map(|task| ObservedTask {
         task,
         observation: services::observe(view, task),
@@ -140,11 +163,29 @@ pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -
             .is_some_and(|placement| placement.holds_resources),
     });
     let seen: Vec<_> = seen.collect();
-    let service = view.cluster.service(id);
     let context = service.and_then(|service| ServiceContext::of(view, service, &seen));
+    let context = context.map(|context| ServiceContext {
+        is_partial: backlog.is_some(),
+        ..context
+    });
+    let actions = actions(view, progress, id, context.as_ref(), &seen);
+    if let Some(context) = &context {
+        let commits = actions.iter().any(|it| matches!(it, Action::Commit(_)));
+        backlogs.record(context, backlog, &seen, commits);
+    }
+    actions
+}
+
+fn actions(
+    view: &View<'_>,
+    progress: &Progress<'_>,
+    id: ServiceId,
+    context: Option<&ServiceContext<'_>>,
+    seen: &[ObservedTask<'_>],
+) -> Vec<Action> {
     let mut next = Plan::default();
-    termination::detect(view, progress, context.as_ref(), &seen, &mut next);
-    if let Some(context) = &context
+    termination::detect(view, progress, context, seen, &mut next);
+    if let Some(context) = context
         && next.steps.is_empty()
     {
         if let Some(command) = update::verdict(context) {
@@ -166,16 +207,14 @@ pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -
             }
         }
     }
-    let unconfirmed = context
-        .as_ref()
-        .map(ServiceContext::unconfirmed)
-        .unwrap_or_default();
+    let unconfirmed = context.map(ServiceContext::unconfirmed).unwrap_or_default();
     let mut removals = Vec::new();
     if next.steps.is_empty() {
-        removals = history::forget_removed(view, &seen, &unconfirmed, &mut next);
-        removals.extend(termination::abandoned(view, &seen, &mut next));
+        removals = history::forget_removed(view, seen, &unconfirmed, &mut next);
+        removals.extend(termination::abandoned(view, seen, &mut next));
     }
     if !next.steps.is_empty() {
+        let service = view.cluster.service(id);
         let tasks_created = service.map_or(0, |service| service.tasks_created);
         let steps = next.steps.into_iter().take(MAX_STEPS).collect();
         return vec![Action::Commit(Command::StepTasks {
@@ -186,8 +225,8 @@ pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -
     }
     let removals = removals.into_iter();
     let removals = removals.map(|request| Action::Commit(Command::Remove { request }));
-    let mut actions: Vec<_> = removals.chain(jobs(view, &seen, &unconfirmed)).collect();
-    if let Some(context) = &context {
+    let mut actions: Vec<_> = removals.chain(jobs(view, seen, &unconfirmed)).collect();
+    if let Some(context) = context {
         let placed = starts::to_place(context, &mut next);
         if !placed.is_empty() {
             actions.push(Action::PlaceTasks(id, placed));
@@ -263,6 +302,7 @@ impl<'a> ServiceContext<'a> {
             view,
             service,
             slots: by_slot(seen),
+            is_partial: false,
             unwanted: unwanted.map(|node| node.id).collect(),
             unfit,
             spec,

@@ -31,6 +31,10 @@ fn replicated(context: &ServiceContext<'_>, replicas: u64, next: &mut Plan) {
     let kept: BTreeMap<_, _> = kept
         .map(|(slot, tasks)| (*slot, tasks.as_slice()))
         .collect();
+    // The service had the right number of slots when its backlog was made.
+    if context.is_partial {
+        return kept.into_keys().for_each(|slot| fill(context, slot, next));
+    }
     let has = kept.len() as u64;
     if has > replicas {
         let surplus = usize::try_from(has - replicas).unwrap_or(usize::MAX);

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::swarm::service_spec::{FailureAction, UpdateConfig, UpdateOrder};
+use api_compat::swarm::service_spec::{FailureAction, Mode, UpdateConfig, UpdateOrder};
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Placement, Slot, Task, Update, UpdateState};
 use flotilla_state::{Command, ServiceChange, TaskStep};
@@ -96,7 +96,7 @@ fn ratio(failures: u64, slots: u64) -> f64 {
 }
 
 /// The action that a slot with live tasks needs.
-enum SlotAction {
+pub(super) enum SlotAction {
     /// Nothing.
     Nothing,
     /// Wait until the new task has run for long enough.
@@ -143,7 +143,7 @@ pub(super) fn advance(context: &ServiceContext<'_>, next: &mut Plan) {
     if is_paused {
         return;
     }
-    if outdated.is_empty() && waiting == 0 && next.steps.is_empty() {
+    if outdated.is_empty() && waiting == 0 && next.steps.is_empty() && !context.is_partial {
         return complete(context, next);
     }
     // Replace tasks that are not running first, because that causes no downtime.
@@ -174,8 +174,17 @@ impl ServingSlots {
         };
         let slots = || context.slots.values();
         let mut idle = slots().filter(|tasks| !tasks.iter().any(serves));
+        let unvisited = match context.spec.mode {
+            Mode::Replicated { replicas } if context.is_partial => {
+                usize::try_from(replicas).map_or(0, |all| all.saturating_sub(context.slots.len()))
+            }
+            Mode::Replicated { .. }
+            | Mode::ReplicatedJob { .. }
+            | Mode::Global
+            | Mode::GlobalJob => 0,
+        };
         Self {
-            serving: slots().filter(|tasks| tasks.iter().any(serves)).count(),
+            serving: unvisited + slots().filter(|tasks| tasks.iter().any(serves)).count(),
             is_recovering: idle.any(|tasks| tasks.iter().any(is_starting)),
         }
     }
@@ -255,7 +264,7 @@ fn is_moved(context: &ServiceContext<'_>, former: &[ObservedTask<'_>]) -> bool {
     live.all(|seen| context.is_current(seen.task) || has_to_leave(context, seen))
 }
 
-fn slot_action(
+pub(super) fn slot_action(
     context: &ServiceContext<'_>,
     tasks: &[ObservedTask<'_>],
     next: &mut Plan,

@@ -1,8 +1,10 @@
 //! Tests services on a few fake engines that execute actions instantly. A slot must never have two running tasks,
 //! except during a replacement.
 
+mod backlogs;
 mod moves;
 
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use flotilla_model::generic::Counts;
@@ -10,13 +12,14 @@ use flotilla_model::inventory::{
     Container, Details, Facts, Health, Inventory, Liveness, Node as SeenNode, NodeInfo,
 };
 use flotilla_model::{
-    Availability, BlobId, Caller, ClusterId, ContainerId, NetworkId, Overlay, Owner, Policy,
+    Availability, BlobId, Caller, ClusterId, ContainerId, Key, NetworkId, Overlay, Owner, Policy,
     RequestId, RescheduleInfo, Resources, UpdateState,
 };
 use flotilla_state::{Cluster, DeferredJob, DesiredService, Envelope, Reservation, audit};
 use proptest::prelude::*;
 use serde_json::json;
 
+use self::backlogs::Incremental;
 use super::*;
 use crate::overlay::SwitchImage;
 use crate::reconcile::{all_keys, reconcile};
@@ -44,6 +47,7 @@ struct World {
     unschedulable: BTreeSet<TaskId>,
     /// The peak number of running containers in one slot.
     most_at_once: usize,
+    incremental: RefCell<Incremental>,
 }
 
 impl World {
@@ -64,6 +68,7 @@ impl World {
             capacity: 99,
             unschedulable: BTreeSet::new(),
             most_at_once: 0,
+            incremental: RefCell::default(),
         };
         world.apply(Command::InitCluster {
             cluster: CLUSTER,
@@ -129,6 +134,10 @@ impl World {
         } else {
             Liveness::Down
         };
+        self.incremental
+            .get_mut()
+            .observed
+            .insert(Key::Node(node(number)));
         self.inventory.put_node(Arc::new(seen));
     }
 
@@ -147,6 +156,10 @@ impl World {
         });
         let mut seen = Container::read(item.to_string().as_bytes(), &info).expect("parses");
         seen.details = Some(Details::default());
+        self.incremental
+            .get_mut()
+            .observed
+            .insert(Key::Container(id));
         self.inventory.put(Arc::new(seen));
     }
 
@@ -171,6 +184,9 @@ impl World {
             let mut keys = all_keys(view).into_iter();
             let act = |key| {
                 let mut actions = reconcile(view, &progress, key);
+                if key == Key::Service(web()) {
+                    assert_eq!(self.incremental.borrow_mut().pass(view, &progress), actions);
+                }
                 actions.retain(|action| !matches!(action, Action::Requeue(_)));
                 (!actions.is_empty()).then_some(actions)
             };
