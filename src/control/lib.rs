@@ -61,6 +61,7 @@ pub use crate::leader::Log;
 pub use crate::leader::in_progress::{InProgress, Mark};
 pub use crate::leader::leadership::Leadership;
 pub use crate::leader::peers::{APPLIED, COMMANDS_PATH, HINTS_PATH, Leader, as_forwarded};
+pub use crate::leader::shared_reads::READS_PATH;
 pub use crate::manager::Manager;
 pub use crate::networks::Networks;
 pub use crate::nodes::Nodes;

@@ -25,9 +25,10 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::event_log::EventLog;
 use crate::health::{MIN_REFUSAL_GAP, Monitor, PROBE_INTERVAL, ProbeResult, probe_interval};
-use crate::host::Host;
+use crate::host::{Command, Host};
 use crate::reads::read_facts;
 use crate::shared_inventory::SharedInventory;
+use crate::shared_reads::{SharedRead, SharedReads};
 use crate::throttle::Throttle;
 use crate::usage::Usage;
 use crate::watcher::Watcher;
@@ -71,6 +72,8 @@ pub struct Fleet {
     pub inventory: Arc<SharedInventory>,
     /// The events of all nodes.
     pub ring: Arc<EventLog>,
+    /// The reads that managers share.
+    pub shared_reads: Arc<SharedReads>,
     /// The durations of engine requests.
     pub metrics: RequestMetrics,
     pub(super) usage: Arc<Usage>,
@@ -95,6 +98,7 @@ impl Fleet {
             joining: Mutex::default(),
             inventory: Arc::default(),
             ring: Arc::new(EventLog::new()),
+            shared_reads: Arc::default(),
             metrics: RequestMetrics::default(),
             usage: Usage::new(tasks.clone()),
             sync_throttle: Arc::default(),
@@ -288,6 +292,7 @@ impl Fleet {
             probe_now: Notify::new(),
             metrics: self.metrics.clone(),
             inventory: Arc::clone(&self.inventory),
+            shared_reads: Arc::clone(&self.shared_reads),
         });
         self.inventory.put_node(host.observed());
         self.inventory.changes().note(host.info.id);
@@ -354,6 +359,16 @@ impl Fleet {
             // The watcher owns the listed objects. It is done once its end of the queue is closed.
             host.commands.closed().await;
         })
+    }
+
+    /// Passes a line from the leader's [`SharedReads::subscribe`] to the watcher of its node.
+    pub fn accept_shared_read(&self, line: &[u8]) {
+        if let Ok(read) = serde_json::from_slice::<Box<SharedRead>>(line)
+            && let Some(host) = self.host(&read.node)
+        {
+            // A watcher whose queue is full reads the container itself.
+            let _ = host.commands.try_send(Command::Shared(read));
+        }
     }
 
     /// Hides a container that was removed while its node was down, and emits the events that the engine cannot. Returns

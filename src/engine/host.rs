@@ -29,6 +29,7 @@ use crate::call::{EngineCall, EngineReply};
 use crate::client::Client;
 use crate::error::Error;
 use crate::shared_inventory::SharedInventory;
+use crate::shared_reads::{SharedRead, SharedReads};
 use crate::size_retry::call_with_size_retry;
 
 /// How long after a node was added requests still wait for its initial sync.
@@ -80,6 +81,8 @@ pub(super) enum Command {
         container: ContainerId,
         done: oneshot::Sender<()>,
     },
+    /// The leader has read a new container.
+    Shared(Box<SharedRead>),
     /// The manager starts changing images.
     HoldImages,
     /// The change is done. It touched these images, by name or ID, and `last` is the action of its last event.
@@ -121,6 +124,7 @@ pub struct Host {
     pub(super) probe_now: tokio::sync::Notify,
     pub(super) metrics: RequestMetrics,
     pub(super) inventory: Arc<SharedInventory>,
+    pub(super) shared_reads: Arc<SharedReads>,
 }
 
 impl Host {

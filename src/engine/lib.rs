@@ -26,6 +26,7 @@ mod operations;
 mod reads;
 mod refresh_queue;
 mod shared_inventory;
+mod shared_reads;
 mod size_retry;
 mod stale_images;
 mod throttle;
@@ -44,5 +45,7 @@ pub use host::{Change, Creation, Host, ImageChange, ListKind, engine_mismatch_me
 pub use metrics::{RequestMetrics, duration_histogram};
 pub use oom_kills::OomKills;
 pub use operations::{Removal, StartOutcome, is_removal_in_progress};
+pub use reads::stop_timeout_of_create;
 pub use shared_inventory::SharedInventory;
+pub use shared_reads::{Following, SharedReads};
 pub use usage::{Reading, Used};

@@ -63,6 +63,13 @@ pub(super) struct Inspected {
     pub(super) finished: Option<i64>,
 }
 
+/// A container as its engine lists it.
+pub(super) struct Listed {
+    pub(super) container: Container,
+    /// Its list item, if followers may want it.
+    pub(super) raw: Option<Box<RawValue>>,
+}
+
 /// Fetches the engine's facts, and sets the client's API versions. Fails with [`Error::Incompatible`] if the engine is
 /// too old or too new.
 pub(super) async fn read_facts(client: &Arc<Client>) -> Result<Facts, Error> {
@@ -83,7 +90,7 @@ pub(super) async fn read_facts(client: &Arc<Client>) -> Result<Facts, Error> {
 pub(super) async fn read_container(
     host: &Host,
     id: ContainerId,
-) -> Result<Option<Box<Container>>, Error> {
+) -> Result<Option<Box<Listed>>, Error> {
     let target = format!("/containers/json?all=1&filters=%7B%22id%22%3A%5B%22{id}%22%5D%7D");
     let body = with_timeout(host, host.client.call_checked(EngineCall::get(target)))
         .await?
@@ -93,6 +100,10 @@ pub(super) async fn read_container(
     let Some(item) = items.first() else {
         return Ok(None);
     };
+    let raw = host
+        .shared_reads
+        .has_subscribers()
+        .then(|| (*item).to_owned());
     let item = item.get().as_bytes();
     if has_unknown_network(host, item) {
         // The event of that network may be late or lost. Without it, the container would seem to be in no network.
@@ -107,11 +118,11 @@ pub(super) async fn read_container(
     if container.is_task() && container.state == RunState::Exited {
         Box::pin(check_not_shutting_down(host)).await?;
     }
-    Ok(Some(Box::new(container)))
+    Ok(Some(Box::new(Listed { container, raw })))
 }
 
 /// Returns true if a list item has the ID of a user-defined network that the engine has not listed.
-fn has_unknown_network(host: &Host, item: &[u8]) -> bool {
+pub(super) fn has_unknown_network(host: &Host, item: &[u8]) -> bool {
     let Ok(head) = ItemFields::parse(item) else {
         return false;
     };
@@ -161,7 +172,7 @@ pub(super) async fn inspect(host: &Host, id: ContainerId) -> Result<Inspected, E
         generic: summary.generic,
         needs: summary.needs.into(),
         dns: ContainerDns::of_inspect(view).map(Arc::new),
-        stop_timeout: stop_timeout(view),
+        stop_timeout: stop_timeout(view.at(&["Config", "StopTimeout"])),
         auto_remove: summary.auto_remove,
         links: summary.links,
         created: nanos(created),
@@ -170,8 +181,12 @@ pub(super) async fn inspect(host: &Host, id: ContainerId) -> Result<Inspected, E
     })
 }
 
-fn stop_timeout(inspect: View<'_>) -> Option<u32> {
-    let seconds = inspect.at(&["Config", "StopTimeout"]);
+/// Returns the stop timeout that an inspect would show after a create with this body. `None` if it is unlimited.
+pub fn stop_timeout_of_create(body: &[u8]) -> Option<u32> {
+    stop_timeout(View::parse(body).ok()?.get_folded("StopTimeout"))
+}
+
+fn stop_timeout(seconds: Option<View<'_>>) -> Option<u32> {
     let seconds = seconds.and_then(|seconds| seconds.i64());
     seconds.unwrap_or(DEFAULT_STOP_SECONDS).try_into().ok()
 }

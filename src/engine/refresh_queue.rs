@@ -112,6 +112,19 @@ impl<K: Ord + Clone, W> RefreshQueue<K, W> {
         self.objects.entry(key.clone()).or_default().retry_at = Some(at);
     }
 
+    /// Cancels the refresh that [`Self::retry_at`] has scheduled.
+    pub(super) fn cancel_retry(&mut self, key: &K) {
+        if let Some(object) = self.objects.get_mut(key) {
+            object.retry_at = None;
+        }
+        self.remove_if_idle(key);
+    }
+
+    /// Returns true if the object is being changed or read, or somebody waits for its next refresh.
+    pub(super) fn is_busy(&self, key: &K) -> bool {
+        self.objects.get(key).is_some_and(Object::is_busy)
+    }
+
     /// Holds the object while the manager changes it.
     pub(super) fn hold(&mut self, key: &K) {
         self.objects.entry(key.clone()).or_default().held += 1;
@@ -249,15 +262,10 @@ impl<K: Ord + Clone, W> RefreshQueue<K, W> {
     }
 
     fn remove_if_idle(&mut self, key: &K) {
-        let idle = self.objects.get(key).is_some_and(|o| {
-            o.held == 0
-                && o.running.is_none()
-                && !o.stale
-                && o.awaited.is_none()
-                && o.retry_at.is_none()
-                && o.next.is_empty()
-                && o.served.is_empty()
-        });
+        let idle = self
+            .objects
+            .get(key)
+            .is_some_and(|object| !object.is_busy() && object.retry_at.is_none());
         if idle {
             self.objects.remove(key);
         }
@@ -265,6 +273,15 @@ impl<K: Ord + Clone, W> RefreshQueue<K, W> {
 }
 
 impl<W> Object<W> {
+    fn is_busy(&self) -> bool {
+        self.held > 0
+            || self.running.is_some()
+            || self.stale
+            || self.awaited.is_some()
+            || !self.next.is_empty()
+            || !self.served.is_empty()
+    }
+
     fn start(&mut self, last_read: &mut Read) -> Step {
         if self.running.is_some() {
             self.stale = true;

@@ -16,6 +16,7 @@ use raft_store::sim::SeededRng;
 use raft_store::{Change, MemberId, Message, Peer, Role, Status, Store, Transport, to_promote};
 
 use crate::faults::{Effect, FaultLog};
+use crate::network::Handle;
 use crate::steps::Incarnation;
 use crate::world::World;
 
@@ -35,6 +36,8 @@ struct State {
     cut: BTreeSet<(ManagerId, ManagerId)>,
     /// The percentage of messages that are lost. The same share is duplicated.
     faults: u64,
+    /// The connections for requests between managers.
+    connections: Vec<Handle>,
 }
 
 impl PeerLinks {
@@ -43,6 +46,7 @@ impl PeerLinks {
             rng: SeededRng::new(seed.wrapping_mul(77).wrapping_add(7)),
             cut: BTreeSet::new(),
             faults: 0,
+            connections: Vec::new(),
         }))
     }
 
@@ -54,6 +58,18 @@ impl PeerLinks {
     /// Cuts the link from one manager to another.
     pub(super) fn cut(&self, from: ManagerId, to: ManagerId) {
         self.lock().cut.insert((from, to));
+    }
+
+    /// Resets the open connections, which a cut does not affect.
+    pub(super) fn reset_connections(&self) {
+        let connections = std::mem::take(&mut self.lock().connections);
+        connections.iter().for_each(Handle::reset);
+    }
+
+    fn opened(&self, connection: Handle) {
+        let connections = &mut self.lock().connections;
+        connections.retain(|it| !it.is_gone());
+        connections.push(connection);
     }
 
     /// Clears all cuts and message faults.
@@ -272,6 +288,7 @@ impl Dial for PeerDial {
                 .then(|| world.connect_peer(others.from, to))
                 .flatten();
             let end = end.ok_or_else(refused)?;
+            world.peer_links.opened(end.handle());
             Ok(Box::new(end.of(&others.incarnation)) as flotilla_transport::Connection)
         })
     }

@@ -191,6 +191,10 @@ fn ends(wire: Wire) -> (End, End, Handle) {
 }
 
 impl End {
+    pub(super) fn handle(&self) -> Handle {
+        Handle(Arc::downgrade(&self.wire))
+    }
+
     /// Ties this end to a manager incarnation. It does no more I/O once that has ended.
     pub(super) fn of(mut self, incarnation: &Arc<Incarnation>) -> Self {
         self.incarnation = Some(Arc::clone(incarnation));

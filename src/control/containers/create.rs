@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::containers::dns::ContainerDns;
-use flotilla_engine::{EngineReply, Host};
+use flotilla_engine::{EngineReply, Host, stop_timeout_of_create};
 use flotilla_model::inventory::Details;
 use flotilla_model::{
     BlobId, Caller, ContainerId, NodeId, NodeName, PortClaim, Realm, RequestId, Team,
@@ -63,6 +63,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Created {
     /// The node.
     pub node: NodeName,
+    /// Its ID.
+    pub node_id: NodeId,
     /// The host ports that the container holds on the node.
     pub ports: Vec<PortClaim>,
     /// The engine's reply.
@@ -200,6 +202,7 @@ impl Containers {
                 }
                 return outcome.map(|reply| Created {
                     node: host.info.name.clone(),
+                    node_id: host.info.id,
                     ports: choice.ports.clone(),
                     reply,
                     warning: reserved.warning.clone(),
@@ -396,6 +399,7 @@ impl Containers {
             .core
             .view(|view| engine_create::call(view, input, &prepared))?;
         let dns = call.body.as_deref().and_then(ContainerDns::of_create);
+        let stop_timeout = call.body.as_deref().and_then(stop_timeout_of_create);
         let (_guard, refused) = self.volumes.ensure_volumes(input.wanted, host).await?;
         if let Some(refused) = refused {
             return Ok(refused);
@@ -441,7 +445,7 @@ impl Containers {
                     exposed: choice.exposed(),
                     needs: input.wanted.needed().collect(),
                     dns: dns.map(Arc::new),
-                    stop_timeout: None,
+                    stop_timeout,
                     auto_remove: input.wanted.auto_remove,
                     outdated: false,
                 },

@@ -153,6 +153,7 @@ impl Containers {
         let node = self.core.fleet.host(&placement.node)?;
         let body = format!("{{\"Id\":\"{container}\",\"Warnings\":[]}}\n");
         Some(Created {
+            node_id: placement.node,
             node: node.info.name.clone(),
             ports: placement.ports.clone(),
             reply: EngineReply {

@@ -15,6 +15,7 @@ mod monitoring;
 pub(crate) mod passes;
 pub(crate) mod peers;
 mod queries;
+pub(crate) mod shared_reads;
 pub(crate) mod term;
 mod work_queue;
 

@@ -162,6 +162,8 @@ impl Manager {
             tasks.spawn_until_stopped(info_span!("node addresses"), nodes().follow_addresses());
             tasks.spawn_until_stopped(info_span!("tls files"), nodes().share_tls_files());
             tasks.spawn_until_stopped(info_span!("host checks"), nodes().check_hosts());
+            let following = Arc::clone(&self.core).follow_reads();
+            tasks.spawn_until_stopped(info_span!("shared reads"), following);
             let watching = Arc::clone(&self.networks).watch_networks();
             tasks.spawn_until_stopped(info_span!("networks"), watching);
             tasks.spawn_until_stopped(info_span!("agents"), Arc::clone(&self.agents).watch());

@@ -82,6 +82,7 @@ impl Watcher {
                 self.forget(container);
                 self.refresh_linked(linked, Some(&Arc::new(done)));
             }
+            Command::Shared(read) => self.accept_shared(&read),
             Command::HoldImages => self.refreshes.hold(&IMAGES),
             Command::FinishImages {
                 touched,
@@ -133,6 +134,7 @@ impl Watcher {
                 self.sync_waiters.push(Arc::new(done));
             }
             Command::Hold(_)
+            | Command::Shared(_)
             | Command::HoldImages
             | Command::AbandonImages
             | Command::Abandon(_)

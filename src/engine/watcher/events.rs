@@ -72,6 +72,9 @@ impl Watcher {
         if at <= history.0 && clock::instant() < history.1 {
             return;
         }
+        if self.leaves_to_leader(event) {
+            return;
+        }
         match subject(event) {
             Subject::Nothing => {}
             Subject::Container => self.container_event(event),

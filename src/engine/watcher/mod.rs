@@ -13,6 +13,7 @@ mod reads;
 mod recent_events;
 mod resync;
 mod session;
+mod sharing;
 mod subject;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -35,12 +36,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use crate::error::Error;
 use crate::event_log::EventLog;
 use crate::host::{Command, Host, ListKind};
-use crate::reads::Inspected;
+use crate::reads::{Inspected, Listed};
 use crate::refresh_queue::{Read, RefreshQueue};
 use crate::shared_inventory::SharedInventory;
 use crate::stale_images::{EventKey, StaleImages};
 use crate::throttle::Throttle;
 use crate::watcher::recent_events::RecentEvents;
+use crate::watcher::sharing::Stage;
 
 /// Time within which an engine replays past events after a stream is opened.
 const REPLAY_WINDOW: Duration = Duration::from_secs(5);
@@ -59,7 +61,7 @@ const IMAGES: Object = Object::List(ListKind::Images);
 
 /// The result of a read.
 enum ReadResult {
-    Container(ContainerId, Read, Result<Option<Box<Container>>, Error>),
+    Container(ContainerId, Read, Result<Option<Box<Listed>>, Error>),
     List(ListKind, Read, Result<(), Error>),
     /// Includes the events that this read covered before the stream delivered them.
     Images(Read, Result<Vec<EventKey>, Error>),
@@ -103,6 +105,8 @@ pub(super) struct Watcher {
     pending_reads: FuturesUnordered<PendingRead>,
     creates: HashMap<RequestId, CreateHold>,
     event_facts: BTreeMap<ContainerId, EventFacts>,
+    /// The containers for which this follower waits for the leader's read, with the stage that it must show.
+    expected_reads: BTreeMap<ContainerId, Stage>,
     /// The link targets of containers being removed. They are refreshed once the removal completes.
     pending_unlinks: BTreeMap<ContainerId, Vec<ContainerId>>,
     /// Waiters for changes made while the event stream was down. The next sync wakes them.
@@ -122,6 +126,8 @@ pub(super) struct Watcher {
     hidden_images: VecDeque<String>,
     /// The engine's clock minus the manager's.
     clock_ahead_nanos: i64,
+    /// The engine's time just before the lists of this session were read.
+    synced_at_nanos: i64,
 }
 
 impl Watcher {
@@ -144,6 +150,7 @@ impl Watcher {
             pending_reads: FuturesUnordered::new(),
             creates: HashMap::new(),
             event_facts: BTreeMap::new(),
+            expected_reads: BTreeMap::new(),
             pending_unlinks: BTreeMap::new(),
             sync_waiters: Vec::new(),
             inspects: VecDeque::new(),
@@ -155,6 +162,7 @@ impl Watcher {
             switches: BTreeSet::new(),
             hidden_images: VecDeque::new(),
             clock_ahead_nanos: 0,
+            synced_at_nanos: 0,
         }
     }
 
@@ -237,6 +245,7 @@ impl Watcher {
         let opening = session::open(Arc::clone(&self.host), self.recent.newest());
         let opened = self.session_throttle.take(Box::pin(opening)).await?;
         self.clock_ahead_nanos = opened.clock_ahead_nanos;
+        self.synced_at_nanos = opened.engine_nanos;
         // Events from before this moment are history, and the lists that were just read include them. Only events that
         // arrive now can be history. Later events may have older times too, if the engine's clock is set back.
         let history = (opened.engine_nanos, clock::deadline(REPLAY_WINDOW));
@@ -321,6 +330,7 @@ impl Watcher {
         self.pending_reads = FuturesUnordered::new();
         self.creates.clear();
         self.event_facts.clear();
+        self.expected_reads.clear();
         self.pending_unlinks.clear();
         self.inspects.clear();
         self.inspecting = 0;

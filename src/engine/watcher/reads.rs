@@ -13,7 +13,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::{IMAGES, Object, ReadResult, Watcher};
 use crate::error::Error;
 use crate::image_reads::read_images;
-use crate::reads::{Inspected, inspect, read_container, read_list};
+use crate::reads::{Inspected, Listed, inspect, read_container, read_list};
 use crate::refresh_queue::{Read, Step};
 
 /// Limit on concurrent inspects on one engine.
@@ -26,6 +26,7 @@ impl Watcher {
         let host = Arc::clone(&self.host);
         self.pending_reads.push(match object {
             Object::Container(id) => {
+                self.expected_reads.remove(&id);
                 Box::pin(
                     async move { ReadResult::Container(id, read, read_container(&host, id).await) },
                 )
@@ -78,7 +79,14 @@ impl Watcher {
                     return;
                 }
                 match result {
-                    Ok(Some(container)) => self.store_container(*container),
+                    Ok(Some(listed)) => {
+                        let Listed { container, raw } = *listed;
+                        let shared = raw.filter(|_| self.is_next_stage(&container));
+                        self.store_container(container);
+                        if let Some(item) = shared {
+                            self.share(id, item);
+                        }
+                    }
                     Ok(None) => return self.gone(id),
                     Err(error) if error.is_transient() => {
                         return self.schedule_retry(object, &error);
@@ -166,7 +174,7 @@ impl Watcher {
         }
     }
 
-    fn store_container(&mut self, mut container: Container) {
+    pub(super) fn store_container(&mut self, mut container: Container) {
         let id = container.id;
         self.merge_known_facts(&mut container, true);
         let unclear = container.details.is_none()
@@ -274,6 +282,7 @@ impl Watcher {
     /// Removes a container from the lists. The result of a read in progress will be ignored, since IDs are never reused.
     pub(super) fn forget(&mut self, id: ContainerId) {
         self.event_facts.remove(&id);
+        self.expected_reads.remove(&id);
         drop(self.refreshes.gone(&Object::Container(id)));
         self.inventory.remove(&id);
     }

@@ -3,16 +3,20 @@
 //! **Invariant**: only this cluster's managers are served here.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api_compat::protocol::error::ApiError;
 use flotilla_control::{
-    APPLIED, COMMANDS_PATH, CONNECTIONS_PATH, HINTS_PATH, PORTS_PATH, REACHED_PATH, TRAFFIC_PATH,
-    WAKE_PATH,
+    APPLIED, COMMANDS_PATH, CONNECTIONS_PATH, HINTS_PATH, PORTS_PATH, REACHED_PATH, READS_PATH,
+    TRAFFIC_PATH, WAKE_PATH,
 };
 use flotilla_ingress::TAKEN_PORTS_PATH;
 use flotilla_monitor::GRAPHS_PATH;
 use flotilla_transport::Body;
+use futures_util::StreamExt as _;
 use http::{HeaderValue, Request, StatusCode};
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::body::Frame;
 
 use crate::failover::attempt::take_caller;
 use crate::forward::exchange::{Peer, read_body};
@@ -21,6 +25,8 @@ use crate::{Proxy, audit};
 
 /// Path prefix for resolving a container name on another manager.
 pub(crate) const CONTAINERS_PATH: &str = "/flotilla/v1/managers/containers/";
+/// Followers renew their streams sooner. A removed manager must not keep one.
+const MAX_STREAM_DURATION: Duration = Duration::from_secs(90);
 
 async fn take_hint(proxy: &Proxy, body: &mut Body) -> Outcome {
     let body = read_body(body, proxy.settings.max_body).await?;
@@ -46,6 +52,7 @@ pub(crate) async fn respond_to_manager(
         HINTS_PATH => take_hint(proxy, request.body_mut()).await,
         TAKEN_PORTS_PATH => reply::ok_json(&proxy.entry.occupied_ports()),
         PORTS_PATH => release(proxy, request.body_mut()).await,
+        READS_PATH => Ok(stream_reads(proxy)),
         TRAFFIC_PATH => reply::ok_json(&proxy.entry.traffic()),
         path if path.starts_with(WAKE_PATH) => wake(proxy, path),
         path if path.starts_with(REACHED_PATH) => Ok(is_reachable(proxy, path)),
@@ -68,6 +75,16 @@ async fn commit(proxy: &Proxy, body: &mut Body) -> Outcome {
     let body = read_body(body, proxy.settings.max_body).await?;
     let outcome = proxy.manager.core.commit_forwarded(&body).await;
     reply::ok_json(&outcome.map_err(from_manager)?)
+}
+
+/// Streams this manager's reads of new containers until it stops.
+fn stream_reads(proxy: &Proxy) -> Reply {
+    let stopped = proxy
+        .fleet
+        .stopping()
+        .run(tokio::time::sleep(MAX_STREAM_DURATION));
+    let lines = proxy.fleet.shared_reads.subscribe().take_until(stopped);
+    Reply::new(StreamBody::new(lines.map(|line| Ok(Frame::data(line)))).boxed_unsync())
 }
 
 /// Reports whether this manager's ingress has, or may have, connections to the container in the path.

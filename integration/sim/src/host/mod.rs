@@ -110,6 +110,8 @@ struct State {
     run: u64,
     /// True if the host is partitioned from the network.
     cut: bool,
+    /// The number of container lists and inspects since [`Host::take_container_reads`].
+    container_reads: u64,
     /// True if only the second endpoint is reachable.
     is_renumbered: bool,
     /// Managers reach it by ssh.
@@ -157,6 +159,7 @@ impl Host {
             name: identity.name.clone(),
             engine: Engine::new(identity, 0, false),
             state: Mutex::new(State {
+                container_reads: 0,
                 up: true,
                 run: 0,
                 cut: false,
@@ -525,6 +528,14 @@ impl Host {
         run: u64,
     ) -> Option<Response<ResponseBody>> {
         let what = RequestKind::of(&request, &self.engine);
+        let is_container_read = matches!(
+            what,
+            RequestKind::Read {
+                verb: "list" | "inspect",
+                ..
+            }
+        );
+        self.lock().container_reads += u64::from(is_container_read);
         self.while_hung().await;
         self.steps.take(format!("{} is asked to {what}", self.name));
         let (mut fault, pause) = self.draw(&what);
@@ -715,6 +726,10 @@ impl Host {
             0 => Delivery::Never,
             _ => Delivery::Late(Duration::from_millis(state.rng.below(3000))),
         }
+    }
+
+    pub(super) fn take_container_reads(&self) -> u64 {
+        std::mem::take(&mut self.lock().container_reads)
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

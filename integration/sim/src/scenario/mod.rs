@@ -12,6 +12,7 @@
 //! | `engines 2`, `cpus 4`, `managers 3` | in the first block: the number of engines, CPUs per engine and managers |
 //! | `advance 5s` | advances the clock |
 //! | `running` | prints the running containers, read directly from the engines |
+//! | `reads` | prints the number of container lists and inspects that all engines have got since the last `reads` |
 //! | `write data text` | writes to a volume that a running container mounts |
 //! | `data data` | prints a volume's contents on each engine |
 //! | `protect-work` | makes `check` fail if a container that runs now is restarted although its host has not failed |
@@ -77,6 +78,7 @@
 //! | `disk-full`, `disk-room` | fills or frees the first manager's disk |
 //! | `webhook up`, `webhook down` | starts alerts and the stored history, with a webhook that accepts or times out |
 //! | `partition-first-manager` | isolates the first manager, which the client uses if there are three, from its peers |
+//! | `reset-peers` | resets the open connections between managers, which survive a partition |
 //! | `new-term` | discards the leader's per-term state |
 //! | `shut-down` | stops the first manager's background tasks while its requests finish; `kill` ends it |
 //! | `step-down` | transfers leadership; the client stays with the first manager |
@@ -330,6 +332,7 @@ impl Runner {
             ["disk-full"] => world.fill_disk(true),
             ["disk-room"] => world.fill_disk(false),
             ["partition-first-manager"] => site::partition_first_manager(world),
+            ["reset-peers"] => world.peer_links.reset_connections(),
             ["new-term"] => world.begin_term().await,
             ["shut-down"] => world.begin_shutdown(),
             ["step-down"] => world.step_down().await,
@@ -350,6 +353,10 @@ impl Runner {
                 let words = self.client.confirm_lost(node).await.summary();
                 let message = format!("client: confirm-lost {node}: {words}");
                 world.steps.print(message);
+            }
+            ["reads"] => {
+                let reads: u64 = world.hosts.iter().map(|it| it.take_container_reads()).sum();
+                world.steps.print(format!("reads of containers: {reads}"));
             }
             ["running"] => {
                 for host in &world.hosts {

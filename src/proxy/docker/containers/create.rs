@@ -75,7 +75,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     }));
     warnings.extend(reserved.into_iter().map(label_warnings::reserved));
     warnings.extend(proxy.manager.view(|view| {
-        let node = view.inventory.node_by_reference(created.node.as_str());
+        let node = view.inventory.node(created.node_id);
         let image = node.and_then(|node| node.images.find(&wanted.image));
         let image = image.and_then(|image| Json::parse(image.with_cluster_labels()?).ok());
         label_warnings::of_container(wanted, image)
