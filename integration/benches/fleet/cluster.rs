@@ -1,4 +1,5 @@
-//! Managers for simulated engines, and a baseline engine with the same total number of containers.
+//! Managers for simulated engines, and a baseline engine with the same total number of containers. The cluster's
+//! containers are created through its API.
 //!
 //! **Invariant**: managers use the default node timeout, so that false node losses under load are detected.
 
@@ -15,6 +16,8 @@ use integration::fake_engine::{Fleet, Spec, Transport};
 use integration::flotilla::Flotilla;
 use integration::{managers, wait};
 use serde_json::Value;
+
+use crate::creates::{self, Cost};
 
 /// Timeout for every wait.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);
@@ -48,7 +51,7 @@ impl FromStr for Size {
 }
 
 /// Seconds until a manager lists all containers, and until it has synced their resource usage.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct Start {
     pub(crate) listed: f64,
     pub(crate) counted: f64,
@@ -64,8 +67,8 @@ pub(crate) struct Cluster {
     pub(crate) size: Size,
     /// The time at which the first manager was started.
     pub(crate) since: Instant,
-    /// The initial startup times of the last manager to join.
-    pub(crate) started: Start,
+    /// The cost of creating the containers.
+    pub(crate) filled: Cost,
     /// The number of times that a manager was expected to mark a node as down.
     pub(crate) true_losses: usize,
 }
@@ -75,18 +78,19 @@ impl Cluster {
         let mut cluster = Self {
             managers: Vec::new(),
             addresses: Vec::new(),
-            fleet: engines(size.engines, size.each)?,
+            fleet: engines(size.engines, 0)?,
             raw: engines(1, size.containers())?,
             size,
             since: Instant::now(),
-            started: Start::default(),
+            filled: Cost::default(),
             true_losses: 0,
         };
         for index in 0..managers {
             cluster.add_manager()?;
-            cluster.started = cluster.start_manager(index)?;
+            cluster.start_manager(index)?;
         }
         cluster.until_voting()?;
+        cluster.filled = creates::measure(&cluster, "fill", size.containers())?;
         Ok(cluster)
     }
 

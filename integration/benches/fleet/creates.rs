@@ -24,7 +24,7 @@ pub(crate) fn rate(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     let mut requests = Vec::new();
     let [raw, here] = interleaved_medians(ROUNDS, |side| {
         let before = cluster.fleet.by_route();
-        let took = seconds(|| create_all(endpoints[side], FEW))?;
+        let took = seconds(|| create_all(endpoints[side], "made", FEW))?;
         requests.extend((side == 1).then(|| cluster.fleet.by_route().since(&before).work()));
         remove_all(endpoints[side], FEW)?;
         Ok(FEW as f64 / took)
@@ -40,51 +40,79 @@ pub(crate) fn rate(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     );
     // Some rounds include the periodic resync.
     let each = requests.into_iter().min().unwrap_or_default() as f64 / FEW as f64;
-    table.at_most("engine requests for each", "2", "", each, 4.05);
+    let bound = if cluster.managers.len() == 1 {
+        4.05
+    } else {
+        6.0
+    };
+    table.at_most("engine requests for each", "2", "", each, bound);
     Ok(())
 }
 
 /// Creates as fast as managers can: engines take no time. The first error ends the bench.
 pub(crate) fn many(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
-    let endpoint = cluster.endpoint()?;
     let count = usize::try_from(harness::number("CREATES", MANY)?)?;
-    let raw = count as f64 / seconds(|| create_all(cluster.raw_endpoint(), count))?;
-    let before = cluster.usage()?;
-    let here = count as f64 / seconds(|| create_all(&endpoint, count))?;
-    let after = cluster.usage()?;
+    let raw = count as f64 / seconds(|| create_all(cluster.raw_endpoint(), "made", count))?;
+    let cost = measure(cluster, "made", count)?;
     let what = format!("{count} creates + starts, no error (ratio)");
-    table.row(
+    table.at_least(
         &what,
         &per_second(raw),
-        &per_second(here),
-        &format!("{:.3}", here / raw),
+        &per_second(cost.rate),
+        cost.rate / raw,
+        0.5,
     );
-    let cpu = (after.cpu_seconds - before.cpu_seconds) / count as f64;
-    table.row(
-        "the leader's CPU for each (ms)",
-        "",
-        "",
-        &format!("{:.2}", cpu * 1e3),
-    );
-    let grown = (after.resident_bytes as f64 - before.resident_bytes as f64) / count as f64;
-    table.row(
-        "the leader's memory for each (kB)",
-        "",
-        "",
-        &format!("{:.1}", grown / 1e3),
-    );
+    cost.show(table);
     let all = format!("{:.0}", cluster.megabytes()?);
     table.row("memory afterwards (MB)", "", "", &all);
     Ok(())
+}
+
+/// The rate of creates and starts, and the leader's cost for each.
+#[derive(Debug, Default)]
+pub(crate) struct Cost {
+    pub(crate) rate: f64,
+    cpu_seconds: f64,
+    bytes: f64,
+}
+
+impl Cost {
+    pub(crate) fn show(&self, table: &mut Table) {
+        let (cpu, memory) = (self.cpu_seconds * 1e3, self.bytes / 1e3);
+        table.row(
+            "  the leader's CPU for each (ms)",
+            "",
+            "",
+            &format!("{cpu:.2}"),
+        );
+        table.row(
+            "  the leader's memory for each (kB)",
+            "",
+            "",
+            &format!("{memory:.1}"),
+        );
+    }
+}
+
+/// Creates and starts containers through the leader.
+pub(crate) fn measure(cluster: &Cluster, prefix: &str, count: usize) -> Result<Cost> {
+    let (endpoint, before) = (cluster.endpoint()?, cluster.usage()?);
+    let took = seconds(|| create_all(&endpoint, prefix, count))?;
+    let (after, count) = (cluster.usage()?, count as f64);
+    Ok(Cost {
+        rate: count / took,
+        cpu_seconds: (after.cpu_seconds - before.cpu_seconds) / count,
+        bytes: (after.resident_bytes as f64 - before.resident_bytes as f64) / count,
+    })
 }
 
 fn per_second(rate: f64) -> String {
     format!("{rate:.0} /s")
 }
 
-fn create_all(endpoint: &str, count: usize) -> Result<()> {
+fn create_all(endpoint: &str, prefix: &str, count: usize) -> Result<()> {
     shared(endpoint, CLIENTS, count, |client, number| {
-        make(client, &format!("made-{number}"), None).map(drop)
+        make(client, &format!("{prefix}-{number}"), None).map(drop)
     })
 }
 

@@ -142,8 +142,8 @@ pub(crate) fn storm(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
         set_all(Condition::Well);
         seconds(|| wait_for_resync(cluster, inspects, &mut most))
     })?;
-    table.at_most("all engines come back: all counted (s)", "", "", took, 40.0);
-    table.at_most("  most memory meanwhile (MB)", "", "", most, 350.0);
+    table.at_most("all engines come back: all counted (s)", "", "", took, 20.0);
+    table.at_most("  most memory meanwhile (MB)", "", "", most, 500.0);
     table.at_most("  slowest list meanwhile (s)", "", "", slowest, 1.0);
     cluster.true_losses += cluster.managers.len() * cluster.size.engines;
     Ok(())

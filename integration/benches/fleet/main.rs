@@ -8,6 +8,7 @@
 //! | `MANAGERS` | numbers of managers | `1,3` |
 //! | `KILLS` | kills of the leader at each size | 3 |
 //! | `CREATES` | containers of the part `creates` | 10000 |
+//! | `TASKS` | sizes of the service in the part `update` | `100,1000` |
 //! | `MINUTES` | duration of the churn | 60 |
 
 #![expect(clippy::disallowed_methods, reason = "benches measure real time")]

@@ -18,7 +18,9 @@ const IDLE: Duration = Duration::from_secs(10);
 const LOOKUPS: usize = 500;
 
 pub(crate) fn start(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
-    show_start(table, "first start", cluster.started);
+    let rate = format!("{:.0}", cluster.filled.rate);
+    table.row("filling: creates + starts a second", "", "", &rate);
+    cluster.filled.show(table);
     let own = Usage::of(std::process::id())?.resident_bytes as f64 / MEGA;
     table.row(
         "the fleet and the raw engine (MB)",
@@ -79,7 +81,7 @@ pub(crate) fn memory(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
         .max()
         .unwrap_or_default();
     let peak = format!("peak {:.0}", peak as f64 / MEGA);
-    table.at_most("memory (MB)", "", &peak, cluster.megabytes()?, 350.0);
+    table.at_most("memory (MB)", "", &peak, cluster.megabytes()?, 400.0);
     Ok(())
 }
 

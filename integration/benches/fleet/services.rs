@@ -12,7 +12,6 @@ use crate::cluster::{Cluster, TIMEOUT, poll_slowly, seconds};
 use crate::creates::{ENGINE_LATENCY, remove, shared};
 use crate::faults::under_read_load;
 
-const TASKS: usize = 1000;
 /// Number of tasks that are replaced at once.
 const PARALLELISM: usize = 10;
 /// The most tasks that a service may have.
@@ -22,26 +21,29 @@ const REGRETTED_AFTER: Duration = Duration::from_secs(20);
 const PEERS: usize = 100;
 
 pub(crate) fn update(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
+    let sizes: Vec<usize> = crate::list("TASKS", "100,1000")?;
+    sizes
+        .into_iter()
+        .try_for_each(|tasks| update_of(table, cluster, tasks))
+}
+
+fn update_of(table: &mut Table, cluster: &Cluster, tasks: usize) -> Result<()> {
+    let others = cluster.containers();
     let mut client = cluster.client()?;
     cluster.set_create_and_start(ENGINE_LATENCY);
-    let started = seconds(|| create(&mut client, TASKS))?;
+    let started = seconds(|| create(&mut client, tasks))?;
     table.row(
-        &format!("a service of {TASKS} tasks runs (s)"),
+        &format!("a service of {tasks} tasks runs (s)"),
         "",
         "",
         &format!("{started:.2}"),
     );
-    let raw = manual(cluster.raw_endpoint())?;
+    let raw = manual(cluster.raw_endpoint(), tasks)?;
     let before = cluster.usage()?.cpu_seconds;
-    let here = seconds(|| roll(&mut client, TASKS))?;
-    let cpu = (cluster.usage()?.cpu_seconds - before) / TASKS as f64;
+    let here = seconds(|| roll(&mut client, tasks))?;
+    let cpu = (cluster.usage()?.cpu_seconds - before) / tasks as f64;
     let what = format!("  rolling update, {PARALLELISM} at once (ratio)");
-    table.row(
-        &what,
-        &time(raw),
-        &time(here),
-        &format!("{:.2}", here / raw),
-    );
+    table.at_most(&what, &time(raw), &time(here), here / raw, 1.5);
     table.row(
         "  the leader's CPU for each task (ms)",
         "",
@@ -49,7 +51,10 @@ pub(crate) fn update(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
         &format!("{:.2}", cpu * 1e3),
     );
     cluster.set_create_and_start(Default::default());
-    Ok(())
+    client.request("DELETE", "/services/web", b"", 200)?;
+    poll_slowly("its containers to be gone", || {
+        Ok(cluster.containers() == others)
+    })
 }
 
 /// A user requests the largest allowed service, then cancels it. Other clients must be served meanwhile.
@@ -85,17 +90,21 @@ fn slowest_run(client: &mut Client, is_enough: impl Fn() -> bool) -> Result<f64>
 }
 
 /// Returns the seconds that one engine needs to replace as many containers.
-fn manual(endpoint: &str) -> Result<f64> {
+fn manual(endpoint: &str, tasks: usize) -> Result<f64> {
     let name = |number| format!("task-{number}");
-    shared(endpoint, 100, TASKS, |client, number| {
+    shared(endpoint, 100, tasks, |client, number| {
         make(client, &name(number), None).map(drop)
     })?;
-    seconds(|| {
-        shared(endpoint, PARALLELISM, TASKS, |client, number| {
+    let took = seconds(|| {
+        shared(endpoint, PARALLELISM, tasks, |client, number| {
             remove(client, &name(number))?;
             make(client, &name(number), None).map(drop)
         })
-    })
+    })?;
+    shared(endpoint, 100, tasks, |client, number| {
+        remove(client, &name(number))
+    })?;
+    Ok(took)
 }
 
 fn spec(tasks: usize, run: u64) -> String {
