@@ -102,10 +102,17 @@ fn follow_stats(cluster: &Cluster, ids: &[String]) -> Result<f64> {
     Ok((cluster.usage()?.cpu_seconds - before) / took)
 }
 
-/// At most `count` containers, equally many of each engine.
+/// At most `count` running containers, equally many of each engine. A lost node keeps stopped originals, whose IDs refer to
+/// their replacements.
 fn spread_ids(fleet: &Fleet, count: usize) -> Vec<String> {
     let each = count.div_ceil(fleet.engines().len());
     let engines = fleet.engines().iter();
-    let ids = engines.flat_map(|engine| engine.ids().into_iter().take(each));
+    let ids = engines.flat_map(|engine| {
+        let running = engine
+            .containers()
+            .into_iter()
+            .filter(|it| it.phase.is_up());
+        running.map(|it| it.id).take(each)
+    });
     ids.take(count).collect()
 }
