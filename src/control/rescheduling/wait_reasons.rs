@@ -23,6 +23,18 @@ pub type Waiting = Arc<BTreeMap<String, String>>;
 pub(crate) type Cache = parking_lot::Mutex<BTreeMap<NodeId, (Instant, Waiting)>>;
 
 impl Rescheduler {
+    /// Returns the containers that wait for these nodes. After a large outage, only the first nodes are explained.
+    pub async fn waiting_for_all(
+        &self,
+        down: impl Iterator<Item = NodeId>,
+    ) -> BTreeMap<NodeId, Waiting> {
+        let mut waiting = BTreeMap::new();
+        for node in self.core.view(|view| view.nodes_to_explain(down)) {
+            waiting.insert(node, self.waiting_for(node).await);
+        }
+        waiting
+    }
+
     /// Returns the containers that wait for a node that is down.
     pub async fn waiting_for(&self, node: NodeId) -> Waiting {
         let known = self.wait_reasons.lock().get(&node).cloned();

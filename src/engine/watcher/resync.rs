@@ -39,7 +39,7 @@ pub(super) fn initial_delay(node: NodeId, nodes: usize) -> Duration {
 impl Watcher {
     /// Returns the number of nodes in the cluster.
     pub(super) fn nodes(&self) -> usize {
-        self.inventory.read().nodes().count()
+        self.inventory.read().node_count()
     }
 
     /// Reads all lists. Containers are compared first, because most of them have not changed.

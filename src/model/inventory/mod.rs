@@ -99,6 +99,11 @@ impl Inventory {
         self.nodes.values()
     }
 
+    /// Returns the number of nodes.
+    pub fn node_count(&self) -> usize {
+        self.nodes.len()
+    }
+
     /// Returns all nodes, sorted by name.
     pub fn nodes_by_name(&self) -> Vec<&Arc<Node>> {
         let mut nodes: Vec<_> = self.nodes().collect();

@@ -22,8 +22,24 @@ use super::View;
 
 /// The wait for a check that is in progress. Its result triggers reconciliation sooner.
 const CHECK_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The most pairs of a container and a node that one list compares to explain waits. All containers of 50 nodes with
+/// 80 each are within it.
+const MAX_EXPLAINED_PAIRS: usize = 200_000;
 
 impl View<'_> {
+    /// Returns the down nodes for which a list says why their containers wait: the first ones, and at least one. Each
+    /// takes a plan that compares its containers with all nodes.
+    pub fn nodes_to_explain(&self, down: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
+        let mut pairs = 0;
+        let within_limit = down.take_while(|node| {
+            let is_within = pairs < MAX_EXPLAINED_PAIRS;
+            let containers = self.cluster.totals(*node).placements as usize;
+            pairs += containers.max(1) * self.inventory.node_count();
+            is_within
+        });
+        within_limit.collect()
+    }
+
     /// Returns the time until the node counts as lost: zero if it does. Returns `None` if the node is not down.
     pub fn lost_in(&self, id: NodeId) -> Option<Duration> {
         let known = self.cluster.node(id).filter(|node| node.is_down())?;
@@ -144,9 +160,25 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::view::testing::{World, node};
+    use crate::view::testing::{World, node, reservation};
+    use flotilla_model::RequestId;
     use flotilla_model::inventory::Evidence;
     use flotilla_state::Command;
+
+    #[test]
+    fn only_the_first_nodes_of_a_large_outage_are_explained() {
+        let mut world = World::new(250);
+        let explained =
+            |world: &World| world.view(|view| view.nodes_to_explain((1..=250).map(node)));
+        assert_eq!(explained(&world).len(), 250);
+        for number in 0..800_u16 {
+            let [high, low] = number.to_be_bytes();
+            let mut reserved = reservation(1, 1, &format!("web-{number}"), &[], &[]);
+            reserved.request = RequestId::from_bytes(std::array::from_fn(|at| [high, low][at % 2]));
+            world.apply(Command::Reserve(reserved));
+        }
+        assert_eq!(explained(&world), [node(1)]);
+    }
 
     #[test]
     fn a_node_is_lost_only_with_evidence() {

@@ -173,10 +173,8 @@ async fn context(proxy: &Proxy, down: &BTreeMap<NodeId, Arc<Host>>) -> ListConte
     let now = clock::now();
     let last_seen = down.iter().map(|(id, host)| (*id, host.health().last_seen));
     let last_seen = last_seen.collect();
-    let mut waiting = BTreeMap::new();
-    for node in down.keys() {
-        waiting.insert(*node, proxy.manager.rescheduler.waiting_for(*node).await);
-    }
+    let rescheduler = &proxy.manager.rescheduler;
+    let waiting = rescheduler.waiting_for_all(down.keys().copied()).await;
     let moving = proxy.manager.nodes.being_moved();
     ListContext::new(now, last_seen, waiting, moving)
 }

@@ -193,9 +193,9 @@ async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer, is_cli: boo
     pool.warnings.extend(advice.map(|why| {
         format!("WARNING: {why}: `flotilla rebalance` evens that out (--dry-run shows how)")
     }));
-    for host in proxy.fleet.lost().values() {
-        let waiting = proxy.manager.rescheduler.waiting_for(host.info.id).await;
-        if !waiting.is_empty() {
+    let (rescheduler, down) = (&proxy.manager.rescheduler, proxy.fleet.lost());
+    for (node, waiting) in rescheduler.waiting_for_all(down.keys().copied()).await {
+        if let Some(host) = down.get(&node).filter(|_| !waiting.is_empty()) {
             pool.warnings.push(format!(
                 "WARNING: containers wait for node {}: {}",
                 host.info.name,
