@@ -202,15 +202,23 @@ fn pack(claims: &[Load], lost: NodeId, nodes: &[Standby], tracked: &BTreeSet<Str
         .iter()
         .filter(|node| node.node != lost && node.accepts_containers);
     let mut targets: Vec<Standby> = others.cloned().collect();
-    for (at, claim) in claims {
-        let fits = targets.iter_mut().filter(|node| node.has_capacity(&claim));
-        let least = |node: &&mut Standby| (size(node.free.saturating_sub(claim.amount)), node.node);
-        let Some(target) = fits.min_by_key(least) else {
-            packing.unschedulable.push(at);
-            continue;
-        };
-        target.take(&claim);
-        packing.takes.entry(target.node).or_default().add(&claim);
+    for alike in claims.chunk_by(|(_, one), (_, next)| one == next) {
+        let (claim, mut rest) = (&alike[0].1, alike);
+        while !rest.is_empty() {
+            let fits = targets.iter_mut().filter(|node| node.has_capacity(claim));
+            let least =
+                |node: &&mut Standby| (size(node.free.saturating_sub(claim.amount)), node.node);
+            let Some(target) = fits.min_by_key(least) else {
+                break;
+            };
+            // The best fit for a load stays the best for equal ones until it is full.
+            while !rest.is_empty() && target.has_capacity(claim) {
+                target.take(claim);
+                packing.takes.entry(target.node).or_default().add(claim);
+                rest = &rest[1..];
+            }
+        }
+        packing.unschedulable.extend(rest.iter().map(|(at, _)| *at));
     }
     packing
 }
