@@ -7,8 +7,9 @@
 //! cache: without it, the next pass visits every slot.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use api_compat::swarm::service_spec::Mode;
+use api_compat::swarm::service_spec::{Mode, ServiceSpec};
 use api_compat::swarm::task_state::TaskState;
 use flotilla_model::{Key, Owner, Placement, Service, ServiceId, Slot};
 use flotilla_state::{Cluster, changes};
@@ -26,6 +27,9 @@ pub struct Backlogs(BTreeMap<ServiceId, Backlog>);
 pub(super) struct Backlog {
     /// The version of the service.
     version: u64,
+    /// The spec as sent, and as parsed.
+    text: String,
+    pub(super) spec: Arc<ServiceSpec>,
     parallelism: usize,
     /// The slots that every pass visits.
     active: BTreeSet<Slot>,
@@ -86,7 +90,9 @@ impl Backlogs {
     /// Takes out a service's backlog, if it is valid and leaves slots out. The end of an update needs all of them.
     pub(super) fn take(&mut self, id: ServiceId, service: Option<&Service>) -> Option<Backlog> {
         let (backlog, service) = (self.0.remove(&id)?, service?);
-        let is_valid = backlog.version == service.version && is_updating(service);
+        let is_valid = backlog.version == service.version
+            && backlog.text == service.spec.text
+            && is_updating(service);
         (is_valid && backlog.queued.len() > backlog.parallelism).then_some(backlog)
     }
 
@@ -121,6 +127,8 @@ impl Backlog {
         let is_replicated = matches!(context.spec.mode, Mode::Replicated { .. });
         (is_replicated && parallelism > 0 && is_updating(context.service)).then(|| Self {
             version: context.service.version,
+            text: context.service.spec.text.clone(),
+            spec: Arc::clone(&context.spec),
             parallelism,
             active: BTreeSet::new(),
             queued: BTreeSet::new(),

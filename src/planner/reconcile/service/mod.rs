@@ -35,6 +35,7 @@ mod tests;
 mod update;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::swarm::service_spec::ServiceSpec;
@@ -84,7 +85,7 @@ impl ObservedTask<'_> {
 struct ServiceContext<'a> {
     view: &'a View<'a>,
     service: &'a Service,
-    spec: ServiceSpec,
+    spec: Arc<ServiceSpec>,
     /// The tasks of each slot, oldest first.
     slots: BTreeMap<Slot, Vec<ObservedTask<'a>>>,
     /// True if `slots` leaves out steady slots, some of which are outdated.
@@ -163,10 +164,12 @@ pub(super) fn service(
             .is_some_and(|placement| placement.holds_resources),
     });
     let seen: Vec<_> = seen.collect();
-    let context = service.and_then(|service| ServiceContext::of(view, service, &seen));
-    let context = context.map(|context| ServiceContext {
-        is_partial: backlog.is_some(),
-        ..context
+    let context = service.and_then(|service| match &backlog {
+        Some(backlog) => Some(ServiceContext {
+            is_partial: true,
+            ..ServiceContext::with_spec(view, service, Arc::clone(&backlog.spec), &seen)
+        }),
+        None => ServiceContext::of(view, service, &seen),
     });
     let actions = actions(view, progress, id, context.as_ref(), &seen);
     if let Some(context) = &context {
@@ -292,13 +295,22 @@ fn by_slot<'a>(seen: &[ObservedTask<'a>]) -> BTreeMap<Slot, Vec<ObservedTask<'a>
 impl<'a> ServiceContext<'a> {
     /// Returns `None` if this manager cannot parse the spec. The tasks are then left alone.
     fn of(view: &'a View<'a>, service: &'a Service, seen: &[ObservedTask<'a>]) -> Option<Self> {
-        let spec = service.spec.read().ok()?;
+        let spec = Arc::new(service.spec.read().ok()?);
+        Some(Self::with_spec(view, service, spec, seen))
+    }
+
+    fn with_spec(
+        view: &'a View<'a>,
+        service: &'a Service,
+        spec: Arc<ServiceSpec>,
+        seen: &[ObservedTask<'a>],
+    ) -> Self {
         let unfit = scheduler::unfit_for(view, &spec.task.placement);
         let unwanted = view.cluster.nodes().filter(|node| {
             node.availability == Availability::Drain
                 || (node.is_ready() && unfit.contains(&node.id))
         });
-        Some(Self {
+        Self {
             view,
             service,
             slots: by_slot(seen),
@@ -306,7 +318,7 @@ impl<'a> ServiceContext<'a> {
             unwanted: unwanted.map(|node| node.id).collect(),
             unfit,
             spec,
-        })
+        }
     }
 
     /// Returns true if the task was created from the current spec.

@@ -41,7 +41,7 @@ pub struct Waiting {
     /// The task.
     pub task: Arc<Task>,
     /// The task's spec.
-    pub spec: ServiceSpec,
+    pub spec: Arc<ServiceSpec>,
     /// The spec as sent.
     text: String,
     /// The team that owns the service.
@@ -119,6 +119,16 @@ impl Scheduler {
 impl Waiting {
     /// Returns the task, if it still needs a node.
     pub fn find(cluster: &Cluster, service: ServiceId, task: TaskId) -> Option<Self> {
+        let parse = |text: &str| ServiceSpec::parse(text).ok().map(Arc::new);
+        Self::with_spec(cluster, service, task, parse)
+    }
+
+    fn with_spec(
+        cluster: &Cluster,
+        service: ServiceId,
+        task: TaskId,
+        spec: impl FnOnce(&str) -> Option<Arc<ServiceSpec>>,
+    ) -> Option<Self> {
         let task = cluster
             .task(service, task)
             .filter(|task| task.is_waiting())?;
@@ -133,7 +143,7 @@ impl Waiting {
             service: Arc::clone(service),
             preserves_headroom: is_scale_up(cluster, service, task),
             task: Arc::clone(task),
-            spec: ServiceSpec::parse(text).ok()?,
+            spec: spec(text)?,
             text: text.to_owned(),
         })
     }
@@ -141,8 +151,8 @@ impl Waiting {
     /// Returns the task that has this one's ID now, if it needs a node and has the same spec. It may belong to another
     /// slot: a task whose commit fails passes its ID to the next one of its service.
     pub fn refreshed(&self, cluster: &Cluster) -> Option<Self> {
-        let now = Self::find(cluster, self.service.id, self.task.id);
-        now.filter(|now| now.text == self.text)
+        let same = |text: &str| (text == self.text).then(|| Arc::clone(&self.spec));
+        Self::with_spec(cluster, self.service.id, self.task.id, same)
     }
 
     /// Returns the body of the create before a node is known. Fails if the task can never run.
