@@ -85,7 +85,22 @@ impl Seal {
     /// Encrypts `plain` for `context`. `nonce` must be random, because no two values may share one under the same
     /// key.
     pub fn seal(&self, context: &[u8], nonce: [u8; NONCE_BYTES], plain: &[u8]) -> Vec<u8> {
-        self.keys().current.seal(context, nonce, plain)
+        self.seal_in_place(&[], context, nonce, plain.to_vec())
+    }
+
+    /// Like [`Self::seal`], for values that are too large to copy. The result begins with `prefix`.
+    pub fn seal_in_place(
+        &self,
+        prefix: &[u8],
+        context: &[u8],
+        nonce: [u8; NONCE_BYTES],
+        mut text: Vec<u8>,
+    ) -> Vec<u8> {
+        let header = [prefix, &[FORMAT], &nonce].concat();
+        text.reserve_exact(header.len() + CHACHA20_POLY1305.tag_len());
+        self.keys().current.seal(context, nonce, &mut text);
+        text.splice(..0, header);
+        text
     }
 
     /// Decrypts a stored value that was sealed for `context`.
@@ -133,20 +148,11 @@ impl Cipher {
         secret
     }
 
-    fn seal(&self, context: &[u8], nonce: [u8; NONCE_BYTES], plain: &[u8]) -> Vec<u8> {
-        let mut sealed = Vec::with_capacity(1 + NONCE_BYTES + plain.len() + 16);
-        sealed.push(FORMAT);
-        sealed.extend_from_slice(&nonce);
-        let mut text = plain.to_vec();
+    fn seal(&self, context: &[u8], nonce: [u8; NONCE_BYTES], text: &mut Vec<u8>) {
+        let nonce = Nonce::assume_unique_for_key(nonce);
         self.0
-            .seal_in_place_append_tag(
-                Nonce::assume_unique_for_key(nonce),
-                Aad::from(context),
-                &mut text,
-            )
+            .seal_in_place_append_tag(nonce, Aad::from(context), text)
             .expect("far less than the 256 GiB that one sealing takes");
-        sealed.extend_from_slice(&text);
-        sealed
     }
 
     fn open(&self, context: &[u8], sealed: &[u8]) -> Result<Vec<u8>, DecryptionError> {

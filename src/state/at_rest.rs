@@ -52,7 +52,8 @@ impl Cluster {
         // This crate draws no random numbers. A keyed hash repeats only for the same text, which reveals nothing more.
         let secret = seal.derive(&[b"nonce of ", context, Hasher::of(&plain).as_bytes()].concat());
         let nonce = std::array::from_fn(|at| secret[at]);
-        [PREFIX, &seal.seal(context, nonce, &plain)].concat().into()
+        seal.seal_in_place(PREFIX, context, nonce, plain.into())
+            .into()
     }
 
     pub(super) fn decrypt<'a>(
