@@ -140,10 +140,7 @@ impl Index {
     pub(super) fn add_placement(&mut self, placement: &Placement) {
         let request = placement.request;
         self.by_node.insert((placement.node, request));
-        match placement.container {
-            Some(container) => drop(self.containers.insert(container, request)),
-            None => drop(self.unbound.insert(request)),
-        }
+        self.add_binding(placement);
         for earlier in &placement.past {
             self.past.insert(*earlier, request);
         }
@@ -177,6 +174,37 @@ impl Index {
         self.count_for_team(placement, Resources::saturating_add);
     }
 
+    /// Replaces a placement. Every container is bound and started, so these two changes leave the other indexes alone.
+    pub(super) fn replace_placement(&mut self, old: &Placement, new: &Placement) {
+        let mut advanced = Placement {
+            container: new.container,
+            version: new.version,
+            ..old.clone()
+        };
+        advanced.if_lost.was_started = new.if_lost.was_started;
+        if advanced != *new {
+            self.remove_placement(old);
+            self.add_placement(new);
+        } else if old.container != new.container {
+            self.remove_binding(old);
+            self.add_binding(new);
+        }
+    }
+
+    fn add_binding(&mut self, placement: &Placement) {
+        match placement.container {
+            Some(container) => drop(self.containers.insert(container, placement.request)),
+            None => drop(self.unbound.insert(placement.request)),
+        }
+    }
+
+    fn remove_binding(&mut self, placement: &Placement) {
+        match placement.container {
+            Some(container) => drop(self.containers.remove(&container)),
+            None => drop(self.unbound.remove(&placement.request)),
+        }
+    }
+
     fn count_for_team(
         &mut self,
         placement: &Placement,
@@ -198,10 +226,7 @@ impl Index {
 
     pub(super) fn remove_placement(&mut self, placement: &Placement) {
         self.by_node.remove(&(placement.node, placement.request));
-        self.unbound.remove(&placement.request);
-        if let Some(container) = placement.container {
-            self.containers.remove(&container);
-        }
+        self.remove_binding(placement);
         for earlier in &placement.past {
             self.past.remove(earlier);
         }

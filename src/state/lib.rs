@@ -538,11 +538,12 @@ impl Cluster {
         let old = self.placements.get(&placement.request).cloned();
         if let Some(old) = &old {
             placement.version = old.version + 1;
-            self.index.remove_placement(old);
+            self.index.replace_placement(old, &placement);
             let is_unused = |blob: &BlobId| placement.create_specs().all(|used| used != *blob);
             self.released.extend(old.create_specs().filter(is_unused));
+        } else {
+            self.index.add_placement(&placement);
         }
-        self.index.add_placement(&placement);
         self.placements
             .insert(placement.request, Arc::new(placement));
         if let Some(old) = old {
