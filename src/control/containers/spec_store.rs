@@ -33,7 +33,7 @@ impl Containers {
         };
         let nonce = clock::random_bytes();
         Some(Blob {
-            id: raft_store::BlobId(clock::random_bytes()),
+            id: new_blob_id(),
             bytes: Bytes::from(self.core.seal.seal(request.as_bytes(), nonce, &plain)),
         })
     }
@@ -70,4 +70,11 @@ pub(crate) async fn read_create_spec(
     CreateSpec::decode(&plain)
         .map(Some)
         .map_err(|why| Error::InvalidResponse { request, why })
+}
+
+/// Returns a random ID that begins with the time. The store sorts blobs by ID, so those of one write share its pages.
+fn new_blob_id() -> raft_store::BlobId {
+    let mut id: [u8; 32] = clock::random_bytes();
+    id[..8].copy_from_slice(&clock::now().as_microsecond().to_be_bytes());
+    raft_store::BlobId(id)
 }
