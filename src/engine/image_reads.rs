@@ -1,6 +1,6 @@
 //! Refreshes a node's images, in full or incrementally.
 //!
-//! An engine with containerd's image store takes 10 to 30 ms per listed image, but emits an event forevery change. Its
+//! An engine with containerd's image store takes 10 to 30 ms per listed image, but emits an event for every change. Its
 //! images are therefore listed once per session, and afterwards inspected individually. Other engines list all images
 //! faster than they inspect one, and emit fewer events.
 //!
@@ -20,7 +20,6 @@ use api_compat::json::view::View;
 use api_compat::protocol::filters::Filters;
 use api_compat::protocol::query::Query;
 use api_compat::protocol::route::Operation;
-use api_compat::system::event::Event;
 use flotilla_model::inventory::{FoundImages, ImageInspect};
 use http::StatusCode;
 use jiff::Timestamp;
@@ -28,6 +27,7 @@ use jiff::Timestamp;
 use crate::call::EngineCall;
 use crate::error::Error;
 use crate::host::{Host, ListKind};
+use crate::past_events::past_events;
 use crate::reads::{read_list, with_timeout};
 use crate::stale_images::{EventKey, ImageRead, ImageRef, key, unresolved_names};
 
@@ -129,25 +129,9 @@ async fn missed(host: &Host, since: i64) -> Result<Vec<(EventKey, ImageRef)>, Er
     let mut filters = Filters::default();
     filters.add("type", "image");
     let mut query = Query::default();
-    query.set("since", &seconds(since));
-    query.set("until", &seconds(now));
     query.set("filters", &filters.to_json());
-    let call = EngineCall::get(format!("/events?{}", query.encode()));
-    let events = with_timeout(host, host.client.call_checked(call))
-        .await?
-        .body;
-    let lines = events.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-    lines
-        .filter(|line| !line.is_empty())
-        .map(|line| {
-            let event = Event::parse(line).map_err(|error| invalid_response(&error))?;
-            Ok((key(&event), ImageRef::by(&event)))
-        })
-        .collect()
-}
-
-/// Formats a time for an events query. Avoids zero, which engines treat as unset.
-fn seconds(nanos: i64) -> String {
-    let nanos = nanos.max(1);
-    format!("{}.{:09}", nanos / 1_000_000_000, nanos % 1_000_000_000)
+    past_events(host, query, (since, now), |event| {
+        (key(event), ImageRef::by(event))
+    })
+    .await
 }

@@ -23,6 +23,7 @@ mod image_reads;
 mod metrics;
 mod oom_kills;
 mod operations;
+mod past_events;
 mod reads;
 mod refresh_queue;
 mod shared_inventory;

@@ -8,6 +8,7 @@
 
 mod commands;
 mod events;
+mod gap;
 mod links;
 mod reads;
 mod recent_events;
@@ -41,6 +42,7 @@ use crate::refresh_queue::{Read, RefreshQueue};
 use crate::shared_inventory::SharedInventory;
 use crate::stale_images::{EventKey, StaleImages};
 use crate::throttle::Throttle;
+use crate::watcher::gap::Gap;
 use crate::watcher::recent_events::RecentEvents;
 use crate::watcher::sharing::Stage;
 
@@ -128,6 +130,8 @@ pub(super) struct Watcher {
     clock_ahead_nanos: i64,
     /// The engine's time just before the lists of this session were read.
     synced_at_nanos: i64,
+    /// True if facts from events or inspects were discarded since the last sync.
+    has_discarded_facts: bool,
 }
 
 impl Watcher {
@@ -163,6 +167,7 @@ impl Watcher {
             hidden_images: VecDeque::new(),
             clock_ahead_nanos: 0,
             synced_at_nanos: 0,
+            has_discarded_facts: false,
         }
     }
 
@@ -242,7 +247,16 @@ impl Watcher {
     /// Runs one event stream, from connect to break.
     async fn session(&mut self) -> Result<(), Error> {
         // Commands wait until the lists have been read, since these may not show a change that is finished meanwhile.
-        let opening = session::open(Arc::clone(&self.host), self.recent.newest());
+        let settled = self
+            .recent
+            .iter()
+            .next_back()
+            .filter(|_| !self.has_discarded_facts);
+        let opening = session::open(
+            Arc::clone(&self.host),
+            self.recent.newest(),
+            settled.cloned(),
+        );
         let opened = self.session_throttle.take(Box::pin(opening)).await?;
         self.clock_ahead_nanos = opened.clock_ahead_nanos;
         self.synced_at_nanos = opened.engine_nanos;
@@ -251,7 +265,7 @@ impl Watcher {
         let history = (opened.engine_nanos, clock::deadline(REPLAY_WINDOW));
         let mut stream = opened.events;
         let mut lines = BytesMut::new();
-        self.sync(opened.containers)?;
+        self.sync(opened.containers, &opened.gap)?;
         let mut next_resync = clock::deadline(crate::watcher::resync::initial_delay(
             self.host.info.id,
             self.nodes(),
@@ -293,7 +307,7 @@ impl Watcher {
     }
 
     /// Records all containers that the engine has. The list itself is not kept, since it is as large as the result.
-    fn sync(&mut self, body: Bytes) -> Result<(), Error> {
+    fn sync(&mut self, body: Bytes, gap: &Gap) -> Result<(), Error> {
         let items: Vec<&RawValue> = serde_json::from_slice(&body)
             .map_err(|error| self.host.client.invalid_response(error))?;
         let mut listed = Vec::with_capacity(items.len());
@@ -309,8 +323,12 @@ impl Watcher {
                     };
                     second = container.created_nanos;
                     container.created_nanos += 999_999_999 - rank;
-                    self.merge_known_facts(&mut container, false);
-                    self.inspects.push_back(container.id);
+                    let before = self.inventory.get(&container.id);
+                    let is_unchanged = before.is_some_and(|it| gap.is_unchanged(&it, &container));
+                    self.merge_known_facts(&mut container, is_unchanged);
+                    if !is_unchanged {
+                        self.inspects.push_back(container.id);
+                    }
                     listed.push(container);
                 }
                 Err(error) => tracing::warn!(%error, "cannot parse a container"),
@@ -318,6 +336,7 @@ impl Watcher {
         }
         self.inventory.replace_node(self.host.info.id, listed);
         self.host.mark_listed();
+        self.has_discarded_facts = false;
         self.sync_waiters.clear();
         self.note_usage_known();
         Ok(())
@@ -326,6 +345,8 @@ impl Watcher {
     /// Discards the pending work of a broken stream. The next sync wakes its waiters.
     fn reset(&mut self) {
         self.host.mark_unlisted();
+        self.has_discarded_facts |=
+            !self.event_facts.is_empty() || !self.inspects.is_empty() || self.inspecting > 0;
         self.sync_waiters.extend(self.refreshes.clear());
         self.pending_reads = FuturesUnordered::new();
         self.creates.clear();

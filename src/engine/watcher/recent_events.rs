@@ -1,4 +1,4 @@
-//! Deduplicates events. A resumed stream overlaps the previous one by a second.
+//! Deduplicates events. A resumed stream overlaps the previous one.
 //!
 //! **Invariant**: two events are duplicates only if both time and content match.
 
@@ -8,6 +8,8 @@ use api_compat::system::event::Event;
 
 use crate::stale_images::{EventKey, key};
 
+/// Nanoseconds by which a resumed stream overlaps the previous one, because events may be sent out of order.
+pub(super) const OVERLAP_NANOS: i64 = 1_000_000_000;
 /// Nanoseconds for which an event is remembered.
 const RETENTION_NANOS: i64 = 2_000_000_000;
 /// Maximum number of events kept.

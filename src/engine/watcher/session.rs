@@ -8,10 +8,13 @@ use bytes::Bytes;
 use flotilla_runtime::clock;
 use hyper::body::Incoming;
 
+use super::gap::Gap;
+use super::recent_events::OVERLAP_NANOS;
 use crate::call::EngineCall;
 use crate::error::Error;
 use crate::host::{Host, ListKind};
 use crate::reads::{read_facts, read_list, with_timeout};
+use crate::stale_images::EventKey;
 
 /// A new session: the clock skew, the event stream and the container list.
 pub(super) struct Opened {
@@ -22,10 +25,17 @@ pub(super) struct Opened {
     pub(super) events: Incoming,
     /// The body of the list of all containers.
     pub(super) containers: Bytes,
+    /// The changes from the last session until `engine_nanos`.
+    pub(super) gap: Gap,
 }
 
-/// Opens a session. The event stream comes first, so that no change before the lists is missed.
-pub(super) async fn open(host: Arc<Host>, last_event: Option<i64>) -> Result<Opened, Error> {
+/// Opens a session. The event stream comes first, so that no change before the lists is missed. `settled` is the
+/// last event of the previous session, if that left nothing to read.
+pub(super) async fn open(
+    host: Arc<Host>,
+    last_event: Option<i64>,
+    settled: Option<EventKey>,
+) -> Result<Opened, Error> {
     let before = clock::now();
     let facts = with_timeout(&host, read_facts(&host.client)).await?;
     let middle = before
@@ -40,9 +50,16 @@ pub(super) async fn open(host: Arc<Host>, last_event: Option<i64>) -> Result<Ope
     for kind in [ListKind::Images, ListKind::Networks, ListKind::Volumes] {
         read_list(&host, kind).await?;
     }
+    let clock_ahead_nanos = i64::try_from(engine_nanos - middle).unwrap_or(0);
+    let engine_nanos = i64::try_from(engine_nanos).unwrap_or(i64::MAX);
+    let gap = match settled {
+        Some(last) => Gap::read(&host, &last, engine_nanos).await,
+        None => Gap::Unknown,
+    };
     Ok(Opened {
-        engine_nanos: i64::try_from(engine_nanos).unwrap_or(i64::MAX),
-        clock_ahead_nanos: i64::try_from(engine_nanos - middle).unwrap_or(0),
+        engine_nanos,
+        clock_ahead_nanos,
+        gap,
         events,
         containers: containers.body,
     })
@@ -51,7 +68,7 @@ pub(super) async fn open(host: Arc<Host>, last_event: Option<i64>) -> Result<Ope
 /// Opens the event stream where the last one broke. The first stream begins with the events that the engine still
 /// remembers (256).
 async fn follow(host: &Host, last_event: Option<i64>) -> Result<Incoming, Error> {
-    let since = last_event.map_or(1, |nanos| nanos.saturating_sub(1_000_000_000));
+    let since = last_event.map_or(1, |nanos| nanos.saturating_sub(OVERLAP_NANOS));
     let (seconds, nanos) = (since / 1_000_000_000, since % 1_000_000_000);
     let target = format!("/events?since={seconds}.{nanos:09}");
     let response = host.client.follow(&target).await?;
