@@ -221,6 +221,11 @@ impl Cluster {
         Ok(resident.max().unwrap_or_default() as f64 / MEGA)
     }
 
+    /// Begins this cluster's part of the table.
+    pub(crate) fn show_title(&self, table: &mut Table) {
+        table.part(&self.to_string(), ["raw engine", "managers", "result"]);
+    }
+
     /// Reports how often a healthy node was marked as down.
     pub(crate) fn show_false_losses(&self, table: &mut Table) {
         let logs = self.managers.iter().map(Flotilla::log);

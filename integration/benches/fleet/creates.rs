@@ -52,7 +52,7 @@ pub(crate) fn rate(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
 /// Creates as fast as managers can: engines take no time. The first error ends the bench.
 pub(crate) fn many(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     let count = usize::try_from(harness::number("CREATES", MANY)?)?;
-    let raw = count as f64 / seconds(|| create_all(cluster.raw_endpoint(), "made", count))?;
+    let raw = raw_rate(cluster, count)?;
     let cost = measure(cluster, "made", count)?;
     let what = format!("{count} creates + starts, no error (ratio)");
     table.at_least(
@@ -68,11 +68,17 @@ pub(crate) fn many(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
+/// Returns the creates and starts a second of the engine alone.
+pub(crate) fn raw_rate(cluster: &Cluster, count: usize) -> Result<f64> {
+    Ok(count as f64 / seconds(|| create_all(cluster.raw_endpoint(), "made", count))?)
+}
+
 /// The rate of creates and starts, and the leader's cost for each.
 #[derive(Debug, Default)]
 pub(crate) struct Cost {
     pub(crate) rate: f64,
-    cpu_seconds: f64,
+    pub(crate) cpu_seconds: f64,
+    pub(crate) engine_requests: f64,
     bytes: f64,
 }
 
@@ -97,16 +103,19 @@ impl Cost {
 /// Creates and starts containers through the leader.
 pub(crate) fn measure(cluster: &Cluster, prefix: &str, count: usize) -> Result<Cost> {
     let (endpoint, before) = (cluster.endpoint()?, cluster.usage()?);
+    let requests = cluster.fleet.by_route();
     let took = seconds(|| create_all(&endpoint, prefix, count))?;
+    let requests = cluster.fleet.by_route().since(&requests).work();
     let (after, count) = (cluster.usage()?, count as f64);
     Ok(Cost {
         rate: count / took,
+        engine_requests: requests as f64 / count,
         cpu_seconds: (after.cpu_seconds - before.cpu_seconds) / count,
         bytes: (after.resident_bytes as f64 - before.resident_bytes as f64) / count,
     })
 }
 
-fn per_second(rate: f64) -> String {
+pub(crate) fn per_second(rate: f64) -> String {
     format!("{rate:.0} /s")
 }
 

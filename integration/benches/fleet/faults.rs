@@ -8,7 +8,7 @@ use anyhow::{Context, Result, anyhow};
 use api_compat::protocol::route::Operation;
 use flotilla_model::admin_api::{self, Node, State};
 use integration::bench::{Client, Table, make, quantile};
-use integration::fake_engine::Condition;
+use integration::fake_engine::{Condition, Engine, Requests};
 use integration::{harness, wait};
 use serde_json::Value;
 
@@ -131,29 +131,48 @@ fn kill_leader(cluster: &mut Cluster) -> Result<(f64, u64)> {
     Ok((took, sessions))
 }
 
-/// All engines disconnect and reconnect simultaneously, as after a network fault at the managers.
+/// All engines disconnect and reconnect simultaneously: after a network fault at the managers, and after a restart.
 pub(crate) fn storm(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
+    reconnect_all(table, cluster, "all engines come back (s)", |_| {})?;
+    let what = "all come back from a restart (s)";
+    reconnect_all(table, cluster, what, Engine::forget_events)
+}
+
+fn reconnect_all(
+    table: &mut Table,
+    cluster: &mut Cluster,
+    what: &str,
+    meanwhile: fn(&Engine),
+) -> Result<()> {
     let set_all = |to| (0..cluster.size.engines).for_each(|index| cluster.fleet.set(index, to));
     set_all(Condition::Gone);
     cluster.until_all(State::Down)?;
-    let all = cluster.containers() * cluster.managers.len();
-    let (inspects, mut most) = (cluster.fleet.inspects() + all as u64, 0.0_f64);
+    cluster.fleet.engines().iter().for_each(|it| meanwhile(it));
+    let (before, mut most) = (cluster.fleet.by_route(), 0.0_f64);
     let (took, slowest) = under_read_load(cluster.client()?, || {
         set_all(Condition::Well);
-        seconds(|| wait_for_resync(cluster, inspects, &mut most))
+        seconds(|| wait_for_resync(cluster, &before, &mut most))
     })?;
-    table.at_most("all engines come back: all counted (s)", "", "", took, 20.0);
+    let requests = cluster.fleet.by_route().since(&before);
+    let inspects = format!("{} inspects", requests.of(Operation::ContainerInspect));
+    table.at_most(what, "", &inspects, took, 20.0);
     table.at_most("  most memory meanwhile (MB)", "", "", most, 500.0);
     table.at_most("  slowest list meanwhile (s)", "", "", slowest, 1.0);
     cluster.true_losses += cluster.managers.len() * cluster.size.engines;
     Ok(())
 }
 
-/// Waits until the engines have served this many inspects, and records the peak memory of any manager.
-fn wait_for_resync(cluster: &Cluster, inspects: u64, most: &mut f64) -> Result<()> {
-    poll_slowly("all inspects", || {
+/// Waits until every manager has read every engine's lists, the inspects have ended and all nodes are ready. Records
+/// the peak memory of any manager.
+fn wait_for_resync(cluster: &Cluster, before: &Requests, most: &mut f64) -> Result<()> {
+    let sessions = (cluster.size.engines * cluster.managers.len()) as u64;
+    let mut inspects = None;
+    poll_slowly("all lists and inspects", || {
         *most = most.max(cluster.megabytes()?);
-        Ok(cluster.fleet.inspects() >= inspects)
+        let requests = cluster.fleet.by_route().since(before);
+        let now =
+            (requests.of(Operation::VolumeList) >= sessions).then(|| cluster.fleet.inspects());
+        Ok(std::mem::replace(&mut inspects, now) == now && now.is_some())
     })?;
     cluster.until_all(State::Ready)
 }

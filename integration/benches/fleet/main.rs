@@ -1,10 +1,10 @@
-//! Managers over up to a thousand simulated engines: performance bounds, heavy loads, and churn. See `docs/benchmarks.md`.
+//! Managers over thousands of simulated engines: performance bounds, heavy loads, and churn. See `docs/benchmarks.md`.
 //!
-//! Arguments name the parts to run. Without any, all but `churn` run.
+//! Arguments name the parts to run. Without any, all but `churn` and `goals` run.
 //!
 //! | variable | means | default |
 //! | --- | --- | --- |
-//! | `SIZES` | engines x containers on each | `10x10,100x100,1000x10,1000x100`; for loads the last of them |
+//! | `SIZES` | engines x containers on each | `10x10,100x100,1000x10,1000x100`; for loads the last of them. For `goals`: `100x100,1000x100,5000x20` |
 //! | `MANAGERS` | numbers of managers | `1,3` |
 //! | `KILLS` | kills of the leader at each size | 3 |
 //! | `CREATES` | containers of the part `creates` | 10000 |
@@ -17,6 +17,7 @@ mod churn;
 mod cluster;
 mod creates;
 mod faults;
+mod goals;
 mod numbers;
 mod readers;
 mod services;
@@ -59,8 +60,10 @@ fn measure(table: &mut Table) -> Result<()> {
     let names = PARTS.map(|(name, ..)| name);
     if chosen == ["churn"] {
         return churn::churn(table);
+    } else if chosen == ["goals"] {
+        return goals::goals(table);
     } else if let Some(wrong) = chosen.iter().find(|one| !names.contains(&one.as_str())) {
-        bail!("`{wrong}` is no part: choose among {names:?}, or `churn` alone");
+        bail!("`{wrong}` is no part: choose among {names:?}, or `churn` or `goals` alone");
     }
     let sizes: Vec<Size> = list("SIZES", "10x10,100x100,1000x10,1000x100")?;
     for size in &sizes {
@@ -79,7 +82,7 @@ fn run(table: &mut Table, size: Size, parts: &[&(&str, bool, Part)]) -> Result<(
     }
     for managers in list("MANAGERS", "1,3")? {
         let mut cluster = Cluster::start(size, managers)?;
-        table.part(&cluster.to_string(), ["raw engine", "managers", "result"]);
+        cluster.show_title(table);
         for (name, _, part) in parts {
             part(table, &mut cluster).with_context(|| format!("{name}: {}", cluster.log()))?;
         }

@@ -112,12 +112,17 @@ pub(crate) fn lookups(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
             let path = paths[side].next().context("no container")?;
             seconds(|| clients[side].get(&path, status))
         })?;
+        // An inspect passes through, so it takes two requests.
+        let (unit, value, bound) = match what {
+            "inspect" => ("added ms", (here - raw) * 1e3, 0.3),
+            _ => ("ratio", here / raw, 2.0),
+        };
         table.at_most(
-            &format!("{what} (ratio)"),
+            &format!("{what} ({unit})"),
             &time(raw),
             &time(here),
-            here / raw,
-            2.0,
+            value,
+            bound,
         );
     }
     let [raw, here] = interleaved_medians(3, |side| {

@@ -186,6 +186,11 @@ impl Engine {
         state.end_all(137);
     }
 
+    /// Simulates a restart with `live-restore`, which loses only the buffered events.
+    pub fn forget_events(&self) {
+        self.lock().buffered_events.clear();
+    }
+
     /// Stops all containers as in a graceful shutdown, in which they exit with 0 on SIGTERM.
     pub fn stop_all(&self) {
         self.lock().end_all(0);
