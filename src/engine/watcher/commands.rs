@@ -128,9 +128,12 @@ impl Watcher {
                 self.event_facts.entry(container).or_default().details = Some(details);
                 self.sync_waiters.push(Arc::new(done));
             }
-            Command::Finish { done, .. }
-            | Command::FinishImages { done, .. }
-            | Command::Refresh { done, .. } => {
+            Command::Finish { last, done, .. } => {
+                // The update's event may have been lost before the stream broke.
+                self.has_discarded_facts |= last == Some("update");
+                self.sync_waiters.push(Arc::new(done));
+            }
+            Command::FinishImages { done, .. } | Command::Refresh { done, .. } => {
                 self.sync_waiters.push(Arc::new(done));
             }
             Command::Hold(_)

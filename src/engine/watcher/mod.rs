@@ -130,7 +130,7 @@ pub(super) struct Watcher {
     clock_ahead_nanos: i64,
     /// The engine's time just before the lists of this session were read.
     synced_at_nanos: i64,
-    /// True if facts from events or inspects were discarded since the last sync.
+    /// True if an event or inspect since the last sync has not reached the inventory. The next sync inspects everything.
     has_discarded_facts: bool,
 }
 

@@ -140,6 +140,7 @@ impl Watcher {
                     Err(error) => {
                         let object = Object::Container(id);
                         self.log_read_error(object, &error);
+                        self.has_discarded_facts |= self.inventory.get(&id).is_some();
                         if error.is_transient() {
                             self.refreshes
                                 .retry_at(&object, clock::deadline(RETRY_DELAY));
