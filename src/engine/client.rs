@@ -2,34 +2,35 @@
 //!
 //! **Invariant**: a connection is never reused after an upgrade or a partially read response.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use api_compat::protocol::older_client::OlderClient;
 use api_compat::protocol::version::ApiVersion;
 use flotilla_model::{ApiRange, NodeName, OLDEST_ENGINE_API};
-use flotilla_transport::{
-    Body, BoxError, Connection, Dial, DialFuture, HostProbe, empty, full, io_cause,
-};
+use flotilla_transport::{Body, BoxError, Connection, Dial, HostProbe, empty, full, io_cause};
 use futures_util::future::BoxFuture;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST};
 use http::{HeaderValue, Method, Request, Response, Uri};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
-use hyper_util::client::legacy::connect::{Connected, Connection as PoolInfo};
+use hyper::client::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::call::{EngineCall, EngineReply};
+use crate::connector::{Budget, Connector};
 use crate::error::Error;
 
 /// Size limit of a buffered response: 256 MiB, or about 200,000 containers.
 pub(crate) const REPLY_MAX_BYTES: usize = 256 << 20;
 
 type Pool = hyper_util::client::legacy::Client<Connector, Body>;
+/// The two halves of a connection outside the pools. The second must be polled for the first to make progress.
+type Dedicated = (
+    http1::SendRequest<Body>,
+    http1::Connection<TokioIo<Connection>, Body>,
+);
 
 /// Read buffer size for streamed responses.
 const STREAM_READ_BYTES: usize = 256 << 10;
@@ -66,7 +67,16 @@ impl std::fmt::Debug for Client {
 impl Client {
     /// Creates a client that has not connected yet.
     pub fn new(node: NodeName, dial: Arc<dyn Dial>) -> Self {
-        let pool = |read_bytes, idle| {
+        Self::with_budget(node, dial, None)
+    }
+
+    /// Like [`Self::new`], but a connection is reused only if it got a permit of `budget`.
+    pub(crate) fn with_budget(
+        node: NodeName,
+        dial: Arc<dyn Dial>,
+        budget: Option<&Budget>,
+    ) -> Self {
+        let pool = |read_bytes, idle, budget| {
             hyper_util::client::legacy::Client::builder(flotilla_runtime::spawn::Connections)
                 .pool_idle_timeout(idle)
                 .pool_max_idle_per_host(32)
@@ -76,10 +86,19 @@ impl Client {
                 .http1_max_buf_size(read_bytes)
                 .build(Connector {
                     dial: Arc::clone(&dial),
+                    budget,
                 })
         };
-        let streams = pool(STREAM_READ_BYTES, STREAM_IDLE);
-        let calls = pool(CALL_READ_BYTES, CALL_IDLE);
+        let streams = pool(
+            STREAM_READ_BYTES,
+            STREAM_IDLE,
+            budget.map(|it| Arc::clone(&it.streams)),
+        );
+        let calls = pool(
+            CALL_READ_BYTES,
+            CALL_IDLE,
+            budget.map(|it| Arc::clone(&it.calls)),
+        );
         let window = AtomicWindow::new(ApiRange {
             min: ApiVersion::MIN,
             max: OLDEST_ENGINE_API,
@@ -136,12 +155,30 @@ impl Client {
         self.request(&self.streams, request).await
     }
 
-    /// Opens a long-lived stream for the watcher. It uses a small buffer, since a large cluster has many of them.
+    /// Opens a long-lived stream for the watcher, on a dedicated connection. It uses a small buffer, since a large cluster
+    /// has many of them.
     pub async fn follow(&self, target: &str) -> Result<Response<Incoming>, Error> {
-        let target = self.versioned(&Method::GET, ApiVersion::MAX, target);
         let mut request = Request::new(empty());
-        *request.uri_mut() = self.uri(&self.origin(), &target)?;
-        self.request(&self.calls, request).await
+        self.address(&mut request, ApiVersion::MAX, target)?;
+        let (mut sender, connection) = self.connect(CALL_READ_BYTES).await?;
+        flotilla_runtime::spawn::spawn_detached(tracing::Span::none(), async move {
+            // The response future or the reader of its body gets the error.
+            let _ = connection.await;
+        });
+        let reply = sender.send_request(request).await;
+        reply.map_err(|error| self.unreachable(&error))
+    }
+
+    /// Opens a connection outside the pools.
+    async fn connect(&self, read_bytes: usize) -> Result<Dedicated, Error> {
+        let connection = self.dial().await?;
+        http1::Builder::new()
+            .preserve_header_case(true)
+            .title_case_headers(true)
+            .max_buf_size(read_bytes)
+            .handshake(TokioIo::new(connection))
+            .await
+            .map_err(|error| self.unreachable(&error))
     }
 
     /// Sends a request with a short response, without adding a version prefix to `target`.
@@ -175,14 +212,7 @@ impl Client {
         mut request: Request<Body>,
     ) -> Result<Response<Incoming>, Error> {
         self.address(&mut request, version, target)?;
-        let connection = self.dial().await?;
-        let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
-            .preserve_header_case(true)
-            .title_case_headers(true)
-            .max_buf_size(STREAM_READ_BYTES)
-            .handshake(TokioIo::new(connection))
-            .await
-            .map_err(|error| self.unreachable(&error))?;
+        let (mut sender, connection) = self.connect(STREAM_READ_BYTES).await?;
         let mut connection = Box::pin(connection);
         let reply = sender.send_request(request);
         tokio::pin!(reply);
@@ -287,13 +317,7 @@ impl Client {
         mut request: Request<Body>,
     ) -> Result<Response<Incoming>, Error> {
         self.address(&mut request, version, target)?;
-        let connection = self.dial().await?;
-        let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
-            .preserve_header_case(true)
-            .title_case_headers(true)
-            .handshake(TokioIo::new(connection))
-            .await
-            .map_err(|error| self.unreachable(&error))?;
+        let (mut sender, connection) = self.connect(STREAM_READ_BYTES).await?;
         flotilla_runtime::spawn::spawn_detached(tracing::debug_span!("upgradable"), async move {
             // The response future gets the error.
             let _ = connection.with_upgrades().await;
@@ -394,81 +418,5 @@ impl AtomicWindow {
 
     fn store(&self, window: ApiRange) {
         self.0.store(Self::pack(window), Ordering::Relaxed);
-    }
-}
-
-/// Adapts [`Dial`] to hyper's connection pool.
-#[derive(Clone)]
-struct Connector {
-    dial: Arc<dyn Dial>,
-}
-
-impl tower_service::Service<Uri> for Connector {
-    type Response = TokioIo<Pooled>;
-    type Error = io::Error;
-    type Future = std::pin::Pin<Box<dyn Future<Output = io::Result<TokioIo<Pooled>>> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _: Uri) -> Self::Future {
-        let dialling: DialFuture = self.dial.dial();
-        Box::pin(async move { Ok(TokioIo::new(Pooled(dialling.await?))) })
-    }
-}
-
-/// A connection in the pool.
-struct Pooled(Connection);
-
-impl PoolInfo for Pooled {
-    fn connected(&self) -> Connected {
-        Connected::new()
-    }
-}
-
-impl AsyncRead for Pooled {
-    fn poll_read(
-        mut self: std::pin::Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        std::pin::Pin::new(&mut self.0).poll_read(cx, buf)
-    }
-}
-
-impl AsyncWrite for Pooled {
-    fn poll_write(
-        mut self: std::pin::Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        std::pin::Pin::new(&mut self.0).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(
-        mut self: std::pin::Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<io::Result<()>> {
-        std::pin::Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(
-        mut self: std::pin::Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<io::Result<()>> {
-        std::pin::Pin::new(&mut self.0).poll_shutdown(cx)
-    }
-
-    fn poll_write_vectored(
-        mut self: std::pin::Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        std::pin::Pin::new(&mut self.0).poll_write_vectored(cx, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
     }
 }

@@ -12,6 +12,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use flotilla_model::inventory::{Container, Facts, Health, Liveness, Node, NodeInfo, Unlisted};
 use flotilla_model::{ContainerId, Endpoint, NodeId, NodeName, Policy};
 use flotilla_runtime::clock;
+use flotilla_runtime::fd_budget::max_reusable_connections;
 use flotilla_runtime::spawn::Tasks;
 use flotilla_transport::{DialFactory, HostProbe, Resolving, empty};
 use futures_util::future::{BoxFuture, join_all};
@@ -22,6 +23,7 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 
 use crate::RequestMetrics;
 use crate::client::Client;
+use crate::connector::Budget;
 use crate::error::Error;
 use crate::event_log::EventLog;
 use crate::health::{MIN_REFUSAL_GAP, Monitor, PROBE_INTERVAL, ProbeResult, probe_interval};
@@ -81,6 +83,8 @@ pub struct Fleet {
     pub sync_throttle: Arc<Throttle>,
     /// Permits for inspects of containers.
     inspects: Arc<Semaphore>,
+    /// Permits for connections that stay open between requests. Probes and event streams need none.
+    reusable_connections: Budget,
     /// The time without a response after which a node is down.
     node_timeout: watch::Sender<Duration>,
     dials: Arc<dyn DialFactory>,
@@ -103,6 +107,7 @@ impl Fleet {
             usage: Usage::new(tasks.clone()),
             sync_throttle: Arc::default(),
             inspects: Arc::new(Semaphore::new(MAX_CONCURRENT_INSPECTS)),
+            reusable_connections: Budget::new(max_reusable_connections()),
             node_timeout: watch::Sender::new(Policy::default().node_timeout),
             dials,
             tasks,
@@ -259,7 +264,11 @@ impl Fleet {
     /// Adds an engine and starts watching it. `absence` is set if it is not reachable yet.
     pub fn add(&self, info: NodeInfo, facts: Facts, absence: Option<Absence>) -> Arc<Host> {
         let dial = self.dials.dialler(&info.endpoint);
-        let client = Arc::new(Client::new(info.name.clone(), Arc::clone(&dial)));
+        let client = Arc::new(Client::with_budget(
+            info.name.clone(),
+            Arc::clone(&dial),
+            Some(&self.reusable_connections),
+        ));
         client.set_window(facts.window);
         let probe_dial = dial.for_probes().unwrap_or(dial);
         let probe = Arc::new(Client::new(info.name.clone(), probe_dial));

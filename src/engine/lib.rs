@@ -12,6 +12,7 @@ mod attach;
 mod call;
 mod changes;
 mod client;
+mod connector;
 mod error;
 mod event_log;
 mod exec;

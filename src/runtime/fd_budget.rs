@@ -4,6 +4,7 @@
 //! | connections | share of the limit | on overflow |
 //! | --- | --- | --- |
 //! | unauthenticated | an eighth | the oldest is closed |
+//! | reusable, to engines | an eighth | the new one is closed after its request |
 //! | containers with a scoped socket | a quarter | the new one is refused |
 //! | API clients | all but the last quarter | the new one is refused |
 //!
@@ -19,6 +20,8 @@ use tokio::sync::oneshot;
 
 /// The absolute cap on unauthenticated connections, since each also uses memory.
 const MAX_UNAUTHENTICATED: usize = 8192;
+/// The same for reusable connections to engines.
+const MAX_REUSABLE: usize = 8192;
 
 /// Shared by all listeners, because the limit is per process.
 static UNAUTHENTICATED: PendingConnections = PendingConnections::new();
@@ -52,6 +55,11 @@ pub fn exceeds_client_budget(socket: &impl AsRawFd, clients: usize) -> bool {
 /// Returns the limit for the connections of scoped sockets. Each may hold a connection to an engine.
 pub fn max_socket_clients() -> usize {
     limit() / 4
+}
+
+/// Returns the limit for connections to engines that stay open between requests.
+pub fn max_reusable_connections() -> usize {
+    (limit() / 8).min(MAX_REUSABLE)
 }
 
 fn limit() -> usize {
