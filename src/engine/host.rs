@@ -195,7 +195,14 @@ impl Host {
         let images = unlisted.iter().fold(images, |images, (id, (created, _))| {
             images.beside(id, *created)
         });
-        self.observe(|node| node.images = Arc::new(images));
+        // A new value makes the cluster resolve every reference again, and resyncs rarely find a change.
+        let before = self.images();
+        let images = if before.is_same(&images) {
+            before
+        } else {
+            Arc::new(images)
+        };
+        self.observe(|node| node.images = images);
     }
 
     /// Locks the unlisted images. The lock is held while the image list is replaced.

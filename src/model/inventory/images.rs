@@ -128,6 +128,16 @@ struct Item {
 }
 
 impl Images {
+    /// Returns true if both have the same items in the same order.
+    pub fn is_same(&self, other: &Self) -> bool {
+        let (these, those) = (self.images.iter(), other.images.iter());
+        (self.listed, self.has_switch_image) == (other.listed, other.has_switch_image)
+            && self.names == other.names
+            && these
+                .map(|it| it.raw.get())
+                .eq(those.map(|it| it.raw.get()))
+    }
+
     /// Parses the engine's response to `GET /images/json`.
     pub fn read(body: &[u8]) -> serde_json::Result<Self> {
         let raw: Vec<Box<RawValue>> = serde_json::from_slice(body)?;
