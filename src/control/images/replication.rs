@@ -19,7 +19,11 @@ impl Images {
     pub(crate) async fn replicate(self: Arc<Self>) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            for name in self.core.view(scheduler::reschedulable_images) {
+            let mut images = scheduler::ReschedulableImages::default();
+            self.core
+                .view_in_batches(|view, nodes| images.add(view, nodes))
+                .await;
+            for name in self.core.view(|view| images.references(view)) {
                 self.copy_if_needed(&name).await;
             }
         }

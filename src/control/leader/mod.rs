@@ -43,6 +43,9 @@ use crate::leader::log::Proposal;
 use crate::leader::term::Term;
 use crate::metrics::Metrics;
 
+/// The number of nodes that [`Core::view_in_batches`] reads at a time.
+const NODES_PER_BATCH: usize = 50;
+
 /// The log of a manager.
 #[derive(Debug)]
 pub struct Log {
@@ -200,6 +203,18 @@ impl Core {
     /// Calls `read` with the current state and observations.
     pub fn view<T>(&self, read: impl FnOnce(&View<'_>) -> T) -> T {
         self.view_of(&self.cluster(), read)
+    }
+
+    /// Reads all nodes, a few at a time. One long read would block the inventory's writers and with them the runtime, until
+    /// the leader misses its heartbeats.
+    pub async fn view_in_batches(&self, mut read: impl FnMut(&View<'_>, &[NodeId])) {
+        let nodes: Vec<_> = self.cluster().nodes().map(|node| node.id).collect();
+        for (number, batch) in nodes.chunks(NODES_PER_BATCH).enumerate() {
+            if number > 0 {
+                tokio::task::yield_now().await;
+            }
+            self.view(|view| read(view, batch));
+        }
     }
 
     pub(crate) fn view_of<T>(

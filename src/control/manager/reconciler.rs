@@ -38,6 +38,8 @@ const MAX_CONCURRENCY: usize = 256;
 const MAX_JOBS_PER_BATCH: usize = 256;
 /// The delay before the next batch of jobs.
 const JOB_BATCH_DELAY: Duration = Duration::from_millis(50);
+/// The number of objects that are checked before other tasks get their turn.
+const KEYS_PER_BATCH: usize = 256;
 /// Reconciling a service takes time per task. A service with more tasks than this is throttled after two passes.
 const MANY_TASKS: u32 = 500;
 /// The throttling delay per task.
@@ -50,7 +52,7 @@ impl Manager {
         let mut seen = Arc::default();
         let mut next_resync = clock::instant();
         if !self.core.is_alone() {
-            self.refresh_mismatches(&term);
+            self.refresh_mismatches(&term).await;
         }
         loop {
             tokio::select! {
@@ -89,8 +91,9 @@ impl Manager {
 
     /// Reads the containers again that differ from their placements, and suspends their reconciliation until then. This manager
     /// may have missed the event of a change that the previous leader has acknowledged, and must not revert it in the state.
-    fn refresh_mismatches(&self, term: &Arc<Term>) {
-        for key in self.core.view(all_keys) {
+    async fn refresh_mismatches(&self, term: &Arc<Term>) {
+        for (done, key) in self.core.view(all_keys).into_iter().enumerate() {
+            yield_between_batches(done).await;
             let Key::Container(id) = key else {
                 continue;
             };
@@ -120,7 +123,8 @@ impl Manager {
     async fn reconcile_keys(self: &Arc<Self>, term: &Arc<Term>, keys: BTreeSet<Key>) {
         let mut proposed = Vec::new();
         let mut shown = Vec::new();
-        for key in keys {
+        for (done, key) in keys.into_iter().enumerate() {
+            yield_between_batches(done).await;
             self.step(term, key, &mut proposed, &mut shown).await;
             if let Some(throttle) = throttle_delay(term, key) {
                 term.queue.throttle(key, clock::deadline(throttle));
@@ -245,6 +249,13 @@ impl Manager {
             term.queue.add([key, Key::Node(node)]);
         });
         true
+    }
+}
+
+/// Keeps a pass over all objects from delaying heartbeats and probes. `done` is the number of objects so far.
+async fn yield_between_batches(done: usize) {
+    if done > 0 && done.is_multiple_of(KEYS_PER_BATCH) {
+        tokio::task::yield_now().await;
     }
 }
 

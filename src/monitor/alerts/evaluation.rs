@@ -85,9 +85,12 @@ impl Alerter {
         let cluster = self.manager.cluster();
         if clock::instant() >= memory.slow_facts_due {
             memory.slow_facts_due = clock::deadline(SLOW_INTERVAL);
-            memory.without_headroom = self
-                .manager
-                .view(|view| Scheduler::without_headroom(view, &mut memory.survival));
+            memory.without_headroom.clear();
+            let checking = self.manager.core.view_in_batches(|view, nodes| {
+                let found = Scheduler::without_headroom(view, nodes, &mut memory.survival);
+                memory.without_headroom.extend(found);
+            });
+            checking.await;
             self.read_certificates(&cluster, &mut memory.certificates)
                 .await;
         }

@@ -74,7 +74,7 @@ pub use rebalance::{Rebalancing, Relocation, goal};
 pub use request::{AffinityMatches, Pin, Request};
 pub use rescheduling::drain::next_to_leave;
 pub use rescheduling::gathering::{Separated, separation_warning};
-pub use rescheduling::image_copies::reschedulable_images;
+pub use rescheduling::image_copies::ReschedulableImages;
 pub use rescheduling::image_copies::second_copy_target;
 pub use rescheduling::{
     Departure, Departures, NodeLossPlan, StandbyGroup, VolumeDeparture, WithVolumes,

@@ -114,10 +114,18 @@ impl Scheduler {
         FailoverHeadroom::new(view).at_risk(&mut self.survival)
     }
 
-    /// Returns the nodes whose containers would not fit on the others. The scheduler is not needed for this, only a
-    /// cache of plans.
-    pub fn without_headroom(view: &View<'_>, survival: &mut Survival) -> Vec<NodeId> {
-        FailoverHeadroom::new(view).at_risk(survival)
+    /// Returns those of `nodes` whose containers would not fit on the rest of the cluster. The scheduler is not needed for
+    /// this, only a cache of plans.
+    pub fn without_headroom(
+        view: &View<'_>,
+        nodes: &[NodeId],
+        survival: &mut Survival,
+    ) -> Vec<NodeId> {
+        let headroom = FailoverHeadroom::new(view);
+        let is_checked = |node| nodes.contains(&node);
+        survival.at_risk_among(&headroom.standbys, is_checked, |node| {
+            headroom.loads_on(node)
+        })
     }
 
     /// Returns true if the cluster could lose any one node. It cannot lose its only one, even if that is empty.
@@ -316,11 +324,12 @@ impl<'a> FailoverHeadroom<'a> {
 
     /// Returns the nodes whose loss the cluster would not survive.
     fn at_risk(&self, survival: &mut Survival) -> Vec<NodeId> {
-        let claims = |node| {
-            let movable = self.movable_on(node).into_iter();
-            movable.map(|(_, load)| load).collect()
-        };
-        survival.at_risk(&self.standbys, claims)
+        survival.at_risk(&self.standbys, |node| self.loads_on(node))
+    }
+
+    fn loads_on(&self, node: NodeId) -> Vec<Load> {
+        let movable = self.movable_on(node).into_iter();
+        movable.map(|(_, load)| load).collect()
     }
 
     /// Returns the containers of a node that could run elsewhere, by name.

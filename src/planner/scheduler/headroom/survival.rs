@@ -101,12 +101,22 @@ impl Survival {
         nodes: &[Standby],
         claims: impl Fn(NodeId) -> Vec<Load>,
     ) -> Vec<NodeId> {
+        self.at_risk_among(nodes, |_| true, claims)
+    }
+
+    /// Like [`Self::at_risk`], but checks only the loss of the nodes that `is_checked` accepts.
+    pub(super) fn at_risk_among(
+        &mut self,
+        nodes: &[Standby],
+        is_checked: impl Fn(NodeId) -> bool,
+        claims: impl Fn(NodeId) -> Vec<Load>,
+    ) -> Vec<NodeId> {
         let tracked = tracked(nodes);
         let by_id: BTreeMap<NodeId, &Standby> =
             nodes.iter().map(|node| (node.node, node)).collect();
         self.plans.retain(|node, _| by_id.contains_key(node));
         let mut at_risk = Vec::new();
-        for lost in nodes {
+        for lost in nodes.iter().filter(|one| is_checked(one.node)) {
             let plan = self.plans.get(&lost.node);
             if plan.is_some_and(|plan| plan.is_still_valid(lost, &by_id, &tracked)) {
                 continue;
@@ -201,16 +211,22 @@ fn pack(claims: &[Load], lost: NodeId, nodes: &[Standby], tracked: &BTreeSet<Str
     let others = nodes
         .iter()
         .filter(|node| node.node != lost && node.accepts_containers);
-    let mut targets: Vec<Standby> = others.cloned().collect();
+    // Few nodes take anything, so only those are copied.
+    let mut targets: Vec<(&Standby, Option<Box<Standby>>)> =
+        others.map(|node| (node, None)).collect();
     for alike in claims.chunk_by(|(_, one), (_, next)| one == next) {
         let (claim, mut rest) = (&alike[0].1, alike);
         while !rest.is_empty() {
-            let fits = targets.iter_mut().filter(|node| node.has_capacity(claim));
-            let least =
-                |node: &&mut Standby| (size(node.free.saturating_sub(claim.amount)), node.node);
-            let Some(target) = fits.min_by_key(least) else {
+            let now = targets
+                .iter()
+                .map(|(node, copy)| copy.as_deref().unwrap_or(node));
+            let fits = now.enumerate().filter(|(_, node)| node.has_capacity(claim));
+            let left = |node: &Standby| (size(node.free.saturating_sub(claim.amount)), node.node);
+            let Some((best, _)) = fits.min_by_key(|(_, node)| left(node)) else {
                 break;
             };
+            let (node, copy) = &mut targets[best];
+            let target = copy.get_or_insert_with(|| Box::new(Standby::clone(node)));
             // The best fit for a load stays the best for equal ones until it is full.
             while !rest.is_empty() && target.has_capacity(claim) {
                 target.take(claim);

@@ -23,38 +23,60 @@ enum SharedDependency {
     Container(ContainerId),
 }
 
-/// Returns the images of running containers that may move, and of those that leave with them, by the names that the
-/// containers were created from. The IDs of those whose names now resolve to other images follow.
-pub fn reschedulable_images(view: &View<'_>) -> Vec<String> {
-    let setting = view.policy().on_node_loss;
-    let is_replaceable =
-        |one: &Placement| one.moves(setting) || (one.belongs_to_task() && one.should_be_running());
-    let placements = view.cluster.placements().map(AsRef::as_ref);
-    let (mut leaving, others): (Vec<_>, Vec<_>) = placements.partition(|one| is_replaceable(one));
-    let mut tied: BTreeMap<SharedDependency, Vec<&Placement>> = BTreeMap::new();
-    for placement in others {
-        for tie in shared_dependencies(view, placement) {
-            tied.entry(tie).or_default().push(placement);
+/// The images of running containers that may move, and of those that leave with them.
+#[derive(Debug, Default)]
+pub struct ReschedulableImages {
+    /// The names that the containers were created from.
+    names: BTreeSet<String>,
+    /// The name and ID of each image that must stay the same when its container moves.
+    originals: BTreeSet<(String, String)>,
+}
+
+impl ReschedulableImages {
+    /// Adds the images that the containers of these nodes need.
+    pub fn add(&mut self, view: &View<'_>, nodes: &[NodeId]) {
+        let setting = view.policy().on_node_loss;
+        let is_replaceable = |one: &Placement| {
+            one.moves(setting) || (one.belongs_to_task() && one.should_be_running())
+        };
+        let placements = nodes
+            .iter()
+            .flat_map(|node| view.cluster.placements_on(*node));
+        let (mut leaving, others): (Vec<_>, Vec<_>) = placements
+            .map(AsRef::as_ref)
+            .partition(|one| is_replaceable(one));
+        if leaving.is_empty() {
+            return;
+        }
+        let mut tied: BTreeMap<SharedDependency, Vec<&Placement>> = BTreeMap::new();
+        for placement in others {
+            for tie in shared_dependencies(view, placement) {
+                tied.entry(tie).or_default().push(placement);
+            }
+        }
+        while let Some(placement) = leaving.pop() {
+            let image = seen(view, placement).and_then(Container::image);
+            self.originals
+                .extend(image.clone().filter(|_| !placement.belongs_to_task()));
+            self.names.extend(image.map(|(name, _)| name));
+            let shared_dependencies = shared_dependencies(view, placement).into_iter();
+            leaving.extend(
+                shared_dependencies
+                    .filter_map(|tie| tied.remove(&tie))
+                    .flatten(),
+            );
         }
     }
-    let (mut names, mut originals) = (BTreeSet::new(), BTreeSet::new());
-    while let Some(placement) = leaving.pop() {
-        let image = seen(view, placement).and_then(Container::image);
-        originals.extend(image.clone().filter(|_| !placement.belongs_to_task()));
-        names.extend(image.map(|(name, _)| name));
-        let shared_dependencies = shared_dependencies(view, placement).into_iter();
-        leaving.extend(
-            shared_dependencies
-                .filter_map(|tie| tied.remove(&tie))
-                .flatten(),
-        );
+
+    /// Returns the names, followed by the IDs of the images whose names now resolve to others.
+    pub fn references(self, view: &View<'_>) -> Vec<String> {
+        let by_id = |(name, id): (String, String)| match images::original_image(view, &name, &id) {
+            OriginalImage::ById(id) => Some(id),
+            OriginalImage::ByName | OriginalImage::Missing => None,
+        };
+        let ids: BTreeSet<_> = self.originals.into_iter().filter_map(by_id).collect();
+        self.names.into_iter().chain(ids).collect()
     }
-    let by_id = |(name, id): (String, String)| match images::original_image(view, &name, &id) {
-        OriginalImage::ById(id) => Some(id),
-        OriginalImage::ByName | OriginalImage::Missing => None,
-    };
-    let ids: BTreeSet<_> = originals.into_iter().filter_map(by_id).collect();
-    names.into_iter().chain(ids).collect()
 }
 
 fn seen<'a>(view: &'a View<'a>, placement: &Placement) -> Option<&'a Container> {
@@ -155,7 +177,13 @@ mod tests {
             });
             world.inventory.put(seen.into());
         }
-        let images = world.view(super::reschedulable_images);
+        let images = world.view(|view| {
+            let mut images = super::ReschedulableImages::default();
+            for node in view.cluster.nodes() {
+                images.add(view, &[node.id]);
+            }
+            images.references(view)
+        });
         assert_eq!(images.join(" "), expected, "{containers}");
     }
 }

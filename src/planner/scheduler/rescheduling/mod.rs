@@ -364,7 +364,8 @@ impl Scheduler {
         let mut with_hints = group.request.clone();
         with_hints.ports.extend(&group.hints);
         let mut refusal = None;
-        for request in [&with_hints, &group.request] {
+        let without_hints = (!group.hints.is_empty()).then_some(&group.request);
+        for request in [&with_hints].into_iter().chain(without_hints) {
             let mut nodes = self.nodes.for_request(view, request, None, None).clone();
             nodes.remove(from);
             if nodes.nodes().is_empty() {
