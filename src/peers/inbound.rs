@@ -13,9 +13,9 @@ use raft_store::MemberId;
 use tokio::net::TcpStream;
 use tokio_rustls::StartHandshake;
 
-use crate::Managers;
 use crate::purpose::Purpose;
 use crate::stream::enable_keepalive;
+use crate::{Managers, link_thread};
 
 /// An inbound connection from a peer or a joining manager.
 pub enum InboundPeer {
@@ -41,7 +41,7 @@ impl Managers {
         Box::pin(async move {
             let (trust, is_retired) = self.links.keys().chosen_by(&start.client_hello(), purpose);
             let config = trust.server(purpose, clock::now());
-            let stream = start.into_stream(config.map_err(io::Error::other)?).await?;
+            let mut stream = start.into_stream(config.map_err(io::Error::other)?).await?;
             enable_keepalive(stream.get_ref().0, purpose)?;
             if purpose == Purpose::Join {
                 return Ok(InboundPeer::Join(Box::new(stream)));
@@ -60,6 +60,7 @@ impl Managers {
                 };
             }
             if purpose == Purpose::Log {
+                link_thread::adopt(stream.get_mut().0)?;
                 // Accept removed members too, so that the store can notify them of their removal.
                 return Ok(InboundPeer::Log(Box::new(stream), member));
             }
@@ -82,7 +83,7 @@ impl Managers {
                     self.links
                         .clone()
                         .receive(stream, member, self.store.clone(), false);
-                spawn_detached(tracing::info_span!("manager", %member), receiving);
+                link_thread::spawn(tracing::info_span!("manager", %member), receiving);
             }
             InboundPeer::Removed(stream, member) => {
                 let (links, store) = (self.links.clone(), self.store.clone());

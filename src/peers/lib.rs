@@ -30,6 +30,7 @@ pub mod storage;
 mod contact;
 mod join;
 mod keys;
+mod link_thread;
 mod links;
 mod members;
 mod outbox;
@@ -118,6 +119,7 @@ impl Managers {
             membership: Mutex::default(),
             key_stored: Notify::new(),
         });
+        link_thread::start();
         spawn_detached(tracing::info_span!("links"), links.follow(store));
         let reconciler = Arc::clone(&managers);
         spawn_detached(tracing::info_span!("managers"), async move {

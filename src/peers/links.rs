@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use flotilla_model::{Backoff, ManagerId};
 use flotilla_runtime::fd_budget::run_unauthenticated;
-use flotilla_runtime::spawn::spawn_detached;
 use flotilla_state::Cluster;
 use parking_lot::Mutex;
 use raft_store::{FRAME_BYTES, Message, Status, Store, Transport};
@@ -23,6 +22,7 @@ use tokio::sync::Notify;
 
 use crate::contact::Contact;
 use crate::keys::Keys;
+use crate::link_thread::{self, Watchdog};
 use crate::outbox::{Outbox, Outgoing, outbox};
 use crate::purpose::Purpose;
 use crate::stream::with_timeout;
@@ -49,6 +49,16 @@ struct Shared {
     links: Mutex<BTreeMap<ManagerId, Link>>,
     /// Inbound connections.
     inbound: Mutex<BTreeMap<ManagerId, (u64, Outbox)>>,
+    watchdog: Watchdog,
+}
+
+/// Closes all links when dropped. Their tasks would outlive the main runtime.
+struct CloseOnDrop<'a>(&'a Shared);
+
+impl Drop for CloseOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.links.lock().clear();
+    }
 }
 
 #[derive(Debug)]
@@ -78,6 +88,7 @@ impl Links {
             keys,
             links: Mutex::default(),
             inbound: Mutex::default(),
+            watchdog: Watchdog::new(),
         }))
     }
 
@@ -93,6 +104,9 @@ impl Links {
     }
 
     fn send(&self, message: Message) -> bool {
+        if self.0.watchdog.has_expired() {
+            return false;
+        }
         let to = ManagerId::from_bytes(message.to.0);
         let links = self.0.links.lock();
         let link = links.get(&to);
@@ -115,6 +129,8 @@ impl Links {
     pub(super) async fn follow(self, store: Store<Cluster>) {
         let mut status = store.status();
         let mut ended = std::pin::pin!(store.ended());
+        let mut feeding = std::pin::pin!(self.0.watchdog.feed());
+        let _closing = CloseOnDrop(&self.0);
         loop {
             let now = status.borrow_and_update();
             self.adjust(&addresses(&now), &store);
@@ -122,10 +138,10 @@ impl Links {
             tokio::select! {
                 biased;
                 _ = &mut ended => break,
+                never = &mut feeding => match never {},
                 changed = status.changed() => if changed.is_err() { break },
             }
         }
-        self.0.links.lock().clear();
     }
 
     /// Opens and closes links to match `addresses`.
@@ -144,7 +160,7 @@ impl Links {
                 let task =
                     self.clone()
                         .maintain(*member, address.clone(), outgoing, state, store.clone());
-                spawn_detached(tracing::info_span!("link", %member, address), task);
+                link_thread::spawn(tracing::info_span!("link", %member, address), task);
                 link
             });
         }

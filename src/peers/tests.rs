@@ -9,6 +9,7 @@ use std::time::Duration;
 use flotilla_model::{Caller, RequestId};
 use flotilla_runtime::clock;
 use flotilla_state::{Command, Envelope, Settings};
+use futures_util::FutureExt as _;
 use raft_store::ProposeError;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -18,7 +19,7 @@ use tokio_rustls::TlsConnector;
 use super::*;
 use crate::storage::data_dir::{Data, DataDir};
 
-/// Timeout forevery expected condition.
+/// Timeout for every expected condition.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Machine {
@@ -165,6 +166,54 @@ async fn three_managers_replicate_and_survive_one_failure() {
         address.as_ref() == Some(&first.address)
     })
     .await;
+    for machine in [first, second, third] {
+        machine.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn a_leader_outlasts_a_busy_runtime_but_not_one_that_hangs() {
+    let first = Machine::start(directory(), None).await;
+    commit(&[&first], founding(&first)).await;
+    let second = Machine::start(directory(), Some(first.invitation())).await;
+    let third = Machine::start(directory(), Some(first.invitation())).await;
+    until("all vote", || votes(&third) == 3).await;
+    let all = [&first, &second, &third];
+    let stores = all.map(|machine| &machine.managers.store);
+    let all_know = |generation| {
+        stores
+            .iter()
+            .all(|it| it.view().join_generation() == generation)
+    };
+    commit(&all, Command::RotateJoinToken { generation: 1 }).await;
+    until("all know", || all_know(1)).await;
+
+    // Nothing below yields, so no other task of this runtime runs.
+    let request = RequestId::from_bytes(clock::random_bytes());
+    let command = Command::RotateJoinToken { generation: 2 };
+    let envelope = Envelope::new(request, Caller::local(), clock::now(), command).encode();
+    let (deadline, mut proposals) = (clock::deadline(TIMEOUT), Vec::new());
+    while !all_know(2) {
+        assert!(clock::instant() < deadline, "nothing was committed");
+        for store in stores {
+            let proposing = store.propose(*request.as_bytes(), envelope.clone(), deadline);
+            let mut proposing = Box::pin(tokio::task::unconstrained(proposing));
+            drop((&mut proposing).now_or_never());
+            proposals.push(proposing);
+        }
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    drop(proposals);
+    let deadline = clock::deadline(TIMEOUT);
+    while stores.iter().any(|it| it.status().borrow().is_leader()) {
+        assert!(
+            clock::instant() < deadline,
+            "a manager that hangs still leads"
+        );
+        std::thread::sleep(Duration::from_millis(100));
+    }
+
+    commit(&all, Command::RotateJoinToken { generation: 3 }).await;
     for machine in [first, second, third] {
         machine.stop().await;
     }

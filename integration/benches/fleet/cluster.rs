@@ -226,12 +226,22 @@ impl Cluster {
         table.part(&self.to_string(), ["raw engine", "managers", "result"]);
     }
 
-    /// Reports how often a healthy node was marked as down.
+    /// Reports how often a healthy node was marked as down, and how often a leader missed its heartbeats.
     pub(crate) fn show_false_losses(&self, table: &mut Table) {
-        let logs = self.managers.iter().map(Flotilla::log);
-        let found: usize = logs.map(|log| log.matches("node is down").count()).sum();
-        let wrongly = found.saturating_sub(self.true_losses);
+        let logs: String = self.managers.iter().map(Flotilla::log).collect();
+        let wrongly = logs
+            .matches("node is down")
+            .count()
+            .saturating_sub(self.true_losses);
         table.at_most("nodes wrongly found down", "", "", wrongly as f64, 0.0);
+        let deposed = logs.matches("quorum is not active").count();
+        table.at_most(
+            "leaders that lost their quorum",
+            "",
+            "",
+            deposed as f64,
+            0.0,
+        );
     }
 
     /// Returns the last lines that the managers have logged.
