@@ -19,7 +19,7 @@ use crate::extensions::client_files;
 use crate::extensions::labels;
 use crate::extensions::scoped_socket;
 use crate::json::edit::{Change, Edit, quote};
-use crate::json::view::{Malformed, View, compact};
+use crate::json::view::{Malformed, Member, View, compact};
 use crate::protocol::version::ApiVersion;
 
 /// The fields of a list item that Flotilla uses. Missing, `null` and unknown members are accepted.
@@ -319,15 +319,22 @@ impl Template {
 
     fn cut(json: &str) -> Result<Self, Malformed> {
         let item = View::parse(json.as_bytes())?;
-        let value = |key| item.get(key).map(|value: View<'_>| value.span());
+        let members: Vec<_> = item.members().collect();
+        let get = |key| {
+            let member = members.iter().find(|member| member.key == key);
+            member
+                .map(|member| member.value)
+                .filter(|value| !value.is_null())
+        };
+        let value = |key| get(key).map(|value| value.span());
         let mut cuts: Vec<Range<usize>> = [value("State"), value("Status")]
             .into_iter()
             .flatten()
             .collect();
         cuts.sort_by_key(|cut| cut.start);
-        let host = item.get("HostConfig");
-        let annotations = host.and_then(|host| with_comma(host, "Annotations"));
-        let descriptor = with_comma(item, "ImageManifestDescriptor");
+        let host = get("HostConfig");
+        let annotations = host.and_then(|host| with_comma(host.members(), "Annotations"));
+        let descriptor = with_comma(members.iter().cloned(), "ImageManifestDescriptor");
         let spans = [annotations, descriptor, value("Image"), value("ImageID")];
         let ends = |span: &Range<usize>| [span.start, span.end];
         let mut boundaries: Vec<usize> = cuts
@@ -487,9 +494,11 @@ fn write_text(out: &mut Vec<u8>, text: impl Display) {
 }
 
 /// Returns the span of a member together with its comma.
-fn with_comma(object: View<'_>, key: &str) -> Option<Range<usize>> {
+fn with_comma<'a>(
+    mut members: impl Iterator<Item = Member<'a>>,
+    key: &str,
+) -> Option<Range<usize>> {
     let mut before: Option<usize> = None;
-    let mut members = object.members();
     while let Some(member) = members.next() {
         if member.key == key {
             let after = members.next().map(|next| next.span.start);

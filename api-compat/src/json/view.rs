@@ -131,7 +131,7 @@ impl<'a> View<'a> {
     /// Like [`Self::get_folded`], but returns the whole member, even if it is `null`.
     pub fn member_folded(&self, key: &str) -> Option<Member<'a>> {
         self.members()
-            .find(|member| folded(&member.key).eq(folded(key)))
+            .find(|member| is_same_field(&member.key, key))
     }
 
     /// Returns a name that occurs twice, ignoring case. Go would take the last member or merge both, so a reader of
@@ -236,6 +236,13 @@ pub(crate) fn fold(key: &str) -> String {
     }
 }
 
+fn is_same_field(one: &str, other: &str) -> bool {
+    match one.is_ascii() && other.is_ascii() {
+        true => one.eq_ignore_ascii_case(other),
+        false => folded(one).eq(folded(other)),
+    }
+}
+
 fn folded(key: &str) -> impl Iterator<Item = char> {
     key.chars().map(|c| match c {
         '\u{17f}' => 's',
@@ -280,10 +287,7 @@ fn skip_space(bytes: &[u8], from: usize) -> usize {
 
 fn end_of_string(bytes: &[u8], start: usize) -> usize {
     let mut at = start + 1;
-    while let Some(step) = bytes
-        .get(at..)
-        .and_then(|rest| memchr::memchr2(b'"', b'\\', rest))
-    {
+    while let Some(step) = bytes.get(at..).and_then(find_quote_or_backslash) {
         at += step;
         if bytes[at] == b'"' {
             return at + 1;
@@ -291,6 +295,24 @@ fn end_of_string(bytes: &[u8], start: usize) -> usize {
         at += 2;
     }
     bytes.len()
+}
+
+/// Most strings are short, and for those one comparison of 16 bytes costs less than a call of `memchr`.
+fn find_quote_or_backslash(bytes: &[u8]) -> Option<usize> {
+    const ONES: u128 = u128::MAX / 0xff;
+    if let Some(first) = bytes.first_chunk() {
+        let word = u128::from_le_bytes(*first);
+        // Sets the top bit of the first byte that equals `byte`, and of none before it.
+        let marks = |byte: u8| {
+            let difference = word ^ (ONES * u128::from(byte));
+            difference.wrapping_sub(ONES) & !difference & (ONES << 7)
+        };
+        let found = marks(b'"') | marks(b'\\');
+        if found != 0 {
+            return Some(found.trailing_zeros() as usize / 8);
+        }
+    }
+    memchr::memchr2(b'"', b'\\', bytes)
 }
 
 /// Returns the end of the well-formed value that begins at `start`.
@@ -389,6 +411,17 @@ mod tests {
             expected,
             "{json}"
         );
+    }
+
+    #[test]
+    fn strings_end_at_any_offset() {
+        for length in 0..40 {
+            // `#` and `]` differ from a quote and a backslash in one bit.
+            for (filler, last) in [("a", ""), ("#", r#"\""#), ("]", r"\\"), ("ü", r"\n")] {
+                let text = filler.repeat(length);
+                check(&format!(r##"["{text}{last}","#]{text}"]"##));
+            }
+        }
     }
 
     #[test]
