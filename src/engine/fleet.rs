@@ -458,7 +458,7 @@ async fn probe_until_stopped(
             verify_identity(&host, &probe).await
         } else {
             let pinged = ping(&probe, PROBE_INTERVAL).await;
-            monitor.discount_stall(started_at + PROBE_INTERVAL, clock::instant());
+            monitor.discount_slow_probe(started_at, clock::instant());
             pinged
         };
         if signal == ProbeResult::Succeeded {

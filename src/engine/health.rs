@@ -33,6 +33,8 @@ const PROBES_PER_SECOND: u32 = 400;
 const BATCH_MILLIS: i64 = 50;
 /// A timer that fires later than this means that the manager was starved of CPU.
 const STALL_THRESHOLD: Duration = Duration::from_millis(100);
+/// How often a probe waits for its turn on the runtime, besides at its timeout: to connect, to send and to receive.
+const TURNS_PER_PROBE: u32 = 3;
 
 /// Returns the delay until the next probe of a healthy engine. Large clusters probe less often: a killed or stopped
 /// engine also breaks its event stream, which triggers an immediate probe. They also batch probes, since a wakeup costs
@@ -109,6 +111,16 @@ impl Monitor {
         }
     }
 
+    /// Discounts the time that a probe has lost on a busy manager. If its timeout fired late, so did each of its steps.
+    /// The pauses between probes still count, so a node that is down is detected under any load.
+    pub(super) fn discount_slow_probe(&mut self, started_at: Instant, now: Instant) {
+        let due = started_at + PROBE_INTERVAL;
+        let late = now.saturating_duration_since(due);
+        if late > STALL_THRESHOLD {
+            self.discount_stall(due - (late * TURNS_PER_PROBE).min(PROBE_INTERVAL), now);
+        }
+    }
+
     /// Records a probe result. Returns the new liveness if it changed.
     pub(super) fn observe(
         &mut self,
@@ -171,6 +183,10 @@ mod tests {
                         monitor.discount_stall(at - Duration::from_secs(3), at);
                         return "-".to_owned();
                     }
+                    "late-miss" => {
+                        monitor.discount_slow_probe(at - Duration::from_millis(1400), at);
+                        ProbeResult::Missed
+                    }
                     "ok" => ProbeResult::Succeeded,
                     "miss" => ProbeResult::Missed,
                     "refuse" => ProbeResult::Refused,
@@ -206,6 +222,19 @@ mod tests {
         check(
             "ok@0 ask@1000 stalled-3s@5000 miss@5000 miss@6200",
             "ready - - suspect down",
+        );
+    }
+
+    #[test]
+    fn a_busy_manager_needs_more_missed_probes() {
+        check("ok@0 ask@1000 miss@2400 miss@4000", "ready - suspect down");
+        let misses = (0..10).map(|number| format!(" late-miss@{}", 2400 + 1600 * number));
+        let script = format!("ok@0 ask@1000{}", misses.collect::<String>());
+        let suspect = format!("ready -{}", " suspect".repeat(10));
+        check(&script, &suspect);
+        check(
+            &format!("{script} late-miss@18400"),
+            &format!("{suspect} down"),
         );
     }
 
