@@ -7,6 +7,7 @@
 //! a waiting writer.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
@@ -27,6 +28,8 @@ pub struct SharedInventory {
     /// The latest out-of-memory kills.
     pub oom_kills: OomKills,
     inventory: RwLock<Inventory>,
+    /// A node has changed since the outage was last updated. Written only under the inventory's write lock.
+    is_outage_stale: AtomicBool,
     publishers: Publishers,
     changes: Arc<Changes>,
     register: OnceLock<Classifier>,
@@ -126,6 +129,7 @@ impl SharedInventory {
     /// Changes a node's observed state, here and in its host.
     pub(super) fn change_node(&self, observed: &ArcSwap<Node>, change: impl FnOnce(&mut Node)) {
         let mut inventory = self.inventory.write();
+        self.is_outage_stale.store(true, Ordering::SeqCst);
         let mut node = Node::clone(&observed.load());
         change(&mut node);
         let node = Arc::new(node);
@@ -144,9 +148,15 @@ impl SharedInventory {
             .mark_keys(containers.into_iter().chain([Key::Node(id)]));
     }
 
+    /// Returns true if a node has changed since the last [`Self::update_outage`].
+    pub fn is_outage_stale(&self) -> bool {
+        self.is_outage_stale.load(Ordering::SeqCst)
+    }
+
     /// Updates the set of nodes that became unreachable together. `contact` describes one node.
     pub fn update_outage(&self, contact: impl Fn(&Node) -> Contact) {
         let mut inventory = self.inventory.write();
+        self.is_outage_stale.store(false, Ordering::SeqCst);
         let contacts: Vec<_> = inventory.nodes().map(|node| contact(node)).collect();
         let outage = inventory.outage.updated(&contacts, clock::now());
         if outage == inventory.outage {

@@ -96,7 +96,10 @@ impl Nodes {
         let mut health = host.watch_health();
         loop {
             let is_ready = host.health().liveness == Liveness::Ready;
-            self.update_outage();
+            // When many nodes change at once, the first update covers all.
+            if self.core.fleet.inventory.is_outage_stale() {
+                self.update_outage();
+            }
             if is_ready || health.changed().await.is_err() {
                 return;
             }
