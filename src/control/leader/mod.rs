@@ -205,8 +205,8 @@ impl Core {
         self.view_of(&self.cluster(), read)
     }
 
-    /// Reads all nodes, a few at a time. One long read would block the inventory's writers and with them the runtime, until
-    /// the leader misses its heartbeats.
+    /// Reads all nodes, a few at a time. One long read would block the inventory's writers and with them the runtime,
+    /// which delays probes and clients.
     pub async fn view_in_batches(&self, mut read: impl FnMut(&View<'_>, &[NodeId])) {
         let nodes: Vec<_> = self.cluster().nodes().map(|node| node.id).collect();
         for (number, batch) in nodes.chunks(NODES_PER_BATCH).enumerate() {

@@ -252,7 +252,7 @@ impl Manager {
     }
 }
 
-/// Keeps a pass over all objects from delaying heartbeats and probes. `done` is the number of objects so far.
+/// Keeps a pass over all objects from delaying probes and clients. `done` is the number of objects so far.
 async fn yield_between_batches(done: usize) {
     if done > 0 && done.is_multiple_of(KEYS_PER_BATCH) {
         tokio::task::yield_now().await;
