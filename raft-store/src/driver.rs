@@ -102,7 +102,9 @@ pub(crate) enum Executor {
 }
 
 /// The longest time to wait for more proposals to batch.
-const MAX_BATCH_DELAY: Duration = Duration::from_millis(1);
+const MAX_BATCH_DELAY: Duration = Duration::from_millis(2);
+/// Batches up to this size wait as long as a write takes. Larger ones gain less from growing, and wait less.
+const SMALL_BATCH: u32 = 8;
 /// The time allowed for pending requests to finish after a stop request.
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
@@ -114,6 +116,8 @@ pub(crate) struct Driver<M: Machine, D> {
     published: Arc<Published<M::View>>,
     waiters: BTreeMap<Ticket, Waiter>,
     next_ticket: Ticket,
+    /// The next batch, which is not in the log yet.
+    proposals: Vec<Proposal>,
     /// Blob changes from applied commands, deferred to the next write. Until then they can be replayed from the log.
     blobs: Vec<BlobChange>,
     /// The blob changes of the write in progress.
@@ -156,6 +160,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
             published,
             waiters: BTreeMap::new(),
             next_ticket: 0,
+            proposals: Vec::new(),
             blobs: Vec::new(),
             blobs_in_flight: Vec::new(),
             write_started: Duration::ZERO,
@@ -227,19 +232,14 @@ impl<M: Machine, D: Disk> Driver<M, D> {
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             };
-            let delay = self.batch_delay();
+            let delay = match self.core.is_replicating() {
+                // Proposals wait for that commit anyway.
+                true => Duration::ZERO,
+                false => batch_delay(self.last_batch_size, self.write_duration),
+            };
             if self.run_once(drain_batch(first, queue, delay))?.is_break() {
                 return Ok(());
             }
-        }
-    }
-
-    /// Returns how long to wait for more proposals. Callers that get replies together tend to propose again together;
-    /// without a delay, the first would get its own write and hold up the rest. A single caller is never delayed.
-    fn batch_delay(&self) -> Duration {
-        match self.last_batch_size {
-            0 | 1 => Duration::ZERO,
-            _ => (self.write_duration / 8).min(MAX_BATCH_DELAY),
         }
     }
 
@@ -270,7 +270,6 @@ impl<M: Machine, D: Disk> Driver<M, D> {
     /// Handles at most one batch of requests, and the tick if it is due. Breaks when shutdown is complete.
     fn run_once(&mut self, requests: impl Iterator<Item = Work>) -> Result<ControlFlow<()>, Ended> {
         self.poll_snapshot()?;
-        let mut proposals = Vec::new();
         for work in requests.take(self.options.batch.max(1)) {
             match work {
                 Work::Propose {
@@ -283,7 +282,10 @@ impl<M: Machine, D: Disk> Driver<M, D> {
                 } => {
                     drop(permit);
                     let ticket = self.register(Waiter::Propose(responder));
-                    proposals.push(Proposal {
+                    if self.proposals.len() >= self.options.batch {
+                        self.propose_batch()?;
+                    }
+                    self.proposals.push(Proposal {
                         ticket,
                         request_id,
                         command,
@@ -311,6 +313,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
                     drop(permit);
                     let ticket = self.register(Waiter::Change(responder));
                     let deadline = self.since_start(deadline);
+                    self.propose_batch()?;
                     self.step(Input::Change(ChangeRequest {
                         ticket,
                         changes,
@@ -319,6 +322,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
                 }
                 Work::HandOver { permit } => {
                     drop(permit);
+                    self.propose_batch()?;
                     self.step(Input::HandOver)?;
                 }
                 Work::Deliver { message, permit } => {
@@ -335,8 +339,10 @@ impl<M: Machine, D: Disk> Driver<M, D> {
                 }
             }
         }
-        if !proposals.is_empty() {
-            self.step(Input::Propose(proposals))?;
+        // Group commit: a batch costs every member messages and a write, so the next one collects proposals until this one
+        // is committed. The tick limits that wait on a slow network.
+        if !self.core.is_replicating() || self.now() >= self.next_tick {
+            self.propose_batch()?;
         }
         let now = self.now();
         if let Some(limit) = self.stop
@@ -350,6 +356,14 @@ impl<M: Machine, D: Disk> Driver<M, D> {
             self.publish_status();
         }
         Ok(ControlFlow::Continue(()))
+    }
+
+    fn propose_batch(&mut self) -> Result<(), Ended> {
+        if self.proposals.is_empty() {
+            return Ok(());
+        }
+        let batch = std::mem::take(&mut self.proposals);
+        self.step(Input::Propose(batch))
     }
 
     fn since_start(&self, time: Instant) -> Now {
@@ -620,6 +634,15 @@ pub(crate) fn restore_machine<M: Machine>(
     })
 }
 
+/// Returns how long to wait for more proposals, given the callers and the write of the last batch. Callers that get
+/// replies together tend to propose again together; without a delay, the first would get its own write and hold up the rest.
+fn batch_delay(callers: usize, write: Duration) -> Duration {
+    match u32::try_from(callers).unwrap_or(u32::MAX) {
+        0 | 1 => Duration::ZERO,
+        callers => (write * SMALL_BATCH / callers.max(SMALL_BATCH)).min(MAX_BATCH_DELAY),
+    }
+}
+
 /// Drains the queue. If it held proposals, sleeps once for `delay` and drains it again.
 fn drain_batch(
     first: Option<Work>,
@@ -671,3 +694,16 @@ pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
 
 /// The default tick interval.
 pub(crate) const TICK: Duration = Duration::from_millis(30);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_concurrent_callers_wait_for_a_batch_and_never_for_long() {
+        let micros =
+            |callers, write| batch_delay(callers, Duration::from_micros(write)).as_micros();
+        assert_eq!([1, 2, 8, 64].map(|it| micros(it, 800)), [0, 800, 800, 100]);
+        assert_eq!(micros(2, 1_000_000), 2000);
+    }
+}

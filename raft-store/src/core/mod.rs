@@ -43,6 +43,10 @@ const LIVENESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// receiver to start over.
 const TRANSFER_COMPACTION_FACTOR: u64 = 4;
 
+/// The part of a snapshot for which [`Compaction::entries`] applies once. Writing a larger one as often would make every
+/// command cost more as the state grows.
+const SNAPSHOT_UNIT_BYTES: u64 = 16 << 20;
+
 /// A command with a waiting caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proposal {
@@ -188,7 +192,7 @@ pub enum Reply {
 /// The thresholds that trigger a snapshot and log compaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Compaction {
-    /// Number of entries after the last snapshot.
+    /// Number of entries after the last snapshot, for each full 16 MiB of it if it is larger.
     pub entries: u64,
     /// Their size in bytes. The last snapshot's size applies instead if it is larger.
     pub bytes: u64,
@@ -381,6 +385,11 @@ impl Core {
     pub fn is_alone(&self) -> bool {
         let members = self.consensus.members();
         members.is_only_voter(self.member) && members.list().len() == 1
+    }
+
+    /// Returns true while this member leads, and a caller waits for an entry that is not committed yet.
+    pub(crate) fn is_replicating(&self) -> bool {
+        self.consensus.is_leader() && !self.waiting.is_empty()
     }
 
     fn tick(&mut self, outputs: &mut Vec<Output>) {
@@ -850,8 +859,9 @@ impl Core {
             TRANSFER_COMPACTION_FACTOR
         };
         let (entries, bytes) = log.size();
+        let units = (self.snapshot_bytes / SNAPSHOT_UNIT_BYTES).max(1);
         log.wants_snapshot()
-            || entries >= self.compaction.entries * factor
+            || entries / units >= self.compaction.entries * factor
             || bytes >= self.compaction.bytes.max(self.snapshot_bytes) * factor
     }
 

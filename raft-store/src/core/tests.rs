@@ -221,6 +221,20 @@ fn compaction_writes_the_snapshot_in_chunks() {
 }
 
 #[test]
+fn a_larger_state_is_snapshotted_less_often() {
+    let entries_until_snapshot = |units| {
+        let mut core = leader();
+        core.snapshot_bytes = units * SNAPSHOT_UNIT_BYTES;
+        (2..100).find(|index| {
+            propose(&mut core, *index);
+            core.step(at(1), Input::Persisted(*index));
+            core.snapshotting.is_some()
+        })
+    };
+    assert_eq!([0, 1, 3].map(entries_until_snapshot), [5, 5, 15].map(Some));
+}
+
+#[test]
 fn the_only_member_stays_the_leader() {
     let mut core = leader();
     for tick in 1..500 {
