@@ -198,12 +198,19 @@ impl Containers {
         });
         if let Some(command) = command {
             let recording = async {
-                self.ensure_bound(container).await?;
-                self.core.commit(command).await
+                // A binding that is proposed already precedes the command in the log, unless it fails.
+                let expected = self.core.term().log.expected();
+                if expected.placement_of(container.id).is_none() {
+                    self.ensure_bound(container).await?;
+                }
+                match self.core.commit(command).await {
+                    Ok(_) | Err(Error::Refused(_)) => self.ensure_bound(container).await,
+                    Err(error) => Err(error),
+                }
             };
             match recording.await {
                 // The placement has ended, or a later start has taken effect.
-                Ok(_) | Err(Error::Refused(_)) => {}
+                Ok(()) | Err(Error::Refused(_)) => {}
                 Err(error) => return Err(error),
             }
         }
