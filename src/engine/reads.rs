@@ -105,16 +105,20 @@ pub(super) async fn read_container(
         .has_subscribers()
         .then(|| (*item).to_owned());
     let item = item.get().as_bytes();
-    if has_unknown_network(host, item) {
+    let read = || {
+        Container::read_with_fields(item, &host.info)
+            .map_err(|error| host.client.invalid_response(error))
+    };
+    let (mut container, fields) = read()?;
+    if has_unknown_network(host, &fields) {
         // The event of that network may be late or lost. Without it, the container would seem to be in no network.
         let reread = async {
             host.reread(ListKind::Networks).await;
             Ok(())
         };
         with_timeout(host, reread).await?;
+        (container, _) = read()?;
     }
-    let container =
-        Container::read(item, &host.info).map_err(|error| host.client.invalid_response(error))?;
     if container.is_task() && container.state == RunState::Exited {
         Box::pin(check_not_shutting_down(host)).await?;
     }
@@ -122,11 +126,8 @@ pub(super) async fn read_container(
 }
 
 /// Returns true if a list item has the ID of a user-defined network that the engine has not listed.
-pub(super) fn has_unknown_network(host: &Host, item: &[u8]) -> bool {
-    let Ok(head) = ItemFields::parse(item) else {
-        return false;
-    };
-    head.networks.iter().any(|network| {
+pub(super) fn has_unknown_network(host: &Host, item: &ItemFields<'_>) -> bool {
+    item.networks.iter().any(|network| {
         !is_builtin(&network.name)
             && network.id.parse::<NetworkId>().is_ok()
             && host.info.networks.cluster_id_of(&network.id).is_none()
@@ -155,8 +156,8 @@ pub(super) async fn inspect(host: &Host, id: ContainerId) -> Result<Inspected, E
     .await?
     .body;
     let invalid_response = |error: Malformed| host.client.invalid_response(error);
-    let summary = Summary::parse(&body).map_err(invalid_response)?;
     let view = View::parse(&body).map_err(invalid_response)?;
+    let summary = Summary::of(view);
     let created = view.text_of("Created").parse().ok();
     let state = view
         .get("State")

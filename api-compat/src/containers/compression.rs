@@ -40,22 +40,42 @@ const DICTIONARY: [&str; 31] = [
     r#""com.flotilla.node":""#,
 ];
 
+/// For each byte, the set of entries that have it after their first quote, as a bit mask.
+static CANDIDATES: [u32; 256] = {
+    let (mut table, mut entry) = ([0; 256], 0);
+    while entry < DICTIONARY.len() {
+        table[DICTIONARY[entry].as_bytes()[1] as usize] |= 1 << entry;
+        entry += 1;
+    }
+    table
+};
+
 /// Compresses compact JSON and appends it to `out`.
 pub(crate) fn compress(json: &[u8], out: &mut Vec<u8>) {
-    let mut rest = json;
-    while let Some(quote) = memchr::memchr(b'"', rest) {
-        let (before, from) = rest.split_at(quote);
-        out.extend(before.iter().filter(|byte| !is_code(**byte)));
-        let is_prefix = |fragment: &&str| from.starts_with(fragment.as_bytes());
-        let found = (1..)
-            .zip(DICTIONARY)
-            .find(|(_, fragment)| is_prefix(fragment));
-        let (encoded, length) =
-            found.map_or((b'"', 1), |(encoded, fragment)| (encoded, fragment.len()));
-        out.push(encoded);
-        rest = &from[length..];
+    let (mut copied, mut at) = (0, 0);
+    while let Some(&byte) = json.get(at) {
+        let entry = (byte == b'"').then(|| entry_at(&json[at..])).flatten();
+        let end = at + entry.map_or(1, |(_, length)| length);
+        if entry.is_some() || is_code(byte) {
+            out.extend_from_slice(&json[copied..at]);
+            out.extend(entry.map(|(code, _)| code));
+            copied = end;
+        }
+        at = end;
     }
-    out.extend(rest.iter().filter(|byte| !is_code(**byte)));
+    out.extend_from_slice(&json[copied..]);
+}
+
+/// Returns the code and the length of the first entry with which `json` begins.
+fn entry_at(json: &[u8]) -> Option<(u8, usize)> {
+    let mut candidates = CANDIDATES[usize::from(*json.get(1)?)];
+    while let Some(fragment) = DICTIONARY.get(candidates.trailing_zeros() as usize) {
+        if json.starts_with(fragment.as_bytes()) {
+            return Some((candidates.trailing_zeros() as u8 + 1, fragment.len()));
+        }
+        candidates &= candidates - 1;
+    }
+    None
 }
 
 /// Decompresses JSON and appends it to `out`.

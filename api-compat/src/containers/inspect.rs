@@ -253,16 +253,28 @@ pub struct Published<'a> {
 impl<'a> Summary<'a> {
     /// Parses an inspect response. Missing and `null` members are accepted.
     pub fn parse(inspect: &'a [u8]) -> Result<Self, Malformed> {
-        let root = View::parse(inspect)?;
+        View::parse(inspect).map(Self::of)
+    }
+
+    /// Reads an inspect response that is already parsed.
+    pub fn of(root: View<'a>) -> Self {
+        let [name, state, host, config, exec_ids, settings] = root.get_many([
+            "Name",
+            "State",
+            "HostConfig",
+            "Config",
+            "ExecIDs",
+            "NetworkSettings",
+        ]);
         let mut summary = Self {
             id: root.text_of("Id"),
             ..Self::default()
         };
-        summary.name = match root.text_of("Name") {
+        summary.name = match name.and_then(|it| it.str()).unwrap_or_default() {
             Cow::Borrowed(name) => Cow::Borrowed(name.strip_prefix('/').unwrap_or(name)),
             Cow::Owned(name) => Cow::Owned(name.strip_prefix('/').unwrap_or(&name).to_owned()),
         };
-        if let Some(state) = root.get("State") {
+        if let Some(state) = state {
             summary.started_at = time(&state.text_of("StartedAt"));
             summary.finished_at = time(&state.text_of("FinishedAt"));
             summary.running = state
@@ -275,17 +287,13 @@ impl<'a> Summary<'a> {
                 .map(|health| health.text_of("Status"))
                 .unwrap_or_default();
         }
-        if let Some(host) = root.get("HostConfig") {
+        if let Some(host) = host {
+            let [policy, auto_remove, mode] =
+                host.get_many(["RestartPolicy", "AutoRemove", "NetworkMode"]);
             summary.claim = ResourceRequest::of_host_config(host);
-            summary.restart_policy = host
-                .get("RestartPolicy")
-                .map(|p| p.text_of("Name"))
-                .unwrap_or_default();
-            summary.auto_remove = host
-                .get("AutoRemove")
-                .and_then(|remove| remove.bool())
-                .unwrap_or(false);
-            summary.network_mode = host.text_of("NetworkMode");
+            summary.restart_policy = policy.map(|it| it.text_of("Name")).unwrap_or_default();
+            summary.auto_remove = auto_remove.and_then(|it| it.bool()).unwrap_or(false);
+            summary.network_mode = mode.and_then(|it| it.str()).unwrap_or_default();
             let needs = needs(host).into_iter();
             // An engine writes links with slashes: `/db:/web/db`.
             let bare = needs.map(|need| need.container.trim_start_matches('/').to_owned());
@@ -293,17 +301,16 @@ impl<'a> Summary<'a> {
             summary.links = links(host);
         }
         summary.generic = GenericRequests::of_inspect(root);
-        let exposed = root.at(&["Config", "ExposedPorts"]);
+        let exposed = config.and_then(|it| it.get("ExposedPorts"));
         let exposed = exposed.iter().flat_map(View::members);
         summary.exposed = exposed.map(|port| port.key).collect();
-        summary.exec_ids = root
-            .get("ExecIDs")
+        summary.exec_ids = exec_ids
             .iter()
             .flat_map(View::elements)
             .filter_map(|id| id.str())
             .collect();
-        for port in root
-            .at(&["NetworkSettings", "Ports"])
+        for port in settings
+            .and_then(|it| it.get("Ports"))
             .iter()
             .flat_map(View::members)
         {
@@ -323,7 +330,7 @@ impl<'a> Summary<'a> {
                 });
             }
         }
-        Ok(summary)
+        summary
     }
 }
 

@@ -192,18 +192,19 @@ fn networks<'a>(settings: View<'a>) -> Vec<Network<'a>> {
         .get("Networks")
         .into_iter()
         .flat_map(|networks| networks.members());
-    networks
-        .map(|member| Network {
+    let text = |value: Option<View<'a>>| value.and_then(|it| it.str()).unwrap_or_default();
+    let read = |member: Member<'a>| {
+        let [id, address, ipam] = member
+            .value
+            .get_many(["NetworkID", "IPAddress", "IPAMConfig"]);
+        Network {
             name: member.key,
-            id: member.value.text_of("NetworkID"),
-            address: member.value.text_of("IPAddress"),
-            chosen_address: member
-                .value
-                .get("IPAMConfig")
-                .map(|ipam| ipam.text_of("IPv4Address"))
-                .unwrap_or_default(),
-        })
-        .collect()
+            id: text(id),
+            address: text(address),
+            chosen_address: text(ipam.and_then(|ipam| ipam.get("IPv4Address"))),
+        }
+    };
+    networks.map(read).collect()
 }
 
 /// Values that replace the engine's in a rendered item.
@@ -242,15 +243,31 @@ const ABSENT: u32 = u32::MAX;
 impl Template {
     /// Applies the changes that do not depend on time or client.
     pub fn new(item: &[u8], node: &RenderOptions<'_>) -> Result<Self, Malformed> {
-        let mut edit = Edit::new(item)?;
-        edit_labels(&mut edit, node.name);
+        Self::edited(Edit::new(item)?, node)
+    }
+
+    /// Returns the results of [`ItemFields::parse`] and [`Self::new`], but validates the item only once.
+    pub fn with_fields<'a>(
+        item: &'a [u8],
+        node: &RenderOptions<'_>,
+    ) -> Result<(ItemFields<'a>, Self), Malformed> {
+        let edit = Edit::new(item)?;
+        Ok((ItemFields::of(edit.root()), Self::edited(edit, node)?))
+    }
+
+    fn edited(mut edit: Edit<'_>, node: &RenderOptions<'_>) -> Result<Self, Malformed> {
+        let [labels, ports, settings] =
+            edit.root().get_many(["Labels", "Ports", "NetworkSettings"]);
+        edit_labels(&mut edit, labels, node.name);
         if node.prefix_names {
             prefix_names(&mut edit, node.name);
         }
-        if let Some(address) = node.address {
-            rewrite_port_addresses(&mut edit, address);
+        if let Some((ports, address)) = ports.zip(node.address) {
+            rewrite_port_addresses(&mut edit, ports, address);
         }
-        rewrite_network_ids(&mut edit, node.network_id);
+        if let Some(networks) = settings.and_then(|it| it.get("Networks")) {
+            rewrite_network_ids(&mut edit, networks, node.network_id);
+        }
         let rendered = format!(
             "{{\"Name\":{},\"ID\":{}}}",
             quote(node.name),
@@ -258,8 +275,9 @@ impl Template {
         );
         edit.set(&["Node"], &rendered);
         let edited = edit.finish();
-        let json = compact(View::parse(&edited)?.as_json());
-        Self::cut(&json)
+        let edited =
+            str::from_utf8(&edited).map_err(<serde_json::Error as serde::de::Error>::custom)?;
+        Self::cut(&compact(edited))
     }
 
     /// Returns a copy without the networks for which `has_left` returns true. Its arguments are the network's name and
@@ -369,7 +387,8 @@ impl Template {
             descriptor,
             image,
             image_id,
-            bytes: bytes.into_boxed_slice(),
+            // A copy, because an allocator may keep the whole block of a vector that shrinks.
+            bytes: bytes.as_slice().into(),
         })
     }
 
@@ -513,8 +532,8 @@ fn with_comma<'a>(
     None
 }
 
-fn edit_labels(edit: &mut Edit<'_>, node: &str) {
-    if let Some(rendered) = edit.root().get("Labels") {
+fn edit_labels<'a>(edit: &mut Edit<'a>, all: Option<View<'a>>, node: &str) {
+    if let Some(rendered) = all {
         let (mut has_files, mut has_socket) = (false, false);
         edit.members(rendered, |name, _| {
             if labels::is_hidden(name) {
@@ -547,10 +566,7 @@ fn prefix_names(edit: &mut Edit<'_>, node: &str) {
     }
 }
 
-fn rewrite_port_addresses(edit: &mut Edit<'_>, address: &str) {
-    let Some(ports) = edit.root().get("Ports") else {
-        return;
-    };
+fn rewrite_port_addresses<'a>(edit: &mut Edit<'a>, ports: View<'a>, address: &str) {
     let all = ports.elements().map(Port::of);
     let all = all.map(|port| (port.ip, (port.private, port.public, port.protocol)));
     let mut rows = Rows::new(address, all);
@@ -577,10 +593,11 @@ fn rewrite_port_addresses(edit: &mut Edit<'_>, address: &str) {
     }
 }
 
-fn rewrite_network_ids(edit: &mut Edit<'_>, network_id: &dyn Fn(&str) -> Option<String>) {
-    let Some(networks) = edit.root().at(&["NetworkSettings", "Networks"]) else {
-        return;
-    };
+fn rewrite_network_ids<'a>(
+    edit: &mut Edit<'a>,
+    networks: View<'a>,
+    network_id: &dyn Fn(&str) -> Option<String>,
+) {
     for network in networks.members() {
         let Some(id) = network.value.get("NetworkID") else {
             continue;

@@ -47,11 +47,19 @@ impl<'a> Edit<'a> {
         let root = View::parse(bytes)?;
         let tail = bytes.get(root.span().end..).unwrap_or_default();
         Ok(Self {
-            root,
             tail,
+            ..Self::of(root)
+        })
+    }
+
+    /// Starts editing a document that [`View::parse`] has returned. Whitespace after it is dropped.
+    pub(crate) fn of(root: View<'a>) -> Self {
+        Self {
+            root,
+            tail: &[],
             replaced: Vec::new(),
             containers: BTreeMap::new(),
-        })
+        }
     }
 
     /// Returns the root of the original document.
@@ -170,9 +178,18 @@ impl<'a> Edit<'a> {
 }
 
 impl Container<'_> {
+    /// Returns the span from the opening bracket to the end of the last item, if there is one.
+    fn contents(&self) -> Option<Range<usize>> {
+        let (json, start) = (self.view.as_json(), self.view.span().start);
+        let length = json[..json.len() - 1].trim_ascii_end().len();
+        (length > 1).then_some(start..start + length)
+    }
+
     /// Computes the cuts and insertions that leave exactly one comma between items.
     fn patches(&self, patches: &mut Vec<Patch>) {
         let items: Vec<Range<usize>> = match self.view.is_object() {
+            // If all stay, only the end of the last one matters.
+            true if self.dropped.is_empty() => Vec::from_iter(self.contents()),
             true => self.view.members().map(|member| member.span).collect(),
             false => self.view.elements().map(|element| element.span()).collect(),
         };

@@ -90,14 +90,15 @@ impl<'a> View<'a> {
     pub fn members(&self) -> impl Iterator<Item = Member<'a>> + use<'a> {
         let (view, mut at) = (*self, self.first_item('{'));
         std::iter::from_fn(move || {
-            let key = view.value_at(at?);
-            let colon = skip_space(view.bytes(), key.end);
+            let start = at?;
+            let (key, end) = view.key_at(start);
+            let colon = skip_space(view.bytes(), end);
             let value = view.value_at(skip_space(view.bytes(), colon + 1));
             at = view.next_item(value.end);
             Some(Member {
-                key: key.str().unwrap_or_default(),
+                key,
                 value,
-                span: key.start..value.end,
+                span: start..value.end,
             })
         })
     }
@@ -118,6 +119,19 @@ impl<'a> View<'a> {
             .find(|member| member.key == key)
             .map(|member| member.value)
             .filter(|value| !value.is_null())
+    }
+
+    /// Like [`Self::get`] for each of `keys`, in one pass over the object.
+    pub fn get_many<const N: usize>(&self, keys: [&str; N]) -> [Option<Self>; N] {
+        let mut found = [None; N];
+        for member in self.members() {
+            for (key, value) in keys.iter().zip(&mut found) {
+                if member.key == *key {
+                    value.get_or_insert(member.value);
+                }
+            }
+        }
+        found.map(|value| value.filter(|value| !value.is_null()))
     }
 
     /// Returns the member called `key`, ignoring case, as Go's decoder matches the fields of a struct. `null` counts as
@@ -219,6 +233,20 @@ impl<'a> View<'a> {
         (self.bytes().get(comma) == Some(&b',')).then(|| skip_space(self.bytes(), comma + 1))
     }
 
+    /// Returns the name that begins at `start`, and its end. One without escapes is scanned only once.
+    fn key_at(&self, start: usize) -> (Cow<'a, str>, usize) {
+        let rest = &self.text[start + 1..];
+        match find_quote_or_backslash(rest.as_bytes()) {
+            Some(length) if rest.as_bytes()[length] == b'"' => {
+                (Cow::Borrowed(&rest[..length]), start + length + 2)
+            }
+            _ => {
+                let key = self.value_at(start);
+                (key.str().unwrap_or_default(), key.end)
+            }
+        }
+    }
+
     fn value_at(&self, start: usize) -> Self {
         Self {
             text: self.text,
@@ -254,25 +282,19 @@ fn folded(key: &str) -> impl Iterator<Item = char> {
 /// Removes the whitespace between JSON tokens.
 pub fn compact(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
-    let (bytes, mut at) = (json.as_bytes(), 0);
-    while at < bytes.len() {
-        let next = match bytes[at] {
+    let (bytes, mut copied, mut at) = (json.as_bytes(), 0, 0);
+    while let Some(byte) = bytes.get(at) {
+        at = match byte {
             b'"' => end_of_string(bytes, at),
             b' ' | b'\t' | b'\r' | b'\n' => {
-                at += 1;
-                continue;
+                out.push_str(&json[copied..at]);
+                copied = skip_space(bytes, at);
+                copied
             }
-            _ => {
-                let plain = bytes[at..]
-                    .iter()
-                    .position(|b| matches!(b, b'"' | b' ' | b'\t' | b'\r' | b'\n'));
-                plain.map_or(bytes.len(), |length| at + length)
-            }
+            _ => at + 1,
         };
-        out.push_str(&json[at..next]);
-        at = next;
     }
-    out
+    out + &json[copied..]
 }
 
 fn skip_space(bytes: &[u8], from: usize) -> usize {
@@ -285,6 +307,7 @@ fn skip_space(bytes: &[u8], from: usize) -> usize {
         .count()
 }
 
+#[inline]
 fn end_of_string(bytes: &[u8], start: usize) -> usize {
     let mut at = start + 1;
     while let Some(step) = bytes.get(at..).and_then(find_quote_or_backslash) {
@@ -298,6 +321,7 @@ fn end_of_string(bytes: &[u8], start: usize) -> usize {
 }
 
 /// Most strings are short, and for those one comparison of 16 bytes costs less than a call of `memchr`.
+#[inline]
 fn find_quote_or_backslash(bytes: &[u8]) -> Option<usize> {
     const ONES: u128 = u128::MAX / 0xff;
     if let Some(first) = bytes.first_chunk() {
@@ -489,5 +513,16 @@ mod tests {
             let _ = compact(&text);
             if let Ok(view) = View::parse(text.as_bytes()) { let _ = view.members().count(); let _ = view.str(); }
         }
+    }
+
+    #[test]
+    fn get_many_agrees_with_get() {
+        let text = br#"{"a":1,"a":2,"b":null,"b":3,"\u0063" : {"d":4},"":5,"e\"":6}"#;
+        let view = View::parse(text).expect("JSON");
+        let keys = ["e\"", "a", "b", "c", "d", "", "a"];
+        let json = |value: Option<View<'static>>| value.map_or("-", |it| it.as_json());
+        let expected = ["6", "1", "-", r#"{"d":4}"#, "-", "5", "1"];
+        assert_eq!(view.get_many(keys).map(json), expected);
+        assert_eq!(keys.map(|key| view.get(key)).map(json), expected);
     }
 }

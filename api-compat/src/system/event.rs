@@ -18,7 +18,9 @@ use crate::protocol::version::ApiVersion;
 /// A line of an event stream.
 #[derive(Debug, Clone)]
 pub struct Event<'a> {
-    line: &'a [u8],
+    root: View<'a>,
+    /// `Actor.Attributes`, with the hidden labels.
+    all_attributes: Option<View<'a>>,
     /// `Type`: container, image, network, …
     pub kind: Cow<'a, str>,
     /// `Action`, such as `start` or `exec_create: sh`.
@@ -90,21 +92,25 @@ impl<'a> Event<'a> {
             let error: serde_json::Error = serde::de::Error::custom("event is not a JSON object");
             return Err(error.into());
         }
-        let actor = root.get("Actor");
-        let attributes = actor.and_then(|actor| actor.get("Attributes"));
+        let [kind, action, actor, scope, time, time_nanos] =
+            root.get_many(["Type", "Action", "Actor", "scope", "time", "timeNano"]);
+        let [id, attributes] = actor.map_or([None; 2], |it| it.get_many(["ID", "Attributes"]));
+        let text = |value: Option<View<'a>>| value.and_then(|it| it.str()).unwrap_or_default();
+        let number = |value: Option<View<'a>>| value.and_then(|it| it.i64()).unwrap_or_default();
         let pairs = attributes
             .iter()
             .flat_map(View::string_pairs)
             .filter(|(name, _)| !labels::is_hidden(name));
         Ok(Self {
-            line,
-            kind: root.text_of("Type"),
-            action: root.text_of("Action"),
-            actor: actor.map(|actor| actor.text_of("ID")).unwrap_or_default(),
+            root,
+            all_attributes: attributes,
+            kind: text(kind),
+            action: text(action),
+            actor: text(id),
             attributes: pairs.collect(),
-            scope: root.text_of("scope"),
-            time: root.int_of("time"),
-            time_nanos: root.int_of("timeNano"),
+            scope: text(scope),
+            time: number(time),
+            time_nanos: number(time_nanos),
         })
     }
 
@@ -124,17 +130,11 @@ impl<'a> Event<'a> {
 
     /// Returns the team of the event's container. Clients must not see this label.
     pub fn team(&self) -> Option<Cow<'a, str>> {
-        // The search spares most events a second parse.
-        let text = std::str::from_utf8(self.line).ok()?;
-        (self.kind == "container" && text.contains(labels::TEAM))
-            .then(|| self.hidden_attribute(labels::TEAM))?
+        (self.kind == "container").then(|| self.hidden_attribute(labels::TEAM))?
     }
 
     fn hidden_attribute(&self, name: &str) -> Option<Cow<'a, str>> {
-        View::parse(self.line)
-            .ok()?
-            .at(&["Actor", "Attributes", name])?
-            .str()
+        self.all_attributes?.get(name)?.str()
     }
 
     /// Returns true if clients with this API version know such events.
@@ -218,7 +218,7 @@ impl<'a> Event<'a> {
     /// `actor` replaces an ID that only the engine knows. It also replaces `id`, which repeats the actor for old
     /// clients.
     pub fn render(&self, origin: &Origin<'_>, actor: Option<&str>) -> Result<Vec<u8>, Malformed> {
-        let mut edit = Edit::new(self.line)?;
+        let mut edit = Edit::of(self.root);
         let root = edit.root();
         let added = [
             ("node.name", origin.name),
@@ -226,7 +226,7 @@ impl<'a> Event<'a> {
             ("node.addr", origin.addr),
             ("node.ip", origin.ip),
         ];
-        match root.at(&["Actor", "Attributes"]).filter(View::is_object) {
+        match self.all_attributes.filter(View::is_object) {
             Some(attributes) => {
                 let is_reserved = |name: &str| {
                     labels::is_hidden(name) || added.iter().any(|(added, _)| *added == name)

@@ -103,7 +103,7 @@ impl Watcher {
 
     pub(super) fn accept_shared(&mut self, read: &SharedRead) {
         let item = read.item.get().as_bytes();
-        let Ok(container) = Container::read(item, &self.host.info) else {
+        let Ok((container, fields)) = Container::read_with_fields(item, &self.host.info) else {
             return;
         };
         let (id, object) = (container.id, Object::Container(container.id));
@@ -114,7 +114,7 @@ impl Watcher {
         if is_gone || self.refreshes.is_busy(&object) || !self.is_next_stage(&container) {
             return;
         }
-        if has_unknown_network(&self.host, item) {
+        if has_unknown_network(&self.host, &fields) {
             return self.changed(object, "shared");
         }
         let stage = Stage::of(Some(&container));

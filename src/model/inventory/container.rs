@@ -216,9 +216,15 @@ pub enum BadItem {
 impl Container {
     /// Reads a list item from the engine's bytes.
     pub fn read(raw: &[u8], host: &Arc<NodeInfo>) -> Result<Self, BadItem> {
-        let head = ItemFields::parse(raw)?;
-        let id: ContainerId = head.id.parse()?;
-        let item = Template::new(
+        Self::read_with_fields(raw, host).map(|(container, _)| container)
+    }
+
+    /// Like [`Self::read`], and also returns the item's fields as the engine has them.
+    pub fn read_with_fields<'a>(
+        raw: &'a [u8],
+        host: &Arc<NodeInfo>,
+    ) -> Result<(Self, ItemFields<'a>), BadItem> {
+        let (head, item) = Template::with_fields(
             raw,
             &RenderOptions {
                 name: host.name.as_str(),
@@ -229,7 +235,7 @@ impl Container {
             },
         )?;
         let cluster = head.label(labels::CLUSTER);
-        let is_managed = cluster.is_some_and(|cluster| *cluster == *host.cluster.to_string());
+        let is_managed = cluster.is_some_and(|cluster| cluster.parse() == Ok(host.cluster));
         let request = head
             .label(labels::ID)
             .filter(|_| is_managed)
@@ -246,8 +252,8 @@ impl Container {
             labels::INGRESS => ingress_label.map(str::to_owned),
             _ => head.label(name).map(str::to_owned),
         };
-        Ok(Self {
-            id,
+        let container = Self {
+            id: head.id.parse()?,
             host: Arc::clone(host),
             created_nanos: head
                 .created
@@ -288,7 +294,8 @@ impl Container {
             },
             status,
             item,
-        })
+        };
+        Ok((container, head))
     }
 
     /// Returns true if the container is that of a service's task.
