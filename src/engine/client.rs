@@ -155,6 +155,17 @@ impl Client {
         self.request(&self.streams, request).await
     }
 
+    /// Like [`Self::send`], for a short response. It shares the connections of calls, so a node needs no second one.
+    pub async fn send_short(
+        &self,
+        version: ApiVersion,
+        target: &str,
+        request: Request<Body>,
+    ) -> Result<Response<Incoming>, Error> {
+        let target = self.versioned(request.method(), version, target);
+        self.call_unversioned(&target, request).await
+    }
+
     /// Opens a long-lived stream for the watcher, on a dedicated connection. It uses a small buffer, since a large cluster
     /// has many of them.
     pub async fn follow(&self, target: &str) -> Result<Response<Incoming>, Error> {

@@ -480,6 +480,16 @@ impl Host {
         Box::pin(self.unless_down(move || self.client.send(version, target, request)))
     }
 
+    /// Like [`Self::send`], for a short response. See [`Client::send_short`].
+    pub fn send_short<'a>(
+        &'a self,
+        version: ApiVersion,
+        target: &'a str,
+        request: Request<Body>,
+    ) -> BoxFuture<'a, Result<Response<Incoming>, Error>> {
+        Box::pin(self.unless_down(move || self.client.send_short(version, target, request)))
+    }
+
     /// Like [`Self::send`], for a large body. See [`Client::send_large`].
     pub fn send_large<'a>(
         &'a self,

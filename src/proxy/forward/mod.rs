@@ -126,12 +126,16 @@ async fn stream(
     *request.headers_mut() = parts.headers;
     strip_hop_by_hop(request.headers_mut());
     let length = request.body().size_hint().upper();
-    let response = if length.is_some_and(|bytes| bytes <= SHORT_BYTES) {
-        host.send(exchange.version, target, request).await
-    } else {
-        host.send_large(exchange.version, target, request).await
+    let response = match exchange.route.operation {
+        _ if length.is_none_or(|bytes| bytes > SHORT_BYTES) => {
+            host.send_large(exchange.version, target, request)
+        }
+        Operation::ContainerStart | Operation::ContainerRemove => {
+            host.send_short(exchange.version, target, request)
+        }
+        _ => host.send(exchange.version, target, request),
     };
-    let response = response.map_err(from_engine)?;
+    let response = response.await.map_err(from_engine)?;
     let (mut parts, body) = response.into_parts();
     strip_hop_by_hop(&mut parts.headers);
     let body = WhileUp::new(body, host, final_chunk);
