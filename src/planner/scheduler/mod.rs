@@ -80,6 +80,7 @@ pub use rescheduling::{
     Departure, Departures, NodeLossPlan, StandbyGroup, VolumeDeparture, WithVolumes,
 };
 pub use tasks::distribution::Distribution;
+pub(crate) use tasks::eligibility::Eligibility;
 pub use tasks::eligibility::constraints;
 pub use tasks::eligibility::unfit_for;
 pub use tasks::pending::{Waiting, has_files, with_node_facts};

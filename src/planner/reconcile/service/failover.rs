@@ -19,7 +19,7 @@ pub(super) fn keeps(context: &ServiceContext<'_>, task: &Task) -> bool {
     let may_run = view.placement_of_task(task).is_some_and(|placement| {
         let node = view.cluster.node(placement.node);
         placement.container.is_some()
-            && !context.unwanted.contains(&placement.node)
+            && !context.is_unwanted(placement.node)
             && node.is_some_and(|node| !node.confirmed_lost)
     });
     // Only the current run of a job gets replacements.

@@ -45,7 +45,7 @@ use flotilla_state::{Command, SAFE_MOVES, TaskStep};
 use jiff::Timestamp;
 
 use super::{Action, Job, Progress};
-use crate::scheduler;
+use crate::scheduler::Eligibility;
 use crate::view::{TaskObservation, View, services};
 
 pub use backlog::Backlogs;
@@ -90,10 +90,7 @@ struct ServiceContext<'a> {
     slots: BTreeMap<Slot, Vec<ObservedTask<'a>>>,
     /// True if `slots` leaves out steady slots, some of which are outdated.
     is_partial: bool,
-    /// The nodes that do not meet its constraints.
-    unfit: BTreeSet<NodeId>,
-    /// The nodes that its tasks leave if they can.
-    unwanted: BTreeSet<NodeId>,
+    eligibility: Eligibility,
 }
 
 /// The steps planned in one reconciliation pass.
@@ -305,20 +302,21 @@ impl<'a> ServiceContext<'a> {
         spec: Arc<ServiceSpec>,
         seen: &[ObservedTask<'a>],
     ) -> Self {
-        let unfit = scheduler::unfit_for(view, &spec.task.placement);
-        let unwanted = view.cluster.nodes().filter(|node| {
-            node.availability == Availability::Drain
-                || (node.is_ready() && unfit.contains(&node.id))
-        });
         Self {
             view,
             service,
             slots: by_slot(seen),
             is_partial: false,
-            unwanted: unwanted.map(|node| node.id).collect(),
-            unfit,
+            eligibility: Eligibility::new(&spec.task.placement),
             spec,
         }
+    }
+
+    /// Returns true if the service's tasks leave this node if they can.
+    fn is_unwanted(&self, node: NodeId) -> bool {
+        self.view.cluster.node(node).is_some_and(|node| {
+            node.availability == Availability::Drain || (node.is_ready() && !self.fits(node))
+        })
     }
 
     /// Returns true if the task was created from the current spec.

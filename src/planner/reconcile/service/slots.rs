@@ -155,6 +155,6 @@ impl<'a> ServiceContext<'a> {
 
     /// Returns true if the node meets the service's constraints.
     pub(super) fn fits(&self, node: &Node) -> bool {
-        !self.unfit.contains(&node.id)
+        self.eligibility.fits(self.view, node.id)
     }
 }

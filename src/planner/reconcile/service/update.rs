@@ -329,9 +329,9 @@ fn is_node_ready(context: &ServiceContext<'_>, slot: Slot) -> bool {
 fn has_to_leave(context: &ServiceContext<'_>, seen: &ObservedTask<'_>) -> bool {
     let view = context.view;
     let can_move = |placement: &Arc<Placement>| {
-        context.unwanted.contains(&placement.node) && !services::is_pinned_to_node(view, placement)
+        context.is_unwanted(placement.node) && !services::is_pinned_to_node(view, placement)
     };
-    !context.unwanted.is_empty() && view.placement_of_task(seen.task).is_some_and(can_move)
+    view.placement_of_task(seen.task).is_some_and(can_move)
 }
 
 /// Adds a replacement task. The old task keeps running until the new one is created or running, depending on the update

@@ -17,7 +17,7 @@ type Branch = Vec<String>;
 
 impl View<'_> {
     /// Returns the nodes to exclude in each placement attempt: first all but the emptiest, finally none. `counts` has
-    /// the service's tasks per node. The node `last` is tried last.
+    /// the service's tasks per node of the cluster. The node `last` is tried last.
     pub fn fuller_nodes(
         &self,
         placement: &Placement,
@@ -25,19 +25,19 @@ impl View<'_> {
         last: Option<NodeId>,
     ) -> Vec<BTreeSet<NodeId>> {
         let keys: Vec<_> = placement.spread_keys().collect();
-        let all = self.cluster.nodes().map(|node| node.id);
-        let nodes: Vec<_> = if keys.is_empty() {
-            // Nodes without a task are never excluded, so one of them stands for all.
-            let is_empty = |node: &NodeId| !counts.contains_key(node) && last != Some(*node);
-            let used = counts.keys().copied().chain(last);
-            let used = used.filter(|node| self.cluster.node(*node).is_some());
-            used.chain(all.filter(is_empty).take(1)).collect()
-        } else {
-            all.collect()
-        };
-        let branches = nodes
-            .into_iter()
-            .map(|node| (node, branch(self, node, &keys)));
+        let mut all = self.cluster.nodes().map(|node| node.id);
+        if keys.is_empty() {
+            let last = last.filter(|node| self.cluster.node(*node).is_some());
+            let unused = last.filter(|node| !counts.contains_key(node));
+            let used = counts
+                .iter()
+                .map(|(node, count)| (*node, (last == Some(*node), *count)));
+            let loads: Vec<_> = used.chain(unused.map(|node| (node, (true, 0)))).collect();
+            // Nodes without a task are never excluded, so it only matters whether there is one.
+            let of_others = all.nth(loads.len()).map(|_| &(false, 0));
+            return above_each_level(&loads, of_others);
+        }
+        let branches = all.map(|node| (node, branch(self, node, &keys)));
         fuller(&branches.collect(), counts, last)
     }
 }
@@ -144,7 +144,13 @@ fn fuller(
         .iter()
         .map(|(node, branch)| (*node, load(*node, branch)))
         .collect();
-    let levels: BTreeSet<_> = loads.iter().map(|(_, load)| load).collect();
+    above_each_level(&loads, None)
+}
+
+/// Returns the nodes with a higher load, for each load that occurs, lowest first. `of_others` is that of unlisted nodes.
+fn above_each_level<L: Ord>(loads: &[(NodeId, L)], of_others: Option<&L>) -> Vec<BTreeSet<NodeId>> {
+    let mut levels = BTreeSet::from_iter(of_others);
+    levels.extend(loads.iter().map(|(_, load)| load));
     let above = |level| {
         let above = loads.iter().filter(|(_, load)| load > level);
         above.map(|(node, _)| *node).collect()
@@ -205,5 +211,32 @@ mod tests {
         let counts = [(node(1), 1)].into();
         let excluded = fuller(&branches, &counts, None);
         assert_eq!(excluded, [BTreeSet::from([node(1)]), BTreeSet::new()]);
+    }
+
+    #[test]
+    fn attempts_without_preferences_equal_those_over_all_nodes() {
+        let world = crate::view::testing::World::new(3);
+        let branches = (1..=3)
+            .map(|number| (node(number), Branch::new()))
+            .collect();
+        // Two bits for each node: no entry, or up to two tasks.
+        for bits in 0..64_u64 {
+            let count = |number: u8| {
+                Some((
+                    node(number),
+                    (bits >> (2 * (number - 1)) & 3).checked_sub(1)?,
+                ))
+            };
+            let counts = (1..=3).filter_map(count).collect();
+            for last in [None, Some(node(2)), Some(node(9))] {
+                let attempts =
+                    world.view(|view| view.fuller_nodes(&Placement::default(), &counts, last));
+                assert_eq!(
+                    attempts,
+                    fuller(&branches, &counts, last),
+                    "{counts:?} {last:?}"
+                );
+            }
+        }
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! **Invariant**: the same filters apply as for new containers.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api_compat::extensions::constraint::Constraint;
 use api_compat::swarm::task_spec::{Placement, Platform as RequestedPlatform};
@@ -15,23 +16,48 @@ use crate::view::View;
 
 /// Returns the nodes that do not meet the constraints or platforms.
 pub fn unfit_for(view: &View<'_>, placement: &Placement) -> BTreeSet<NodeId> {
-    if placement.constraints.is_empty() && placement.platforms.is_empty() {
-        return BTreeSet::new();
+    let eligibility = Eligibility::new(placement);
+    let nodes = view.cluster.nodes().map(|node| node.id);
+    nodes
+        .filter(|node| !eligibility.fits(view, *node))
+        .collect()
+}
+
+/// Checks single nodes against a service's constraints and platforms.
+#[derive(Debug)]
+pub(crate) struct Eligibility {
+    request: Request,
+    platforms: Vec<RequestedPlatform>,
+    /// The results so far. Many tasks may ask for the same node.
+    known: RefCell<BTreeMap<NodeId, bool>>,
+}
+
+impl Eligibility {
+    pub(crate) fn new(placement: &Placement) -> Self {
+        Self {
+            request: Request {
+                constraints: constraints(placement),
+                ..Request::default()
+            },
+            platforms: placement.platforms.clone(),
+            known: RefCell::default(),
+        }
     }
-    let request = Request {
-        constraints: constraints(placement),
-        ..Request::default()
-    };
-    let candidates = view
-        .cluster
-        .nodes()
-        // The labels of an engine that has not answered yet are not known.
-        .filter(|node| view.is_up(node.id))
-        .filter_map(|node| cache::candidate(view, node.id));
-    let unfit = candidates.filter(|node| {
-        !constraints::passes(&request, node) || !has_platform(&placement.platforms, node)
-    });
-    unfit.map(|node| node.node).collect()
+
+    /// Returns false if the node is known not to meet them. All calls must pass the same view.
+    pub(crate) fn fits(&self, view: &View<'_>, node: NodeId) -> bool {
+        if self.request.constraints.is_empty() && self.platforms.is_empty() {
+            return true;
+        }
+        *self.known.borrow_mut().entry(node).or_insert_with(|| {
+            // The labels of an engine that has not answered yet are not known.
+            !view.is_up(node)
+                || cache::candidate(view, node).is_none_or(|node| {
+                    constraints::passes(&self.request, &node)
+                        && has_platform(&self.platforms, &node)
+                })
+        })
+    }
 }
 
 /// Parses a service's constraints. Invalid ones were rejected when it was created.

@@ -356,7 +356,7 @@ impl Waiting {
             counts.entry(node).and_modify(|count| *count -= 1);
         }
         // The tasks of a lost node stay live until their replacements are ready, but do not serve.
-        counts.retain(|node, _| !view.cluster.is_down(*node));
+        counts.retain(|node, _| view.cluster.node(*node).is_some_and(|it| !it.is_down()));
         counts
     }
 
