@@ -22,6 +22,7 @@ use flotilla_model::{BlobId, NodeId, Placement, RequestId};
 use flotilla_planner::scheduler::{Departure, Departures, NodeLossPlan, WithVolumes};
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Command, Envelope, Move, MoveReason, Reservation, SAFE_MOVES};
+use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use raft_store::Blob;
 
@@ -36,6 +37,9 @@ use crate::leader::term::Term;
 const CAPACITY_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The delay after a move could not be committed.
 const COMMIT_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The number of create specs that are read at once. On a busy manager, each round waits behind all other tasks.
+pub(super) const MAX_CONCURRENT_READS: usize = 64;
 
 impl Rescheduler {
     /// Moves containers off a node. If that is already in progress, requeues the node afterwards, because the decision
@@ -242,9 +246,16 @@ impl Rescheduler {
     pub(crate) async fn specs_on(&self, node: NodeId) -> BTreeMap<RequestId, CreateSpec> {
         let cluster = self.core.cluster();
         let mut create_specs = BTreeMap::new();
-        for placement in cluster.placements_on(node) {
-            let request = placement.request;
-            match self.containers.create_spec(request).await {
+        let requests: Vec<_> = cluster.placements_on(node).map(|it| it.request).collect();
+        let mut reads = futures_util::stream::iter(requests)
+            .map(|request| async move {
+                // The semaphore is never closed.
+                let _permit = self.spec_reads.acquire().await;
+                (request, self.containers.create_spec(request).await)
+            })
+            .buffered(MAX_CONCURRENT_READS);
+        while let Some((request, read)) = reads.next().await {
+            match read {
                 Ok(spec) => create_specs.extend(spec.map(|spec| (request, spec))),
                 Err(error) => {
                     tracing::warn!(%error, "failed to load a create spec");

@@ -9,6 +9,8 @@ pub(crate) mod wait_reasons;
 
 use std::sync::Arc;
 
+use tokio::sync::Semaphore;
+
 use crate::{Cleanup, Containers, Core, Images, Networks, Nodes, Services, Volumes};
 
 /// Moves containers and volumes to other nodes.
@@ -23,6 +25,8 @@ pub struct Rescheduler {
     containers: Arc<Containers>,
     services: Arc<Services>,
     volume_moves: volume_moves::InProgress,
+    /// Limits the reads of create specs for all nodes together, because commits need the store's queue too.
+    spec_reads: Semaphore,
     /// Cached reasons why containers wait for lost nodes.
     wait_reasons: wait_reasons::Cache,
     /// The cached rebalancing recommendation.
@@ -51,6 +55,7 @@ impl Rescheduler {
             containers: Arc::clone(containers),
             services: Arc::clone(services),
             volume_moves: volume_moves::InProgress::default(),
+            spec_reads: Semaphore::new(evacuation::MAX_CONCURRENT_READS),
             wait_reasons: wait_reasons::Cache::default(),
             advice: rebalance::Advice::default(),
         })

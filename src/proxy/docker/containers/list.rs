@@ -44,7 +44,7 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         builders::commit_tags(proxy).await;
     }
     let down = proxy.fleet.lost();
-    let context = context(proxy, &down).await;
+    let mut context = context(proxy, &down);
     let team = exchange.peer.caller.team.as_ref();
     let limit = query.limit;
     if team.is_some() {
@@ -55,6 +55,14 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
         let cluster = proxy.manager.cluster();
         selected.retain(|container| team_of(&cluster, container) == team);
         selected.truncate(limit.unwrap_or(usize::MAX));
+    }
+    if !down.is_empty() {
+        let nodes = selected
+            .iter()
+            .filter(|it| it.state.is_up())
+            .map(|it| it.host.id);
+        let shown: BTreeSet<_> = nodes.filter(|node| down.contains_key(node)).collect();
+        context.explain(rescheduler.waiting_for_all(shown.into_iter()).await);
     }
     let project = query.compose_project();
     let mut missing = fan_out::Missing::default();
@@ -169,14 +177,12 @@ impl TagCache {
 }
 
 /// Gathers the data shared by all items of one response.
-async fn context(proxy: &Proxy, down: &BTreeMap<NodeId, Arc<Host>>) -> ListContext {
+fn context(proxy: &Proxy, down: &BTreeMap<NodeId, Arc<Host>>) -> ListContext {
     let now = clock::now();
     let last_seen = down.iter().map(|(id, host)| (*id, host.health().last_seen));
     let last_seen = last_seen.collect();
-    let rescheduler = &proxy.manager.rescheduler;
-    let waiting = rescheduler.waiting_for_all(down.keys().copied()).await;
     let moving = proxy.manager.nodes.being_moved();
-    ListContext::new(now, last_seen, waiting, moving)
+    ListContext::new(now, last_seen, moving)
 }
 
 /// Returns the matching containers, newest first. `some_are_lost` is true if any node is down.

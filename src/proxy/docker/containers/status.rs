@@ -30,7 +30,6 @@ impl ListContext {
     pub(super) fn new(
         now: Timestamp,
         down: BTreeMap<NodeId, Timestamp>,
-        waiting: BTreeMap<NodeId, Waiting>,
         moving: Vec<MovingContainer>,
     ) -> Self {
         let status = |last_seen| {
@@ -44,9 +43,14 @@ impl ListContext {
                 .into_iter()
                 .map(|(node, last_seen)| (node, status(last_seen)))
                 .collect(),
-            waiting,
+            waiting: BTreeMap::new(),
             moving: moving.map(|one| (one.container.id, one)).collect(),
         }
+    }
+
+    /// Adds the reasons why containers wait for their nodes. No filter depends on them.
+    pub(super) fn explain(&mut self, waiting: BTreeMap<NodeId, Waiting>) {
+        self.waiting = waiting;
     }
 
     /// Returns the originals of the containers being rescheduled.
@@ -138,12 +142,12 @@ mod tests {
             container: container(name, 1, "running"),
             to: node(to),
         };
-        let context = ListContext::new(
+        let mut context = ListContext::new(
             second(100),
             BTreeMap::from([(node(1), second(60))]),
-            BTreeMap::from([(node(1), Arc::new(why))]),
             vec![moved("away", 2), moved("back", 1)],
         );
+        context.explain(BTreeMap::from([(node(1), Arc::new(why))]));
         let check = |name, on, state, is_lost, expected: &str| {
             let container = container(name, on, state);
             let (state, status) = context.state_and_status(&container);
