@@ -20,9 +20,15 @@ pub struct BadId {
 macro_rules! hex_id {
     ($(#[$doc:meta])* $name:ident, $bytes:literal, $expected:literal) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-        #[serde(try_from = "String", into = "String")]
+        #[derive(Clone, Copy, PartialEq, Eq, Hash, Deserialize)]
+        #[serde(try_from = "String")]
         pub struct $name([u8; $bytes]);
+
+        impl Serialize for $name {
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.collect_str(self)
+            }
+        }
 
         /// Byte order, with a fast path: every lookup compares IDs, and the first four bytes nearly always differ.
         impl Ord for $name {
@@ -211,8 +217,7 @@ macro_rules! swarm_id {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                let mut digits = self.0.iter();
-                digits.try_for_each(|digit| write!(f, "{}", char::from(*digit)))
+                f.write_str(str::from_utf8(&self.0).map_err(|_| fmt::Error)?)
             }
         }
 

@@ -103,7 +103,12 @@ pub fn networks<'a>(
 }
 
 /// Returns the nodes that need reconciling because of changes since `before`. Linear in the number of changes.
-pub fn nodes_to_reconcile(cluster: &Cluster, before: &Cluster) -> BTreeSet<NodeId> {
+/// `changed` is the result of [`placements`].
+pub fn nodes_to_reconcile(
+    cluster: &Cluster,
+    before: &Cluster,
+    changed: &[&Arc<Placement>],
+) -> BTreeSet<NodeId> {
     let mut nodes: BTreeSet<_> = before
         .nodes
         .diff(&cluster.nodes)
@@ -118,7 +123,7 @@ pub fn nodes_to_reconcile(cluster: &Cluster, before: &Cluster) -> BTreeSet<NodeI
     }));
     let watched = before.watched_volumes.diff(&cluster.watched_volumes);
     nodes.extend(watched.map(|item| key(&item).0));
-    for placement in placements(cluster, before) {
+    for placement in changed {
         let node = cluster.node(placement.node);
         let is_drained = node.is_some_and(|node| node.availability == Availability::Drain);
         // A container on a drained node may just have become movable: it was started, or its create spec was
@@ -137,11 +142,15 @@ pub fn nodes_to_reconcile(cluster: &Cluster, before: &Cluster) -> BTreeSet<NodeI
 }
 
 /// Returns the overlay networks that may have changed since `before`: their records, their containers' placements,
-/// or their nodes.
-pub fn overlays(cluster: &Cluster, before: &Cluster) -> BTreeSet<NetworkId> {
+/// or their nodes. `placements` is the result of [`placements`].
+pub fn overlays(
+    cluster: &Cluster,
+    before: &Cluster,
+    placements: &[&Arc<Placement>],
+) -> BTreeSet<NetworkId> {
     let records = before.networks.diff(&cluster.networks);
     let mut changed: BTreeSet<_> = records.map(|item| key(&item)).collect();
-    for placement in placements(cluster, before) {
+    for placement in placements {
         changed.extend(&placement.networks);
     }
     changed.extend(service_addresses::service_networks_changed_since(
@@ -163,14 +172,24 @@ pub fn overlays(cluster: &Cluster, before: &Cluster) -> BTreeSet<NetworkId> {
     changed
 }
 
+/// Returns the services that were added, changed or removed since `before`. Linear in the number of changes.
+pub fn updated_services(cluster: &Cluster, before: &Cluster) -> BTreeSet<ServiceId> {
+    let services = before.services.diff(&cluster.services);
+    services.map(|item| key(&item)).collect()
+}
+
 /// Returns the services that need reconciling because they, their tasks or nodes changed since `before`. Linear in
 /// the number of changes, and in the number of services if a node changed.
 pub fn services(cluster: &Cluster, before: &Cluster) -> BTreeSet<ServiceId> {
-    let services = before.services.diff(&cluster.services);
-    let mut changed: BTreeSet<_> = services.map(|item| key(&item)).collect();
+    let mut changed = updated_services(cluster, before);
     let tasks = before.tasks.diff(&cluster.tasks);
     changed.extend(tasks.map(|item| key(&item).0));
-    for placement in placements(cluster, before) {
+    let has_tasks = !(cluster.tasks.is_empty() && before.tasks.is_empty());
+    for placement in has_tasks
+        .then(|| placements(cluster, before))
+        .into_iter()
+        .flatten()
+    {
         if let Owner::Task { service, .. } = &placement.owner {
             changed.insert(*service);
         }

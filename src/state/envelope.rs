@@ -64,7 +64,7 @@ pub struct Envelope {
     pub body: Command,
 }
 
-/// The part that is read first. Its layout never changes.
+/// The part that every binary can read. Its layout never changes.
 #[derive(Deserialize)]
 struct Header {
     format: u32,
@@ -112,7 +112,14 @@ impl Envelope {
 
     /// Reads what [`Envelope::encode`] wrote, here or in an older binary.
     pub fn decode(bytes: &[u8]) -> Result<Self, BadEnvelope> {
-        let header: Header = serde_json::from_slice(bytes)?;
+        let envelope = serde_json::from_slice::<Self>(bytes);
+        let header = match &envelope {
+            Ok(envelope) => Header {
+                format: envelope.format,
+                feature_level: envelope.feature_level,
+            },
+            Err(_) => serde_json::from_slice(bytes)?,
+        };
         for (what, found, known) in [
             ("format", header.format, FORMAT),
             ("feature level", header.feature_level, FEATURE_LEVEL),
@@ -121,7 +128,7 @@ impl Envelope {
                 return Err(BadEnvelope::TooNew { what, found, known });
             }
         }
-        Ok(serde_json::from_slice(bytes)?)
+        Ok(envelope?)
     }
 }
 

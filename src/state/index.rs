@@ -3,6 +3,7 @@
 //! **Invariant**: rebuilding the index from the records gives an equal index.
 
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 use api_compat::swarm::file_spec::Kind;
 use flotilla_model::generic::Counts;
@@ -23,7 +24,8 @@ pub(super) struct Index {
     pub(super) containers: OrdMap<ContainerId, RequestId>,
     /// The previous container IDs of rescheduled placements.
     pub(super) past: OrdMap<ContainerId, RequestId>,
-    pub(super) names: OrdMap<Name, NameHolder>,
+    /// The keys are shared, because each change copies dozens of them.
+    pub(super) names: OrdMap<Arc<Name>, NameHolder>,
     pub(super) volume_users: OrdMap<Name, u32>,
     pub(super) protected_volumes: OrdSet<Name>,
     volumes_by_node: OrdSet<(NodeId, Name)>,
@@ -89,7 +91,8 @@ impl Index {
 
     pub(super) fn add_network(&mut self, network: &Network) {
         let name = Name::network(network.realm, &network.name);
-        self.names.insert(name, NameHolder::Network(network.id));
+        self.names
+            .insert(Arc::new(name), NameHolder::Network(network.id));
         if let Some(group) = &network.group {
             self.groups.insert((group.clone(), network.id));
         }
@@ -145,7 +148,8 @@ impl Index {
             self.past.insert(*earlier, request);
         }
         for name in names(placement) {
-            self.names.insert(name, NameHolder::Placement(request));
+            self.names
+                .insert(Arc::new(name), NameHolder::Placement(request));
         }
         for volume in volumes(placement) {
             *self.volume_users.entry(volume).or_insert(0) += 1;

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use flotilla_engine::Host;
-use flotilla_model::{ContainerId, Endpoint, Node, NodeId};
+use flotilla_model::{ContainerId, Endpoint, Node, NodeId, Placement};
 use flotilla_planner::requests::nodes::admission::Member;
 use flotilla_state::{Cause, Cluster, Tombstone, cancelled_moves, changes, deferred};
 
@@ -33,10 +33,11 @@ impl Nodes {
             {
                 self.update_outage();
             }
-            self.hide_removed(&seen, &now);
-            self.hide_outdated(&seen, &now);
-            self.show_restored(&seen, &now);
-            self.reclassify(&seen, &now);
+            let changed: Vec<_> = changes::placements(&now, &seen).collect();
+            self.hide_removed(&seen, &now, &changed);
+            self.hide_outdated(&seen, &now, &changed);
+            self.show_restored(&seen, &changed);
+            self.reclassify(&seen, &now, &changed);
             seen = now;
             if applied.changed().await.is_err() {
                 return;
@@ -45,9 +46,10 @@ impl Nodes {
     }
 
     /// Hides removed or rescheduled containers of down nodes, whichever manager handled the change.
-    fn hide_removed(&self, before: &Cluster, now: &Cluster) {
-        let changed = changes::placements(now, before);
-        let ended = changed.filter_map(|placement| now.tombstone(placement.request));
+    fn hide_removed(&self, before: &Cluster, now: &Cluster, changed: &[&Arc<Placement>]) {
+        let ended = changed
+            .iter()
+            .filter_map(|placement| now.tombstone(placement.request));
         // A node can also fail before it has removed the containers that moved away.
         let nodes = changes::updated_nodes(now, before).into_iter();
         let left = nodes.flat_map(|node| deferred::deferred_removals_on(now, node));
@@ -68,7 +70,7 @@ impl Nodes {
         for container in hidden.filter(|id| !is_kept(id)) {
             self.hide_lost(container);
         }
-        for placement in changes::placements(now, before) {
+        for placement in changed {
             if placement.if_lost.exclusive.is_some() && placement.container.is_some() {
                 for replaced in &placement.past {
                     self.hide_lost(*replaced);
@@ -78,10 +80,11 @@ impl Nodes {
     }
 
     /// Hides containers that their engines have removed, if this manager has missed the event and can no longer reach the node.
-    fn hide_outdated(&self, before: &Cluster, now: &Cluster) {
+    fn hide_outdated(&self, before: &Cluster, now: &Cluster, changed: &[&Arc<Placement>]) {
         let outdated: Vec<_> = self.core.view(|view| {
-            let changed = changes::placements(now, before);
-            let ended = changed.filter_map(|placement| now.tombstone(placement.request));
+            let ended = changed
+                .iter()
+                .filter_map(|placement| now.tombstone(placement.request));
             let ended = ended.filter(|tombstone| !view.is_up(tombstone.node));
             let ended = ended.filter_map(|tombstone| view.inventory.get(&tombstone.container?));
             let nodes = changes::updated_nodes(now, before);
@@ -96,8 +99,8 @@ impl Nodes {
     }
 
     /// Lists the containers again whose moves were cancelled, and announces them to clients that follow events.
-    fn show_restored(&self, before: &Cluster, now: &Cluster) {
-        for placement in changes::placements(now, before) {
+    fn show_restored(&self, before: &Cluster, changed: &[&Arc<Placement>]) {
+        for placement in changed {
             let request = placement.request;
             if cancelled_moves::unconfirmed_replacement(before, request).is_none() {
                 continue;
@@ -121,9 +124,8 @@ impl Nodes {
 
     /// Reads containers again that were listed before this manager had applied the commits about them. Otherwise a kept
     /// container would stay listed under its engine's ID, which refers to its replacement, or stay hidden.
-    fn reclassify(&self, before: &Cluster, now: &Cluster) {
-        let placed = changes::placements(now, before);
-        let placed = placed.filter_map(|placement| placement.container);
+    fn reclassify(&self, before: &Cluster, now: &Cluster, changed: &[&Arc<Placement>]) {
+        let placed = changed.iter().filter_map(|placement| placement.container);
         let replaced = changes::replaced(now, before);
         let changed = placed.chain(replaced.map(|record| record.container));
         let misclassified = changed.filter_map(|id| {

@@ -16,7 +16,7 @@ type Event = (String, String);
 impl StateDiff<'_> {
     /// Returns the entries about services, then those about tasks.
     pub(super) fn services(&self) -> impl Iterator<Item = Entry> {
-        let services = changes::services(self.now, self.before).into_iter();
+        let services = changes::updated_services(self.now, self.before).into_iter();
         let tasks = changes::updated_tasks(self.now, self.before);
         let tasks = tasks.filter_map(|(old, new)| self.task(old, new));
         services.flat_map(|id| self.service(id)).chain(tasks)

@@ -254,7 +254,8 @@ fn service_of(placement: &Placement) -> Option<ServiceId> {
 
 /// Returns the objects whose records have changed. Takes time in proportion to the changes.
 pub fn changed_keys(before: &Cluster, now: &Cluster) -> BTreeSet<Key> {
-    let mut keys: BTreeSet<_> = changes::nodes_to_reconcile(now, before)
+    let placements: Vec<_> = changes::placements(now, before).collect();
+    let mut keys: BTreeSet<_> = changes::nodes_to_reconcile(now, before, &placements)
         .into_iter()
         .map(Key::Node)
         .collect();
@@ -263,11 +264,11 @@ pub fn changed_keys(before: &Cluster, now: &Cluster) -> BTreeSet<Key> {
             .into_iter()
             .map(Key::Request),
     );
-    for placement in changes::placements(now, before) {
+    for placement in &placements {
         keys.insert(Key::Request(placement.request));
         keys.extend(placement.container.map(Key::Container));
     }
-    let overlays = changes::overlays(now, before);
+    let overlays = changes::overlays(now, before, &placements);
     keys.extend(overlays.into_iter().map(Key::Network));
     let services = changes::services(now, before);
     keys.extend(services.into_iter().map(Key::Service));

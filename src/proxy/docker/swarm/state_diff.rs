@@ -27,7 +27,7 @@ pub(super) fn events(before: &Cluster, now: &Cluster) -> Vec<Event> {
         return Vec::new();
     }
     let at = now.now();
-    let services = changes::services(now, before).into_iter();
+    let services = changes::updated_services(now, before).into_iter();
     let services = services.filter_map(|id| service_event(before.service(id), now.service(id), at));
     let files = changes::files(now, before).into_iter();
     let files = files.filter_map(|id| file_event(before.file(id), now.file(id), at));
