@@ -433,6 +433,7 @@ impl Host {
             .args([&self.name, &self.address])
             .args(self.flags())
             .env_clear()
+            .envs(std::env::var_os("GOGC").map(|percent| ("GOGC", percent)))
             .env(
                 "DOCKER_MIN_API_VERSION",
                 self.spec.oldest_api.unwrap_or_default(),
