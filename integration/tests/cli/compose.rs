@@ -15,7 +15,7 @@ use crate::{WAIT_TIMEOUT, contains};
 pub(crate) fn cases() -> Vec<Case> {
     vec![
         case("compose_does_all_it_does_on_one_engine", whole),
-        case("compose_works_on_a_single_node_cluster", of_one),
+        case("compose_works_on_a_single_node_cluster", of_one).long(),
         case("compose_runs_one_off_and_in_the_foreground", one_off),
         case("compose_down_handles_running_and_exited_services", ended),
         case("compose_recreates_without_spare_capacity", recreated),

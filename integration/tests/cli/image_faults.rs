@@ -56,7 +56,8 @@ pub(crate) fn cases() -> Vec<Case> {
         case(
             "a_node_lost_during_a_buildkit_build_ends_it",
             lost_in_buildkit,
-        ),
+        )
+        .long(),
     ]
 }
 

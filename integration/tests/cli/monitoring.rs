@@ -22,7 +22,7 @@ pub(crate) fn cases() -> Vec<Case> {
     vec![
         case("a_full_disk_is_avoided_collected_and_reported", full_disk),
         case("logs_are_limited_unless_someone_has_chosen", log_limits),
-        case("alertmanager_hears_of_failing_work", alertmanager),
+        case("alertmanager_hears_of_failing_work", alertmanager).long(),
         case("an_http_service_has_graphs_after_a_restart", http_graphs),
         case("lasting_conditions_raise_alerts", lasting_conditions).long(),
         case("the_prometheus_rules_are_valid", rules),

@@ -30,7 +30,8 @@ pub(crate) fn cases() -> Vec<Case> {
         case(
             "project_files_of_any_size_pass_through_connect_and_a_follower",
             remote,
-        ),
+        )
+        .long(),
         case("project_files_are_collected_unless_written", collection).long(),
     ]
 }

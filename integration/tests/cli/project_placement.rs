@@ -15,7 +15,7 @@ pub(crate) fn cases() -> Vec<Case> {
             "one_project_with_built_in_networks_shares_a_node",
             built_in_networks,
         ),
-        case("one_project_follows_the_docker_socket_in_any_order", socket),
+        case("one_project_follows_the_docker_socket_in_any_order", socket).long(),
         case(
             "one_project_stays_spread_rather_than_lose_files",
             copied_files,

@@ -30,7 +30,8 @@ fn main() -> ExitCode {
             }),
             case("flows_without_scripts", |lab| {
                 run(lab, &[], "flows.mjs", &[])
-            }),
+            })
+            .long(),
         ],
     )
 }

@@ -27,7 +27,7 @@ fn main() -> ExitCode {
             case("reads_and_their_errors_agree", reads::agree),
             case("changes_and_their_errors_agree", changes::agree),
             case("streams_agree", changes::streams_agree),
-            case("services_and_stacks_agree_with_a_real_swarm", swarm::agrees),
+            case("services_and_stacks_agree_with_a_real_swarm", swarm::agrees).long(),
         ],
     )
 }

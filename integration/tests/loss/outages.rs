@@ -54,7 +54,8 @@ pub(super) fn cases() -> Vec<Case> {
         case("brief_faults_restart_nothing_with_three_managers", |lab| {
             let faults = &[(Isolation, 5), (HungEngine, 6)];
             only_a_power_loss_moves_work(lab, THREE_OVER_SSH, faults)
-        }),
+        })
+        .long(),
         case("only_dead_containers_leave_a_hung_engine", |lab| {
             hung_engine(lab, ONE_OVER_TCP)
         }),

@@ -93,7 +93,8 @@ fn cases() -> Vec<Case> {
                     })
                 }),
             ],
-        ),
+        )
+        .long(),
         case("state_survives_killing_all_managers", all_killed),
         case("rotated_keys_lock_out_a_stolen_backup", keys::rotation),
         case(

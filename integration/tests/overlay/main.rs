@@ -87,7 +87,8 @@ fn cases() -> Vec<Case> {
         case(
             "a_compose_project_survives_host_failures",
             cluster::compose_with_faults,
-        ),
+        )
+        .long(),
         case(
             "a_blocked_port_is_reported_with_its_direction",
             health::closed_ports,

@@ -50,8 +50,8 @@ fn main() -> ExitCode {
         case("owners_follow_user_namespaces", |_| {
             replicas::user_namespaces()
         }),
-        cluster_case("postgresql_survives_its_host", examples::postgresql),
-        case("a_ci_server_survives_its_host", examples::ci_server),
+        cluster_case("postgresql_survives_its_host", examples::postgresql).long(),
+        case("a_ci_server_survives_its_host", examples::ci_server).long(),
     ];
     let hosts = Spec::hosts(1).and(HostSpec::default().containerd());
     harness::side_by_side(2, hosts.and(HostSpec::old()), cases)

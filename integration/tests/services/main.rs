@@ -65,7 +65,8 @@ fn cases() -> Vec<Case> {
         case(
             "an_address_comes_and_goes_with_its_network",
             addresses::follows_the_networks,
-        ),
+        )
+        .long(),
         case(
             "tasks_find_the_manager_of_their_machine",
             sockets::lead_to_the_manager,
@@ -86,7 +87,8 @@ fn cases() -> Vec<Case> {
         case(
             "http_mode_loses_no_request_in_an_update",
             web::lose_no_request,
-        ),
+        )
+        .long(),
         case(
             "https_has_the_certificate_of_a_secret",
             https::from_a_secret,
@@ -117,7 +119,8 @@ fn cases() -> Vec<Case> {
         case(
             "a_stack_outlives_a_host_and_the_leader",
             shop::outlives_faults,
-        ),
+        )
+        .long(),
         case(
             "secrets_and_configs_are_files_of_tasks",
             files::full_lifecycle,

@@ -23,7 +23,8 @@ pub(super) fn cases() -> Vec<Case> {
         case(
             "a_deployers_reaper_removes_what_testcontainers_left",
             reaper,
-        ),
+        )
+        .long(),
     ]
 }
 
