@@ -111,10 +111,11 @@ impl Counted {
             ..Spec::sized(ENGINES, CONTAINERS)
         })?;
         let dir = tempfile::tempdir()?;
-        // A long node timeout keeps engines from being marked as down under valgrind.
+        // A long node timeout keeps engines from being marked as down under valgrind. Sampling for graphs comes in
+        // bursts that can cover all rounds of a path, so it cannot be subtracted as idle work.
         let mut manager = Flotilla::prepared(
             fleet.endpoints(),
-            &["--log", "warn", "--node-timeout", "60s"],
+            &["--log=warn", "--node-timeout=60s", "--sample-interval=off"],
         )?;
         manager.run_under(callgrind(&dir)?);
         manager.start_again()?;
