@@ -30,6 +30,10 @@ impl Departures {
         };
         let groups = self.leaving.len();
         self.leaving.retain(|group| !group.iter().any(must_wait));
+        // An outage or maintenance may have begun while the create specs were loaded.
+        if because == MoveReason::Lost && view.lost_in(node).is_some_and(|rest| !rest.is_zero()) {
+            self.leaving.clear();
+        }
         self.waits_for_capacity |= self.leaving.len() < groups;
         match because {
             MoveReason::Lost => self,
@@ -40,8 +44,57 @@ impl Departures {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use flotilla_model::inventory::{Contact, Evidence, Liveness, Outage};
+    use flotilla_state::Command;
+
     use super::*;
     use crate::view::testing::{World, node, reservation};
+
+    #[test]
+    fn an_outage_stops_a_rescheduling_that_is_not_committed_yet() {
+        let mut world = World::new(3);
+        let request = world.reserves(1, "web", &[], &[]).request;
+        world.loses(1);
+        world.sees(1, |seen| seen.evidence = Arc::new(Evidence::SILENT));
+        world.apply(Command::MarkNodeDown {
+            node: node(1),
+            reason: String::new(),
+        });
+        let leaving = |view: &View<'_>| {
+            let (to, is_needed) = (Some(node(3)), false);
+            let all = Departures {
+                leaving: vec![vec![Departure {
+                    request,
+                    to,
+                    is_needed,
+                }]],
+                ..Departures::default()
+            };
+            let ready = all.ready(view, node(1), MoveReason::Lost, view.cluster, |_| false);
+            ready.leaving.len()
+        };
+        assert_eq!(world.view(leaving), 1);
+
+        let now = world.view(|view| view.now);
+        let all = [
+            (1, Liveness::Down),
+            (2, Liveness::Down),
+            (3, Liveness::Ready),
+        ];
+        let contacts = all.map(|(number, liveness)| Contact {
+            node: node(number),
+            liveness,
+            last_seen: now,
+            is_local: false,
+            is_silent: number == 1,
+            was_reached: true,
+            is_missing_since_boot: false,
+        });
+        world.inventory.outage = Outage::default().updated(&contacts, now);
+        assert_eq!(world.view(leaving), 0);
+    }
 
     #[test]
     fn a_group_waits_for_changes_to_any_member() {
