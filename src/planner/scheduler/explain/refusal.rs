@@ -1,6 +1,6 @@
 //! Explains to the user why a container cannot be placed, node by node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use api_compat::ApiVersion;
@@ -215,13 +215,22 @@ impl Grouped<'_> {
 
     fn groups(&self) -> Vec<Vec<&Incompatible>> {
         let mut groups: Vec<Vec<&Incompatible>> = Vec::new();
+        // In an outage, each node is down with a text of its own. Comparing all pairs would be slow.
+        let mut by_text: BTreeMap<Option<&str>, Vec<usize>> = BTreeMap::new();
         for unfit in self.0 {
-            match groups
-                .iter_mut()
-                .find(|group| group[0].reason.joins(&unfit.reason))
-            {
-                Some(group) => group.push(unfit),
-                None => groups.push(vec![unfit]),
+            let text = if let Reason::Down { reason } = &unfit.reason {
+                Some(reason.as_str())
+            } else {
+                None
+            };
+            let similar = by_text.entry(text).or_default();
+            let joins = |at: &&usize| groups[**at][0].reason.joins(&unfit.reason);
+            match similar.iter().find(joins) {
+                Some(at) => groups[*at].push(unfit),
+                None => {
+                    similar.push(groups.len());
+                    groups.push(vec![unfit]);
+                }
             }
         }
         groups

@@ -10,7 +10,7 @@ use api_compat::extensions::labels::COMPOSE_PROJECT;
 use flotilla_model::generic::GenericRequests;
 use flotilla_model::{NodeId, RequestId};
 
-use super::{AddedByNode, Departure, Departures, NodeLossPlan, Packing, Workload};
+use super::{AddedByNode, Departure, Departures, Destinations, NodeLossPlan, Packing, Workload};
 use crate::scheduler::project_members::{Role, anchor_nodes};
 use crate::scheduler::{Pin, Scheduler};
 use crate::view::{View, project_of};
@@ -67,6 +67,8 @@ impl Scheduler {
         let mut added = AddedByNode::new();
         let mut arrivals: Vec<(Vec<Workload>, NodeId)> = Vec::new();
         for plan in plans {
+            let mut destinations =
+                Destinations::new(view, plan.node, &mut added, Packing::ByStrategy);
             for mut group in self.groups(view, plan, Vec::new()) {
                 let movable = group.members.iter().map(|member| {
                     let placement = view.cluster.placement(member.placement?)?;
@@ -98,9 +100,7 @@ impl Scheduler {
                 for (members, node) in &arrivals {
                     group.record_arrival(members, *node);
                 }
-                if let Ok((to, _)) =
-                    self.plan_move(view, plan.node, &group, &mut added, Packing::ByStrategy)
-                {
+                if let Ok((to, _)) = destinations.assign(&mut self.nodes, &group) {
                     let leaving = movable.iter().map(|(placement, _)| Departure {
                         request: placement.request,
                         to: Some(to),

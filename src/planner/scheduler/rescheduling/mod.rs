@@ -5,6 +5,7 @@
 //! | `create_spec.rs` | how a container was created |
 //! | `workload.rs` | its requirements on another node, or why it cannot move |
 //! | `groups.rs` | containers that must stay together |
+//! | `destinations.rs` | the node that takes each group |
 //! | `gathering.rs` | unstarted containers that follow their project |
 //! | `volumes.rs` | volumes that move with them |
 //! | `standbys.rs` | where work with a standby copy continues |
@@ -19,6 +20,7 @@
 //! **Invariant**: containers that depend on each other move together or not at all.
 
 mod create_spec;
+mod destinations;
 pub(crate) mod drain;
 pub(crate) mod gathering;
 mod groups;
@@ -36,10 +38,11 @@ use flotilla_model::admin_api::{Loss, Moved, Stranded};
 use flotilla_model::{NodeId, OnNodeLoss, Placement, RequestId};
 use flotilla_state::{MoveReason, deferred, exclusive_conflict_message};
 
-use super::explain::dry_run::{Added, AddedByNode};
-use super::{Chosen, Scheduler, Unplaceable, best_fit};
+use super::explain::dry_run::AddedByNode;
+use super::{Scheduler, Unplaceable};
 use crate::view::{View, moves};
 use create_spec::CreateSpec;
+use destinations::{Destinations, Packing};
 use groups::together;
 
 pub(super) use groups::Group;
@@ -150,15 +153,6 @@ impl NodeLossPlan {
             MoveReason::Planned => OnNodeLoss::Move,
         }
     }
-}
-
-/// The method for choosing destination nodes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Packing {
-    /// The cluster's strategy.
-    ByStrategy,
-    /// Best fit, to place as many containers as possible.
-    BestFit,
 }
 
 impl Scheduler {
@@ -329,6 +323,7 @@ impl Scheduler {
         packing: Packing,
     ) -> Vec<GroupOutcome> {
         let mut outcomes = Vec::new();
+        let mut destinations = Destinations::new(view, plan.node, &mut added, packing);
         let mut rest = VecDeque::from(groups);
         while let Some(group) = rest.pop_front() {
             let stays = group.stays().map(|stranded| Held {
@@ -340,7 +335,7 @@ impl Scheduler {
                 .or_else(|| group.waits(plan.because));
             let outcome = match held {
                 Some(held) => Err(held),
-                None => self.plan_move(view, plan.node, &group, &mut added, packing),
+                None => destinations.assign(&mut self.nodes, &group),
             };
             if let Ok((to, _)) = &outcome {
                 for other in &mut rest {
@@ -350,50 +345,6 @@ impl Scheduler {
             outcomes.push(GroupOutcome { group, outcome });
         }
         outcomes
-    }
-
-    /// Finds the node that would take a group of the lost node, or the reason why there is none.
-    fn plan_move(
-        &mut self,
-        view: &View<'_>,
-        from: NodeId,
-        group: &Group,
-        added: &mut AddedByNode,
-        packing: Packing,
-    ) -> Result<(NodeId, String), Held> {
-        let mut with_hints = group.request.clone();
-        with_hints.ports.extend(&group.hints);
-        let mut refusal = None;
-        let without_hints = (!group.hints.is_empty()).then_some(&group.request);
-        for request in [&with_hints].into_iter().chain(without_hints) {
-            let mut nodes = self.nodes.for_request(view, request, None, None).clone();
-            nodes.remove(from);
-            if nodes.nodes().is_empty() {
-                return Err(group.held("no node would be left"));
-            }
-            nodes.change_all(|node| {
-                // Some node has the image. The plan does not check how long a transfer takes.
-                node.has_image = true;
-                if let Some(added) = added.get(&node.node) {
-                    added.apply(node);
-                }
-            });
-            let chosen = match packing {
-                Packing::ByStrategy => nodes.choose(request),
-                Packing::BestFit => best_fit(request, nodes.nodes()).map(Chosen::of),
-            };
-            match chosen {
-                Ok(chosen) => {
-                    let mut once = Added::one(&with_hints, &group.members[0].name);
-                    once.containers = u32::try_from(group.members.len()).unwrap_or(u32::MAX);
-                    added.entry(chosen.node).or_default().add(once);
-                    return Ok((chosen.node, chosen.name.to_string()));
-                }
-                Err(why) => refusal = Some(why),
-            }
-        }
-        let why = refusal.map_or_else(String::new, |why| why.to_string());
-        Err(group.held(&why))
     }
 }
 
