@@ -14,9 +14,8 @@ use flotilla_model::{ContainerId, Endpoint, NodeId, NodeName, Policy};
 use flotilla_runtime::clock;
 use flotilla_runtime::fd_budget::max_reusable_connections;
 use flotilla_runtime::spawn::Tasks;
-use flotilla_transport::{DialFactory, HostProbe, Resolving, empty};
+use flotilla_transport::{DialFactory, HostProbe, Resolving};
 use futures_util::future::{BoxFuture, join_all};
-use http::Request;
 use jiff::Timestamp;
 use raft_store::watch;
 use tokio::sync::{Notify, Semaphore, mpsc};
@@ -26,19 +25,17 @@ use crate::client::Client;
 use crate::connector::Budget;
 use crate::error::Error;
 use crate::event_log::EventLog;
-use crate::health::{MIN_REFUSAL_GAP, Monitor, PROBE_INTERVAL, ProbeResult, probe_interval};
+use crate::health::{PROBE_INTERVAL, probe_interval};
 use crate::host::{Command, Host};
+use crate::probe::{CONTACT_TIMEOUT, probe_until_stopped};
 use crate::reads::read_facts;
+use crate::runtime_lag::RuntimeLag;
 use crate::shared_inventory::SharedInventory;
 use crate::shared_reads::{SharedRead, SharedReads};
 use crate::throttle::Throttle;
 use crate::usage::Usage;
 use crate::watcher::Watcher;
 
-/// Delay before the next probe after one has timed out.
-const DELAY_AFTER_TIMEOUT: Duration = Duration::from_millis(200);
-/// Timeout for the first contact with an engine.
-const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Capacity of a watcher's command queue. Each change in progress reserves a slot too.
 const COMMAND_QUEUE_CAPACITY: usize = 4096;
 /// Limit on concurrent inspects across all engines. It keeps probes on time during the initial sync of a large cluster.
@@ -79,6 +76,8 @@ pub struct Fleet {
     /// The durations of engine requests.
     pub metrics: RequestMetrics,
     pub(super) usage: Arc<Usage>,
+    /// How long this manager's tasks wait for the CPU.
+    pub runtime_lag: Arc<RuntimeLag>,
     /// Throttles first contacts and initial syncs.
     pub sync_throttle: Arc<Throttle>,
     /// Permits for inspects of containers.
@@ -94,6 +93,7 @@ pub struct Fleet {
 impl Fleet {
     /// Creates a fleet without engines. `dials` chooses their transports.
     pub fn new(dials: Arc<dyn DialFactory>, tasks: Tasks) -> Arc<Self> {
+        let runtime_lag = Arc::default();
         Arc::new(Self {
             hosts: ArcSwap::default(),
             lost: Arc::default(),
@@ -105,7 +105,8 @@ impl Fleet {
             shared_reads: Arc::default(),
             metrics: RequestMetrics::default(),
             usage: Usage::new(tasks.clone()),
-            sync_throttle: Arc::default(),
+            sync_throttle: Arc::new(Throttle::new(Arc::clone(&runtime_lag))),
+            runtime_lag,
             inspects: Arc::new(Semaphore::new(MAX_CONCURRENT_INSPECTS)),
             reusable_connections: Budget::new(max_reusable_connections()),
             node_timeout: watch::Sender::new(Policy::default().node_timeout),
@@ -329,6 +330,7 @@ impl Fleet {
             probe_until_stopped(
                 Arc::clone(&host),
                 probe,
+                Arc::clone(&self.runtime_lag),
                 Arc::clone(&self.lost),
                 self.size.subscribe(),
                 self.node_timeout.subscribe(),
@@ -422,146 +424,4 @@ impl Fleet {
     fn lock_joining(&self) -> MutexGuard<'_, BTreeMap<Endpoint, String>> {
         self.joining.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// Probes one engine on a dedicated connection, and updates its health.
-async fn probe_until_stopped(
-    host: Arc<Host>,
-    probe: Arc<Client>,
-    lost: Arc<ArcSwap<BTreeMap<NodeId, Arc<Host>>>>,
-    nodes: watch::Receiver<usize>,
-    timeout: watch::Receiver<Duration>,
-    mut stopping: flotilla_runtime::spawn::Stopping,
-) {
-    let begin = if host.is_up() {
-        Monitor::new
-    } else {
-        Monitor::lost
-    };
-    let mut monitor = begin(clock::instant());
-    let mut delay = PROBE_INTERVAL;
-    loop {
-        let due = clock::deadline(delay);
-        tokio::select! {
-            biased;
-            () = stopping.wait() => return,
-            () = host.until_left() => return,
-            () = tokio::time::sleep(delay) => {}
-            () = host.probe_now.notified() => {}
-        }
-        let started_at = clock::instant();
-        monitor.discount_stall(due, started_at);
-        monitor.probe_started(started_at);
-        // After an outage, a different engine may be listening at the endpoint.
-        let (signal, reason) = if monitor.liveness() == Liveness::Down || host.has_engine_mismatch()
-        {
-            verify_identity(&host, &probe).await
-        } else {
-            let pinged = ping(&probe, PROBE_INTERVAL).await;
-            monitor.discount_slow_probe(started_at, clock::instant());
-            pinged
-        };
-        if signal == ProbeResult::Succeeded {
-            host.metrics.observe("probe", started_at);
-        }
-        delay = match signal {
-            ProbeResult::Succeeded => probe_interval(*nodes.borrow(), clock::now()),
-            ProbeResult::Refused => MIN_REFUSAL_GAP,
-            // The probe itself has waited already.
-            ProbeResult::Missed => DELAY_AFTER_TIMEOUT,
-        };
-        let timeout = match host.is_declared_off() {
-            true => Duration::ZERO,
-            false => *timeout.borrow(),
-        };
-        let now = clock::instant();
-        let changed = monitor.observe(signal, now, timeout);
-        let may_still_run = monitor.may_still_run(now, timeout);
-        host.update_health(|health| {
-            if signal == ProbeResult::Succeeded {
-                health.last_seen = clock::now();
-                health.reason.clear();
-            } else {
-                health.reason = reason;
-            }
-            health.liveness = monitor.liveness();
-            let has_changed = health.may_still_run != may_still_run;
-            health.may_still_run = may_still_run;
-            changed.is_some() || has_changed
-        });
-        if let Some(liveness) = changed.filter(|_| !host.has_left()) {
-            lost.rcu(|lost| {
-                let mut lost = BTreeMap::clone(lost);
-                if liveness == Liveness::Down {
-                    lost.insert(host.info.id, Arc::clone(&host));
-                } else {
-                    lost.remove(&host.info.id);
-                }
-                lost
-            });
-            if liveness == Liveness::Down {
-                host.client.discard_idle_connections();
-            }
-            report(&host, liveness);
-        }
-    }
-}
-
-fn report(host: &Host, liveness: Liveness) {
-    let health = host.health();
-    match liveness {
-        Liveness::Ready => tracing::info!("node is ready"),
-        Liveness::Suspect => tracing::info!(reason = health.reason, "node is suspect"),
-        Liveness::Down => tracing::warn!(reason = health.reason, "node is down"),
-    }
-}
-
-/// Checks that the responding engine is the one registered for this node.
-async fn verify_identity(host: &Host, probe: &Arc<Client>) -> (ProbeResult, String) {
-    // This needs a new connection. Over ssh that starts a shell and the docker CLI, which takes seconds on a slow or
-    // busy host.
-    let timeout = match host.info.endpoint {
-        Endpoint::Ssh { .. } => CONTACT_TIMEOUT,
-        _ => PROBE_INTERVAL,
-    };
-    match ping(probe, timeout).await {
-        (ProbeResult::Succeeded, _) => {}
-        other => return other,
-    }
-    match tokio::time::timeout(CONTACT_TIMEOUT, read_facts(probe)).await {
-        Ok(Ok(facts)) => match host.verify_identity(facts) {
-            Ok(()) => (ProbeResult::Succeeded, String::new()),
-            Err(error) => (ProbeResult::Missed, error.to_string()),
-        },
-        Ok(Err(error)) => (ProbeResult::Missed, cause(&error)),
-        Err(_) => (
-            ProbeResult::Missed,
-            format!(
-                "it did not report its identity within {}s",
-                CONTACT_TIMEOUT.as_secs()
-            ),
-        ),
-    }
-}
-
-async fn ping(probe: &Client, timeout: Duration) -> (ProbeResult, String) {
-    let mut request = Request::new(empty());
-    *request.method_mut() = http::Method::HEAD;
-    match tokio::time::timeout(timeout, probe.call_unversioned("/_ping", request)).await {
-        Ok(Ok(reply)) if reply.status().is_success() => (ProbeResult::Succeeded, String::new()),
-        Ok(Ok(reply)) => (
-            ProbeResult::Missed,
-            format!("ping returned {}", reply.status()),
-        ),
-        Ok(Err(error)) if error.is_refusal() => (ProbeResult::Refused, cause(&error)),
-        Ok(Err(error)) => (ProbeResult::Missed, cause(&error)),
-        Err(_) => (
-            ProbeResult::Missed,
-            format!("no response within {}s", timeout.as_secs()),
-        ),
-    }
-}
-
-fn cause(error: &Error) -> String {
-    std::error::Error::source(error).map_or_else(|| error.to_string(), ToString::to_string)
 }

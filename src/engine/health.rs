@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 use flotilla_model::inventory::Liveness;
 use jiff::Timestamp;
 
+use crate::runtime_lag::{STALL_THRESHOLD, TURNS_PER_REQUEST};
+
 /// The result of one probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ProbeResult {
@@ -21,7 +23,9 @@ pub(super) enum ProbeResult {
 }
 
 /// Minimum time between two refusals for the node to be down.
-pub(super) const MIN_REFUSAL_GAP: Duration = Duration::from_millis(500);
+const MIN_REFUSAL_GAP: Duration = Duration::from_millis(500);
+/// Delay before the next probe after one has timed out.
+const DELAY_AFTER_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The interval between probes of an engine, and the timeout of one probe.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,10 +35,6 @@ const MAX_PROBE_INTERVAL: Duration = Duration::from_millis(2500);
 const PROBES_PER_SECOND: u32 = 400;
 /// The interval between batches of probes.
 const BATCH_MILLIS: i64 = 50;
-/// A timer that fires later than this means that the manager was starved of CPU.
-const STALL_THRESHOLD: Duration = Duration::from_millis(100);
-/// How often a probe waits for its turn on the runtime, besides at its timeout: to connect, to send and to receive.
-const TURNS_PER_PROBE: u32 = 3;
 
 /// Returns the delay until the next probe of a healthy engine. Large clusters probe less often: a killed or stopped
 /// engine also breaks its event stream, which triggers an immediate probe. They also batch probes, since a wakeup costs
@@ -111,13 +111,24 @@ impl Monitor {
         }
     }
 
-    /// Discounts the time that a probe has lost on a busy manager. If its timeout fired late, so did each of its steps.
-    /// The pauses between probes still count, so a node that is down is detected under any load.
-    pub(super) fn discount_slow_probe(&mut self, started_at: Instant, now: Instant) {
-        let due = started_at + PROBE_INTERVAL;
-        let late = now.saturating_duration_since(due);
-        if late > STALL_THRESHOLD {
-            self.discount_stall(due - (late * TURNS_PER_PROBE).min(PROBE_INTERVAL), now);
+    /// Discounts the time that a probe has lost on a busy manager: all that it took beyond its timeout, and `lag` for
+    /// each of its steps. The pauses between probes still count, so a node that is down is detected under any load.
+    pub(super) fn discount_slow_probe(&mut self, started_at: Instant, now: Instant, lag: Duration) {
+        let counted = PROBE_INTERVAL.saturating_sub(lag * TURNS_PER_REQUEST);
+        self.discount_stall(started_at + counted, now);
+    }
+
+    /// Returns the delay after a probe with this result. `interval` is that of a healthy engine. Once a node is down,
+    /// a large cluster slows its probes too, or an outage would multiply the manager's load.
+    pub(super) fn next_probe_in(&self, signal: ProbeResult, interval: Duration) -> Duration {
+        let delay = match signal {
+            ProbeResult::Succeeded => return interval,
+            ProbeResult::Refused => MIN_REFUSAL_GAP,
+            ProbeResult::Missed => DELAY_AFTER_TIMEOUT,
+        };
+        match self.liveness {
+            Liveness::Down => delay + interval.saturating_sub(PROBE_INTERVAL),
+            Liveness::Ready | Liveness::Suspect => delay,
         }
     }
 
@@ -184,7 +195,8 @@ mod tests {
                         return "-".to_owned();
                     }
                     "late-miss" => {
-                        monitor.discount_slow_probe(at - Duration::from_millis(1400), at);
+                        let lag = Duration::from_millis(400);
+                        monitor.discount_slow_probe(at - PROBE_INTERVAL - lag, at, lag);
                         ProbeResult::Missed
                     }
                     "ok" => ProbeResult::Succeeded,
@@ -248,6 +260,24 @@ mod tests {
         check(7000, [1000, 1000, 1500, 2500, 2500]);
         // These fall into the same batch.
         check(7030, [1000, 1000, 1470, 2470, 2470]);
+    }
+
+    #[test]
+    fn large_clusters_slow_the_probes_of_down_nodes_but_not_of_suspect_ones() {
+        let start = flotilla_runtime::clock::instant();
+        let mut monitor = Monitor::new(start);
+        for (signal, second, expected) in [
+            (ProbeResult::Missed, 1, [200, 200]),
+            (ProbeResult::Refused, 2, [500, 500]),
+            (ProbeResult::Refused, 3, [500, 2000]),
+            (ProbeResult::Missed, 4, [200, 1700]),
+            (ProbeResult::Succeeded, 5, [1000, 2500]),
+        ] {
+            let now = start + Duration::from_secs(second);
+            monitor.observe(signal, now, Duration::from_secs(3));
+            let delay = |interval| monitor.next_probe_in(signal, interval).as_millis();
+            assert_eq!([PROBE_INTERVAL, MAX_PROBE_INTERVAL].map(delay), expected);
+        }
     }
 
     #[test]
