@@ -42,6 +42,12 @@ const CONTAINER_INTERVAL: Duration = Duration::from_secs(5);
 const CONCURRENT_CHECKS: usize = 16;
 /// The time after which switches are asked about a node. They probe each other every second.
 const WITNESS_DELAY: Duration = Duration::from_millis(1100);
+/// The size of an outage beyond which checks are repeated less often, and returns are handled in batches.
+const MANY_NODES: usize = 100;
+/// No check is skipped within this time before an outage allows a node's containers to be rescheduled.
+const FINAL_CHECKS: Duration = Duration::from_secs(30);
+/// The time for which returns from a large outage are collected, because each update of it visits all nodes.
+const RETURN_BATCH: Duration = Duration::from_millis(500);
 
 impl Nodes {
     /// Starts a task for each node that checks its host whenever its engine does not respond. Runs until the manager
@@ -96,13 +102,31 @@ impl Nodes {
         let mut health = host.watch_health();
         loop {
             let is_ready = host.health().liveness == Liveness::Ready;
-            // When many nodes change at once, the first update covers all.
-            if self.core.fleet.inventory.is_outage_stale() {
-                self.update_outage();
+            if is_ready && self.is_return_batched(host.info.id).await {
+                return;
             }
+            self.update_stale_outage();
             if is_ready || health.changed().await.is_err() {
                 return;
             }
+        }
+    }
+
+    /// Waits if the node is part of a large outage. Returns true if another node's update has covered its return.
+    async fn is_return_batched(&self, node: NodeId) -> bool {
+        let inventory = &self.core.fleet.inventory;
+        let is_member = || inventory.read().outage.contains(node);
+        if !is_member() || inventory.read().outage.size() <= MANY_NODES {
+            return false;
+        }
+        tokio::time::sleep(RETURN_BATCH).await;
+        !is_member()
+    }
+
+    /// When many nodes change at once, the first update covers all.
+    fn update_stale_outage(&self) {
+        if self.core.fleet.inventory.is_outage_stale() {
+            self.update_outage();
         }
     }
 
@@ -142,12 +166,12 @@ impl Nodes {
         loop {
             // A silent host that has replied again may belong to the outage now.
             if !is_silent() && is_doubtful() {
-                self.update_outage();
+                self.update_stale_outage();
             }
             poll_until(ATTEMPT_INTERVAL, || is_silent() || !is_doubtful()).await;
             if self.is_reachable_by_peer(host.info.id).await {
                 host.update_evidence(|evidence| *evidence = Evidence::UNKNOWN);
-                tokio::time::sleep(HOST_INTERVAL).await;
+                self.until_next_check(host, HOST_INTERVAL).await;
                 continue;
             }
             let has_replied = last_reply.is_some_and(|at| clock::instant() < at + RECENT);
@@ -170,7 +194,23 @@ impl Nodes {
                 }
                 host.update_evidence(|evidence| *evidence = Evidence::SILENT);
             }
-            tokio::time::sleep(HOST_INTERVAL).await;
+            self.until_next_check(host, HOST_INTERVAL).await;
+        }
+    }
+
+    async fn until_next_check(&self, host: &Host, interval: Duration) {
+        for waited in 1.. {
+            tokio::time::sleep(interval).await;
+            let needed = self.core.view(|view| {
+                let (outage, grace) = (&view.inventory.outage, view.policy().outage_grace);
+                intervals_per_check(
+                    outage.size(),
+                    outage.remaining(host.info.id, grace, view.now),
+                )
+            });
+            if waited >= needed {
+                return;
+            }
         }
     }
 
@@ -264,7 +304,7 @@ impl Nodes {
             if is_due() && !self.is_doubtful(host.info.id) {
                 host.update_evidence(|evidence| evidence.serving = Some(serving));
             }
-            tokio::time::sleep(CONTAINER_INTERVAL).await;
+            self.until_next_check(host, CONTAINER_INTERVAL).await;
         }
     }
 
@@ -287,6 +327,14 @@ impl Nodes {
             }
         }
         None
+    }
+}
+
+/// Returns the number of intervals between two checks of a node, if an outage of this size delays its loss by `remaining`.
+fn intervals_per_check(outage_size: usize, remaining: Duration) -> usize {
+    match remaining > FINAL_CHECKS {
+        true => outage_size.div_ceil(MANY_NODES),
+        false => 1,
     }
 }
 
@@ -320,6 +368,14 @@ async fn first_reply<T, F: Future<Output = Option<T>>>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn checks_slow_down_in_a_large_outage_until_rescheduling_is_near() {
+        for (seconds, expected) in [(600, [1, 1, 2, 10]), (30, [1; 4]), (0, [1; 4])] {
+            let intervals = |size| intervals_per_check(size, Duration::from_secs(seconds));
+            assert_eq!([2, 100, 101, 1000].map(intervals), expected);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_check_outlasts_lost_and_slow_attempts() {

@@ -27,6 +27,8 @@ pub struct Nodes {
     last_seen: lost_containers::LastSeen,
     /// The nodes that were unreachable after a cold boot.
     missing_after_cold_boot: OnceLock<BTreeSet<NodeId>>,
+    /// Permits for asking the other managers about a node.
+    peer_queries: tokio::sync::Semaphore,
     /// Held while nodes are added, changed or removed.
     membership_lock: tokio::sync::Mutex<()>,
 }
@@ -37,6 +39,7 @@ impl Nodes {
             core: Arc::clone(core),
             last_seen: lost_containers::LastSeen::default(),
             missing_after_cold_boot: OnceLock::default(),
+            peer_queries: tokio::sync::Semaphore::new(reachability::MAX_CONCURRENT_QUERIES),
             membership_lock: tokio::sync::Mutex::default(),
         })
     }

@@ -4,6 +4,7 @@
 //!
 //! **Invariant**: a node is marked down only if no responsive manager can reach it.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +24,9 @@ use crate::{Error, Leader};
 
 /// The route, followed by a node ID, that reports whether a manager can reach the node.
 pub const REACHED_PATH: &str = "/flotilla/v1/managers/reached/";
+/// The number of nodes that are checked at once. It is within the connection pool, so that an outage does not cost a
+/// TLS handshake for each node.
+pub(super) const MAX_CONCURRENT_QUERIES: usize = 32;
 /// Timeout for the other managers' responses.
 const TIMEOUT: Duration = Duration::from_millis(500);
 /// The interval between checks of a node that only the leader cannot reach.
@@ -84,6 +88,8 @@ impl Nodes {
     }
 
     pub(super) async fn is_reached_elsewhere(&self, node: NodeId) -> bool {
+        // The semaphore is never closed.
+        let _permit = self.peer_queries.acquire().await;
         let others = self.core.other_managers().into_iter();
         let responses = others.map(|other| self.is_reached_by(other, node));
         let responses = futures_util::future::join_all(responses).await;
@@ -93,9 +99,9 @@ impl Nodes {
     async fn is_reached_by(&self, manager: ManagerId, node: NodeId) -> bool {
         let target = format!("{REACHED_PATH}{node}");
         let request = Request::new(full(Bytes::new()));
-        let sending = self.core.send_to_manager(manager, &target, request);
-        let response = tokio::time::timeout(TIMEOUT, sending).await;
-        matches!(response, Ok(Ok(reply)) if reply.status() == StatusCode::NO_CONTENT)
+        let sending = pin!(self.core.send_to_manager(manager, &target, request));
+        let response = self.core.fleet.runtime_lag.timeout(TIMEOUT, sending).await;
+        matches!(response, Some(Ok(reply)) if reply.status() == StatusCode::NO_CONTENT)
     }
 
     /// Returns the health of a node for operators. The reason says if other managers reach it, or why its containers
