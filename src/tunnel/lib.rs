@@ -32,7 +32,6 @@ mod agent;
 pub mod attachment;
 mod coalescing;
 mod devices;
-#[cfg(any(test, feature = "testing"))]
 pub mod fuzz;
 mod keys;
 mod message;
@@ -43,7 +42,6 @@ mod policy;
 mod router;
 mod segmentation;
 mod sessions;
-#[cfg(any(test, feature = "testing"))]
 mod testbed;
 mod udp;
 mod worker;

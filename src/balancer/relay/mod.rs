@@ -39,7 +39,6 @@ use flotilla_agent::identity::Identity;
 
 pub(crate) use self::server::serve;
 pub(crate) use self::tls::Stream;
-#[cfg(feature = "testing")]
 pub use self::wire::fuzz;
 pub(crate) use self::wire::{Destination, copy_both, read_frame, write_frame};
 

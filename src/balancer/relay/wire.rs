@@ -99,7 +99,6 @@ async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin)
 }
 
 /// Parses bytes as relay messages, for fuzzers. Panics if one does not survive being written and read again.
-#[cfg(feature = "testing")]
 pub fn fuzz(mut bytes: &[u8]) {
     use futures_util::FutureExt as _;
     while let Some(Ok(message)) = Message::read(&mut bytes).now_or_never() {

@@ -99,14 +99,12 @@ impl SwitchImage {
     }
 
     /// Returns an amd64 switch that holds only an ELF header, for engines that never run it.
-    #[cfg(any(test, feature = "testing"))]
     pub fn header_only() -> Self {
         let header = b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0\x02\0\x3e\0";
         Self::new(header[..].into()).expect("a valid ELF header")
     }
 
     /// Returns such an image for each program.
-    #[cfg(any(test, feature = "testing"))]
     pub fn headers_only() -> Vec<Self> {
         let image = |program| Self {
             program,

@@ -30,7 +30,6 @@ mod service_dependencies;
 pub mod services;
 mod settings;
 mod superseded;
-#[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod volumes;
 
