@@ -1,7 +1,8 @@
 //! Builds the programs that run on nodes (`src/switch`, `src/keeper`) for `switch_image.rs` to embed.
 //!
-//! They run in otherwise empty containers, so they are linked statically and always optimised. That takes separate
-//! profiles and an explicit `--target`, because static linking flags would break procedural macros.
+//! They run in otherwise empty containers, so they are linked statically. That takes a nested build with an explicit
+//! `--target`, because static linking flags would break procedural macros. A release build gives each package its own
+//! profile and features, for small programs. A debug build compiles all together, without optimisation.
 //!
 //! The target of the outer build is always embedded, so no extra toolchain is needed. Release builds add the other
 //! [`ARCHITECTURES`] whose Rust target is installed.
@@ -10,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-/// The packages, each with its profile and its programs.
+/// The packages, each with its release profile and its programs.
 const PACKAGES: [(&str, &str, &[&str]); 2] = [
     (
         "flotilla-switch",
@@ -19,6 +20,7 @@ const PACKAGES: [(&str, &str, &[&str]); 2] = [
     ),
     ("flotilla-keeper", "keeper", &["flotilla-keeper"]),
 ];
+const DEBUG_PROFILE: &str = "nodes-debug";
 const ARCHITECTURES: [&str; 2] = ["x86_64", "aarch64"];
 
 fn main() {
@@ -41,12 +43,15 @@ fn main() {
     );
     write_all("", own);
     for architecture in ARCHITECTURES {
-        // `PROFILE` is also `release` for profiles that inherit from it.
-        let is_wanted =
-            variable("PROFILE") == "release" && variable("CARGO_CFG_TARGET_ARCH") != architecture;
+        let is_wanted = is_release() && variable("CARGO_CFG_TARGET_ARCH") != architecture;
         let programs = is_wanted.then(|| cross_build(architecture)).flatten();
         write_all(&format!("-{architecture}"), programs.unwrap_or_default());
     }
+}
+
+/// Returns true for `release`, and for the profiles that inherit from it.
+fn is_release() -> bool {
+    variable("PROFILE") == "release"
 }
 
 /// Writes the programs, which are in the order of [`PACKAGES`]. Missing ones become empty files.
@@ -110,15 +115,21 @@ fn build(target: &str, linker: Option<(&str, &str)>) -> Option<Vec<Vec<u8>>> {
         .expect("a target directory")
         .join("switch");
     let mut programs = Vec::new();
-    for (package, profile, names) in PACKAGES {
+    for packages in PACKAGES.chunks(if is_release() { 1 } else { PACKAGES.len() }) {
+        let (_, release_profile, _) = packages[0];
+        let profile = match is_release() {
+            true => release_profile,
+            false => DEBUG_PROFILE,
+        };
         let mut cargo = Command::new(variable("CARGO"));
         cargo
-            .args(["build", "--quiet", "--package", package, "--bins"])
+            .args(["build", "--quiet", "--bins"])
+            .args(packages.iter().flat_map(|(name, ..)| ["--package", name]))
             .args(["--profile", profile, "--target", target, "--target-dir"])
             .arg(&target_dir)
             .envs(linker)
             .env("CARGO_ENCODED_RUSTFLAGS", "-Ctarget-feature=+crt-static")
-            // Clippy's wrapper would only check the programs, not build them.
+            // The outer build lints these packages.
             .env_remove("RUSTC_WORKSPACE_WRAPPER");
         // `ring` watches it, and would be rebuilt for each profile of the outer build.
         cargo.env_remove("OUT_DIR");
@@ -127,7 +138,8 @@ fn build(target: &str, linker: Option<(&str, &str)>) -> Option<Vec<Vec<u8>>> {
             .expect("cargo starts")
             .success()
             .then_some(())?;
-        programs.extend(names.iter().map(|name| {
+        let names = packages.iter().flat_map(|(_, _, names)| *names);
+        programs.extend(names.map(|name| {
             let built = target_dir.join(target).join(profile).join(name);
             fs::read(&built).unwrap_or_else(|error| panic!("{}: {error}", built.display()))
         }));

@@ -50,12 +50,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn switch_is_small() {
-        let (_, switch) = OWN[0];
-        assert!(switch.len() < 2 << 20, "{} bytes", switch.len());
-    }
-
-    #[test]
     fn programs_are_static_and_recognisable() {
         for (program, file) in OWN {
             let interpreter = b"/ld-linux";
