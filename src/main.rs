@@ -4,5 +4,5 @@
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
-    flotilla_app::main()
+    flotilla_app::main(env!("FLOTILLA_COMMIT"))
 }

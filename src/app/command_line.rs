@@ -1,11 +1,12 @@
 //! The subcommands of `flotilla`.
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use flotilla_cli::{
     Alerts, Audit, Backup, ClientCert, Connect, Dashboard, Explain, Files, Gc, ImportSwarm,
     Manager, Network, Node, Plan, Rebalance, Recover, Restore, RotateKeys, Settings, StoredFiles,
     Team, Volume,
 };
+use flotilla_model::admin_api::Build;
 
 use crate::completions::Completions;
 use crate::doctor::Doctor;
@@ -21,6 +22,15 @@ pub(crate) struct Cli {
     /// The command to run.
     #[command(subcommand)]
     pub(crate) command: Command,
+}
+
+impl Cli {
+    /// Parses the program's arguments, or exits. `--version` prints `build`.
+    pub(crate) fn parse_for(build: &Build) -> Self {
+        let version: &'static str = build.to_string().leak();
+        let matches = Self::command().version(version).get_matches();
+        Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+    }
 }
 
 /// The commands of `flotilla`.
@@ -85,7 +95,7 @@ pub(crate) enum Command {
     Doctor(Doctor),
     /// Print the completion script for a shell
     Completions(Completions),
-    /// Print the version
+    /// Print the version and the commit
     Version,
 }
 
@@ -102,15 +112,9 @@ Examples:
   List all settings:
     flotilla serve --help";
 
-/// The output of `flotilla version`.
-pub(crate) fn version() -> String {
-    format!("flotilla {}", env!("CARGO_PKG_VERSION"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory as _;
 
     #[test]
     fn the_command_line_is_consistent() {

@@ -16,27 +16,27 @@ mod systemd;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
-use clap::Parser as _;
-use flotilla_model::admin_api::{CONFIGS, SECRETS};
+use flotilla_model::admin_api::{Build, CONFIGS, SECRETS};
 use flotilla_model::files::READER_COMMAND;
 use tracing_subscriber::EnvFilter;
 
 use crate::config::{Config, Log, LogFormat};
-use command_line::{Cli, Command, version};
+use command_line::{Cli, Command};
 
 pub use switch_image::built_in_switch_image;
 
-/// Runs the command given on the command line.
+/// Runs the command given on the command line. `commit` is the one that was built, or empty.
 ///
 /// It is neither generic nor `async`, so that none of the program is compiled again in the binary crate.
-pub fn main() -> ExitCode {
+pub fn main(commit: &str) -> ExitCode {
+    let build = Build::at(commit);
     // Only a manager runs this command, so it is in neither the help nor the completions.
     let result = match std::env::args_os()
         .nth(1)
         .is_some_and(|it| it == READER_COMMAND)
     {
         true => flotilla_cli::read_for_local_client(),
-        false => run(Cli::parse().command),
+        false => run(Cli::parse_for(&build).command, build),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -48,9 +48,9 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn run(command: Command) -> anyhow::Result<()> {
+fn run(command: Command, build: Build) -> anyhow::Result<()> {
     match command {
-        Command::Serve(flags) => flags.resolve().map_err(Into::into).and_then(serve),
+        Command::Serve(flags) => serve(flags.resolve()?, build),
         Command::Connect(args) => args.run(&mut io::stdout()),
         Command::Dashboard(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Alerts(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
@@ -78,11 +78,11 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Recover(args) => args.run(&mut io::stdout().lock()),
         Command::Doctor(args) => args.run(&mut io::stdout().lock()),
         Command::Completions(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::Version => writeln!(io::stdout(), "{}", version()).map_err(Into::into),
+        Command::Version => writeln!(io::stdout(), "flotilla {build}").map_err(Into::into),
     }
 }
 
-fn serve(config: Config) -> anyhow::Result<()> {
+fn serve(config: Config, build: Build) -> anyhow::Result<()> {
     log_to_stderr(&config.log)?;
     for warning in &config.warnings {
         tracing::warn!(%warning, "a setting is ignored");
@@ -93,7 +93,7 @@ fn serve(config: Config) -> anyhow::Result<()> {
         .enable_all()
         .build()
         .map_err(|error| anyhow::anyhow!("cannot start the runtime: {error}"))?
-        .block_on(manager::run(config))
+        .block_on(manager::run(config, build))
         .map_err(Into::into)
 }
 

@@ -8,6 +8,7 @@ use flotilla_control::{Manager, ReplicatedTlsFiles, StateSource};
 use flotilla_engine::Fleet;
 use flotilla_ingress::{IngressServer, Scope};
 use flotilla_model::Endpoint;
+use flotilla_model::admin_api::Build;
 use flotilla_model::encryption::Seal;
 use flotilla_model::policy_settings::set_policy;
 use flotilla_monitor::{Alerter, Graphs, HttpSender};
@@ -68,7 +69,7 @@ pub(crate) enum Error {
 }
 
 /// Runs a manager until a signal stops it or its store fails.
-pub(crate) async fn run(config: Config) -> Result<(), Error> {
+pub(crate) async fn run(config: Config, build: Build) -> Result<(), Error> {
     flotilla_runtime::fd_budget::raise_limit();
     let dir = DataDir::lock(&config.data)?;
     let mut listeners = Vec::new();
@@ -90,7 +91,7 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
     systemd::notify_ready();
     let reachable = listeners.iter().any(|it| matches!(it, Listener::Tls(_)));
     let address = address.filter(|_| reachable);
-    let managers = Managers::start(data.links, data.store.clone(), address);
+    let managers = Managers::start(data.links, data.store.clone(), address, build);
     let tls_listeners = listeners.iter().filter_map(Listener::tls);
     let tls_listeners: Vec<_> = tls_listeners.collect();
     managers.ready(&tls_listeners, invitation.as_ref()).await?;

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use clap::{Args, Subcommand};
 use flotilla_model::admin_api::{
-    JoinToken, JoinTokenRequest, MANAGERS, Manager as ManagerInfo, ManagerRole,
+    JoinToken, JoinTokenRequest, ListedManager, MANAGERS, ManagerRole,
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -68,7 +68,7 @@ impl Manager {
     pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
         with_client(&self.target, async |client| match self.command {
             Command::Ls => {
-                let all: Vec<ManagerInfo> = client.get(MANAGERS).await?;
+                let all: Vec<ListedManager> = client.get(MANAGERS).await?;
                 write!(out, "{}", table(&all))?;
                 Ok(())
             }
@@ -115,9 +115,11 @@ async fn remove(
     }
 }
 
-fn table(all: &[ManagerInfo]) -> String {
-    let mut rows = vec![["ID", "ADDRESS", "ROLE", "REACHABLE", "BEHIND"].map(str::to_owned)];
-    rows.extend(all.iter().map(|one| {
+fn table(all: &[ListedManager]) -> String {
+    let headers = ["ID", "ADDRESS", "ROLE", "REACHABLE", "BEHIND", "VERSION"];
+    let mut rows = vec![headers.map(str::to_owned)];
+    rows.extend(all.iter().map(|listed| {
+        let (one, build) = (&listed.manager, listed.build.as_ref());
         let role = match one.role {
             ManagerRole::Leader => "leader",
             ManagerRole::Voter => "voter",
@@ -133,44 +135,40 @@ fn table(all: &[ManagerInfo]) -> String {
             format!("{role}{version}"),
             if one.reachable { "yes" } else { "no" }.to_owned(),
             behind,
+            build.map_or_else(|| "-".to_owned(), ToString::to_string),
         ]
     }));
-    aligned(&rows, &[0, 1, 2, 3, 4])
+    aligned(&rows, &[0, 1, 2, 3, 4, 5])
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
-    fn table_shows_roles_and_reachability() {
-        let one = |digit: &str, role, reachable, behind| ManagerInfo {
-            id: digit.repeat(32),
-            address: (digit != "c").then(|| format!("10.0.0.{digit}:2376")),
-            role,
-            reachable,
-            behind,
-            older: digit == "3",
-        };
-        let text = table(&[
-            one("1", ManagerRole::Leader, true, Some(0)),
-            one("2", ManagerRole::Voter, false, Some(17)),
-            one("c", ManagerRole::Learner, true, None),
-            one("3", ManagerRole::Voter, true, Some(0)),
+    fn table_shows_roles_reachability_and_versions() {
+        let id = |digit: &str| digit.repeat(32);
+        let all = json!([
+            {"ID": id("1"), "Address": "10.0.0.1:2376", "Role": "leader", "Reachable": true, "Behind": 0,
+                "Build": {"Version": "0.4.0", "Commit": "0123abcd"}},
+            {"ID": id("2"), "Address": "10.0.0.2:2376", "Role": "voter", "Reachable": false, "Behind": 17,
+                "Build": {"Version": "0.4.1"}},
+            {"ID": id("c"), "Role": "learner", "Reachable": true},
+            {"ID": id("3"), "Address": "10.0.0.3:2376", "Role": "voter", "Reachable": true, "Behind": 0, "Older": true},
         ]);
-        let lines: Vec<Vec<_>> = text
-            .lines()
-            .map(|it| it.split_whitespace().collect())
-            .collect();
+        let all: Vec<ListedManager> = serde_json::from_value(all).expect("a list");
+        let words = |line: &str| Vec::from_iter(line.split_whitespace()).join(" ");
         assert_eq!(
-            lines[1],
-            ["111111111111", "10.0.0.1:2376", "leader", "yes", "0"]
+            Vec::from_iter(table(&all).lines().map(words)),
+            [
+                "ID ADDRESS ROLE REACHABLE BEHIND VERSION",
+                "111111111111 10.0.0.1:2376 leader yes 0 0.4.0 (0123abcd)",
+                "222222222222 10.0.0.2:2376 voter no 17 0.4.1",
+                "cccccccccccc - learner yes - -",
+                "333333333333 10.0.0.3:2376 voter (older version) yes 0 -",
+            ]
         );
-        assert_eq!(
-            lines[2],
-            ["222222222222", "10.0.0.2:2376", "voter", "no", "17"]
-        );
-        assert_eq!(lines[3], ["cccccccccccc", "-", "learner", "yes", "-"]);
-        assert_eq!(lines[4][2..], ["voter", "(older", "version)", "yes", "0"]);
     }
 }

@@ -98,7 +98,7 @@ impl Managers {
         };
         match self.lock_membership().await {
             Ok(_lock) if self.admits(&request.secret) => {
-                self.add(member, &Contact::of(&address, request.level))
+                self.add(member, &Contact::of(&address, request.level, request.build))
                     .await
             }
             Ok(_) => rotated(),
@@ -120,7 +120,7 @@ impl Managers {
         engines
     }
 
-    /// Adds a manager, or updates its address and feature level. Succeeds only on the leader.
+    /// Adds a manager, or updates its contact. Succeeds only on the leader.
     async fn add(&self, member: ManagerId, contact: &Contact) -> JoinResponse {
         let add = Change::Add {
             member: MemberId(*member.as_bytes()),

@@ -1,8 +1,9 @@
-//! A manager's address and feature level, stored as its Raft member context.
+//! A manager's address, feature level and build, stored as its Raft member context.
 //!
 //! Newer versions may add fields, which older ones ignore.
 
 use bytes::Bytes;
+use flotilla_model::admin_api::Build;
 use flotilla_state::FEATURE_LEVEL;
 use raft_store::Status;
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,9 @@ pub(super) struct Contact {
     /// The highest feature level that it supports.
     #[serde(default = "first_level")]
     pub(super) level: u32,
+    /// The program that it runs. Leaders before version 0.4.0 do not store this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) build: Option<Build>,
 }
 
 /// Returns the default level for managers that report none.
@@ -28,16 +32,17 @@ pub(super) fn first_level() -> u32 {
 
 impl Contact {
     /// Creates the contact of this manager.
-    pub(super) fn at(address: &str) -> Self {
-        Self::of(address, FEATURE_LEVEL)
+    pub(super) fn at(address: &str, build: &Build) -> Self {
+        Self::of(address, FEATURE_LEVEL, Some(build.clone()))
     }
 
-    /// Creates a contact with the given feature level.
-    pub(super) fn of(address: &str, level: u32) -> Self {
+    /// Creates the contact that another manager has reported.
+    pub(super) fn of(address: &str, level: u32, build: Option<Build>) -> Self {
         Self {
             version: VERSION,
             address: address.to_owned(),
             level,
+            build,
         }
     }
 
@@ -107,7 +112,7 @@ mod tests {
         let newer = br#"{"version":2,"address":"10.0.0.1:2376","zone":"b"}"#;
         let address = Contact::read(newer).map(|contact| contact.address);
         assert_eq!(address.as_deref(), Some("10.0.0.1:2376"));
-        let contact = Contact::at("m1:1");
+        let contact = Contact::at("m1:1", &Build::at("0123abcd"));
         assert_eq!(Contact::read(&contact.write()), Some(contact));
         for unknown in ["", "10.0.0.1:2376", "{}"] {
             assert_eq!(Contact::read(unknown.as_bytes()), None, "{unknown}");

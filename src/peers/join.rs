@@ -15,6 +15,7 @@ use futures_util::future::BoxFuture;
 use rustls::CertificateError;
 use tokio_rustls::TlsConnector;
 
+use crate::contact::Contact;
 use crate::engine_check::unreachable;
 use crate::fingerprint_verifier::FingerprintVerifier;
 use crate::storage::data_dir::{self, DataDir};
@@ -99,6 +100,7 @@ pub fn prepare<'a>(
             secret: invitation.token.secret,
             address: own_address.to_owned(),
             level: FEATURE_LEVEL,
+            build: None,
             add: None,
         };
         match send_with_retry(&invitation.address, invitation.token, request).await? {
@@ -119,17 +121,18 @@ pub fn prepare<'a>(
     })
 }
 
-/// Requests that the leader add `member` or update its address.
+/// Requests that the leader add `member` or update its contact.
 pub(super) async fn request_membership(
     address: &str,
     token: Token,
     member: ManagerId,
-    own_address: &str,
+    contact: Contact,
 ) -> Result<(), Error> {
     let request = JoinRequest {
         secret: token.secret,
-        address: own_address.to_owned(),
-        level: FEATURE_LEVEL,
+        address: contact.address,
+        level: contact.level,
+        build: contact.build,
         add: Some(member),
     };
     match send_with_retry(address, token, request).await? {

@@ -6,7 +6,7 @@
 //! | `keys`, `rotation` | the keys in use, and their replacement |
 //! | `purpose`, `inbound` | accepting peer connections on the API port |
 //! | `links`, `outbox` | the transport for Raft messages |
-//! | `contact` | each member's address and feature level |
+//! | `contact` | each member's address, feature level and build |
 //! | `stream` | TCP and TLS with timeouts |
 //! | `token`, `join`, `fingerprint_verifier`, `admission`, `wire` | the join protocol |
 //! | `engine_check` | checking that a joining manager reaches the engines |
@@ -63,6 +63,7 @@ pub use token::{BadToken, Token};
 pub use trust::Trust;
 
 use flotilla_model::ManagerId;
+use flotilla_model::admin_api::Build;
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_detached;
 use flotilla_state::Cluster;
@@ -100,6 +101,7 @@ pub struct Managers {
     store: Store<Cluster>,
     /// This manager's advertised `HOST:PORT`. `None` without a peer listener.
     address: Option<String>,
+    build: Build,
     joins: Semaphore,
     /// Keeps a manager from joining while a new key is distributed.
     membership: Mutex<()>,
@@ -110,11 +112,17 @@ pub struct Managers {
 impl Managers {
     /// Starts connecting to the peers. The tasks run until the store ends, because it needs them to transfer leadership
     /// during shutdown.
-    pub fn start(links: Links, store: Store<Cluster>, address: Option<String>) -> Arc<Self> {
+    pub fn start(
+        links: Links,
+        store: Store<Cluster>,
+        address: Option<String>,
+        build: Build,
+    ) -> Arc<Self> {
         let managers = Arc::new(Self {
             links: links.clone(),
             store: store.clone(),
             address,
+            build,
             joins: Semaphore::new(MAX_CONCURRENT_JOINS),
             membership: Mutex::default(),
             key_stored: Notify::new(),
@@ -189,6 +197,11 @@ impl Managers {
     /// Returns the `HOST:PORT` of the leader, if it is known.
     pub fn leader_address(&self) -> Option<String> {
         self.address_of(self.leader()?)
+    }
+
+    /// Returns this manager's contact. `None` without a peer listener.
+    fn contact(&self) -> Option<Contact> {
+        Some(Contact::at(self.address.as_deref()?, &self.build))
     }
 
     fn address_of(&self, member: ManagerId) -> Option<String> {

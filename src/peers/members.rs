@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flotilla_model::ManagerId;
-use flotilla_model::admin_api::{self, ManagerRole};
+use flotilla_model::admin_api::{self, Build, ListedManager, ManagerRole};
 use flotilla_runtime::clock;
 use flotilla_runtime::wait::poll_until;
 use flotilla_state::FEATURE_LEVEL;
@@ -48,6 +48,8 @@ pub struct Known {
     pub behind: Option<u64>,
     /// True if its feature level is lower than this binary's.
     pub is_older: bool,
+    /// The program that it runs, if it has reported that.
+    pub build: Option<Build>,
 }
 
 impl Known {
@@ -71,6 +73,13 @@ impl From<Known> for admin_api::Manager {
             behind: known.behind,
             older: known.is_older,
         }
+    }
+}
+
+impl From<Known> for ListedManager {
+    fn from(mut known: Known) -> Self {
+        let build = known.build.take();
+        Self::new(known.into(), build)
     }
 }
 
@@ -122,7 +131,15 @@ impl Managers {
         let status = status.borrow();
         let all = status.members.iter();
         let known = all.map(|(id, peer)| known(&status, *id, peer, |id| self.links.is_up(id)));
-        known.collect()
+        let mut all: Vec<_> = known.collect();
+        // A manager without a peer listener has no contact.
+        if let Some(me) = all
+            .iter_mut()
+            .find(|it| it.id.as_bytes() == &status.member.0)
+        {
+            me.build = Some(self.build.clone());
+        }
+        all
     }
 
     /// Removes a manager permanently. `reference` is its address or an ID prefix.
@@ -212,6 +229,7 @@ fn known(
         is_older: contact
             .as_ref()
             .is_some_and(|contact| contact.level < FEATURE_LEVEL),
+        build: contact.as_ref().and_then(|it| it.build.clone()),
         address: contact.map(|contact| contact.address),
         role: match peer.role {
             _ if status.leader == Some(id) => Role::Leader,
@@ -257,6 +275,7 @@ mod tests {
             reachable: true,
             behind: None,
             is_older: false,
+            build: None,
         };
         let all = [one(1, "m1:1"), one(2, "m2:1")];
         let check = |reference: &str, expected: &str| {

@@ -21,13 +21,18 @@ impl Managers {
         let mut status = self.store.status();
         let mut ended = std::pin::pin!(self.store.ended());
         let mut last_problem = String::new();
+        let (own, mut reported_in) = (self.contact(), None);
         loop {
             let now = status.borrow_and_update();
             let work = async {
-                match next_action(&now, self.address.as_deref()) {
+                match next_action(&now, own.as_ref(), reported_in) {
                     Action::Nothing => Ok(false),
                     Action::Change(changes) => self.change(changes).await,
-                    Action::NotifyLeader => self.notify_leader().await,
+                    Action::NotifyLeader => {
+                        self.notify_leader().await?;
+                        reported_in = Some(now.term);
+                        Ok(true)
+                    }
                 }
             };
             let done = tokio::select! {
@@ -75,15 +80,15 @@ impl Managers {
     }
 
     /// Sends this manager's contact to the leader.
-    async fn notify_leader(&self) -> Result<bool, String> {
+    async fn notify_leader(&self) -> Result<(), String> {
         let leader = self.leader_address().ok_or("the leader has no address")?;
         let generation = self.store.view().join_generation();
         let token = self.trust().token(generation);
-        let address = self.address.as_deref().unwrap_or_default();
-        let request = join::request_membership(&leader, token, self.trust().member(), address);
+        let contact = self.contact().ok_or("this manager has no address")?;
+        let request = join::request_membership(&leader, token, self.trust().member(), contact);
         request.await.map_err(|error| error.to_string())?;
         // Allow time for the update to replicate back.
         tokio::time::sleep(RETRY_DELAY).await;
-        Ok(true)
+        Ok(())
     }
 }

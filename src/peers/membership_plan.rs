@@ -17,17 +17,25 @@ pub(super) enum Action {
     NotifyLeader,
 }
 
-/// Returns the next step. `address` is this manager's advertised address.
-pub(super) fn next_action(status: &Status, address: Option<&str>) -> Action {
+/// Returns the next step. `own` is this manager's contact, and `reported_in` is the last term whose leader accepted it.
+pub(super) fn next_action(
+    status: &Status,
+    own: Option<&Contact>,
+    reported_in: Option<u64>,
+) -> Action {
     let Some(me) = status.members.get(&status.member) else {
         return Action::Nothing;
     };
     let known = Contact::read(&me.context);
-    let update = address.map(Contact::at);
-    let update = update.filter(|update| known.as_ref() != Some(update));
+    let update = own.filter(|own| known.as_ref() != Some(own));
     if !status.is_leader() {
-        return match (status.leader, &update) {
-            (Some(_), Some(_)) => Action::NotifyLeader,
+        // A leader before version 0.4.0 accepts the contact without its build, however often it is sent.
+        let is_futile = |own: &Contact| {
+            reported_in == Some(status.term)
+                && known == Some(Contact::of(&own.address, own.level, None))
+        };
+        return match (status.leader, update) {
+            (Some(_), Some(own)) if !is_futile(own) => Action::NotifyLeader,
             _ => Action::Nothing,
         };
     }
@@ -46,7 +54,12 @@ pub(super) fn next_action(status: &Status, address: Option<&str>) -> Action {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flotilla_model::admin_api::Build;
     use raft_store::{MemberId, Peer, Role};
+
+    fn contact(address: &str) -> Contact {
+        Contact::at(address, &Build::at("0123abcd"))
+    }
 
     /// Parses `*v1@a l2@b v3`: voters and learners with addresses. `*` marks the leader, and this manager is number 1.
     fn status(text: &str) -> Status {
@@ -67,7 +80,7 @@ mod tests {
             }
             let context = match address {
                 "" => bytes::Bytes::new(),
-                address => Contact::at(address).write(),
+                address => contact(address).write(),
             };
             let peer = Peer {
                 role: if who.contains('v') {
@@ -87,8 +100,8 @@ mod tests {
     #[test]
     fn promotes_learners_and_updates_contacts() {
         let check = |text: &str, address: &str, expected: &str| {
-            let address = (!address.is_empty()).then_some(address);
-            let actual = match next_action(&status(text), address) {
+            let own = (!address.is_empty()).then(|| contact(address));
+            let actual = match next_action(&status(text), own.as_ref(), None) {
                 Action::Nothing => String::new(),
                 Action::NotifyLeader => "tell".to_owned(),
                 Action::Change(changes) => {
@@ -116,11 +129,24 @@ mod tests {
         // An upgrade has raised the feature level.
         let mut older = status("*v1@a:1");
         if let Some(me) = older.members.get_mut(&older.member) {
-            me.context = Contact::of("a:1", 0).write();
+            me.context = Contact::of("a:1", 0, None).write();
         }
         assert!(matches!(
-            next_action(&older, Some("a:1")),
+            next_action(&older, Some(&contact("a:1")), None),
             Action::Change(_)
         ));
+    }
+
+    #[test]
+    fn a_leader_that_drops_the_build_is_notified_once() {
+        let (own, mut status) = (contact("a:1"), status("v1@a:1 *v2@b:1"));
+        let me = status.members.get_mut(&status.member).expect("a member");
+        me.context = Contact::of("a:1", own.level, None).write();
+        let next = |own, reported_in| next_action(&status, Some(own), reported_in);
+        assert_eq!(next(&own, None), Action::NotifyLeader);
+        assert_eq!(next(&own, Some(status.term)), Action::Nothing);
+        assert_eq!(next(&own, Some(status.term - 1)), Action::NotifyLeader);
+        let moved = contact("c:1");
+        assert_eq!(next(&moved, Some(status.term)), Action::NotifyLeader);
     }
 }

@@ -147,7 +147,7 @@ async fn a_rotation_needs_every_manager() {
     assert!(keyring(&second).all().all(|key| *key != abandoned));
     // The removed manager returns with the retired key.
     let data = Data::open(stopped.path()).expect("opened");
-    let removed = Managers::start(data.links, data.store, Some(address));
+    let removed = Managers::start(data.links, data.store, Some(address), Build::at(""));
     let ended = tokio::time::timeout(TIMEOUT, removed.ended()).await;
     assert!(matches!(ended, Ok(ReadyError::Removed)), "{ended:?}");
 }

@@ -139,19 +139,19 @@ impl Managers {
             tracing::warn!("waiting for other managers: no quorum");
             return std::future::pending().await;
         }
-        let (Some(invitation), Some(own)) = (invitation, self.address.as_deref()) else {
+        let (Some(invitation), Some(own)) = (invitation, self.contact()) else {
             // It may have been added before it stopped.
             tokio::time::sleep(NO_TOKEN_TIMEOUT).await;
             return Error::NotInvited;
         };
         let JoinOptions { address, token, .. } = invitation;
-        if let Err(error) = request_membership(address, *token, self.me(), own).await {
+        if let Err(error) = request_membership(address, *token, self.me(), own.clone()).await {
             return error.into();
         }
         tracing::info!("this manager belongs to the cluster, and waits for its state");
         tokio::time::sleep(TIMEOUT).await;
         Error::StateTimeout {
-            address: own.to_owned(),
+            address: own.address,
         }
     }
 

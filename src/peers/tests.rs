@@ -45,7 +45,8 @@ impl Machine {
             prepared.expect("prepared");
         }
         let data = Data::open_in(locked).expect("opened");
-        let managers = Managers::start(data.links, data.store, Some(address.clone()));
+        let managers =
+            Managers::start(data.links, data.store, Some(address.clone()), Build::at(""));
         let ready = managers.ready(&[&listener], invitation.as_ref()).await;
         ready.expect("ready");
         let accepting = Arc::clone(&managers);

@@ -5,6 +5,7 @@
 
 use std::io;
 
+use flotilla_model::admin_api::Build;
 use flotilla_model::encryption::KEY_BYTES;
 use flotilla_model::keyring::Keyring;
 use flotilla_model::{ClusterId, ManagerId, NodeName};
@@ -30,6 +31,9 @@ pub(super) struct JoinRequest {
     /// The highest feature level that it supports.
     #[serde(default = "first_level")]
     pub(super) level: u32,
+    /// The program that it runs.
+    #[serde(default)]
+    pub(super) build: Option<Build>,
     /// The member to add, or `None` to fetch the cluster's credentials.
     pub(super) add: Option<ManagerId>,
 }
@@ -99,6 +103,7 @@ mod tests {
             secret: [7; PART_BYTES],
             address: "m1:2376".to_owned(),
             level: 1,
+            build: None,
             add: Some(ManagerId::from_bytes([1; 16])),
         };
         write(&mut bytes, &request).await.expect("written");

@@ -134,7 +134,7 @@ pub struct Settings {
     pub entry_point_address: Option<String>,
     /// Nodes that open the ports of services: `all`, `off`, or constraints such as node.labels.edge==true [default: all]
     ///
-    /// A cluster that was created by an earlier release, or with --entry-point off or --entry-point-address, starts with off.
+    /// A cluster that was created before version 0.3.0, or with --entry-point off or --entry-point-address, starts with off.
     #[arg(long, value_name = "NODES")]
     #[serde(deserialize_with = "text")]
     pub node_ingress: Option<String>,
@@ -299,15 +299,15 @@ pub struct Settings {
 
     /// Disk usage at which a node's unused images are removed, or `off` [default: 85%]
     ///
-    /// A cluster that was created by an earlier release starts with off.
+    /// A cluster that was created before version 0.3.0 starts with off.
     #[arg(long, value_name = "PERCENT")]
     #[serde(deserialize_with = "text_or_bool")]
     pub image_gc: Option<String>,
 
     /// Size of each of a new container's three log files, or `off` [default: 10MiB]
     ///
-    /// Applies to the json-file driver, unless the container or its engine sets max-size. A cluster that was created by
-    /// an earlier release starts with off.
+    /// Applies to the json-file driver, unless the container or its engine sets max-size. A cluster that was created
+    /// before version 0.3.0 starts with off.
     #[arg(long, value_name = "SIZE")]
     #[serde(deserialize_with = "text_or_bool")]
     pub log_max_size: Option<String>,

@@ -1,10 +1,65 @@
 //! Managers and join tokens.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
+
+/// An item of `GET /flotilla/v1/managers`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Manager"))]
+#[serde(rename_all = "PascalCase")]
+#[non_exhaustive]
+pub struct ListedManager {
+    /// Its place in the cluster.
+    #[serde(flatten)]
+    pub manager: Manager,
+    /// The program that it last reported running. Absent before version 0.4.0, and while the leader is that old.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub build: Option<Build>,
+}
+
+impl ListedManager {
+    /// Creates an item.
+    pub const fn new(manager: Manager, build: Option<Build>) -> Self {
+        Self { manager, build }
+    }
+}
+
+/// Identifies a build of Flotilla.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "PascalCase")]
+#[non_exhaustive]
+pub struct Build {
+    /// The version, such as `0.4.0`.
+    pub version: String,
+    /// The abbreviated git commit; absent if the program was not built in a git checkout.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
+}
+
+impl Build {
+    /// Returns a build of this version. An empty `commit` is unknown.
+    pub fn at(commit: &str) -> Self {
+        Self {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            commit: (!commit.is_empty()).then(|| commit.to_owned()),
+        }
+    }
+}
+
+impl fmt::Display for Build {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.commit {
+            Some(commit) => write!(formatter, "{} ({commit})", self.version),
+            None => formatter.write_str(&self.version),
+        }
+    }
+}
 
 /// A manager.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Membership"))]
 #[serde(rename_all = "PascalCase")]
 pub struct Manager {
     /// The ID.
@@ -20,8 +75,7 @@ pub struct Manager {
     /// The number of log entries that the manager has yet to persist. Only the leader reports this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub behind: Option<u64>,
-    /// True if the manager runs an older version than the responding one. New features stay disabled until all are
-    /// upgraded.
+    /// True if the manager lacks features of the responding one. They stay disabled until all are upgraded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub older: bool,
 }

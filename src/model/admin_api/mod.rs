@@ -38,7 +38,7 @@ pub use disks::{CollectedImage, DISKS, Disk, IMAGE_GC, ImageGcRequest, NodeDisks
 pub use files::{FILES, StoredKind, StoredPath, UPLOADS};
 pub use keys::{KeyRotation, KeyRotationRequest, ROTATE_KEYS};
 pub use links::{LINKS, Link, LinkRequest};
-pub use managers::{JoinToken, JoinTokenRequest, Manager, ManagerRole};
+pub use managers::{Build, JoinToken, JoinTokenRequest, ListedManager, Manager, ManagerRole};
 pub use networks::{
     MemberWithoutNames, NETWORKS, NetworkCheck, NetworkNode, NetworkPath, NetworkProblem,
     SwitchState,

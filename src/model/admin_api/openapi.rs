@@ -501,7 +501,7 @@ fn access(api: &mut Api) {
 
 fn managers(api: &mut Api) {
     api.operation("get", MANAGERS, "listManagers", "List managers")
-        .json::<Vec<Manager>>(200, "The managers, sorted by address.");
+        .json::<Vec<ListedManager>>(200, "The managers, sorted by address.");
     api.operation(
         "post",
         &format!("{MANAGERS}/token"),

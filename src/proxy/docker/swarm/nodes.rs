@@ -121,6 +121,7 @@ fn all_managers(proxy: &Proxy) -> Vec<Known> {
         reachable: true,
         behind: None,
         is_older: false,
+        build: None,
     };
     listed
         .filter(|all| !all.is_empty())
