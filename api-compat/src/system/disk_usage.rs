@@ -26,7 +26,7 @@ pub struct Usage<'a> {
 }
 
 /// Merges the responses. `pending` holds list items for volumes that do not exist on any node yet. A single response is
-/// unchanged except for its containers and any pending volumes.
+/// unchanged except for its containers, any pending volumes, and the images of node programs.
 pub fn merge(usages: &[Usage<'_>], pending: &[View<'_>]) -> Result<Vec<u8>, Malformed> {
     let [first, rest @ ..] = usages else {
         return Ok(b"{}".to_vec());
@@ -48,6 +48,15 @@ pub fn merge(usages: &[Usage<'_>], pending: &[View<'_>]) -> Result<Vec<u8>, Malf
             concatenated(usages, "Volumes", "Name", pending)?,
         );
     }
+    let hidden = usages.iter().map(hidden_image_bytes);
+    let hidden = hidden.fold(0, i64::saturating_add);
+    for (sum, hidden) in [("LayersSize", hidden), ("BuilderSize", 0)] {
+        let sizes = usages.iter().map(|usage| usage.body.int_of(sum));
+        let total = sizes.fold(0, i64::saturating_add).saturating_sub(hidden);
+        if total != first.body.int_of(sum) {
+            edit.set(&[sum], &total.to_string());
+        }
+    }
     if rest.is_empty() {
         let images = first.body.get("Images");
         set_list(
@@ -57,18 +66,21 @@ pub fn merge(usages: &[Usage<'_>], pending: &[View<'_>]) -> Result<Vec<u8>, Malf
         );
         return Ok(edit.finish());
     }
-    for sum in ["LayersSize", "BuilderSize"] {
-        let total = usages.iter().fold(0, |total: i64, usage| {
-            total.saturating_add(usage.body.int_of(sum))
-        });
-        if total != 0 || first.body.get(sum).is_some() {
-            edit.set(&[sum], &total.to_string());
-        }
-    }
     for (list, key) in [("Images", ""), ("BuildCache", "ID")] {
         set_list(&mut edit, list, concatenated(usages, list, key, &[])?);
     }
     Ok(edit.finish())
+}
+
+/// Returns the part of a node's `LayersSize` that the images of node programs take. They share no layer with others.
+fn hidden_image_bytes(usage: &Usage<'_>) -> i64 {
+    let images = usage.body.get("Images");
+    let images = images.iter().flat_map(View::elements);
+    let sizes = images
+        .filter(|image| is_switch_image(*image))
+        .map(|image| image.int_of("Size").max(0));
+    let total = usage.body.int_of("LayersSize").max(0);
+    sizes.fold(0, i64::saturating_add).min(total)
 }
 
 fn set_list(edit: &mut Edit<'_>, list: &str, items: Option<String>) {
@@ -171,6 +183,18 @@ mod tests {
         );
         check(&[], "{}");
     }
+
+    #[test]
+    fn images_of_node_programs_are_neither_listed_nor_counted() {
+        let own = r#"{"Size":30,"RepoTags":["flotilla-switch:0123456789abcdef"],"Labels":{"com.flotilla.switch":"0123456789abcdef"}}"#;
+        let one = format!(r#"{{"LayersSize":35,"Images":[{own},{{"Size":5}}]}}"#);
+        check(&[(&one, None)], r#"{"LayersSize":5,"Images":[{"Size":5}]}"#);
+        check(
+            &[(&one, None), (&one, None)],
+            r#"{"LayersSize":10,"Images":[{"Size":5},{"Size":5}]}"#,
+        );
+    }
+
     #[test]
     fn pending_volumes_are_listed() {
         let one = r#"{"LayersSize":5, "Images":[{"Id": "a"}],"Volumes":[{"Name":"v"}]}"#;

@@ -79,8 +79,8 @@ pub struct Images {
     /// The number of listed images at the start of `images`. The others are known only by ID.
     listed: usize,
     names: HashMap<String, usize>,
-    /// Cleared only by a full list, because the image itself is not stored.
-    has_switch_image: bool,
+    /// The IDs of the images of node programs. Only a full list removes one, because the images are not stored.
+    switch_images: BTreeSet<String>,
 }
 
 /// The result of inspecting images.
@@ -131,7 +131,7 @@ impl Images {
     /// Returns true if both have the same items in the same order.
     pub fn is_same(&self, other: &Self) -> bool {
         let (these, those) = (self.images.iter(), other.images.iter());
-        (self.listed, self.has_switch_image) == (other.listed, other.has_switch_image)
+        (self.listed, &self.switch_images) == (other.listed, &other.switch_images)
             && self.names == other.names
             && these
                 .map(|it| it.raw.get())
@@ -147,7 +147,7 @@ impl Images {
             .iter()
             .filter_map(|item| item.parent_id.clone())
             .collect();
-        let mut has_switch_image = false;
+        let mut switch_images = BTreeSet::new();
         let (mut images, mut hidden) = (Vec::new(), Vec::new());
         for (raw, item) in raw.into_iter().zip(items) {
             let is_marked = |labels: &HashMap<_, _>| {
@@ -158,7 +158,7 @@ impl Images {
                 && let Ok(image) = View::parse(raw.get().as_bytes())
                 && (is_switch_image(image) || is_placeholder_image(image))
             {
-                has_switch_image |= is_switch_image(image);
+                switch_images.extend(is_switch_image(image).then_some(item.id));
                 continue;
             }
             let named = |names: Option<Vec<String>>| {
@@ -196,19 +196,24 @@ impl Images {
             images,
             listed,
             names,
-            has_switch_image,
+            switch_images,
         })
     }
 
     /// Returns true if the engine may have the switch image, which is hidden from clients.
     pub fn has_switch_image(&self) -> bool {
-        self.has_switch_image
+        !self.switch_images.is_empty()
+    }
+
+    /// Returns the number of such images: one for each node program and version.
+    pub fn switch_image_count(&self) -> usize {
+        self.switch_images.len()
     }
 
     /// Returns these items in place of the present ones.
     fn replaced(&self, items: &[Box<RawValue>]) -> serde_json::Result<Self> {
         let mut images = Self::read(&serde_json::to_vec(items)?)?;
-        images.has_switch_image |= self.has_switch_image;
+        images.switch_images.extend(self.switch_images.clone());
         Ok(images)
     }
 

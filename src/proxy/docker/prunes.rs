@@ -32,3 +32,13 @@ pub(crate) fn prepare(
     let target = with_query(path.to_owned(), &engines_query(query, filters));
     (hosts, EngineCall::post(target, None).at(version))
 }
+
+/// Returns filters with which an engine also keeps objects that have `label` (`KEY` or `KEY=VALUE`). Returns `None` if
+/// the client excludes labels itself: an engine keeps only objects that have *all* excluded labels.
+pub(crate) fn sparing(filters: &Filters, label: &str) -> Option<Filters> {
+    filters.get("label!").next().is_none().then(|| {
+        let mut filters = filters.clone();
+        filters.add("label!", label);
+        filters
+    })
+}

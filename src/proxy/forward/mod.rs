@@ -179,7 +179,7 @@ pub(crate) fn with_query(path: String, query: &str) -> String {
 /// Returns the query for one engine, without Flotilla's own filters.
 pub(crate) fn engines_query(query: &Query, filters: &Filters) -> String {
     let mut query = query.clone();
-    if query.contains("filters") {
+    if query.contains("filters") || !filters.is_empty() {
         let mut filters = filters.clone();
         filters.remove("node");
         query.set("filters", &filters.to_json());

@@ -6,6 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use api_compat::extensions::internal_objects::DISK_CHECK;
+use api_compat::extensions::labels;
 use api_compat::go::timestamp;
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::filters::{self, Filters};
@@ -55,8 +57,14 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     wanted.validate(filters::CONTAINER_PRUNE)?;
     expect_no_volume_moves(proxy)?;
     let path = "/containers/prune";
-    let (hosts, call) = prunes::prepare(proxy, path, &query, &wanted, exchange.version);
     let cluster = proxy.manager.cluster();
+    // The container of a disk check is stopped for a moment before and after it runs.
+    let sparing = prunes::sparing(&wanted, &format!("{}={DISK_CHECK}", labels::SWITCH))
+        .filter(|_| !has_user_with_check_label(proxy));
+    let may_prune_check =
+        sparing.is_none() && cluster.policy().monitoring.disk_check_interval.is_some();
+    let for_engines = sparing.as_ref().unwrap_or(&wanted);
+    let (hosts, call) = prunes::prepare(proxy, path, &query, for_engines, exchange.version);
     let switches = switches_on(proxy, &hosts);
     // A switch that is being replaced may exist on its engine, not yet started, before the inventory has it.
     let replacing = nodes_without_their_switch(proxy);
@@ -66,6 +74,7 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     };
     let (manual, plain): (Vec<_>, Vec<_>) = hosts.into_iter().partition(|host| {
         caller.team.is_some()
+            || may_prune_check
             || needs_manual_prune(&cluster, host.info.id)
             || has_stopped_switch(host.info.id)
     });
@@ -95,6 +104,13 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let mut reply = ok_json(&total)?;
     missing.report(&proxy.fleet.ring, "container prune", &mut reply);
     Ok(reply)
+}
+
+/// Returns true if a listed container has the label of disk checks, which it can inherit from an image.
+fn has_user_with_check_label(proxy: &Proxy) -> bool {
+    let inventory = proxy.fleet.inventory.read();
+    let labelled = inventory.labelled(labels::SWITCH, Some(DISK_CHECK));
+    !labelled.is_empty()
 }
 
 /// Returns the nodes that have containers of an overlay network and no switch for it.

@@ -5,13 +5,14 @@
 
 use std::sync::Arc;
 
+use api_compat::extensions::labels;
 use api_compat::json::view::View;
 use api_compat::protocol::filters::{self, Filters};
 use api_compat::protocol::query::Query;
 use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, EngineReply, Error, Host};
 use flotilla_model::Caller;
-use flotilla_model::inventory::Images;
+use flotilla_model::inventory::{Image, Images};
 use flotilla_planner::requests::images::prune_rules::{Pruned, is_in_use, would_prune_used_image};
 use flotilla_planner::requests::images::removal_plan::Record;
 use futures_util::future::join_all;
@@ -31,7 +32,11 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let caller = exchange.peer.caller.clone();
     let wanted = Filters::parse(query.text("filters"))?;
     wanted.validate(filters::IMAGE_PRUNE)?;
-    let (hosts, call) = prunes::prepare(proxy, "/images/prune", &query, &wanted, exchange.version);
+    // No container holds the image of disk checks.
+    let sparing = prunes::sparing(&wanted, labels::SWITCH)
+        .filter(|_| prunes_all(&wanted) && !is_switch_label_inherited(proxy));
+    let (path, for_engines) = ("/images/prune", sparing.as_ref().unwrap_or(&wanted));
+    let (hosts, call) = prunes::prepare(proxy, path, &query, for_engines, exchange.version);
     join_all(
         hosts
             .iter()
@@ -40,8 +45,9 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     .await;
     let needs_manual_prune = |host: &Arc<Host>| {
         let node = host.observed();
-        // No container holds the image of disk checks. Old engines cannot list by `until`.
+        // Old engines cannot list by `until`.
         let would_prune_own = prunes_all(&wanted)
+            && sparing.is_none()
             && wanted.get("until").next().is_none()
             && proxy.manager.cluster().disks(host.info.id).is_some();
         host.is_up()
@@ -76,6 +82,14 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
         missing.report(&proxy.fleet.ring, "image prune", &mut reply);
         reply
     })
+}
+
+/// Returns true if a listed image may have the label of node programs. A commit copies it from a container.
+fn is_switch_label_inherited(proxy: &Proxy) -> bool {
+    let has_label = |image: &Image| image.raw.get().contains(labels::SWITCH);
+    let hosts = proxy.fleet.hosts();
+    let mut hosts = hosts.values();
+    hosts.any(|host| host.images().all().iter().any(has_label))
 }
 
 /// Builds the response, omitting images that remain on some node.

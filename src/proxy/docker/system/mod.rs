@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use api_compat::json::edit::Edit;
 use api_compat::json::view::{Malformed, View as Json};
 use api_compat::protocol::error::ApiError;
 use api_compat::protocol::headers::Identity;
@@ -165,8 +166,7 @@ async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer, is_cli: boo
         && let Some(body) = query_engine(&host, "/info", client).await
     {
         let body = info::with_warnings(&body, &ingress).map_err(invalid_response)?;
-        let body =
-            info::without_hidden(&body, &hidden_counts(proxy, &host)).map_err(invalid_response)?;
+        let body = with_listed_counts(proxy, &host, &body).map_err(invalid_response)?;
         return Ok(reply::json(
             StatusCode::OK,
             info::for_single_engine(&body, swarm.as_ref()).map_err(invalid_response)?,
@@ -211,17 +211,27 @@ async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer, is_cli: boo
     Ok(reply::json(StatusCode::OK, body))
 }
 
-/// Returns the counts of an engine's info that include the cluster's own containers and image, once for each of them.
-fn hidden_counts(proxy: &Proxy, host: &Host) -> Vec<&'static str> {
-    let mut counts = Vec::from_iter(host.images().has_switch_image().then_some("Images"));
-    for container in proxy.fleet.inventory.read().switches.on(host.info.id) {
-        let by_state = match container.state.is_up() {
-            true => "ContainersRunning",
-            false => "ContainersStopped",
-        };
-        counts.extend(["Containers", by_state]);
+/// Leaves the cluster's own containers and images out of the counts in an engine's info. Some of those containers exist
+/// only for a moment, so they cannot be subtracted: the counts of containers come from the inventory, as lists do.
+fn with_listed_counts(proxy: &Proxy, host: &Host, body: &[u8]) -> Result<Vec<u8>, Malformed> {
+    let body = info::without_hidden(body, &vec!["Images"; host.images().switch_image_count()])?;
+    let counts = proxy.fleet.inventory.read().counts(&host.info.id);
+    let mut edit = Edit::new(&body)?;
+    for (name, count) in [
+        ("Containers", counts.containers),
+        (
+            "ContainersRunning",
+            counts.running.saturating_sub(counts.paused),
+        ),
+        ("ContainersPaused", counts.paused),
+        (
+            "ContainersStopped",
+            counts.containers.saturating_sub(counts.running),
+        ),
+    ] {
+        edit.set(&[name], &count.to_string());
     }
-    counts
+    Ok(edit.finish())
 }
 
 /// Formats the waiting containers, grouped by reason.
