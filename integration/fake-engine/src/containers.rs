@@ -404,9 +404,10 @@ impl Engine {
         if let Some(container) = state.containers.get_mut(&id) {
             container.name = new_name.to_owned();
         }
-        for mount in state.resolve_container(&id)?.mounts.clone() {
+        let renamed = state.resolve_container(&id)?.clone();
+        for mount in &renamed.mounts {
             if let Some(volume) = state.volumes.get_mut(&mount.volume) {
-                volume.has_renamed_user = true;
+                volume.renamed_users.push(renamed.labels.clone());
             }
         }
         let old_name = format!("/{old_name}");

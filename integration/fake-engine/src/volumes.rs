@@ -22,8 +22,8 @@ pub struct Volume {
     pub(super) tree: crate::trees::Tree,
     /// True once a container has run with it. Every container writes something.
     pub was_used: bool,
-    /// True once a container that mounts it has been renamed.
-    pub has_renamed_user: bool,
+    /// The labels of each container that was renamed while it mounted the volume.
+    pub renamed_users: Vec<Vec<(String, String)>>,
     /// The creation time in nanoseconds since 1970, which distinguishes volumes that reuse a name.
     pub created_nanos: i64,
 }

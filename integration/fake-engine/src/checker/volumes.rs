@@ -42,15 +42,21 @@ pub struct EngineVolume {
     pub is_tracked: bool,
     /// True if the removal of this instance was acknowledged.
     pub is_removed: bool,
-    /// True if a container that mounts it has run or was renamed. Either turns the container of an abandoned create
-    /// into a user's container.
+    /// True if a container that mounts it has run.
     pub was_used: bool,
+    /// The create requests of the containers that were renamed while they mounted it.
+    pub renamed_users: Vec<String>,
     /// The position in the history at which this instance was first seen. Removals that began later did not precede it.
     pub first_seen: u64,
 }
 
-/// Returns the violations of the volume invariants.
-pub fn check(history: &[Operation], known: &[VolumeRecord], engines: &[Contents]) -> Vec<String> {
+/// Returns the violations of the volume invariants. `is_abandoned` tells whether the cluster gave up a create request.
+pub fn check(
+    history: &[Operation],
+    known: &[VolumeRecord],
+    engines: &[Contents],
+    is_abandoned: impl Fn(&str) -> bool,
+) -> Vec<String> {
     let mut nodes = BTreeMap::<&str, BTreeSet<&str>>::new();
     let mut taken_into_use = BTreeSet::new();
     let mut leaked = Vec::new();
@@ -63,7 +69,12 @@ pub fn check(history: &[Operation], known: &[VolumeRecord], engines: &[Contents]
                 continue;
             }
             let mut users = engine.containers.iter();
-            if volume.was_used || users.any(|user| user.volumes.contains(&volume.name)) {
+            // A rename makes the container of an abandoned create a user's, and its volume with it. No other rename does.
+            let was_adopted = volume.renamed_users.iter().any(|it| is_abandoned(it));
+            if volume.was_used
+                || was_adopted
+                || users.any(|user| user.volumes.contains(&volume.name))
+            {
                 taken_into_use.insert(name);
             } else if !may_be_requested(history, name)
                 && !took_over_record(history, known, node, volume)
@@ -210,7 +221,8 @@ mod tests {
     /// `history`: `create data`, `remove data`, `run web data`; `?` marks a missing response, `5` a server error, and
     /// `&` joins concurrent requests. `known`: `data@n1`, `data@-`, with `?` if not created yet. `engines`: `n1: data
     /// web+data`, with `data!` for an untracked volume, `data*` for an untracked one that was used, and `data-` for a
-    /// removed one. The first `run` confirms the records, and volumes appear after the second step.
+    /// removed one. `data~` is untracked, and the container of an abandoned create was renamed with it; `data^` is the
+    /// same for any other container. The first `run` confirms the records, and volumes appear after the second step.
     fn check_that(history: &str, known: &str, engines: &str, expected: &str) {
         let mut order = 0;
         let mut operations = Vec::new();
@@ -286,8 +298,9 @@ mod tests {
                     volumes: volumes
                         .into_iter()
                         .map(|name| EngineVolume {
-                            name: name.trim_end_matches(['!', '*', '-']).to_owned(),
-                            is_tracked: !name.ends_with(['!', '*']),
+                            name: name.trim_end_matches(['!', '*', '-', '~', '^']).to_owned(),
+                            is_tracked: !name.ends_with(['!', '*', '~', '^']),
+                            renamed_users: name.matches(['~', '^']).map(str::to_owned).collect(),
                             was_used: name.ends_with('*'),
                             is_removed: name.ends_with('-'),
                             first_seen: 5,
@@ -297,7 +310,7 @@ mod tests {
                 }
             });
         let (records, contents): (Vec<_>, Vec<_>) = (records.collect(), contents.collect());
-        let violations = check(&operations, &records, &contents).join("; ");
+        let violations = check(&operations, &records, &contents, |it| it == "~").join("; ");
         assert_eq!(violations, expected, "{history} | {known} | {engines}");
     }
 
@@ -353,6 +366,16 @@ mod tests {
         let back = "volume data was removed and is on n2";
         check_that("create data, remove data", "", "n2: data!", back);
         check_that("create data, remove data", "", "n2: data*", "");
+    }
+
+    #[test]
+    fn only_the_rename_of_an_abandoned_container_excuses_its_volume() {
+        let leaked = "volume data is left over on n2";
+        check_that("run web data5", "", "n2: data~", "");
+        check_that("run web data5", "", "n2: data^", leaked);
+        let back = "volume data was removed and is on n2";
+        check_that("create data, remove data", "", "n2: data~", "");
+        check_that("create data, remove data", "", "n2: data^", back);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use fake_engine::checker::{
     overlay, volumes,
 };
 use fake_engine::{Attachment, Container, Engine, Network, Phase};
-use flotilla_state::{Cause, Cluster, superseded};
+use flotilla_state::{Cause, Cluster, Tombstone, superseded};
 
 use crate::state_diff;
 use crate::world::{MEMORY_GIB, World};
@@ -35,6 +35,7 @@ impl World {
             &history,
             &known_volumes(self, &seen),
             &contents,
+            |request| abandoned(&seen, request).is_some(),
         ));
         violations.extend(checker::images::check(
             &self.before_loss(history),
@@ -154,12 +155,15 @@ impl World {
                 .map(|volume| {
                     let key = (engine.name().to_owned(), volume.name, volume.created_nanos);
                     let (is_tracked, is_removed) = self.was_tracked_and_removed(&key);
+                    let renamed = volume.renamed_users.iter();
+                    let renamed = renamed.filter_map(|all| self.label(all, labels::ID));
                     volumes::EngineVolume {
                         first_seen: self.volume_first_seen(&key),
                         name: key.1,
                         is_tracked,
                         is_removed,
-                        was_used: volume.was_used || volume.has_renamed_user,
+                        was_used: volume.was_used,
+                        renamed_users: renamed.map(str::to_owned).collect(),
                     }
                 })
                 .collect(),
@@ -169,14 +173,9 @@ impl World {
     /// Returns the request ID of a managed container.
     fn request(&self, container: &Container, seen: &Cluster) -> Option<String> {
         let request = self.label(&container.labels, labels::ID)?;
-        let tombstone = request
-            .parse()
-            .ok()
-            .and_then(|request| seen.tombstone(request));
         // A container that was created late becomes unmanaged if a client starts or renames it before its removal.
-        let is_taken = tombstone.is_some_and(|tombstone| {
-            let is_used = container.phase != Phase::Created || *container.name != *tombstone.name;
-            is_used && tombstone.cause == Cause::Released
+        let is_taken = abandoned(seen, request).is_some_and(|tombstone| {
+            container.phase != Phase::Created || *container.name != *tombstone.name
         });
         (!is_taken).then(|| request.to_owned())
     }
@@ -273,6 +272,12 @@ impl World {
         });
         placed.collect()
     }
+}
+
+/// Returns the tombstone of a create request that the cluster gave up.
+fn abandoned<'a>(seen: &'a Cluster, request: &str) -> Option<&'a Tombstone> {
+    let tombstone = seen.tombstone(request.parse().ok()?)?;
+    (tombstone.cause == Cause::Released).then_some(tombstone)
 }
 
 fn known_networks(seen: &Cluster) -> Vec<networks::NetworkRecord> {
