@@ -1,8 +1,6 @@
 //! A single-threaded simulation of power loss, full disks and corruption, with the real core and `DurableDisk` on a
 //! simulated file. A failing seed prints how to replay it.
 
-mod journal;
-
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -14,7 +12,7 @@ use raft_store::{
     OpenError, Output, Payload, Proposal, RandomAccessFile, Reply, Stored,
 };
 
-use journal::{Counts, Journal, RETAINED, blob, command};
+use crate::journal::{Counts, Journal, RETAINED, blob, command};
 
 const IDENTITY: Identity = Identity {
     cluster: ClusterId([5; 16]),
@@ -220,7 +218,7 @@ fn seeds(test: &str, count: u64, run: impl Fn(u64)) {
     for seed in requested.map_or(0..count, |seed| seed..seed + 1) {
         let run = std::panic::AssertUnwindSafe(|| run(seed));
         if let Err(panic) = std::panic::catch_unwind(run) {
-            eprintln!("replay: SEED={seed} cargo test -p raft-store --test simulation {test}");
+            eprintln!("replay: SEED={seed} cargo test -p raft-store simulation::{test}");
             std::panic::resume_unwind(panic);
         }
     }

@@ -579,7 +579,7 @@ fn random_faults_preserve_agreement_and_durability() {
         let outcome = std::panic::catch_unwind(|| trial(seed));
         if let Err(panic) = outcome {
             println!(
-                "seed {seed}: FIRST={seed} SEEDS=1 cargo test --workspace --test members random_faults"
+                "seed {seed}: FIRST={seed} SEEDS=1 cargo test -p raft-store members::random_faults"
             );
             std::panic::resume_unwind(panic);
         }

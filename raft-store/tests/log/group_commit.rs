@@ -1,14 +1,12 @@
 //! Proposals that arrive during a commit share the next one. Two real stores run step by step, on a clock of the test.
 
-mod journal;
-
 use std::cell::Cell;
 use std::io;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
 
+use crate::journal::{Journal, command};
 use bytes::Bytes;
-use journal::{Journal, command};
 use raft_store::{
     Change, Disk as _, MemberId, MemoryDisk, Message, Options, Pending, Stepper, Store,
 };

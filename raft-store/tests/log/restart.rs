@@ -1,7 +1,5 @@
 //! Tests of an on-disk log across clean restarts and SIGKILL.
 
-mod journal;
-
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write as _};
 use std::path::Path;
@@ -16,7 +14,7 @@ use raft_store::{
     ProposeError, RandomAccessFile as _, Store,
 };
 
-use journal::{Journal, RETAINED, blob, command};
+use crate::journal::{Journal, RETAINED, blob, command};
 
 const IDENTITY: Identity = Identity {
     cluster: ClusterId([5; 16]),
@@ -173,7 +171,11 @@ async fn acknowledged_commands_survive_sigkill() {
     let program = std::env::current_exe().expect("this program");
     for kill in 0..setting("KILLS").unwrap_or(50) {
         let mut child = Command::new(&program)
-            .args(["--exact", "child_appends_until_it_is_killed", "--nocapture"])
+            .args([
+                "--exact",
+                "restart::child_appends_until_it_is_killed",
+                "--nocapture",
+            ])
             .env(CHILD, directory.path())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
