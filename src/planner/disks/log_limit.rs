@@ -38,6 +38,10 @@ pub(super) fn limited(body: &[u8], bytes: u64, is_default_driver: bool) -> Optio
                 .map_or_else(|| key.to_owned(), |it| it.key.to_string()),
         );
         value = found.map(|it| it.value);
+        // Replacing a value of the wrong type would hide the engine's error.
+        if value.is_some_and(|it| !it.is_object() && !it.is_null()) {
+            return None;
+        }
     }
     let is_json = driver == DRIVER || (driver.is_empty() && is_default_driver);
     let options = value.filter(Json::is_object);

@@ -177,6 +177,9 @@ fn a_log_limit_never_overrides_a_choice() {
             Some(with(json!({"Type": "json-file", "Config": limit}))),
         ),
         (with(json!({"Type": "journald"})), true, None),
+        (json!({"HostConfig": 5}), true, None),
+        (with(json!("json-file")), true, None),
+        (with(json!({"Config": ["max-size=1g"]})), true, None),
         (with(json!({"Config": {"max-size": "1g"}})), true, None),
         (
             with(json!({"Config": {"max-file": "9"}})),
