@@ -22,7 +22,7 @@ use flotilla_engine::{EngineReply, Host, ListKind, Removal, StartOutcome};
 use flotilla_model::inventory::ClusterNetwork;
 use flotilla_model::{ContainerId, Key, Network, NetworkId, Overlay, SubnetLayout};
 use flotilla_planner::overlay::{Switch, SwitchImage, UPLINK, bridge};
-use flotilla_planner::reconcile::is_switch_image_unused;
+use flotilla_planner::reconcile::{image_of_checks, is_switch_image_unused};
 use flotilla_planner::view::{View, has_current_block, is_internal, networks, overlay};
 use http::StatusCode;
 
@@ -245,7 +245,7 @@ impl Networks {
         Ok(host.within(TIMEOUT, removal).await?)
     }
 
-    /// Removes the switches' image from a node that no longer needs it.
+    /// Removes the images of node programs from a node that no longer needs them.
     pub(crate) async fn remove_switch_image(&self, host: &Host) -> Result<(), JobError> {
         let removal = async {
             // A bridge is created before the image is imported, but its event may be read later.
@@ -254,7 +254,10 @@ impl Networks {
                 .core
                 .view(|view| is_switch_image_unused(view, host.info.id))
             {
-                prune_images(host).await?;
+                let kept = self
+                    .core
+                    .view(|view| image_of_checks(view, &host.observed()).cloned());
+                prune_images_except(host, kept.as_slice()).await?;
                 host.reread(ListKind::Images).await;
             }
             Ok(())

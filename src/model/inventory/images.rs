@@ -1,6 +1,6 @@
 //! The images that one engine last listed, found by ID, tag and digest.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use api_compat::extensions::internal_objects::{is_placeholder_image, is_switch_image};
 use api_compat::extensions::labels;
@@ -79,8 +79,8 @@ pub struct Images {
     /// The number of listed images at the start of `images`. The others are known only by ID.
     listed: usize,
     names: HashMap<String, usize>,
-    /// The IDs of the images of node programs. Only a full list removes one, because the images are not stored.
-    switch_images: BTreeSet<String>,
+    /// The tags of the images of node programs, by ID. Only a full list removes one, because the images are not stored.
+    switch_images: BTreeMap<String, String>,
 }
 
 /// The result of inspecting images.
@@ -147,7 +147,7 @@ impl Images {
             .iter()
             .filter_map(|item| item.parent_id.clone())
             .collect();
-        let mut switch_images = BTreeSet::new();
+        let mut switch_images = BTreeMap::new();
         let (mut images, mut hidden) = (Vec::new(), Vec::new());
         for (raw, item) in raw.into_iter().zip(items) {
             let is_marked = |labels: &HashMap<_, _>| {
@@ -158,7 +158,9 @@ impl Images {
                 && let Ok(image) = View::parse(raw.get().as_bytes())
                 && (is_switch_image(image) || is_placeholder_image(image))
             {
-                switch_images.extend(is_switch_image(image).then_some(item.id));
+                // The label of such an image is its tag.
+                let tag = item.labels.and_then(|mut all| all.remove(labels::SWITCH));
+                switch_images.extend(tag.map(|tag| (item.id, tag)));
                 continue;
             }
             let named = |names: Option<Vec<String>>| {
@@ -205,9 +207,9 @@ impl Images {
         !self.switch_images.is_empty()
     }
 
-    /// Returns the number of such images: one for each node program and version.
-    pub fn switch_image_count(&self) -> usize {
-        self.switch_images.len()
+    /// Returns the tags of such images. There is one for each node program and version.
+    pub fn switch_image_tags(&self) -> impl ExactSizeIterator<Item = &str> {
+        self.switch_images.values().map(String::as_str)
     }
 
     /// Returns these items in place of the present ones.

@@ -130,7 +130,7 @@ impl SwitchImage {
         self.program
     }
 
-    fn tag(&self) -> &str {
+    pub(crate) fn tag(&self) -> &str {
         self.tag.get_or_init(|| {
             let hash = digest(&SHA256, &self.executable);
             let bytes = hash.as_ref()[..HASH_BYTES].iter();

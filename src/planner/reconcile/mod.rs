@@ -42,7 +42,7 @@ pub use container::{
     matches_reservation, unchecked_replacement,
 };
 pub use image::StaleTag;
-pub use network::{is_orphaned, is_switch_image_unused};
+pub use network::{image_of_checks, is_orphaned, is_switch_image_unused};
 pub use node::engine_facts;
 pub use service::{Backlogs, failed_task};
 pub use stray_volume::{StrayVerdict, has_lasting_user, replaced_stray, stray_verdict};

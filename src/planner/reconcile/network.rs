@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use api_compat::extensions::labels;
 use api_compat::json::view as json_view;
-use flotilla_model::inventory::{ClusterNetwork, Container, RunState};
+use flotilla_model::inventory::{ClusterNetwork, Container, Node, RunState};
 use flotilla_model::{NetworkId, NodeId};
 use flotilla_state::deferred;
 use serde_json::value::RawValue;
 
 use super::{Action, Job};
+use crate::overlay::{Program, SwitchImage};
 use crate::view::{View, overlay};
 
 /// Removes orphaned networks from a node.
@@ -25,8 +26,8 @@ pub(super) fn orphans(view: &View<'_>, node: NodeId) -> Vec<Action> {
     jobs.map(|job| Action::Run(node, job)).collect()
 }
 
-/// Returns true if the node has the switch image but no overlay bridge or switch, not even another cluster's, and
-/// no disk checks.
+/// Returns true if the node has the image of a node program but no overlay bridge, switch or agent, not even another
+/// cluster's. The image of disk checks does not count.
 pub fn is_switch_image_unused(view: &View<'_>, node: NodeId) -> bool {
     let is_bridge = |network: &RawValue| {
         let network = json_view::View::parse(network.get().as_bytes());
@@ -34,10 +35,28 @@ pub fn is_switch_image_unused(view: &View<'_>, node: NodeId) -> bool {
     };
     view.inventory.node(node).is_some_and(|seen| {
         seen.images.has_switch_image()
-            && view.cluster.image_records(node).is_none()
+            && (image_of_checks(view, seen).is_none() || has_image_of_agent(view, seen))
             && !seen.networks.items.iter().any(|it| is_bridge(it))
             && view.inventory.switches.on(node).next().is_none()
             && !crate::agents::ingress::wanted_nodes(view).contains_key(&node)
+    })
+}
+
+/// Returns the image that the node's disk checks run, unless they are off.
+pub fn image_of_checks<'a>(view: &'a View<'a>, node: &Node) -> Option<&'a SwitchImage> {
+    view.cluster.image_records(node.info.id)?;
+    overlay::program_image(view, node, Program::Switch).ok()
+}
+
+/// Returns true if the node has the image of one of this manager's agents. Any other image may be that of another
+/// cluster's disk checks.
+fn has_image_of_agent(view: &View<'_>, node: &Node) -> bool {
+    let is_of = |program, tag: &str| {
+        overlay::program_image(view, node, program).is_ok_and(|image| image.tag() == tag)
+    };
+    // The first test spares most managers the hashing of the larger programs.
+    node.images.switch_image_tags().any(|tag| {
+        !is_of(Program::Switch, tag) && (is_of(Program::Agents, tag) || is_of(Program::Keeper, tag))
     })
 }
 

@@ -17,7 +17,7 @@ use api_compat::system::disk_usage::{self, Usage};
 use api_compat::system::info::{self, ClusterInfo};
 use flotilla_engine::{EngineCall, Host};
 use flotilla_model::NO_NODES;
-use flotilla_model::inventory::{Container, Liveness};
+use flotilla_model::inventory::{Container, Liveness, RunState};
 use flotilla_planner::view::View;
 use flotilla_runtime::clock;
 use flotilla_transport::full;
@@ -214,20 +214,26 @@ async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer, is_cli: boo
 /// Leaves the cluster's own containers and images out of the counts in an engine's info. Some of those containers exist
 /// only for a moment, so they cannot be subtracted: the counts of containers come from the inventory, as lists do.
 fn with_listed_counts(proxy: &Proxy, host: &Host, body: &[u8]) -> Result<Vec<u8>, Malformed> {
-    let body = info::without_hidden(body, &vec!["Images"; host.images().switch_image_count()])?;
-    let counts = proxy.fleet.inventory.read().counts(&host.info.id);
+    let body = info::without_hidden(
+        body,
+        &vec!["Images"; host.images().switch_image_tags().len()],
+    )?;
+    let states = Vec::from_iter(
+        proxy
+            .fleet
+            .inventory
+            .read()
+            .on_node(&host.info.id)
+            .map(|it| it.state),
+    );
+    let count = |state| states.iter().filter(|it| **it == state).count();
+    let (running, paused) = (count(RunState::Running), count(RunState::Paused));
     let mut edit = Edit::new(&body)?;
     for (name, count) in [
-        ("Containers", counts.containers),
-        (
-            "ContainersRunning",
-            counts.running.saturating_sub(counts.paused),
-        ),
-        ("ContainersPaused", counts.paused),
-        (
-            "ContainersStopped",
-            counts.containers.saturating_sub(counts.running),
-        ),
+        ("Containers", states.len()),
+        ("ContainersRunning", running),
+        ("ContainersPaused", paused),
+        ("ContainersStopped", states.len() - running - paused),
     ] {
         edit.set(&[name], &count.to_string());
     }
