@@ -8,12 +8,11 @@ use flotilla_state::FEATURE_LEVEL;
 use raft_store::Status;
 use serde::{Deserialize, Serialize};
 
-/// The format version that this binary writes.
-const VERSION: u32 = 1;
-
 /// A manager's member context.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Contact {
+    /// The format: 2 with a build, and otherwise 1. A manager that is rolled back to 0.3.0 does not read the build. It
+    /// notices the other format, and replaces its contact.
     version: u32,
     /// Its advertised `HOST:PORT`.
     pub(super) address: String,
@@ -39,7 +38,7 @@ impl Contact {
     /// Creates the contact that another manager has reported.
     pub(super) fn of(address: &str, level: u32, build: Option<Build>) -> Self {
         Self {
-            version: VERSION,
+            version: if build.is_some() { 2 } else { 1 },
             address: address.to_owned(),
             level,
             build,
