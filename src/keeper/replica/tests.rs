@@ -167,3 +167,32 @@ fn a_stored_journal_is_applied() {
     let checksum = Checksum::of(Reader::open(&copy.join("manifest")).unwrap()).unwrap();
     assert_eq!(checksum.text(), "3afa760278c47a30deab5938580475ec");
 }
+
+/// The fixture of version 0.3.0 has the copy of a running cluster's volume.
+#[test]
+fn a_released_copy_is_complete_and_can_be_promoted() {
+    let directory = tempfile::tempdir().unwrap();
+    let fixture = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../peers/tests/stored/b0b89726.tar.gz"
+    );
+    for archive in [fixture, "standby.tar"] {
+        let mut tar = std::process::Command::new("tar");
+        tar.args(["--no-same-owner", "-xf", archive]);
+        assert!(tar.current_dir(&directory).status().unwrap().success());
+    }
+    let store = Store::open(directory.path().to_owned(), IdMap::default());
+    store.complete_commits().unwrap();
+    let pairing = store.generations()["data"].as_ref().unwrap().pairing;
+    let numbers = String::from_iter((1..=20_000).map(|number| format!("{number}\n")));
+    let promoted = store.consume("data", pairing, |copy| {
+        for name in ["a/numbers", "hard", "soft"] {
+            assert!(fs::read_to_string(copy.join(TREE).join(name))? == numbers);
+        }
+        Ok(Checksum::of(Reader::open(&copy.join("manifest"))?)?.text())
+    });
+    assert_eq!(
+        promoted.unwrap().as_deref(),
+        Some("311a44b838b1cf4f0f73fa06a7c519ac")
+    );
+}

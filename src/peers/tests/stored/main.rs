@@ -3,6 +3,7 @@
 //!
 //! No manager is started and no command committed, so no address in a fixture is dialled and the date does not matter.
 
+mod encrypted;
 mod format1;
 mod three_managers;
 
@@ -51,13 +52,18 @@ async fn open(path: &Path) -> (Data, View) {
     (data, cluster)
 }
 
-/// Reads and decrypts a blob.
+/// Reads and decrypts a blob of text.
 async fn decrypt(data: &Data, id: flotilla_model::BlobId, context: &[u8]) -> String {
+    String::from_utf8(read_sealed(data, id, context).await).expect("text")
+}
+
+/// Reads and decrypts a blob.
+async fn read_sealed(data: &Data, id: flotilla_model::BlobId, context: &[u8]) -> Vec<u8> {
     let blob = data
         .store
         .blob(BlobId(*id.as_bytes()), clock::deadline(TIMEOUT));
     let sealed = blob.await.expect("readable").expect("stored");
-    String::from_utf8(data.seal.open(context, &sealed).expect("decrypts")).expect("text")
+    data.seal.open(context, &sealed).expect("decrypts")
 }
 
 /// Returns the stored create spec of a container.

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Writes the fixture of a release: runs that release on the engines of a lab, and packs its data directories.
-#   src/peers/tests/stored/write.sh 3f221b0|dae70c0 PROGRAM
+#   src/peers/tests/stored/write.sh 3f221b0|dae70c0|b0b89726 PROGRAM
 # PROGRAM is the `flotilla` built from that commit. Needs root, `docker` 28 on the PATH, and `target/debug/lab` (or $LAB).
 # Fixtures record what a release wrote: add one for each new release, and do not write old ones again.
 set -euo pipefail
@@ -181,6 +181,50 @@ write_dae70c0() {
     flotilla backup "$out/backup"
     kill -STOP "${managers[@]}"
     cp -r "$work"/manager-? "$out"
+}
+
+has_copy() { flotilla volume ls --format json | grep -q CopyAgeSeconds; }
+
+write_b0b89726() {
+    start_lab --hosts 2
+    local hosts
+    hosts=$(sed -n 's/^logs and data: //p' "$work/lab")
+    serve 0 --listen tcp://0.0.0.0:2380 --advertise 127.0.0.1:2380 --entry-point-address 127.0.0.10 --cluster-name stored \
+        --sample-interval 10s --engine "alpha=${engines[0]}" --engine "beta=${engines[1]}"
+    for node in alpha beta; do has_status "$node" ready; done
+    docker swarm init
+    printf 'first key' | docker secret create before -
+
+    flotilla team create shop --cpus 4 --memory 2g --allow cap:NET_ADMIN --allow image:busybox
+    flotilla client-cert ci --role deployer --team shop --out "$work/ci"
+    DOCKER_HOST=tcp://127.0.0.1:2380 DOCKER_TLS_VERIFY=1 DOCKER_CERT_PATH=$work/ci run alpha cart -v basket:/basket
+
+    mkdir "$work/conf" "$work/seed"
+    printf 'listen 80' >"$work/conf/site.conf"
+    printf 'seeded' >"$work/seed/first"
+    run alpha web -v "$work/conf:/conf:ro" -v "$work/seed:/seed"
+
+    flotilla rotate-keys
+    printf 'second key' | docker secret create after -
+    flotilla client-cert alice --out "$work/alice"
+
+    RESTIC_PASSWORD='not a real password' flotilla volume repository beta:/srv/repository
+    docker volume create --label keep=yes alpha/data
+    run alpha db -v data:/data
+    docker exec db sh -c 'cd /data && mkdir a && seq 20000 >a/numbers && ln a/numbers hard && ln -s a/numbers soft &&
+        chown 12:34 a/numbers && chmod 640 a/numbers'
+    flotilla volume protect data --backup 1h --replica 2s --failover auto
+    await has_copy
+    await flotilla volume backup data
+    # Long enough for the state's snapshot in the repository, and for samples of the graphs.
+    sleep 70
+    list_containers
+    flotilla backup "$out/backup"
+    kill -STOP "${managers[0]}"
+    cp -r "$work/manager-0" "$out"
+    cp -a "$hosts/host2/srv/repository" "$out"
+    # The archive of the fixture keeps no owners, so this has one of its own.
+    tar -C "$hosts"/host2/data/volumes/flotilla-keeper*/_data --numeric-owner -cf "$out/standby.tar" copies
 }
 
 "write_$release"
