@@ -62,6 +62,7 @@ pub mod protection;
 pub mod registry;
 pub mod releases;
 pub mod s3;
+pub mod selection;
 pub mod small_disk;
 pub mod wait;
 pub mod web;

@@ -9,6 +9,15 @@ use anyhow::{Context, Result};
 
 use crate::{install, process};
 
+/// The commit of version 0.1.0.
+pub const V0_1_0: &str = "3f221b0";
+/// The commit of version 0.2.0.
+pub const V0_2_0: &str = "dae70c0";
+/// The commit of version 0.3.0.
+pub const V0_3_0: &str = "b0b89726";
+/// The commits of all releases.
+pub const ALL: [&str; 3] = [V0_1_0, V0_2_0, V0_3_0];
+
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(60);
 const BUILD_TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -38,23 +47,26 @@ pub fn program(commit: &str) -> Result<PathBuf> {
     process::succeed(git.arg(&archive), EXPORT_TIMEOUT)
         .with_context(|| format!("fetch the whole history, or set {variable}"))?;
     let mut tar = Command::new("tar");
-    tar.arg("-xf").arg(&archive).current_dir(source.path());
+    // The releases share a build directory. With the commit's times, cargo would take another release's crates as current.
+    tar.arg("--touch")
+        .arg("-xf")
+        .arg(&archive)
+        .current_dir(source.path());
     process::succeed(&mut tar, EXPORT_TIMEOUT)?;
+    let target = install::lab_dir().join("releases-target");
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo
-        .args([
-            "build",
-            "-q",
-            "--locked",
-            "--bin",
-            "flotilla",
-            "--target-dir",
-            "target",
-        ])
+        .args(["build", "-q", "--locked", "--bin", "flotilla"])
+        .arg("--target-dir")
+        .arg(&target)
+        .env_remove("RUSTC_WORKSPACE_WRAPPER")
         .env("CARGO_PROFILE_DEV_DEBUG", "none")
         .env("CARGO_INCREMENTAL", "0")
         .current_dir(source.path());
-    process::succeed(&mut cargo, BUILD_TIMEOUT)?;
-    fs::rename(source.path().join("target/debug/flotilla"), &program)?;
+    // Cargo may have to download crates.
+    install::outside_labs(|| process::succeed(&mut cargo, BUILD_TIMEOUT))?;
+    let copy = source.path().join("flotilla");
+    fs::copy(target.join("debug/flotilla"), &copy)?;
+    fs::rename(copy, &program)?;
     Ok(program)
 }

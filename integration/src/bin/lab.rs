@@ -10,8 +10,9 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
 use integration::fake_engine::{self, Fleet, Transport};
-use integration::install;
 use integration::lab::{self, EngineVersion, HostSpec, Lab, Spec};
+use integration::selection::{self, Run};
+use integration::{install, releases};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Real Docker engines on this machine, each in namespaces of its own.
@@ -59,6 +60,13 @@ enum Task {
     Install,
     /// Check whether a lab can run here, and say why not.
     Doctor,
+    /// Build the programs of earlier releases now, for the tests of upgrades.
+    Releases,
+    /// Print the names of the cases and steps that a run consists of, and on standard error why.
+    Select {
+        /// `gate`, or `K/N` for a shard of the full run.
+        run: Run,
+    },
 }
 
 fn main() -> ExitCode {
@@ -87,6 +95,10 @@ fn main() -> ExitCode {
         Task::Clean => clean(),
         Task::Install => prepare(),
         Task::Doctor => doctor(),
+        Task::Releases => releases::ALL
+            .into_iter()
+            .try_for_each(|commit| releases::program(commit).map(drop)),
+        Task::Select { run } => select(run),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -95,6 +107,15 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn select(run: Run) -> Result<()> {
+    let selection = selection::select(run)?;
+    eprint!("{selection}");
+    for name in selection.names() {
+        println!("{name}");
+    }
+    Ok(())
 }
 
 fn fleet(engines: usize, containers: usize) -> Result<()> {

@@ -458,10 +458,15 @@ fn prepare(version: EngineVersion) -> Result<Engine> {
     Ok(Engine { root })
 }
 
-/// Runs `work` while no other process of this machine installs anything. Runs it in this program's original network,
-/// because a [`ClientNetwork`](crate::lab::ClientNetwork) has no external route.
+/// Runs `work` while no other process of this machine installs anything.
 fn locked<T: Send>(work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     let _lock = lock("install.lock")?;
+    outside_labs(work)
+}
+
+/// Runs `work` in this program's original network, because a [`ClientNetwork`](crate::lab::ClientNetwork) has no external
+/// route.
+pub(crate) fn outside_labs<T: Send>(work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     let outside = || network::leave().and_then(|()| work());
     thread::scope(|scope| scope.spawn(outside).join())
         .unwrap_or_else(|_| Err(anyhow!("a thread panicked")))
