@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Returns the names of the matching containers, including stopped ones.
 pub fn names(host: &Host, filter: &str) -> Result<Vec<String>> {
-    let listed = host.docker(&["ps", "-a", "-f", filter, "--format", "{{.Names}}"])?;
+    let listed = host.ps(&["-a", "-f", filter, "--format", "{{.Names}}"])?;
     Ok(listed.lines().map(str::to_owned).collect())
 }
 
@@ -67,16 +67,13 @@ pub fn wait_until_replaced(host: &Host, filter: &str, old: &str) -> Result<()> {
     )
 }
 
-/// Waits until the host has none of the cluster's own containers and images.
+/// Waits until the host has none of the cluster's own containers and images, except those of disk checks.
 pub fn wait_until_removed(host: &Host) -> Result<()> {
     wait::until_true(&format!("{} to be clean", host.name()), TIMEOUT, || {
-        let (containers, images) = (
-            names(host, ALL)?,
-            host.docker(&["images", "-q", "-f", ALL])?,
-        );
+        let (containers, images) = (names(host, ALL)?, host.images(&["-f", ALL])?);
         ensure!(
             containers.is_empty() && images.is_empty(),
-            "found {containers:?} {images}"
+            "found {containers:?} {images:?}"
         );
         Ok(true)
     })

@@ -4,6 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use flotilla_model::admin_api::DISKS;
 use serde_json::Value;
 
 use crate::client::{Docker, Output, Terminal};
@@ -70,6 +71,19 @@ impl Cluster {
         };
         wait::until_true(&format!("{nodes} ready nodes"), START, probe)
             .with_context(|| self.ok("info").unwrap_or_else(|error| error.to_string()))
+    }
+
+    /// Waits until the disks of all nodes are measured. The image for that is then on their engines.
+    pub fn wait_until_measured(&self) -> Result<()> {
+        wait::until_true("the first disk checks", START, || {
+            let disks = self.call("GET", DISKS, b"")?.text();
+            // A node has a disk for images, and one for volumes.
+            ensure!(
+                disks.matches("FreeInodes").count() == 2 * self.size,
+                "{disks}"
+            );
+            Ok(true)
+        })
     }
 
     /// Returns the number of engines that the manager was given.

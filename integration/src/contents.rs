@@ -7,7 +7,7 @@ use fake_engine::checker::{Contents, EngineContainer};
 use serde_json::Value;
 
 use crate::http;
-use crate::lab::Host;
+use crate::lab::{Host, is_disk_check};
 
 /// Timeout for the engine's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -16,7 +16,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 pub fn of(host: &Host) -> Result<Contents> {
     let all = http::get(&host.tcp(), "/containers/json?all=1", RESPONSE_TIMEOUT)?.json()?;
     let all = all.as_array().context("no list of containers")?;
-    let containers = all.iter().map(|item| EngineContainer {
+    let containers = all.iter().filter(|item| !is_disk_check(item));
+    let containers = containers.map(|item| EngineContainer {
         id: text(&item["Id"]),
         name: name(item),
         request: item["Labels"]["com.flotilla.id"]

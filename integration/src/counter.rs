@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use crate::lab::is_of_disk_check;
+
 /// The arguments of a manager whose requests are counted. Sampling for graphs would add some at arbitrary times.
 pub const WITHOUT_SAMPLING: &[&str] = &["--sample-interval", "off"];
 
@@ -177,7 +179,7 @@ fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
     value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Finds the requests in a client's data.
+/// Finds the requests in a client's data. It skips those of disk checks, which come at arbitrary times.
 #[derive(Debug, Default)]
 struct Reader {
     pending: Vec<u8>,
@@ -211,7 +213,9 @@ impl Reader {
                     let Some(head) = self.up_to(b"\r\n\r\n") else {
                         break;
                     };
-                    requests.push(target(&head)?);
+                    if !head.lines().next().is_some_and(is_of_disk_check) {
+                        requests.push(target(&head)?);
+                    }
                     self.inside = after(&head)?;
                 }
                 Inside::Body(left) => {

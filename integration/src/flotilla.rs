@@ -59,10 +59,13 @@ fn build() -> Result<PathBuf> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     command
-        .args(["build", "-q", "-p", "flotilla", "--bin", "flotilla"])
+        .args(["build", "-q", "-p", "flotilla"])
         .current_dir(env!("CARGO_MANIFEST_DIR"));
     match dir.file_name().and_then(|name| name.to_str()) {
-        Some("debug") | None => {}
+        // This reuses what the build of the tests has compiled.
+        Some("debug") | None => {
+            command.args(["-p", "workspace-features"]);
+        }
         Some(profile) => {
             command.args(["--profile", profile]);
         }
@@ -215,12 +218,6 @@ impl Flotilla {
         // The manager would warn about these as unknown settings.
         for own in ["BIN", "CLIENTS", "LAB", "LAB_DIR"] {
             command.env_remove(format!("FLOTILLA_{own}"));
-        }
-        // Disk checks run a container on every node, which tests that count containers, images or requests would see. A
-        // flag or `LAB_DISK_CHECKS` switches them on.
-        if self.program.is_none() {
-            let interval = std::env::var_os("LAB_DISK_CHECKS").unwrap_or_else(|| "off".into());
-            command.env("FLOTILLA_DISK_CHECK_INTERVAL", interval);
         }
         Ok(command)
     }

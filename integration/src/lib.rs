@@ -1,7 +1,8 @@
 //! Real engines on one machine, and the clients that talk to them.
 //!
 //! * [`lab`]: Docker hosts made of namespaces, each with its own unmodified engine, and their faults
-//! * [`harness`]: a test binary whose cases share one lab
+//! * [`harness`]: runs cases in parallel on a pool of labs
+//! * [`selection`]: which cases the gate and each shard of the full run take
 //! * [`client`]: the stock docker CLI, with deadlines, with or without a terminal
 //! * [`flotilla`]: builds, starts and stops the `flotilla` binary
 //! * [`cluster`]: a cluster of engines behind one manager, and short ways to run the CLI against it

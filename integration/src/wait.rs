@@ -1,5 +1,6 @@
 //! Waits for a condition with a deadline. The error names what did not happen.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -7,6 +8,13 @@ use anyhow::{Result, bail};
 
 const PAUSE: Duration = Duration::from_millis(25);
 const MAX_PAUSE: Duration = Duration::from_millis(400);
+
+static IS_MACHINE_SHARED: AtomicBool = AtomicBool::new(false);
+
+/// Makes long waits of this program poll less often, because other cases need the processors.
+pub(crate) fn share_machine() {
+    IS_MACHINE_SHARED.store(true, Ordering::Relaxed);
+}
 
 /// Calls `probe` until it returns a value. An error means "not yet" and is reported when time is up.
 pub fn until<T>(
@@ -50,10 +58,10 @@ pub fn until_true(
 /// Returns the pause before the next probe.
 ///
 /// A probe that starts the docker CLI keeps most of a core busy at the shortest pause. Where cases share the machine,
-/// long waits therefore poll less often. Benchmarks do not set `LAB_SLOTS`, and keep the full resolution.
+/// long waits therefore poll less often. Benchmarks keep the full resolution.
 fn pause(waited: Duration, probe: Duration) -> Duration {
-    match std::env::var_os("LAB_SLOTS") {
-        Some(_) => (waited / 12).min(probe * 4).clamp(PAUSE, MAX_PAUSE),
-        None => PAUSE,
+    match IS_MACHINE_SHARED.load(Ordering::Relaxed) {
+        true => (waited / 12).min(probe * 4).clamp(PAUSE, MAX_PAUSE),
+        false => PAUSE,
     }
 }

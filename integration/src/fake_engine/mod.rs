@@ -1,7 +1,7 @@
 //! Fake engines in this process, for tests with more engines and containers than a machine can run.
 //!
 //! They are the simulation's engines (`fake_engine`), served on real sockets. They support the part of the Engine API
-//! that a manager uses, with the responses of a real engine 28.5.2. `tests/fake_engine.rs` compares them with one.
+//! that a manager uses, with the responses of a real engine 28.5.2. The suite `fake_engine` compares them with one.
 //!
 //! **Invariant**: a fleet stops with its owner: its runtime, its sockets and its followers are dropped with it.
 

@@ -21,6 +21,7 @@ mod authority;
 mod capture;
 mod claim;
 mod delay;
+mod disk_checks;
 mod faults;
 mod host;
 mod leftovers;
@@ -44,6 +45,7 @@ use anyhow::{Context, Result, anyhow};
 pub use authority::Authority;
 pub use capture::Capture;
 pub use claim::sweep;
+pub(crate) use disk_checks::{is_disk_check, is_of_disk_check};
 pub use faults::{NetworkFault, Traffic};
 pub use host::Host;
 pub(crate) use host::tail;
@@ -66,7 +68,7 @@ const INOTIFY: &str = "/proc/sys/fs/inotify/max_user_instances";
 const INOTIFY_INSTANCES: u32 = 1024;
 
 /// The specification of one host.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostSpec {
     /// The version of its engine.
     pub engine: EngineVersion,
@@ -169,7 +171,7 @@ impl HostSpec {
 }
 
 /// The specification of a lab.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Spec {
     /// Its hosts, in order.
     pub hosts: Vec<HostSpec>,

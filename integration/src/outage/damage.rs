@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::contents::text;
 use crate::http;
-use crate::lab::Host;
+use crate::lab::{Host, is_disk_check, is_of_disk_check};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// `{"type":["container"],"event":["create"]}`
@@ -52,7 +52,8 @@ impl Snapshot {
         let mut running = Vec::new();
         for host in hosts {
             let listed = get(host, "/containers/json")?.json()?;
-            for item in listed.as_array().context("invalid container list")? {
+            let listed = listed.as_array().context("invalid container list")?;
+            for item in listed.iter().filter(|item| !is_disk_check(item)) {
                 let id = text(&item["Id"]);
                 let details = get(host, &format!("/containers/{id}/json"))?.json()?;
                 running.push(Container {
@@ -93,7 +94,8 @@ impl Snapshot {
             let path = format!("/events?since={since}&until={until}&filters={CREATES}");
             for line in get(host, &path)?.text().lines() {
                 let event: Value = serde_json::from_str(line)?;
-                created.push(text(&event["Actor"]["Attributes"]["name"]));
+                let name = text(&event["Actor"]["Attributes"]["name"]);
+                created.extend((!is_of_disk_check(&name)).then_some(name));
             }
         }
         Ok(Damage { restarted, created })

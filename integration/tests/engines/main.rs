@@ -1,0 +1,53 @@
+//! All tests on real engines. They are one program, so that they are linked once and share their labs.
+//!
+//! A case is named `SUITE::SENTENCE`. `integration/selection` decides when it runs.
+
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the lab runs real processes in real time"
+)]
+
+mod cli;
+mod crashes;
+mod dashboard;
+mod data_plane;
+mod differential;
+mod fake_engine;
+mod lab;
+mod loss;
+mod managers;
+mod overlay;
+mod protection;
+mod reach;
+mod requests;
+mod sdks;
+mod services;
+mod sizes;
+mod stores;
+mod upgrades;
+
+use std::process::ExitCode;
+
+fn main() -> ExitCode {
+    // Suites of a few long cases come first, and those of short cases last, so that no core idles at the end.
+    integration::harness::main(vec![
+        dashboard::suite(),
+        differential::suite(),
+        sdks::suite(),
+        cli::suite(),
+        services::suite(),
+        managers::suite(),
+        crashes::suite(),
+        upgrades::suite(),
+        loss::suite(),
+        protection::suite(),
+        data_plane::suite(),
+        overlay::suite(),
+        reach::suite(),
+        sizes::suite(),
+        stores::suite(),
+        requests::suite(),
+        fake_engine::suite(),
+        lab::suite(),
+    ])
+}
