@@ -10,13 +10,19 @@ use crate::cli::contains;
 pub(crate) fn cases() -> Vec<Case> {
     vec![
         case("info_has_a_table_of_the_nodes", info),
-        case("version_names_engine_and_product", version),
         case("networks_are_listed_and_inspected", networks),
         case("volumes_are_listed_and_inspected", volumes),
-        case("cross_node_dependencies_are_rejected_with_advice", not_yet),
-        case("swarm_commands_get_the_engine_response", swarm),
         case("disk_usage_is_added_up", disk_usage),
         case("prunes_reach_every_node", prune),
+        case(
+            "version_and_swarm_commands_respond_as_on_an_engine",
+            |lab| {
+                let cluster = Cluster::over(lab)?;
+                version(lab, &cluster)?;
+                not_yet(&cluster)?;
+                swarm(lab, &cluster)
+            },
+        ),
     ]
 }
 
@@ -45,8 +51,7 @@ fn info(lab: &Lab) -> Result<()> {
     contains(&shown, "└ Containers: 1 (0 Running, 0 Paused, 1 Stopped)\n")
 }
 
-fn version(lab: &Lab) -> Result<()> {
-    let cluster = Cluster::over(lab)?;
+fn version(lab: &Lab, cluster: &Cluster) -> Result<()> {
     let shown = cluster.ok("version")?;
     contains(&shown, "Server: Flotilla")?;
     cluster.assert_output("version -f {{.Server.Version}}", &lab.host(0).version()?)?;
@@ -140,8 +145,7 @@ fn volumes(lab: &Lab) -> Result<()> {
     cluster.assert_output("volume ls -q", "")
 }
 
-fn not_yet(lab: &Lab) -> Result<()> {
-    let cluster = Cluster::over(lab)?;
+fn not_yet(cluster: &Cluster) -> Result<()> {
     let response = cluster.call("POST", "/swarm/join", b"{}")?;
     ensure!(response.status == 501, "{response:?}");
     contains(
@@ -150,8 +154,7 @@ fn not_yet(lab: &Lab) -> Result<()> {
     )
 }
 
-fn swarm(lab: &Lab) -> Result<()> {
-    let cluster = Cluster::over(lab)?;
+fn swarm(lab: &Lab, cluster: &Cluster) -> Result<()> {
     for line in [
         "service ls",
         "node ls",
@@ -178,12 +181,14 @@ fn swarm(lab: &Lab) -> Result<()> {
 }
 
 fn disk_usage(lab: &Lab) -> Result<()> {
+    // The image of disk checks arrives later, and must not count.
+    let one = integration::wire::call(&lab.host(0).tcp(), "GET", "/system/df", b"")?.json()?;
     let cluster = Cluster::over(lab)?;
+    cluster.wait_until_measured()?;
     for _ in 0..3 {
         cluster.ok("run -d busybox sleep 600")?;
     }
     let usage = cluster.call("GET", "/system/df", b"")?.json()?;
-    let one = integration::wire::call(&lab.host(0).tcp(), "GET", "/system/df", b"")?.json()?;
     let bytes = |usage: &serde_json::Value| usage["LayersSize"].as_u64().unwrap_or_default();
     ensure!(
         bytes(&one) > 0 && bytes(&usage) == 3 * bytes(&one),

@@ -110,15 +110,8 @@ fn unknown(lab: &Lab) -> Result<()> {
 
 fn strange_names(lab: &Lab) -> Result<()> {
     let cluster = Cluster::over(lab)?;
-    for name in [
-        "json",
-        "containers",
-        "create",
-        "prune",
-        "v1.41",
-        "exec",
-        "start",
-    ] {
+    // The handler script `container_names` has more of them.
+    for name in ["json", "exec"] {
         let id = cluster.ok(&format!("run -d --name={name} busybox sleep 600"))?;
         cluster.assert_output(&format!("inspect -f {{{{.Id}}}} {name}"), &id)?;
         cluster.assert_output(&format!("exec {name} echo hi"), "hi")?;

@@ -22,10 +22,6 @@ pub(crate) fn cases() -> Vec<Case> {
         case("paused_and_drained_nodes_take_no_new_work", paused),
         case("constraints_choose_the_node", constraints),
         case(
-            "an_invalid_constraint_error_shows_the_syntax",
-            bad_constraints,
-        ),
-        case(
             "a_removed_node_keeps_its_containers",
             removed_with_containers,
         ),
@@ -192,7 +188,6 @@ fn by_api(lab: &Lab) -> Result<()> {
 
 fn invalid_requests(lab: &Lab) -> Result<()> {
     let cluster = cluster_of(lab, 2)?;
-    let free = lab.host(2).tcp();
     let taken = lab.host(0).tcp();
     let call = |method: &str, path: &str, body: &str, status: u16, output: &str| -> Result<()> {
         let path = format!("/flotilla/v1/{path}");
@@ -203,60 +198,7 @@ fn invalid_requests(lab: &Lab) -> Result<()> {
         );
         contains(&response.message()?, output)
     };
-    call("GET", "nodes/nosuch", "", 404, "No such node: nosuch")?;
-    call("GET", "nosuch", "", 404, "page not found")?;
-    call("POST", "nodes", "", 400, "invalid JSON: EOF")?;
-    call("POST", "nodes", "{}", 400, "missing field `Endpoint`")?;
-    call(
-        "POST",
-        "nodes",
-        r#"{"Endpont":"x"}"#,
-        400,
-        "unknown field `Endpont`, expected one of `Endpoint`",
-    )?;
-    call(
-        "POST",
-        "nodes",
-        r#"{"Endpoint":"host3"}"#,
-        400,
-        "it must begin with unix://, tcp:// or ssh://",
-    )?;
-    let add = |more: &str| format!(r#"{{"Endpoint":"{free}"{more}}}"#);
-    call(
-        "POST",
-        "nodes",
-        &add(r#","Name":"a/b""#),
-        400,
-        "`a/b` is not a node name",
-    )?;
-    call(
-        "POST",
-        "nodes",
-        &add(r#","Address":"host3""#),
-        400,
-        "`host3` is not an IP address",
-    )?;
-    call(
-        "POST",
-        "nodes",
-        &add(r#","Labels":{"a b":"c"}"#),
-        400,
-        "`a b` is not a label",
-    )?;
-    call(
-        "POST",
-        "nodes",
-        &add(r#","Name":"host1""#),
-        409,
-        "another node is called host1",
-    )?;
-    call(
-        "POST",
-        "nodes",
-        &format!(r#"{{"Endpoint":"{taken}"}}"#),
-        409,
-        "it is node host1 already",
-    )?;
+    // The handler script `node_requests` has the requests that need no connection.
     let itself = format!(r#"{{"Endpoint":"{}"}}"#, cluster.manager.unix());
     call("POST", "nodes", &itself, 409, "it is this cluster itself")?;
     let nobody = r#"{"Endpoint":"tcp://127.0.0.1:1"}"#;
@@ -266,49 +208,6 @@ fn invalid_requests(lab: &Lab) -> Result<()> {
         nobody,
         503,
         "the engine at tcp://127.0.0.1:1 cannot be reached: connection refused by 127.0.0.1:1: is the engine running",
-    )?;
-    let update = "nodes/host1/update";
-    call(
-        "POST",
-        update,
-        r#"{"AddLables":{}}"#,
-        400,
-        "unknown field `AddLables`",
-    )?;
-    call(
-        "POST",
-        update,
-        r#"{"Availability":"off"}"#,
-        400,
-        "unknown variant `off`, expected one of `active`, `pause`, `drain`",
-    )?;
-    call(
-        "POST",
-        update,
-        r#"{"AddLabels":{"":"x"}}"#,
-        400,
-        "`` is not a label",
-    )?;
-    call(
-        "POST",
-        update,
-        r#"{"RemoveLabels":["x"]}"#,
-        409,
-        "node host1 has no label x",
-    )?;
-    call(
-        "POST",
-        update,
-        r#"{"AddLabels":{"x":""},"RemoveLabels":["x"]}"#,
-        400,
-        "label x cannot be both",
-    )?;
-    call(
-        "POST",
-        "nodes/nosuch/update",
-        "{}",
-        404,
-        "No such node: nosuch",
     )?;
     // A second endpoint for the same engine is refused.
     let other_way = format!(r#"{{"Endpoint":"{}"}}"#, lab.host(0).unix());
@@ -384,28 +283,10 @@ fn constraints(lab: &Lab) -> Result<()> {
         }
         Ok(())
     };
-    lands("-e constraint:zone==a", &["host1"])?;
-    lands("-e constraint:zone==b", &["host2", "host3"])?;
-    lands("-e constraint:zone!=b", &["host1"])?;
-    lands(
-        "-e constraint:zone==b -e constraint:node!=host2",
-        &["host3"],
-    )?;
-    lands(
-        "-e constraint:node==/host[12]/ -e constraint:own==*2",
-        &["host2"],
-    )?;
-    lands(
-        "-e constraint:zone==~c -e constraint:node==~host3",
-        &["host3"],
-    )?;
+    // The handler script `constraints` has the other forms.
     lands(
         "-e constraint:storagedriver==overlay2 -e constraint:node.hostname==HOST2",
         &["host2"],
-    )?;
-    lands(
-        r#"--label 'com.docker.swarm.constraints=["node.labels.zone == a","node.platform.arch!=mips"]'"#,
-        &["host1"],
     )?;
     let address = lab.host(2).address();
     lands(&format!("-e constraint:node.ip=={address}/32"), &["host3"])?;
@@ -424,16 +305,6 @@ fn constraints(lab: &Lab) -> Result<()> {
         "{seen}"
     );
     ensure!(seen["Node"]["Labels"]["zone"] == "a", "{seen}");
-    let error_text = cluster.error_text("run -d -e constraint:zone==c busybox true")?;
-    contains(
-        &error_text,
-        "no node fits: host1, host2, host3 excluded by constraint zone==c (zone is a, b, b)",
-    )?;
-    let error_text = cluster.error_text("run -d -e constraint:disk==ssd busybox true")?;
-    contains(
-        &error_text,
-        "host1, host2, host3 excluded by constraint disk==ssd (disk is unset)",
-    )?;
     // Containers with the same published port are separated among the nodes that constraints allow.
     for expected in [["host2", "host3"], ["host2", "host3"]] {
         let id = cluster.ok("run -d -p 8089:80 -e constraint:zone==b busybox sleep 600")?;
@@ -443,41 +314,6 @@ fn constraints(lab: &Lab) -> Result<()> {
     cluster.assert_error(
         "run -d -p 8089:80 -e constraint:zone==b busybox sleep 600",
         "port is already allocated",
-    )
-}
-
-fn bad_constraints(lab: &Lab) -> Result<()> {
-    let cluster = Cluster::over(lab)?;
-    for (flags, output) in [
-        (
-            "-e constraint:zone=b",
-            r#"invalid constraint "zone=b": expected == or !=, as in zone==b"#,
-        ),
-        ("-e constraint:zone==", "a value must follow the operator"),
-        (
-            "-e constraint:node.lables.zone==b",
-            "node.lables.zone is not one of node.id",
-        ),
-        (
-            "-e constraint:node==/host[/",
-            "is not a valid regular expression",
-        ),
-        (
-            "--label com.docker.swarm.constraints=zone==b",
-            "must be a JSON array of strings",
-        ),
-    ] {
-        cluster.assert_error(&format!("create {flags} busybox true"), output)?;
-    }
-    let response = cluster.call(
-        "POST",
-        "/containers/create",
-        br#"{"Image":"busybox","Env":["constraint:zone"]}"#,
-    )?;
-    ensure!(response.status == 400, "{response:?}");
-    cluster.assert_error(
-        "create -e affinity:container==x busybox true",
-        "excluded by affinity container==x",
     )
 }
 

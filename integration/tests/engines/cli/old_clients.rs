@@ -12,14 +12,17 @@ pub(crate) fn cases() -> Vec<Case> {
     vec![
         case("attach_works_without_upgrade_headers", attach),
         case("exec_works_without_upgrade_headers", exec),
-        case(
-            "raw_attach_to_a_missing_container_gets_a_response",
-            attach_nothing,
-        ),
-        case("ping_works_in_every_form", ping),
         case("the_oldest_version_is_served", oldest),
-        case("versions_outside_the_window_are_refused", window),
-        case("one_connection_serves_many_requests", keep_alive),
+        case(
+            "pings_versions_and_errors_are_served_on_raw_connections",
+            |lab| {
+                let cluster = Cluster::over(lab)?;
+                attach_nothing(&cluster)?;
+                ping(&cluster)?;
+                window(lab, &cluster)?;
+                keep_alive(&cluster)
+            },
+        ),
     ]
 }
 
@@ -106,8 +109,7 @@ fn exec(lab: &Lab) -> Result<()> {
     )
 }
 
-fn attach_nothing(lab: &Lab) -> Result<()> {
-    let cluster = Cluster::over(lab)?;
+fn attach_nothing(cluster: &Cluster) -> Result<()> {
     for path in [
         "/v1.24/containers/nosuch/attach?stream=1&stdout=1",
         "/v1.24/exec/nosuch/start",
@@ -121,8 +123,7 @@ fn attach_nothing(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-fn ping(lab: &Lab) -> Result<()> {
-    let cluster = Cluster::over(lab)?;
+fn ping(cluster: &Cluster) -> Result<()> {
     for path in ["/_ping", "/v1.24/_ping", "/v1.51/_ping"] {
         for method in ["HEAD", "GET"] {
             let response = cluster.call(method, path, b"")?;
@@ -174,8 +175,7 @@ fn oldest(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-fn window(lab: &Lab) -> Result<()> {
-    let cluster = Cluster::over(lab)?;
+fn window(lab: &Lab, cluster: &Cluster) -> Result<()> {
     let host = lab.host(0).tcp();
     for path in [
         "/v1.52/info",
@@ -196,8 +196,7 @@ fn window(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-fn keep_alive(lab: &Lab) -> Result<()> {
-    let cluster = Cluster::over(lab)?;
+fn keep_alive(cluster: &Cluster) -> Result<()> {
     let mut wire = Wire::open(&cluster.manager.tcp())?;
     for _ in 0..50 {
         for (path, status) in [

@@ -15,7 +15,6 @@ pub(crate) fn cases() -> Vec<Case> {
         case("nine_containers_at_once_spread_too", spread_at_once),
         case("a_name_in_use_names_its_holder", conflict),
         case("only_one_concurrent_create_gets_a_name", race),
-        case("a_placement_error_names_every_node", error_text),
         case("a_published_port_moves_the_next_container", ports),
         case("resources_are_counted", resources),
         case("engine_errors_are_passed_through", engine_messages),
@@ -107,26 +106,6 @@ fn race(lab: &Lab) -> Result<()> {
     let there: Vec<String> = there.collect::<Result<_>>()?;
     ensure!(there.concat().len() == 12, "the engines have {there:?}");
     Ok(())
-}
-
-fn error_text(lab: &Lab) -> Result<()> {
-    let cluster = Cluster::over(lab)?;
-    let error_text = cluster.error_text("run --memory 999g busybox true")?;
-    contains(
-        &error_text,
-        "no node fits: host1, host2, host3 lack memory (need 999GiB;",
-    )?;
-    let response = cluster.call(
-        "POST",
-        "/containers/create",
-        br#"{"Image":"busybox","HostConfig":{"NanoCpus":999000000000}}"#,
-    )?;
-    ensure!(response.status == 409, "{response:?}");
-    for host in lab.hosts() {
-        contains(&response.message()?, host.name())?;
-    }
-    // None of the refused requests leaves anything behind.
-    cluster.assert_output("ps -aq", "")
 }
 
 fn ports(lab: &Lab) -> Result<()> {

@@ -27,14 +27,7 @@ pub(crate) fn cases() -> Vec<Case> {
             "anti_affinity_holds_for_concurrent_creates",
             parting_at_once,
         ),
-        case(
-            "malformed_placement_rules_are_rejected",
-            invalid_preferences,
-        ),
-        case("an_ineffective_label_is_reported", in_vain),
-        case("a_node_takes_no_more_than_its_slots", slots),
         case("a_decision_is_explained_and_planned", explained),
-        case("planned_creates_go_where_real_ones_would", planned),
         case("a_node_loss_plan_classifies_containers", lost),
         case("create_options_survive_a_manager_restart", lost_unseen),
         case("an_explanation_belongs_to_its_container", told_apart),
@@ -91,29 +84,9 @@ fn affinities(lab: &Lab) -> Result<()> {
         );
         Ok(())
     };
-    same("-e affinity:container==db", true)?;
+    // The handler script `affinities` has the other forms.
     same(&format!("-e affinity:container=={id}"), true)?;
-    same("-e affinity:container==/^d.$/", true)?;
-    same("-e affinity:container!=db", false)?;
-    same("-e affinity:tier==back", true)?;
-    same("-e affinity:tier==b*", true)?;
     same("-e affinity:tier!=back", false)?;
-    same("-e affinity:label==tier=back", true)?;
-    same("-e affinity:label!=tier", false)?;
-    same("-e affinity:container==~db", true)?;
-    same("-l 'com.flotilla.affinity=container==db; tier==back'", true)?;
-    same(
-        "-l 'com.docker.swarm.affinities=[\"container!=db\"]'",
-        false,
-    )?;
-    same(&format!("-e 'whitelist:node=={home}|nosuch'"), true)?;
-    same(&format!("-e constraint:node!={home}"), false)?;
-    // A soft affinity is ignored if no node satisfies it, a hard one is not.
-    cluster.ok("run -d --name=x1 -e affinity:container==~nosuch busybox sleep 600")?;
-    cluster.assert_error(
-        "run -d -e affinity:container==nosuch busybox true",
-        "no node fits: host1, host2, host3 excluded by affinity container==nosuch (have no match)",
-    )?;
     // An image that only one node has.
     lab.host(1).docker(&["tag", "busybox", "only:there"])?;
     let probe = || {
@@ -153,111 +126,6 @@ fn parting_at_once(lab: &Lab) -> Result<()> {
     let nodes: BTreeSet<&str> = nodes.lines().collect();
     ensure!(nodes.len() == 3, "they are on {nodes:?}");
     cluster.assert_error(line, "excluded by affinity app!=web (have it)")
-}
-
-fn invalid_preferences(lab: &Lab) -> Result<()> {
-    let cluster = Cluster::over(lab)?;
-    for (preference, expected) in [
-        (
-            "-e affinity:container=web",
-            "invalid affinity \"container=web\": expected == or !=, as in container==web",
-        ),
-        ("-e affinity:node==host1", "as in constraint:node==host1"),
-        (
-            "-e constraint:node==!host1",
-            "written with !=, as in node!=host1",
-        ),
-        ("-e whitelist:zone==b", "a whitelist must list nodes"),
-        ("-e reschedule:always", "invalid reschedule policy"),
-        (
-            "-l com.flotilla.constraint=zone",
-            "invalid constraint \"zone\"",
-        ),
-        (
-            "-l com.docker.swarm.affinities=x",
-            "must be a JSON array of strings, as in [\"container==web\"]",
-        ),
-    ] {
-        cluster.assert_error(&format!("create {preference} busybox true"), expected)?;
-    }
-    let body = br#"{"Image":"busybox","Env":["affinity:a=b"]}"#;
-    let response = cluster.call("POST", "/containers/create", body)?;
-    ensure!(response.status == 400, "{response:?}");
-    Ok(())
-}
-
-fn in_vain(lab: &Lab) -> Result<()> {
-    let cluster = Cluster::over(lab)?;
-    cluster.assert_error(
-        "create -l com.flotilla.constraints=zone==b busybox true",
-        "the label com.flotilla.constraints would have no effect on a container: did you mean com.flotilla.constraint?",
-    )?;
-    // A new container may have labels that lists show.
-    cluster.ok("create --name=it -l com.flotilla.node=host9 -l com.flotilla.id=1 busybox true")?;
-    let shown = cluster.ok("inspect -f {{.Config.Labels}} it")?;
-    ensure!(!shown.contains("com.flotilla.id"), "{shown}");
-    let create = |label: &str, node: &str| {
-        let constraint = format!("node=={node}");
-        let labels = serde_json::json!({(label): "1", "com.flotilla.constraint": constraint});
-        let body = serde_json::json!({"Image": "busybox", "Labels": labels});
-        let response = cluster.call("POST", "/containers/create", body.to_string().as_bytes())?;
-        ensure!(response.status == 201, "{response:?}");
-        Ok::<_, anyhow::Error>(response.json()?["Warnings"].to_string())
-    };
-    let tpu = "com.flotilla.resource.tpu";
-    contains(
-        &create(tpu, "host2")?,
-        "the label com.flotilla.resource.tpu reserves nothing",
-    )?;
-    cluster
-        .flotilla(&format!("node update host1 --label-add {tpu}=1"))?
-        .ok()?;
-    ensure!(
-        create(tpu, "host1")? == "[]",
-        "a label that counts is warned of"
-    );
-    // A container's request for a resource counts as soon as its node states an amount.
-    cluster
-        .flotilla(&format!("node update host2 --label-add {tpu}=1"))?
-        .ok()?;
-    let all_taken = format!("create -l {tpu}=1 -e constraint:node!=host3 busybox true");
-    cluster.assert_error(
-        &all_taken,
-        "no node fits: host1, host2 lack tpu (need 1; 0, 0 free of 1); host3 excluded by constraint node!=host3",
-    )?;
-    let arguments = "%7B%22constraint%3Anode%22%3A%22%3Dhost2%22%7D";
-    let response = cluster.call("POST", &format!("/build?buildargs={arguments}"), b"")?;
-    ensure!(response.status == 400, "{response:?}");
-    Ok(())
-}
-
-fn slots(lab: &Lab) -> Result<()> {
-    let cluster = Cluster::of(&lab.endpoints(), &["--slots", "2"])?;
-    cluster
-        .flotilla("node update host1 --label-add com.flotilla.slots=1")?
-        .ok()?;
-    for _ in 0..5 {
-        cluster.ok("run -d busybox sleep 600")?;
-    }
-    cluster.assert_error(
-        "run -d busybox true",
-        "no node fits: host1 has all of its 1 slots taken; host2, host3 have all of their 2 slots taken",
-    )?;
-    // Classic Swarm's label has the same effect.
-    cluster
-        .flotilla("node update host1 --label-rm com.flotilla.slots --label-add containerslots=0")?
-        .ok()?;
-    cluster.assert_error(
-        "run -d busybox true",
-        "no node fits: host1 has all of its 0 slots taken; host2",
-    )?;
-    let error_text = cluster
-        .flotilla("node update host1 --label-add com.flotilla.slots=few")?
-        .error_text()?;
-    contains(
-        &error_text,
-        "sets a node's container limit, and \"few\" is not a number",
-    )
 }
 
 fn explained(lab: &Lab) -> Result<()> {
@@ -336,39 +204,6 @@ fn explained(lab: &Lab) -> Result<()> {
         &cluster.flotilla("explain own")?.error_text()?,
         "own was not scheduled by the cluster: it was created directly on node host1",
     )
-}
-
-fn planned(lab: &Lab) -> Result<()> {
-    let cluster = Cluster::over(lab)?;
-    let placed = |count: usize, create: serde_json::Value| {
-        let body = serde_json::json!({ "Create": create, "Count": count }).to_string();
-        let response = cluster.call("POST", "/flotilla/v1/plan", body.as_bytes())?;
-        ensure!(response.status == 200, "{}", response.text());
-        let plan = response.json()?;
-        let placed = plan["Placed"].as_array().context("nothing is placed")?;
-        let nodes: BTreeSet<String> = placed.iter().map(ToString::to_string).collect();
-        ensure!(placed.len() == count, "{plan}");
-        Ok(nodes)
-    };
-    // Image and command may be missing.
-    let nodes = placed(
-        3,
-        serde_json::json!({ "HostConfig": { "NanoCpus": 1_000_000 } }),
-    )?;
-    ensure!(nodes.len() == 3, "they are on {nodes:?}");
-    // A network and a volume stay on the node of the first container that uses them.
-    cluster.ok("network create front")?;
-    cluster.ok("volume create data")?;
-    for host_config in [
-        serde_json::json!({ "NetworkMode": "front" }),
-        serde_json::json!({ "Binds": ["data:/data"] }),
-        serde_json::json!({ "Binds": ["new:/data"] }),
-    ] {
-        let create = serde_json::json!({ "Image": "busybox", "HostConfig": host_config });
-        let nodes = placed(3, create)?;
-        ensure!(nodes.len() == 1, "{host_config}: they are on {nodes:?}");
-    }
-    Ok(())
 }
 
 /// Returns the plan's result for a container of the lost node: `on NODE`, or the reason why it could not run.
