@@ -1,4 +1,4 @@
-# Shared by `run`, `test` and `long`, which source it: steps whose failures are collected, and rows of steps that run at the same time.
+# Shared by `run`, `test` and `full`, which source it: steps whose failures are collected, and the tests that they run.
 
 begun=$SECONDS
 work=$(mktemp -d)
@@ -19,57 +19,90 @@ step() {
 job() {
     local log
     log=$(mktemp "$work/XXXXXX.log")
-    # The summary repeats the first lines about each failed test, for readers who see only the end of the output.
-    step "$@" >"$log" 2>&1 </dev/null || grep -m 3 -A 12 '^---- ' "$log" | cut -c 1-400 >>"$work/failed" || true
+    step "$@" >"$log" 2>&1 </dev/null || summarise "$log"
     flock "$work" cat "$log"
     rm "$log"
 }
 
-# suite <package/name> [argument…]: runs a test program directly, because `cargo test` runs only one at a time.
-suite() {
-    local name=$1 directory program
+# summarise <log>: repeats the first lines about each failed test in the summary, for readers who see only the end.
+summarise() {
+    grep -m 3 -A 12 '^---- ' "$1" | cut -c 1-400 >>"$work/failed" || true
+}
+
+# program <package/name> [argument…]: runs a test program directly, because `cargo test` runs only one at a time.
+program() {
+    local name=$1 directory path
     shift
-    IFS=$'\t' read -r _ directory program < <(awk -F '\t' -v name="$name" '$1 == name' "$work/suites")
-    job "$name" env -C "$directory" "$program" "$@"
+    IFS=$'\t' read -r _ directory path < <(awk -F '\t' -v name="$name" '$1 == name' "$work/programs")
+    env -C "$directory" "$path" "$@"
 }
 
 # Turns cargo's messages into one line per test program: package/name, the package's directory, and the program.
 # The package is named without its prefix `flotilla-`; unit tests are named `lib` or `bin-NAME`.
-list_suites() {
+list_programs() {
     local pattern='"manifest_path":"([^"]*)/Cargo.toml".*"kind":\["([a-z]*)"\].*"name":"([^"]*)".*"test":true\},"features".*"executable":"([^"]*)"'
-    local directory kind name program package
-    sed -nE "s|.*$pattern.*|\1\t\2\t\3\t\4|p" | while IFS=$'\t' read -r directory kind name program; do
+    local directory kind name path package
+    sed -nE "s|.*$pattern.*|\1\t\2\t\3\t\4|p" | while IFS=$'\t' read -r directory kind name path; do
         package=$(sed -nE '/^name = /{s/^name = "(flotilla-)?(.*)"/\2/p;q}' "$directory/Cargo.toml")
         case $kind in
         lib) name=lib ;;
         bin) name=bin-$name ;;
         esac
-        printf '%s\t%s\t%s\n' "$package/$name" "$directory" "$program"
+        printf '%s\t%s\t%s\n' "$package/$name" "$directory" "$path"
     done
 }
 
+# Builds the product, the lab's programs and all tests.
 build() {
-    cargo test --workspace --no-run --message-format=json-render-diagnostics | list_suites | sort >"$work/suites"
+    cargo test --workspace --no-run --message-format=json-render-diagnostics | list_programs | sort >"$work/programs" || return
+    local target
+    target=$(cargo metadata --no-deps --format-version=1 | sed -E 's/.*"target_directory":"([^"]*)".*/\1/')
+    export built=$target/debug
+    # Otherwise each test program would ask cargo for it.
+    export FLOTILLA_BIN=$built/flotilla
 }
 
-# Lets this row use only the processor time that the others leave. The kernel may first divide that time among sessions
-# (autogroups), so this session's weight is lowered as well.
-lower_priority() {
-    # Not every kernel has autogroups, and it limits how often ordinary users change them.
-    { echo 19 >/proc/self/autogroup; } 2>/dev/null || true
-    chrt --idle --pid 0 $$
+# Makes clippy the compiler of our crates, so that one build gives the lints and the tests. Nobody debugs these builds.
+lint_while_building() {
+    RUSTC_WORKSPACE_WRAPPER=$(command -v clippy-driver)
+    export RUSTC_WORKSPACE_WRAPPER CARGO_PROFILE_DEV_DEBUG=none CARGO_PROFILE_TEST_DEBUG=none
 }
 
-export -f step job suite lower_priority
+# without_warnings <argument…>: runs cargo, and fails if it prints a warning. Cargo repeats those of a cached build.
+without_warnings() {
+    cargo --color=never "$@" 2>&1 | tee "$work/warnings" && ! grep -qE '^warning: .* generated [0-9]+ warning' "$work/warnings"
+}
 
-declare -A rows=()
+# Runs every test program but those on real engines and of the simulation, one on each core. Some tests wait in real time
+# or measure a process, so each program gets one thread.
+unit_tests() {
+    # shellcheck disable=SC2016
+    cut -f 1 "$work/programs" | grep -vxE 'integration/engines|sim/simulation' |
+        xargs -P "$(nproc)" -n 1 bash -c 'job "$1" program "$1" --quiet --test-threads=1' -
+    job 'examples in the documentation' cargo test --workspace --doc
+}
 
-# An interrupted run ends its rows, and prints their unfinished output.
+# lab_job <what> <command…>: a job that needs real engines and cannot skip itself.
+lab_job() {
+    local reason
+    if [[ ${FLOTILLA_LAB:-} == required ]] || reason=$("$built/lab" doctor 2>&1); then
+        job "$@"
+    else
+        printf '\n== %s: skipped\n%s\n' "$1" "$reason"
+    fi
+}
+
+# cases <what> [argument…]: runs cases on real engines, and prints each as it ends.
+cases() {
+    # Engines and clients are Go programs, and use less processor time if they collect garbage less often.
+    GOGC=${GOGC:-400} step "$1" program integration/engines "${@:2}" 2>&1 </dev/null | tee "$work/cases" || summarise "$work/cases"
+}
+
+export -f step job summarise program
+
+# An interrupted run prints the output of its unfinished jobs.
 clean_up() {
-    local row log
-    for row in "${rows[@]}"; do
-        kill -- "-$row" 2>/dev/null || true
-    done
+    local log
     for log in "$work"/*.log; do
         [[ ! -e $log ]] || cat "$log"
     done
@@ -77,27 +110,17 @@ clean_up() {
 }
 trap clean_up EXIT
 
-# run_rows <function…>: runs the functions at the same time, each in a session of its own, and waits for all of them.
-run_rows() {
-    local row
-    for row in "$@"; do
-        export -f "${row?}"
-        setsid bash -euo pipefail -c "$row" &
-        rows[$row]=$!
-    done
-    for row in "${!rows[@]}"; do
-        wait "${rows[$row]}" || echo "$row" >>"$work/failed"
-        unset "rows[$row]"
-    done
-}
-
-# Prints the failures, and exits with 1 if there were any.
-finish() {
+# Prints the failures and exits with 1, if there were any.
+stop_if_failed() {
     if [[ -e $work/failed ]]; then
         printf '\n== FAILED after %d s:\n' $((SECONDS - begun))
         cat "$work/failed"
         exit 1
     fi
+}
+
+finish() {
+    stop_if_failed
     printf '\n== passed in %d s\n' $((SECONDS - begun))
 }
 
