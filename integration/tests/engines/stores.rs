@@ -281,6 +281,7 @@ fn hidden_checks(lab: &Lab) -> Result<()> {
             "image prune -af",
             "image prune -af --filter until=0s",
             "image prune -af --filter label!=other",
+            "image prune -af --filter label!=other --filter until=0s",
         ] {
             cluster.assert_output(prune, "Total reclaimed space: 0B")?;
         }

@@ -6,8 +6,13 @@
 //! **Invariant**: an image that any container uses or mounts stays on its nodes, even if the container is stopped or
 //! its node is down.
 
-use flotilla_model::inventory::Node;
+use std::collections::BTreeMap;
+
+use api_compat::json::view::View as Json;
+use api_compat::protocol::filters::Filters;
+use flotilla_model::inventory::{Image, Node};
 use flotilla_state::ImageIds;
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::removal_plan::Record;
@@ -56,6 +61,16 @@ pub fn would_prune_used_image(view: &View<'_>, node: &Node) -> bool {
         })
 }
 
+/// Returns true if an image matches the prune filters that an engine's list may not know: `label!`, and `until`, of which
+/// this is the parsed value.
+pub fn is_wanted(image: &Image, wanted: &Filters, until: Option<Timestamp>) -> bool {
+    let item = Json::parse(image.raw.get().as_bytes()).ok();
+    let labels = item.and_then(|item| item.get("Labels"));
+    let labels: BTreeMap<_, _> = labels.iter().flat_map(Json::string_pairs).collect();
+    until.is_none_or(|until| image.created < until.as_second())
+        && wanted.match_labels_and_not(|name| labels.get(name).map(|value| &**value))
+}
+
 /// Returns true if a container of any node uses the image with this ID.
 pub fn is_in_use(view: &View<'_>, image: &str) -> bool {
     is_used_anywhere(view, &view.image_ids(), image)
@@ -102,6 +117,20 @@ mod tests {
         assert!(in_use("sha256:aa") && !in_use("sha256:bb"));
         world.runs(1, 8, "aa", "exited");
         assert!(unsafe_nodes(&world).is_empty());
+    }
+
+    #[test]
+    fn excluded_labels_and_recent_images_are_kept() {
+        let list = br#"[{"Id":"a","Created":100,"Labels":{"keep":"1"}}]"#;
+        let images = flotilla_model::inventory::Images::read(list).expect("a list");
+        let check = |filters: &str, until: Option<i64>| {
+            let until = until.map(|second| Timestamp::from_second(second).expect("a time"));
+            let wanted = Filters::parse(filters).expect("filters");
+            is_wanted(&images.all()[0], &wanted, until)
+        };
+        assert!(check("", None) && check("", Some(101)) && !check("", Some(100)));
+        assert!(check(r#"{"label!":["other"]}"#, None));
+        assert!(!check(r#"{"label!":["keep=1"]}"#, None));
     }
 
     #[test]

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use api_compat::extensions::labels;
+use api_compat::go::timestamp;
 use api_compat::json::view::View;
 use api_compat::protocol::filters::{self, Filters};
 use api_compat::protocol::query::Query;
@@ -13,9 +14,13 @@ use api_compat::protocol::route::Operation;
 use flotilla_engine::{EngineCall, EngineReply, Error, Host};
 use flotilla_model::Caller;
 use flotilla_model::inventory::{Image, Images};
-use flotilla_planner::requests::images::prune_rules::{Pruned, is_in_use, would_prune_used_image};
+use flotilla_planner::requests::images::prune_rules::{
+    Pruned, is_in_use, is_wanted, would_prune_used_image,
+};
 use flotilla_planner::requests::images::removal_plan::Record;
+use flotilla_runtime::clock;
 use futures_util::future::join_all;
+use jiff::Timestamp;
 
 use super::remove::forget;
 use crate::Proxy;
@@ -45,10 +50,8 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     .await;
     let needs_manual_prune = |host: &Arc<Host>| {
         let node = host.observed();
-        // Old engines cannot list by `until`.
         let would_prune_own = prunes_all(&wanted)
             && sparing.is_none()
-            && wanted.get("until").next().is_none()
             && proxy.manager.cluster().disks(host.info.id).is_some();
         host.is_up()
             && (would_prune_own
@@ -57,10 +60,14 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
                     .view(|view| would_prune_used_image(view, &node)))
     };
     let (manual, plain): (Vec<_>, Vec<_>) = hosts.iter().cloned().partition(needs_manual_prune);
+    let until = match wanted.get("until").next().filter(|_| !manual.is_empty()) {
+        Some(until) => timestamp::parse(until, clock::now())?,
+        None => None,
+    };
     let by_engines = fan_out::send(plain, &call, PRUNE_TIMEOUT);
     let one_by_one = manual
         .iter()
-        .map(|host| prune_one_by_one(proxy, host, &wanted));
+        .map(|host| prune_one_by_one(proxy, host, &wanted, until));
     let (mut parts, by_manager) = tokio::join!(by_engines, join_all(one_by_one));
     refresh_all(&hosts).await;
     let mut total = Pruned::default();
@@ -115,12 +122,14 @@ async fn prune_one_by_one(
     proxy: &Proxy,
     host: &Arc<Host>,
     wanted: &Filters,
+    until: Option<Timestamp>,
 ) -> Result<Pruned, Error> {
     let before = layers_size(host).await?;
     let mut records = Vec::new();
     for image in images(host, candidates(wanted)).await?.all() {
         // Checked for each image, since a container may have been created meanwhile.
-        if proxy.manager.view(|view| is_in_use(view, &image.id)) {
+        if !is_wanted(image, wanted, until) || proxy.manager.view(|view| is_in_use(view, &image.id))
+        {
             continue;
         }
         let names = match image.tags.as_slice() {
@@ -180,10 +189,13 @@ fn prunes_all(wanted: &Filters) -> bool {
         .any(|value| matches!(value, "false" | "0"))
 }
 
-/// Returns the request target that lists the images matching these prune filters, used or not.
+/// Returns the request target that lists the images matching these prune filters, used or not. No list knows `label!`,
+/// and that of an old engine lacks `until`, so [`is_wanted`] applies those.
 fn candidates(wanted: &Filters) -> String {
     let mut filters = wanted.clone();
-    filters.remove("dangling");
+    for name in ["dangling", "label!", "until"] {
+        filters.remove(name);
+    }
     if !prunes_all(wanted) {
         filters.add("dangling", "true");
     }
@@ -209,5 +221,6 @@ mod tests {
         check(r#"{"dangling":["true"],"node":["host1"]}"#, dangling);
         let label = r#"{"label":{"a=b":true}}"#;
         check(r#"{"dangling":["false"],"label":["a=b"]}"#, label);
+        check(r#"{"label!":["a"],"until":["1h"]}"#, dangling);
     }
 }
