@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use integration::bench::{self, Client, Stream, Table};
-use integration::fake_engine::{Fleet, Spec};
+use integration::fake_engine::{Fleet, Spec, WITHOUT_DISK_CHECKS};
 use integration::flotilla::Flotilla;
 use integration::{install, wait};
 use tempfile::TempDir;
@@ -115,7 +115,12 @@ impl Counted {
         // bursts that can cover all rounds of a path, so it cannot be subtracted as idle work.
         let mut manager = Flotilla::prepared(
             fleet.endpoints(),
-            &["--log=warn", "--node-timeout=60s", "--sample-interval=off"],
+            &[
+                "--log=warn",
+                "--node-timeout=60s",
+                "--sample-interval=off",
+                WITHOUT_DISK_CHECKS,
+            ],
         )?;
         manager.run_under(callgrind(&dir)?);
         manager.start_again()?;

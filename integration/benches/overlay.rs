@@ -377,7 +377,7 @@ fn faults(table: &mut Table, lab: &Lab, reference: &Pair, actual: &Pair) -> Resu
 }
 
 fn kill_switch(host: &Host) -> Result<()> {
-    let switch = host.docker(&["ps", "-q", "-f", "label=com.flotilla.switch"])?;
+    let switch = host.ps(&["-q", "-f", "label=com.flotilla.switch"])?;
     let pid = host.docker(&["inspect", "-f", "{{.State.Pid}}", switch.trim()])?;
     let killed = host.command("kill")?.args(["-KILL", pid.trim()]).status()?;
     ensure!(killed.success(), "the switch cannot be killed");
@@ -438,7 +438,7 @@ fn back(pair: &Pair, healed: Instant) -> Result<Duration> {
 
 fn memory(table: &mut Table, lab: &Lab) -> Result<()> {
     for host in lab.hosts() {
-        let switch = host.docker(&["ps", "-q", "-f", "label=com.flotilla.switch"])?;
+        let switch = host.ps(&["-q", "-f", "label=com.flotilla.switch"])?;
         let pid = host.docker(&["inspect", "-f", "{{.State.Pid}}", switch.trim()])?;
         let status = format!("/proc/{}/status", pid.trim());
         let output = host.command("cat")?.arg(status).output()?.stdout;

@@ -167,7 +167,7 @@ fn remove(endpoint: &str, lab: &Lab) -> Result<()> {
     let removed = http::request(endpoint, "DELETE", "/services/web", b"", TIMEOUT)?;
     ensure!(removed.status == 200, "{}", removed.text());
     wait::until_true("its containers to be gone", TIMEOUT, || {
-        let left = lab.hosts().iter().map(|host| host.docker(&["ps", "-aq"]));
+        let left = lab.hosts().iter().map(|host| host.ps(&["-aq"]));
         let left = left.collect::<Result<Vec<_>>>()?;
         Ok(left.iter().all(String::is_empty))
     })

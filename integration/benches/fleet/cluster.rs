@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use flotilla_model::admin_api::{self, Manager, ManagerRole, Node, State};
 use integration::bench::{Client, Table, Usage};
-use integration::fake_engine::{Fleet, Spec, Transport};
+use integration::fake_engine::{Fleet, Spec, Transport, WITHOUT_DISK_CHECKS};
 use integration::flotilla::Flotilla;
 use integration::{managers, wait};
 use serde_json::Value;
@@ -98,7 +98,9 @@ impl Cluster {
         let port = TcpListener::bind("0.0.0.0:0")?.local_addr()?.port();
         let address = format!("127.0.0.1:{port}");
         // Managers need TLS between them, which a loopback listener does not serve.
-        let own = format!("--log=warn --listen=tcp://0.0.0.0:{port} --advertise={address}");
+        let own = format!(
+            "--log=warn --listen=tcp://0.0.0.0:{port} --advertise={address} {WITHOUT_DISK_CHECKS}"
+        );
         let (engines, more) = match self.managers.first() {
             None => (self.fleet.members(), self.settings()),
             Some(first) => (

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::client::Client;
-use crate::fake_engine::{Fleet, Spec};
+use crate::fake_engine::{Fleet, Spec, WITHOUT_DISK_CHECKS};
 use crate::flotilla::Flotilla;
 use crate::wait;
 
@@ -46,7 +46,13 @@ impl Managed {
         let fleet = Fleet::start(spec)?;
         let engines = fleet.members();
         // A long node timeout keeps a busy machine from marking engines as down.
-        let calm = ["--log", "warn", "--node-timeout", "60s"];
+        let calm = [
+            "--log",
+            "warn",
+            "--node-timeout",
+            "60s",
+            WITHOUT_DISK_CHECKS,
+        ];
         let mut manager = Flotilla::prepared(&engines, &[&calm, arguments].concat())?;
         manager.allow(READY_TIMEOUT);
         manager.start_again()?;

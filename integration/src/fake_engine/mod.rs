@@ -32,6 +32,9 @@ use fake_engine::Identity;
 use serve::{ServedEngine, Shared};
 use socket::Address;
 
+/// The flag for a manager of fake engines. They execute no program, so a disk check would never end.
+pub const WITHOUT_DISK_CHECKS: &str = "--disk-check-interval=off";
+
 /// The specification of a fleet.
 #[derive(Debug, Clone, Copy)]
 pub struct Spec {

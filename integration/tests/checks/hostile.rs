@@ -13,7 +13,7 @@ use flotilla_peers::storage::data_dir::DataDir;
 use flotilla_peers::{JoinError, JoinOptions};
 use futures_util::future::try_join_all;
 use integration::bench::{Client, Managed};
-use integration::fake_engine::{Fleet, Pace, Spec};
+use integration::fake_engine::{Fleet, Pace, Spec, WITHOUT_DISK_CHECKS};
 use integration::flotilla::Flotilla;
 use integration::wait;
 use integration::wire::{self, Wire};
@@ -209,7 +209,11 @@ impl Victim {
         let fleet = Fleet::start(&spec)?;
         let manager = Flotilla::start(
             fleet.endpoints(),
-            &["--listen", &format!("tcp://0.0.0.0:{port}")],
+            &[
+                "--listen",
+                &format!("tcp://0.0.0.0:{port}"),
+                WITHOUT_DISK_CHECKS,
+            ],
         )?;
         let managed = Managed { manager, fleet };
         let mut victim = Self {

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use anyhow::{Context, Result, bail, ensure};
 use integration::cluster::Cluster;
 use integration::counter::{Counter, Moment, Watcher};
-use integration::fake_engine::{Fleet, Spec as Fake, Transport};
+use integration::fake_engine::{Fleet, Spec as Fake, Transport, WITHOUT_DISK_CHECKS};
 use integration::harness::{Case, case};
 use integration::images;
 use integration::lab::{Host, Lab};
@@ -594,7 +594,7 @@ fn limited_pulls(_: &Lab) -> Result<()> {
             transport: Transport::Tcp,
             ..Fake::sized(engines, 0)
         })?;
-        let cluster = Cluster::of(fleet.endpoints(), &["--pull-to=all"])?;
+        let cluster = Cluster::of(fleet.endpoints(), &["--pull-to=all", WITHOUT_DISK_CHECKS])?;
         let output = cluster.ok("pull some/it:1")?;
         ensure!(
             fleet.pulls() == (engines as u64, at_once),
