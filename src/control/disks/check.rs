@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use flotilla_engine::{Host, Removal, StartOutcome};
 use flotilla_model::ClusterId;
 use flotilla_model::disk::DiskStatus;
@@ -15,6 +16,9 @@ use crate::networks::overlay::{import_image, prune_images, prune_images_except};
 use crate::{Error, Leadership};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// A busy engine can return an empty log for a container that has just ended. The program always prints a line, so it runs
+/// again; otherwise the node's disks and log options would be unknown for a whole interval.
+const MAX_RUNS: usize = 3;
 
 impl Disks {
     pub(super) async fn check(&self, term: &Leadership, host: &Host) -> Result<(), Error> {
@@ -75,14 +79,8 @@ impl Disks {
             created = create().await?;
         }
         created.error_for_status(&host.info.name)?;
-        if let StartOutcome::Refused(error) = host.start_container(&name).await? {
-            return Err(Error::Conflict(error.message));
-        }
-        host.wait_container(&name).await?;
-        let (log, inspected) = (
-            host.container_log(&name, 1).await?,
-            host.inspect_container(&name).await?,
-        );
+        let log = run(host, name).await?;
+        let inspected = host.inspect_container(&name).await?;
         // After an upgrade, this removes the image of the previous version. Only once, since it may be another cluster's.
         let was_checked = self.core.cluster().disks(host.info.id).is_some();
         if is_imported && was_checked && self.pruned.lock().insert(host.info.id) {
@@ -90,6 +88,22 @@ impl Disks {
         }
         check::status(&log, &inspected, &facts).map_err(Error::Conflict)
     }
+}
+
+/// Runs the container of a check, and returns the last line of its log.
+async fn run(host: &Host, name: &str) -> Result<Bytes, Error> {
+    let mut log = Bytes::new();
+    for _ in 0..MAX_RUNS {
+        if let StartOutcome::Refused(error) = host.start_container(&name).await? {
+            return Err(Error::Conflict(error.message));
+        }
+        host.wait_container(&name).await?;
+        log = host.container_log(&name, 1).await?;
+        if !log.is_empty() {
+            break;
+        }
+    }
+    Ok(log)
 }
 
 fn is_inconclusive(error: &flotilla_engine::Error) -> bool {
