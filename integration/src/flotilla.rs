@@ -216,7 +216,7 @@ impl Flotilla {
         let mut command = Command::new(words.next().context("no program")?);
         command.args(words);
         // The manager would warn about these as unknown settings.
-        for own in ["BIN", "CLIENTS", "LAB", "LAB_DIR"] {
+        for own in ["BIN", "BUILD_CACHE", "CLIENTS", "LAB", "LAB_DIR"] {
             command.env_remove(format!("FLOTILLA_{own}"));
         }
         Ok(command)
