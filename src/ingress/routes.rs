@@ -9,14 +9,17 @@ use std::time::Duration;
 
 use api_compat::extensions::labels;
 use flotilla_balancer::protocol::{self, Node, Port, PortId, Service, ShortId};
-use flotilla_model::{ServiceId, Traffic};
+use flotilla_model::{ContainerId, ServiceId, Traffic};
 use flotilla_planner::routing;
+use flotilla_runtime::clock;
 
 use crate::port_table::{Backend, IngressPort};
 use crate::{IngressServer, lock, node_address};
 
 /// The interval between cleanups of idle connections and counters.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+/// How long clients may wait for the replacement of a moving container to listen.
+const REPLACEMENT_STARTUP_SECONDS: i64 = 30;
 
 impl IngressServer {
     /// Returns the traffic of each service: this manager's own, and that of the nodes while it has led. May include
@@ -50,10 +53,15 @@ impl IngressServer {
                 .publishers(port)
                 .map(|it| self.balancer.mark(ShortId::of(it.as_bytes())));
             let marks: Vec<_> = marks.collect();
+            let cluster = self.manager.cluster();
             // Tasks of a removed service do not keep a port open, since the service defines its address and routes.
             let wanted = match table.is_owned_by_containers(port) {
-                true => Some(standalone(id, &table.backends(port))),
-                false => routing::service_port(&self.manager.cluster(), id, |service| {
+                true => {
+                    let replacement = |old| cluster.replacement_of(old)?.container;
+                    let now = clock::now().as_second();
+                    Some(standalone(id, &table.backends(port), replacement, now))
+                }
+                false => routing::service_port(&cluster, id, |service| {
                     let tasks =
                         table.backends_in(port, &labels::service_group(&service.id.to_string()));
                     tasks
@@ -114,24 +122,77 @@ impl IngressServer {
     }
 }
 
-fn standalone(id: PortId, containers: &[Backend]) -> Port {
+/// Routes a port to plain containers. A moving container is stopped as soon as its replacement is healthy, so from then on
+/// it gets no new connections. Without a health check the replacement may not listen yet, and clients wait for it.
+fn standalone(
+    id: PortId,
+    containers: &[Backend],
+    replacement: impl Fn(ContainerId) -> Option<ContainerId>,
+    now_seconds: i64,
+) -> Port {
+    let is_healthy = |id| {
+        containers
+            .iter()
+            .any(|it| it.container == id && it.is_healthy)
+    };
     let backends = containers.iter().map(|it| protocol::Backend {
         container: ShortId::of(it.container.as_bytes()),
         node: it.node.to_string(),
         port: it.port,
         direct: None,
         is_healthy: it.is_healthy,
-        accepts: true,
+        accepts: !replacement(it.container).is_some_and(is_healthy),
         is_relayed: false,
         proxy_protocol: None,
     });
+    let backends: Vec<_> = backends.collect();
+    let is_moving = backends.iter().any(|it| !it.accepts);
     let group = Service {
-        backends: backends.collect(),
+        backends,
+        ready_by: is_moving.then_some(now_seconds + REPLACEMENT_STARTUP_SECONDS),
         ..Service::default()
     };
     Port {
         id,
         address: None,
         services: vec![group],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_model::NodeId;
+
+    use super::*;
+
+    /// Returns which of these containers accept connections while container 1 is replaced by container 3, and until when
+    /// clients wait. Each container is a number, and whether it is healthy.
+    fn during_a_move(containers: &[(u8, bool)]) -> (Vec<bool>, Option<i64>) {
+        let id = |number| ContainerId::from_bytes([number; 32]);
+        let backends = containers.iter().map(|&(number, is_healthy)| Backend {
+            container: id(number),
+            node: NodeId::from_bytes([number; 16]),
+            port: 80,
+            is_healthy,
+            is_task: false,
+        });
+        let backends: Vec<_> = backends.collect();
+        let replacement = |old| (old == id(1)).then_some(id(3));
+        let port = standalone(PortId::tcp(80), &backends, replacement, 100);
+        let group = &port.services[0];
+        let accepts = group.backends.iter().map(|it| it.accepts);
+        (accepts.collect(), group.ready_by)
+    }
+
+    #[test]
+    fn a_moving_container_gets_connections_until_its_replacement_is_healthy() {
+        let not_started = during_a_move(&[(1, true), (2, true)]);
+        assert_eq!(not_started, (vec![true, true], None));
+        let starting = during_a_move(&[(1, true), (3, false)]);
+        assert_eq!(starting, (vec![true, true], None));
+        let healthy = during_a_move(&[(1, true), (2, true), (3, true)]);
+        assert_eq!(healthy, (vec![false, true, true], Some(130)));
+        let moved = during_a_move(&[(2, true), (3, true)]);
+        assert_eq!(moved, (vec![true, true], None));
     }
 }

@@ -63,14 +63,16 @@ pub(super) fn replicas(lab: &Lab) -> Result<()> {
     let (cluster, host) = (Cluster::over(lab)?, lab.host(0));
     let port = free_port()?;
     // A new `web` runs before the old one stops. A `writer` has to stop first.
+    // A stopping `web` changes its page, so that any request that still reaches it shows.
     let file = format!(
         r#"
 services:
   web:
     image: busybox
     restart: always
-    stop_grace_period: 1s
-    command: sh -c 'echo web >/tmp/index.html; exec httpd -f -p 80 -h /tmp'
+    stop_grace_period: 2s
+    working_dir: /tmp
+    command: sh -c 'echo web >index.html; httpd; trap "sleep 1; echo stopping >index.html" TERM; while true; do sleep 600 & wait; done'
     ports: ["{port}:80"]
     labels: [com.flotilla.min-available=2]
   writer:
@@ -104,7 +106,8 @@ networks:
             .map(drop)
     };
     holds_during(drain, || {
-        ensure!(page(port).context("a request has failed")? == "web");
+        let page = page(port).context("a request has failed")?;
+        ensure!(page == "web", "the page is {page:?}");
         for service in ["shop-web", "shop-writer"] {
             // Query the drained host first, so that a move between two queries is not miscounted.
             let each = lab.hosts().iter().map(|host| running(host, service));
