@@ -16,7 +16,8 @@ use serde_json::{Value, json};
 
 use crate::report::Finding;
 
-const TIMEOUT: Duration = Duration::from_secs(40);
+/// Timeout for one step on a host.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(40);
 const NETWORKS: [&str; 2] = ["host", "bridge"];
 
 /// The probe of one host.

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 
 use crate::hosts;
 use crate::paths::Peer;
-use crate::probe::Probe;
+use crate::probe::{self, Probe};
 use crate::report::{Finding, Report};
 
 /// Timeout for a name lookup or a TCP connection.
@@ -69,6 +69,8 @@ impl Survey {
 
     async fn check(&self) -> io::Result<Report> {
         let fleet = Fleet::new(Arc::new(Transports::default()), Tasks::new());
+        // Nothing is rescheduled here, so a slow host gets all the time that its steps have.
+        fleet.set_node_timeout(probe::TIMEOUT);
         let mut subjects =
             join_all(self.members.iter().map(|it| Subject::contact(it, &fleet))).await;
         reject_duplicates(&mut subjects);

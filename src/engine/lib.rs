@@ -25,6 +25,7 @@ mod metrics;
 mod oom_kills;
 mod operations;
 mod past_events;
+mod ping;
 mod probe;
 mod reads;
 mod refresh_queue;

@@ -1,22 +1,19 @@
 //! The loop that probes an engine, and reports the results to the [failure detector](crate::health).
 
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use flotilla_model::NodeId;
 use flotilla_model::inventory::Liveness;
-use flotilla_model::{Endpoint, NodeId};
 use flotilla_runtime::clock;
-use flotilla_transport::empty;
-use http::Request;
 use raft_store::watch;
 
 use crate::client::Client;
-use crate::error::Error;
 use crate::health::{Monitor, PROBE_INTERVAL, ProbeResult, probe_interval};
 use crate::host::Host;
+use crate::ping::{Outcome, Pinger, cause};
 use crate::reads::read_facts;
 use crate::runtime_lag::RuntimeLag;
 
@@ -39,6 +36,7 @@ pub(crate) async fn probe_until_stopped(
         Monitor::lost
     };
     let mut monitor = begin(clock::instant());
+    let mut pinger = Pinger::new(&probe, &host.info.endpoint, &lag);
     let mut delay = PROBE_INTERVAL;
     loop {
         let due = clock::deadline(delay);
@@ -56,9 +54,12 @@ pub(crate) async fn probe_until_stopped(
         // After an outage, a different engine may be listening at the endpoint.
         let (signal, reason) = if monitor.liveness() == Liveness::Down || host.has_engine_mismatch()
         {
-            verify_identity(&host, &probe, &lag).await
+            match pinger.reconnect().await {
+                (ProbeResult::Succeeded, _) => verify_identity(&host, &probe, &lag).await,
+                failed => failed,
+            }
         } else {
-            let pinged = ping(&probe, &lag, PROBE_INTERVAL).await;
+            let pinged = pinger.ping().await;
             let now = clock::instant();
             monitor.discount_slow_probe(started_at, now, lag.recent(now));
             pinged
@@ -114,21 +115,7 @@ fn report(host: &Host, liveness: Liveness) {
 }
 
 /// Checks that the responding engine is the one registered for this node.
-async fn verify_identity(
-    host: &Host,
-    probe: &Arc<Client>,
-    lag: &RuntimeLag,
-) -> (ProbeResult, String) {
-    // This needs a new connection. Over ssh that starts a shell and the docker CLI, which takes seconds on a slow or
-    // busy host.
-    let timeout = match host.info.endpoint {
-        Endpoint::Ssh { .. } => CONTACT_TIMEOUT,
-        _ => PROBE_INTERVAL,
-    };
-    match ping(probe, lag, timeout).await {
-        (ProbeResult::Succeeded, _) => {}
-        other => return other,
-    }
+async fn verify_identity(host: &Host, probe: &Arc<Client>, lag: &RuntimeLag) -> Outcome {
     match lag
         .timeout(CONTACT_TIMEOUT, Box::pin(read_facts(probe)))
         .await
@@ -145,97 +132,5 @@ async fn verify_identity(
                 CONTACT_TIMEOUT.as_secs()
             ),
         ),
-    }
-}
-
-async fn ping(probe: &Client, lag: &RuntimeLag, timeout: Duration) -> (ProbeResult, String) {
-    let mut request = Request::new(empty());
-    *request.method_mut() = http::Method::HEAD;
-    let response = pin!(probe.call_unversioned("/_ping", request));
-    match lag.timeout(timeout, response).await {
-        Some(Ok(reply)) if reply.status().is_success() => (ProbeResult::Succeeded, String::new()),
-        Some(Ok(reply)) => (
-            ProbeResult::Missed,
-            format!("ping returned {}", reply.status()),
-        ),
-        Some(Err(error)) if error.is_refusal() => (ProbeResult::Refused, cause(&error)),
-        Some(Err(error)) => (ProbeResult::Missed, cause(&error)),
-        None => (
-            ProbeResult::Missed,
-            format!("no response within {}s", timeout.as_secs()),
-        ),
-    }
-}
-
-fn cause(error: &Error) -> String {
-    std::error::Error::source(error).map_or_else(|| error.to_string(), ToString::to_string)
-}
-
-#[cfg(test)]
-mod tests {
-    use flotilla_model::ClusterId;
-    use flotilla_model::inventory::{Facts, NodeInfo};
-    use flotilla_runtime::spawn::{Tasks, spawn_detached};
-    use flotilla_transport::{Connection, Dial, DialFactory, DialFuture};
-    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-    use tokio::time::sleep;
-
-    use super::*;
-    use crate::Fleet;
-
-    /// Responds only to pings, after this delay.
-    #[derive(Debug, Clone, Copy)]
-    struct SlowEngine(Duration);
-
-    impl Dial for SlowEngine {
-        fn dial(&self) -> DialFuture {
-            let (delay, (near, far)) = (self.0, tokio::io::duplex(1024));
-            spawn_detached(tracing::Span::none(), async move {
-                let mut lines = BufReader::new(far).lines();
-                while let Ok(Some(line)) = lines.next_line().await {
-                    if line.starts_with("HEAD") {
-                        sleep(delay).await;
-                        // A probe that has timed out closes its connection.
-                        let _ = lines.get_mut().write_all(b"HTTP/1.1 200 OK\r\n\r\n").await;
-                    }
-                }
-            });
-            Box::pin(async { Ok(Box::new(near) as Connection) })
-        }
-    }
-
-    impl DialFactory for SlowEngine {
-        fn dialler(&self, _: &Endpoint) -> Arc<dyn Dial> {
-            Arc::new(*self)
-        }
-    }
-
-    /// Returns `None` if the node stays up for a minute, in which the timers of other tasks are late.
-    async fn seconds_until_down(lag_millis: u64, ping_millis: u64) -> Option<u32> {
-        let engine = SlowEngine(Duration::from_millis(ping_millis));
-        let fleet = Fleet::new(Arc::new(engine), Tasks::new());
-        let (id, cluster) = (NodeId::from_bytes([1; 16]), ClusterId::from_bytes([1; 16]));
-        let (name, endpoint) = ("n1".parse(), "tcp://engine.invalid:2375".parse());
-        let info = NodeInfo::new(id, name.unwrap(), None, endpoint.unwrap(), cluster, false);
-        let host = fleet.add(info, Facts::remembered(None, clock::now()), None);
-        for second in 1..=60 {
-            let due = clock::instant();
-            fleet
-                .runtime_lag
-                .record(due, due + Duration::from_millis(lag_millis));
-            sleep(Duration::from_secs(1)).await;
-            if !host.is_up() {
-                return Some(second);
-            }
-        }
-        None
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_busy_manager_waits_for_late_responses_and_still_detects_silence() {
-        assert_eq!(seconds_until_down(0, 500).await, None);
-        assert_eq!(seconds_until_down(0, 1500).await, Some(4));
-        assert_eq!(seconds_until_down(400, 1500).await, None);
-        assert_eq!(seconds_until_down(400, 99_000).await, Some(28));
     }
 }

@@ -37,9 +37,9 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) const CONNECTIONS: usize = 8;
 /// The last connection is reserved for the health probe, which has no time to wait for an additional login.
 pub(super) const CONNECTIONS_WITH_PROBE: usize = CONNECTIONS + 1;
-/// The time after which a master is considered stuck. It starts when a connection closes without having received data,
-/// and data on any connection resets it.
-const STALL_TIMEOUT: Duration = Duration::from_secs(6);
+/// The silence after which a master is considered stuck, if a connection has closed without having received data. It
+/// counts from the opening of that connection, or from the last data on any other. A health probe waits as long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Length limit of the socket's directory. A socket path has at most 107 bytes, and both `ssh` and this module append
 /// to it.
 const MAX_DIRECTORY_BYTES: usize = 60;
@@ -138,12 +138,12 @@ impl Master {
 
     /// Records that a connection received data.
     pub(super) fn received(&self) {
-        self.traffic().received();
+        self.traffic().received(clock::instant());
     }
 
     /// Notes that a connection ended without having received any data.
-    pub(super) fn closed_without_data(&self) {
-        self.traffic().closed_without_data(clock::instant());
+    pub(super) fn closed_without_data(&self, opened: Instant) {
+        self.traffic().closed_without_data(opened);
     }
 
     fn traffic(&self) -> MutexGuard<'_, Traffic> {
@@ -254,6 +254,7 @@ fn is_safe_socket_path(directory: &str) -> bool {
 #[derive(Debug, Clone, Copy)]
 struct Traffic {
     dialled: Instant,
+    received: Instant,
     silent_since: Option<Instant>,
 }
 
@@ -261,6 +262,7 @@ impl Traffic {
     const fn new(now: Instant) -> Self {
         Self {
             dialled: now,
+            received: now,
             silent_since: None,
         }
     }
@@ -269,12 +271,13 @@ impl Traffic {
         self.dialled = now;
     }
 
-    const fn received(&mut self) {
+    const fn received(&mut self, now: Instant) {
+        self.received = now;
         self.silent_since = None;
     }
 
-    fn closed_without_data(&mut self, now: Instant) {
-        self.silent_since.get_or_insert(now);
+    fn closed_without_data(&mut self, opened: Instant) {
+        self.silent_since.get_or_insert(opened.max(self.received));
     }
 
     fn is_stuck(&self, now: Instant) -> bool {
@@ -291,7 +294,8 @@ impl Traffic {
 mod tests {
     use super::*;
 
-    /// Runs a script of `what@seconds`, and checks whether the login is stuck and idle at `at`.
+    /// Runs a script of `what@seconds`, and checks whether the login is stuck and idle at `at`. The time of
+    /// `unheard` is that at which the connection was opened.
     fn check(script: &str, at: u64, is_stuck: bool, is_idle: bool) {
         let start = clock::instant();
         let after = |seconds| start + Duration::from_secs(seconds);
@@ -301,7 +305,7 @@ mod tests {
             let now = after(at.parse().expect("seconds"));
             match what {
                 "dial" => traffic.dialled(now),
-                "heard" => traffic.received(),
+                "heard" => traffic.received(now),
                 "unheard" => traffic.closed_without_data(now),
                 other => panic!("no such step: {other}"),
             }
@@ -313,11 +317,12 @@ mod tests {
 
     #[test]
     fn master_is_stuck_when_no_connection_receives_data() {
-        check("dial@0 unheard@1", 6, false, false);
-        check("dial@0 unheard@1 unheard@5", 7, true, false);
+        check("dial@0 unheard@1", 5, false, false);
+        check("dial@0 unheard@1 unheard@5", 6, true, false);
         check("dial@0 unheard@1 heard@5", 9, false, false);
-        check("dial@0 unheard@1 heard@5 unheard@6", 11, false, true);
-        check("dial@0 unheard@1 heard@5 unheard@6", 12, true, true);
+        check("dial@0 unheard@1 heard@5 unheard@6", 10, false, true);
+        check("dial@0 unheard@1 heard@5 unheard@6", 11, true, true);
+        check("dial@0 heard@5 unheard@1", 9, false, false);
     }
 
     // Nothing is awaited, so no `ssh` process starts.

@@ -12,9 +12,10 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use flotilla_model::SshTarget;
+use flotilla_runtime::clock;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::process::{ChildStdin, ChildStdout};
 
@@ -64,7 +65,7 @@ impl Dial for SshDial {
     fn dial(&self) -> DialFuture {
         // Start the login eagerly. It continues even if the future is dropped.
         let master = Master::to(&self.target, self.connections_per_login);
-        let engine = self.engine.clone();
+        let (engine, opened) = (self.engine.clone(), clock::instant());
         Box::pin(async move {
             let login = master.socket().await?;
             let purpose = Purpose::Connect {
@@ -76,6 +77,7 @@ impl Dial for SshDial {
                 stdin: Some(stdin),
                 stdout,
                 state: ProcessState::Running(Box::new(process)),
+                opened,
                 received: false,
                 master,
             }) as Connection)
@@ -88,6 +90,7 @@ struct SshConnection {
     stdin: Option<ChildStdin>,
     stdout: ChildStdout,
     state: ProcessState,
+    opened: Instant,
     /// True once any data has arrived.
     received: bool,
     master: Arc<Master>,
@@ -188,7 +191,7 @@ impl AsyncWrite for SshConnection {
 impl Drop for SshConnection {
     fn drop(&mut self) {
         if !self.received {
-            self.master.closed_without_data();
+            self.master.closed_without_data(self.opened);
         }
     }
 }
