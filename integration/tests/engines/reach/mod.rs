@@ -215,8 +215,10 @@ fn slow_login(lab: &Lab) -> Result<()> {
     ssh.put_settings(&format!("Host slow\n  HostName {address}"))?;
     let cluster = Cluster::behind(manager(lab, &["ssh://slow".to_owned()])?, 1)?;
     cluster.ok("run -d --stop-signal=KILL --name=web busybox sleep 600")?;
-    // `ssh` runs this command at least once for each new login, and never for a connection that shares one.
-    ssh.put_settings("Host slow\n  KnownHostsCommand /bin/sleep 5")?;
+    // `ssh` runs this command several times for each new login, once with the reason `HOSTNAME`, and never for a connection
+    // that shares one.
+    let delay = "/bin/sh -c 'test %I != HOSTNAME || /bin/sleep 5'";
+    ssh.put_settings(&format!("Host slow\n  KnownHostsCommand {delay}"))?;
     // These exceed the session limit of the first login.
     exec_at_once(&cluster, "web", 9, 4)?;
     ensure!(ssh.count_logins() > 1, "no additional login was needed");
