@@ -15,8 +15,9 @@ use super::Core;
 use super::leadership::Leadership;
 use crate::{Error, Leader, Manager};
 
-/// How long after a node has become ready a create waits for its first disk check.
-const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long after a node has become ready a create waits for its first disk check. On a busy host that imports an
+/// image and runs a container for several seconds, and a container that is created before has no log limit for good.
+const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Manager {
     /// Starts the tasks that store the history and check disks.
