@@ -134,3 +134,72 @@ async fn verify_identity(host: &Host, probe: &Arc<Client>, lag: &RuntimeLag) -> 
         ),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use flotilla_model::inventory::{Facts, NodeInfo};
+    use flotilla_model::{ClusterId, Endpoint};
+    use flotilla_runtime::spawn::{Tasks, spawn_detached};
+    use flotilla_transport::{Connection, Dial, DialFactory, DialFuture};
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::Fleet;
+
+    /// Responds only to pings, after this delay.
+    #[derive(Debug, Clone, Copy)]
+    struct SlowEngine(Duration);
+
+    impl Dial for SlowEngine {
+        fn dial(&self) -> DialFuture {
+            let (delay, (near, far)) = (self.0, tokio::io::duplex(1024));
+            spawn_detached(tracing::Span::none(), async move {
+                let mut lines = BufReader::new(far).lines();
+                while let Ok(Some(line)) = lines.next_line().await {
+                    if line.starts_with("HEAD") {
+                        sleep(delay).await;
+                        // A probe that has timed out closes its connection.
+                        let _ = lines.get_mut().write_all(b"HTTP/1.1 200 OK\r\n\r\n").await;
+                    }
+                }
+            });
+            Box::pin(async { Ok(Box::new(near) as Connection) })
+        }
+    }
+
+    impl DialFactory for SlowEngine {
+        fn dialler(&self, _: &Endpoint) -> Arc<dyn Dial> {
+            Arc::new(*self)
+        }
+    }
+
+    /// Returns `None` if the node stays up for a minute, in which the timers of other tasks are late.
+    async fn seconds_until_down(lag_millis: u64, ping_millis: u64) -> Option<u32> {
+        let engine = SlowEngine(Duration::from_millis(ping_millis));
+        let fleet = Fleet::new(Arc::new(engine), Tasks::new());
+        let (id, cluster) = (NodeId::from_bytes([1; 16]), ClusterId::from_bytes([1; 16]));
+        let (name, endpoint) = ("n1".parse(), "tcp://engine.invalid:2375".parse());
+        let info = NodeInfo::new(id, name.unwrap(), None, endpoint.unwrap(), cluster, false);
+        let host = fleet.add(info, Facts::remembered(None, clock::now()), None);
+        for second in 1..=60 {
+            let due = clock::instant();
+            fleet
+                .runtime_lag
+                .record(due, due + Duration::from_millis(lag_millis));
+            sleep(Duration::from_secs(1)).await;
+            if !host.is_up() {
+                return Some(second);
+            }
+        }
+        None
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_busy_manager_waits_for_late_responses_and_still_detects_silence() {
+        assert_eq!(seconds_until_down(0, 500).await, None);
+        assert_eq!(seconds_until_down(0, 1500).await, Some(4));
+        assert_eq!(seconds_until_down(400, 1500).await, None);
+        assert_eq!(seconds_until_down(400, 99_000).await, Some(28));
+    }
+}
