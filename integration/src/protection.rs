@@ -46,8 +46,9 @@ pub fn postgres_image(host: &Host) -> Result<()> {
     let files = install::stateful_images()?.join("postgres.tar");
     let changes = ["--change=USER postgres", r#"--change=CMD ["database"]"#];
     let rest = [&files.display().to_string(), "postgres:15"];
-    host.docker(&[&["import"][..], &changes, &rest].concat())
-        .map(drop)
+    let docker = host.client().clone().timeout(TIMEOUT);
+    let imported = docker.run(&[&["import"][..], &changes, &rest].concat())?;
+    imported.ok().map(drop)
 }
 
 /// Creates the image `docker:cli` on a host.

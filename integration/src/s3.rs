@@ -42,8 +42,9 @@ impl S3 {
         Authority::new()?.write_server(dir.path(), &[&ip.to_string()])?;
         // Each lab has its own address, so the default ports are free. The server's sockets go to a private /tmp.
         // With an idle timeout, a quick response leaves the connection open for that long, and an HTTP/1.0 client waits.
+        // In a session of its own, it gets its share of the processors however many threads other cases run.
         let script = format!(
-            "mount -t tmpfs tmpfs /tmp && exec \"$0\" server -dir={path} -ip={ip} -ip.bind={ip} \
+            "mount -t tmpfs tmpfs /tmp && exec setsid \"$0\" server -dir={path} -ip={ip} -ip.bind={ip} \
              -master.telemetry=false -master.raftHashicorp -master.electionTimeout=1s -master.volumeSizeLimitMB=1024 \
              -volume.max=100 -s3 -s3.idleTimeout=0 -s3.port.iceberg=0 -s3.config={path}/s3.json \
              -s3.port.https=8443 -s3.cert.file={path}/cert.pem -s3.key.file={path}/key.pem"

@@ -7,7 +7,9 @@ use integration::client::Docker;
 use integration::cluster::Cluster;
 use integration::lab::{Host, Lab};
 use integration::managers::Managers;
-use integration::protection::{TIMEOUT, cli_image, postgres_image, status, wait_for_copy};
+use integration::protection::{
+    TIMEOUT, cli_image, postgres_image, status, wait_for, wait_for_copy,
+};
 use integration::s3::S3;
 use integration::wait;
 
@@ -24,6 +26,10 @@ pub(crate) fn postgresql(lab: &Lab, cluster: &mut Cluster) -> Result<()> {
     let sql = |query| in_task(cluster.docker(), "shop_db", &["psql", "-Atc", query]);
     sql("create table orders as select generate_series(1, 1000) id")?;
     let copied = wait_for_copy(&manager, "shop_data")?;
+    // The example's label schedules a backup at once. The manual one would queue behind it and its trial restore.
+    wait_for(&manager, "shop_data", "the scheduled backup", |it| {
+        it.last_backup.is_some() && it.last_verified.is_some()
+    })?;
     cluster.flotilla("volume backup shop_data")?.ok()?;
 
     lab.host_named(&copied.node.context("no node")?)?
