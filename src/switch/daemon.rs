@@ -18,6 +18,7 @@ use crate::data_plane::{ApplyError, DataPlane};
 use crate::names::Names;
 use crate::prober::Prober;
 use crate::resolver::Resolver;
+use crate::retry::{self, Cause};
 use crate::{Configuration, Problem, Report, SwitchRequest};
 
 /// The file in which the configuration survives a restart.
@@ -26,14 +27,6 @@ const CONFIGURATION_PATH: &str = "/configuration.json";
 const MAX_LINE_BYTES: usize = 4 << 20;
 /// How often the kernel's state is reconciled with the configuration.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
-/// The initial retry delay. It is short because the device of a killed predecessor disappears quickly.
-const FAST_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// How long the initial retry delay applies.
-const FAST_RETRY_PERIOD: Duration = Duration::from_secs(5);
-/// The retry delay after that.
-const SLOW_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The same in an encrypted network, whose traffic must resume soon after the tunnel starts.
-const TUNNEL_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Runs the switch until it receives SIGTERM.
 pub fn run() -> Result<(), String> {
@@ -151,14 +144,16 @@ impl Switch {
     fn apply(&mut self, now: Duration) {
         let applied = self.data_plane.apply(&self.configuration);
         let services = self.data_plane.apply_services(&self.configuration);
+        let is_applied = applied.is_ok();
         let connected = applied.and_then(|()| self.data_plane.connect());
+        let lacks_tunnel = is_applied && connected.is_err();
         let state = (self.configuration.revision, connected.is_ok());
         match connected.and(services) {
             Ok(()) => {
                 self.problem = None;
                 self.next_reconcile = now + RECONCILE_INTERVAL;
             }
-            Err(problem) => self.record_failure(problem, now),
+            Err(problem) => self.record_failure(problem, lacks_tunnel, now),
         }
         if self.reported.replace(state) != Some(state) {
             let (revision, connected) = state;
@@ -169,22 +164,20 @@ impl Switch {
         }
     }
 
-    fn record_failure(&mut self, problem: ApplyError, now: Duration) {
+    fn record_failure(&mut self, problem: ApplyError, lacks_tunnel: bool, now: Duration) {
         let ApplyError { problem, message } = problem;
         let report = Report::Problem { problem, message };
         let (since, reported) = self.problem.take().unwrap_or((now, None));
-        let is_recent = now.saturating_sub(since) < FAST_RETRY_PERIOD;
-        self.next_reconcile = now
-            + if is_recent {
-                FAST_RETRY_DELAY
-            } else if self.configuration.encryption.is_some() {
-                TUNNEL_RETRY_DELAY
-            } else {
-                SLOW_RETRY_DELAY
-            };
+        let cause = match problem {
+            Problem::VniInUse(_) => Cause::VniInUse,
+            _ if lacks_tunnel => Cause::NoTunnel,
+            _ => Cause::Other,
+        };
+        let failing_for = now.saturating_sub(since);
+        self.next_reconcile = now + retry::delay(cause, failing_for);
         // The VNI is expected to stay in use for a moment after a restart.
-        let is_vni_in_use = matches!(problem, Problem::VniInUse(_));
-        let is_suppressed = reported.as_ref() == Some(&report) || (is_recent && is_vni_in_use);
+        let is_expected = cause == Cause::VniInUse && failing_for < retry::USUAL_WAIT;
+        let is_suppressed = reported.as_ref() == Some(&report) || is_expected;
         if !is_suppressed {
             send_report(&report);
         }

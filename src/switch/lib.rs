@@ -13,6 +13,8 @@
 //! | [`names`] | What a name resolves to for a container |
 //! | [`dns`], [`query`] | The response to a query, and its wire format |
 //! | [`path_monitor`] | Packet loss and round-trip time to each peer |
+//! | [`retry`] | The delay after a failure |
+//! | [`modules`] | The kernel module that an error points to |
 //!
 //! | I/O module | subject |
 //! | --- | --- |
@@ -24,7 +26,7 @@
 //! | [`forwarder`] | Forwards UDP queries to upstream servers |
 //! | [`resolv_conf`] | Replaces the name servers in a container's `resolv.conf` |
 //! | [`prober`] | Probes the peers |
-//! | [`port_probe`] | Tests the hosts' ports for `flotilla doctor` |
+//! | [`port_probe`] | Tests paths for `flotilla doctor` and `flotilla network check` |
 //! | [`disk_probe`] | Measures the host's disks |
 //! | [`daemon`] | The event loop |
 //!
@@ -39,6 +41,7 @@ pub mod disk_probe;
 pub mod dns;
 pub mod encrypted;
 pub mod forwarder;
+pub mod modules;
 pub mod names;
 pub mod netlink;
 pub mod path_monitor;
@@ -48,6 +51,7 @@ pub mod query;
 pub mod resolv_conf;
 pub mod resolver;
 pub mod resolver_tcp;
+pub mod retry;
 pub mod routes;
 pub mod rules;
 pub mod services;

@@ -1,5 +1,4 @@
-//! Probes the peer switches through the overlay and replies to their probes. This traffic also acts as a keepalive for
-//! stateful firewalls on the hosts.
+//! Probes the peer switches through the overlay and replies to their probes.
 //!
 //! A switch sends at most about 20 probes per second in total, and keeps the last ten for each peer.
 //!

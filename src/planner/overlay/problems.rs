@@ -93,7 +93,7 @@ fn node_problem(one: &NetworkNode) -> Option<NetworkProblem> {
         ),
         SwitchState::NotConnected => problem(
             format!("the switch on {node} is not connected: {message}"),
-            "it retries every second, and recovers once the cause is fixed",
+            "it recovers within 30 seconds once the cause is fixed",
         ),
     })
 }

@@ -15,8 +15,8 @@ use rustix::io::Errno;
 
 use super::Socket;
 use super::message::{Payload, array, attribute};
-use crate::Device;
 use crate::rules::Mac;
+use crate::{Device, modules};
 
 const IFA_LOCAL: u16 = 2;
 const IFLA_ADDRESS: u16 = 1;
@@ -67,7 +67,10 @@ pub fn create_vxlan(
         return Err(io::Error::other(message));
     };
     let link = vxlan(name, device, netns, mac);
-    socket.execute(&NewLink(link), NLM_F_CREATE | NLM_F_EXCL)?;
+    let created = socket.execute(&NewLink(link), NLM_F_CREATE | NLM_F_EXCL);
+    created.map_err(|error| modules::VXLAN.explain(error))?;
+    // Most kernels create the device on the host and then move it here, which takes it down.
+    socket.execute(&NewLink(set_up(named(name))), 0)?;
     index_of(socket, name)
 }
 
@@ -133,17 +136,18 @@ fn parse_veth(reply: &[u8]) -> Option<Veth> {
 }
 
 /// Describes a VXLAN device whose UDP socket is in the namespace `netns`.
+///
+/// Each flow gets a source port from the kernel's default range. If it could equal the destination port, a stateful
+/// firewall would take some inbound packets for replies, and pass the probes while it drops other flows.
 fn vxlan(name: &str, device: &Device, netns: i32, mac: Mac) -> LinkMessage {
     let settings = vec![
         InfoVxlan::Id(device.vni),
         InfoVxlan::Port(device.port),
-        // With equal source and destination ports, a stateful firewall sees inbound packets as replies.
-        InfoVxlan::PortRange((device.port, device.port.saturating_add(1))),
         InfoVxlan::Learning(true),
         // Inner packets have their own checksums.
         InfoVxlan::UDPCsum(false),
     ];
-    let mut link = set_up(named(name));
+    let mut link = named(name);
     link.attributes.extend([
         LinkAttribute::Address(mac.to_vec()),
         LinkAttribute::Mtu(device.mtu),
@@ -197,9 +201,9 @@ mod tests {
         let info = value(IFLA_LINKINFO).expect("link info");
         assert_eq!(attribute(info, 0, IFLA_INFO_KIND), Some(&b"vxlan\0"[..]));
         let data = attribute(info, 0, IFLA_INFO_DATA).expect("VXLAN settings");
-        let ports = [0x12, 0xb9, 0x12, 0xba];
-        assert_eq!(attribute(data, 0, IFLA_VXLAN_PORT_RANGE), Some(&ports[..]));
-        assert_eq!(attribute(data, 0, IFLA_VXLAN_PORT), Some(&ports[..2]));
+        assert_eq!(attribute(data, 0, IFLA_VXLAN_PORT_RANGE), None);
+        let port = 4793_u16.to_be_bytes();
+        assert_eq!(attribute(data, 0, IFLA_VXLAN_PORT), Some(&port[..]));
     }
 
     #[test]

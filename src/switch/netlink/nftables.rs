@@ -17,7 +17,7 @@ use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST};
 use super::Socket;
 use super::expressions::{Expressions, mark};
 use super::message::{Payload, request};
-use crate::Subnet;
+use crate::{Subnet, modules};
 
 /// The nfnetlink subsystem IDs.
 const SUBSYS_NFTABLES: u16 = 10;
@@ -153,7 +153,11 @@ pub fn flush_conntrack(destination: Ipv4Addr) -> io::Result<()> {
         .with(CONNECTION_MARK, &mark(destination).to_be_bytes())
         .with(CONNECTION_MARK_MASK, &[0xff; 4]);
     let delete = request(DELETE_CONNECTIONS, NLM_F_REQUEST | NLM_F_ACK, &connections);
-    Socket::open_netfilter()?.execute_raw(&delete)
+    send(&delete).map_err(|error| modules::CONNTRACK.explain(error))
+}
+
+fn send(requests: &[u8]) -> io::Result<()> {
+    Socket::open_netfilter()?.execute_raw(requests)
 }
 
 fn table_name(address: Ipv4Addr) -> String {
@@ -206,7 +210,7 @@ impl Transaction {
     }
 
     fn commit(self) -> io::Result<()> {
-        Socket::open_netfilter()?.execute_raw(&self.bytes())
+        send(&self.bytes()).map_err(|error| modules::NFTABLES.explain(error))
     }
 
     /// Encodes the batch. Only the last change requests an acknowledgement: it covers the whole batch, and one for each

@@ -16,6 +16,7 @@ use netlink_packet_route::tc::{
 };
 
 use super::Socket;
+use crate::modules;
 use crate::rules::{Action, Protocol, Rule};
 
 /// An arbitrary class. A filter with a class and no action passes the frame to the network stack.
@@ -43,7 +44,8 @@ impl Filters {
         qdisc.attributes = vec![TcAttribute::Kind("clsact".to_owned())];
         // Usually there is none to delete.
         drop(socket.execute(&DelQueueDiscipline(qdisc.clone()), 0));
-        socket.execute(&NewQueueDiscipline(qdisc), NLM_F_CREATE | NLM_F_EXCL)?;
+        let created = socket.execute(&NewQueueDiscipline(qdisc), NLM_F_CREATE | NLM_F_EXCL);
+        created.map_err(|error| modules::CLSACT.explain(error))?;
         Ok(Self {
             device,
             target,
@@ -62,7 +64,8 @@ impl Filters {
             // A failed attempt may have left a filter at this priority.
             drop(self.remove(socket, priority, rule.protocol));
             let filter = filter(self.device, self.target, priority, rule);
-            socket.execute(&NewTrafficFilter(filter), NLM_F_CREATE | NLM_F_EXCL)?;
+            let created = socket.execute(&NewTrafficFilter(filter), NLM_F_CREATE | NLM_F_EXCL);
+            created.map_err(|error| modules::FILTERS.explain(error))?;
         }
         let old: Vec<_> = (BASE_PRIORITIES[self.active]..).zip(&self.rules).collect();
         for (priority, rule) in old.into_iter().rev() {

@@ -100,7 +100,7 @@ impl Configuration {
 pub struct Device {
     /// The VXLAN network identifier, below 2²⁴.
     pub vni: u32,
-    /// The UDP source and destination port.
+    /// The UDP port on which the hosts receive.
     pub port: u16,
     /// The containers' MTU in bytes: 50 less than the path MTU between the hosts.
     pub mtu: u32,
