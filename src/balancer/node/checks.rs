@@ -28,8 +28,8 @@ const EJECTION_MARGIN: Duration = Duration::from_secs(2);
 pub(super) enum Probe {
     /// It is this host.
     None,
-    /// It responds on one of these TCP ports: that of the health URL, or else that of a task, in case of a firewall.
-    Connect([u16; 2]),
+    /// It responds on the TCP port of the health URL, or else on that of a task, in case of a firewall.
+    Connect { health: u16, task: Option<u16> },
     /// The relay reaches this node.
     Relay(Arc<Relay>, String),
 }
@@ -40,6 +40,8 @@ pub(super) struct CheckedHost {
     address: String,
     pub(super) probe: Mutex<Probe>,
     is_up: AtomicBool,
+    /// True if the last check has succeeded, or none has ended yet.
+    responds: AtomicBool,
     went_down: Notify,
 }
 
@@ -49,24 +51,28 @@ impl CheckedHost {
             address,
             probe: Mutex::new(Probe::None),
             is_up: AtomicBool::new(true),
+            responds: AtomicBool::new(true),
             went_down: Notify::new(),
         });
         spawn_detached(tracing::Span::none(), watch(Arc::downgrade(&host)));
         host
     }
 
-    async fn check(&self) -> bool {
-        let probe = lock(&self.probe).clone();
+    pub(super) fn responds(&self) -> bool {
+        self.responds.load(Relaxed)
+    }
+
+    async fn check(&self, probe: &Probe) -> bool {
         match probe {
             Probe::None => true,
-            Probe::Connect([first, second]) => {
-                self.responds(first).await || self.responds(second).await
+            Probe::Connect { health, task } => {
+                self.responds_on(*health).await || self.responds_on(task.unwrap_or(*health)).await
             }
-            Probe::Relay(relay, node) => relay.reaches(&node),
+            Probe::Relay(relay, node) => relay.reaches(node),
         }
     }
 
-    async fn responds(&self, port: u16) -> bool {
+    async fn responds_on(&self, port: u16) -> bool {
         match timeout(TIMEOUT, TcpStream::connect((&*self.address, port))).await {
             // A reset leaves no socket in TIME_WAIT.
             Ok(Ok(stream)) => stream.set_zero_linger().is_ok(),
@@ -92,10 +98,18 @@ impl Host for CheckedHost {
 }
 
 async fn watch(host: Weak<CheckedHost>) {
+    let mut has_responded = false;
     loop {
         sleep(INTERVAL).await;
         let Some(host) = host.upgrade() else { return };
-        host.is_up.store(host.check().await, Relaxed);
+        let probe = lock(&host.probe).clone();
+        let responds = host.check(&probe).await;
+        // Without a TCP task there is only the health port. If that has never responded, a firewall may filter it.
+        let has_only_health_port = matches!(probe, Probe::Connect { task: None, .. });
+        has_responded = has_only_health_port && (has_responded || responds);
+        let is_unchecked = has_only_health_port && !has_responded;
+        host.responds.store(responds, Relaxed);
+        host.is_up.store(responds || is_unchecked, Relaxed);
         if !host.is_up() {
             host.went_down.notify_waiters();
         }

@@ -72,7 +72,7 @@ impl NodeEnvironment {
 
     pub(super) fn unreachable(&self) -> BTreeSet<String> {
         let current = self.current.load();
-        let down = current.hosts.iter().filter(|(_, host)| !host.is_up());
+        let down = current.hosts.iter().filter(|(_, host)| !host.responds());
         down.map(|((node, _), _)| node.clone()).collect()
     }
 
@@ -100,7 +100,7 @@ impl NodeEnvironment {
                     remote()?,
                     Probe::Relay(Arc::clone(&self.relay), node.clone()),
                 ),
-                (_, false) => (remote()?, Probe::Connect([health, port.unwrap_or(health)])),
+                (_, false) => (remote()?, Probe::Connect { health, task: port }),
             };
             let known = before.hosts.get(&key).filter(|it| it.address() == address);
             let host = known

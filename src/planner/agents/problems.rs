@@ -109,15 +109,30 @@ fn status_warnings(view: &View<'_>, node: NodeId, status: &ingress::Status) -> V
         .iter()
         .map(|(port, why)| format!("port {port} is not open on node {name}: {why}"));
     let unreachable = status.unreachable.iter().filter_map(|it| it.parse().ok());
-    let unreachable = view.node_names(unreachable.filter(|it| view.is_up(*it)));
-    let ports = match routing::relay_key(view.cluster, node) {
+    let relay = routing::relay_key(view.cluster, node);
+    let (unreachable, unchecked): (Vec<_>, Vec<_>) = unreachable
+        .filter(|it| view.is_up(*it))
+        .partition(|it| relay.is_some() || has_tcp_task(view, *it));
+    let ports = match relay {
         Some(_) => format!("TCP port {RELAY_PORT}"),
         None => "the tasks' published ports".to_owned(),
     };
+    let [unreachable, unchecked] = [unreachable, unchecked].map(|it| view.node_names(it));
     let unreachable = (!unreachable.is_empty()).then(|| {
         format!("the ingress of node {name} cannot reach {unreachable}: open {ports} between them")
     });
-    blocked.chain(unreachable).collect()
+    let unchecked = (!unchecked.is_empty()).then(|| {
+        let port = view.policy().ingress_health_port;
+        format!("the ingress of node {name} cannot check the UDP tasks of {unchecked}: open TCP port {port} between them")
+    });
+    blocked.chain(unreachable).chain(unchecked).collect()
+}
+
+/// Returns true if a task on the node serves a TCP port of the ingress.
+fn has_tcp_task(view: &View<'_>, node: NodeId) -> bool {
+    let containers = view.inventory.on_node(&node);
+    let mut ports = containers.flat_map(|it| it.ingress.iter().flatten());
+    ports.any(|port| port.protocol == Protocol::Tcp)
 }
 
 /// Returns the warnings about networks and ports that should be encrypted.
