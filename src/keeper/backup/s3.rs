@@ -11,14 +11,15 @@ use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action as _, UrlStyle};
 use ureq::Agent;
 use ureq::http::{Method, Request};
-use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
+use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 
 use super::storage::{MAX_FILE_BYTES, Range, Storage};
 use crate::host::files;
 
-/// The host's trusted CAs on Debian, Fedora, SUSE and Alpine.
-const CA_BUNDLES: [&str; 4] = [
+/// The host's trusted CAs on Debian, Fedora, older Red Hat systems, SUSE and Alpine.
+const CA_BUNDLES: [&str; 5] = [
     "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/ca-bundle.pem",
     "/etc/ssl/cert.pem",
@@ -46,6 +47,10 @@ impl S3 {
             .endpoint
             .parse()
             .map_err(|it| invalid(format!("{it}")))?;
+        let roots = match given.endpoint.to_ascii_lowercase().starts_with("https:") {
+            true => trusted_cas(|path| fs::read(files::of_host(path)).ok())?,
+            false => Vec::new(),
+        };
         let bucket = Bucket::new(
             endpoint,
             UrlStyle::Path,
@@ -58,7 +63,7 @@ impl S3 {
             .timeout_connect(Some(CONNECT_TIMEOUT))
             .timeout_recv_response(Some(RESPONSE_TIMEOUT))
             .timeout_global(Some(TIMEOUT))
-            .tls_config(tls());
+            .tls_config(tls(roots));
         Ok(Self {
             agent: config.build().into(),
             bucket: bucket.map_err(|it| invalid(it.to_string()))?,
@@ -191,15 +196,25 @@ impl Storage for S3 {
     }
 }
 
-fn tls() -> TlsConfig {
-    let bundle = CA_BUNDLES
-        .iter()
-        .find_map(|it| fs::read(files::of_host(it)).ok());
-    let bundle = bundle.unwrap_or_default();
-    let roots = parse_pem(&bundle).filter_map(|item| match item {
-        Ok(PemItem::Certificate(certificate)) => Some(certificate),
-        _ => None,
-    });
+/// Returns the certificates in the host's first bundle that has any.
+fn trusted_cas(read: impl Fn(&str) -> Option<Vec<u8>>) -> io::Result<Vec<Certificate<'static>>> {
+    let certificates = |bundle: Vec<u8>| {
+        let items = parse_pem(&bundle).filter_map(|item| match item {
+            Ok(PemItem::Certificate(certificate)) => Some(certificate),
+            _ => None,
+        });
+        items.collect::<Vec<_>>()
+    };
+    let mut bundles = CA_BUNDLES.into_iter().filter_map(read).map(certificates);
+    bundles.find(|it| !it.is_empty()).ok_or_else(|| {
+        io::Error::other(format!(
+            "the host trusts no CAs: install its package ca-certificates, or put a bundle at {}",
+            CA_BUNDLES[0]
+        ))
+    })
+}
+
+fn tls(roots: Vec<Certificate<'static>>) -> TlsConfig {
     TlsConfig::builder()
         .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .root_certs(RootCerts::from(roots))
@@ -226,4 +241,22 @@ fn refusal(status: u16, body: &[u8]) -> io::Error {
         kind,
         format!("the server responded {status}{code}:{message}{advice}"),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_without_certificates_is_an_error() {
+        let pem = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+        let fedora = |path: &str| match path {
+            "/etc/ssl/certs/ca-certificates.crt" => Some(Vec::new()),
+            "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem" => Some(pem.into()),
+            _ => None,
+        };
+        assert_eq!(trusted_cas(fedora).unwrap().len(), 1);
+        let error = trusted_cas(|_| None).unwrap_err().to_string();
+        assert!(error.contains("ca-certificates"), "{error}");
+    }
 }
