@@ -32,6 +32,13 @@ pub fn changed_at(stat: &[u8]) -> Option<u64> {
     u64::try_from(changed.as_second()).ok()
 }
 
+/// Returns the absolute path to which a [`STAT`] header's file links, if it is a symbolic link.
+pub fn link_target(stat: &[u8]) -> Option<String> {
+    let stat = STANDARD.decode(stat).ok()?;
+    let target = View::parse(&stat).ok()?.text_of("linkTarget").into_owned();
+    target.starts_with('/').then_some(target)
+}
+
 /// A file of an archive.
 #[derive(Clone, Copy)]
 pub struct Entry<'a> {

@@ -6,6 +6,7 @@ pub(crate) mod create;
 pub(crate) mod create_spec;
 pub(crate) mod engine_create;
 mod lifecycle;
+pub(crate) mod links;
 pub(crate) mod name_conflicts;
 pub(crate) mod name_generator;
 pub(crate) mod ports;

@@ -9,12 +9,13 @@ use bytes::Bytes;
 use flotilla_engine::Host;
 use flotilla_model::{ContainerId, Placement, RequestId};
 use flotilla_planner::overlay::Program;
-use flotilla_planner::sockets::{for_engine, links_archive};
+use flotilla_planner::sockets::{for_engine, link_target, linked_paths};
 use flotilla_planner::view::overlay::program_image;
 use flotilla_runtime::clock;
 use futures_util::future::BoxFuture;
 
 use super::Containers;
+use super::links::create_links;
 use crate::{Core, Error};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -123,10 +124,8 @@ impl Containers {
             return Ok(());
         }
         let linking = async {
-            match links_archive(&host.inspect_container(&id).await?) {
-                Some(archive) => host.upload_archive(&id, archive.into()).await.map(drop),
-                None => Ok(()),
-            }
+            let paths = linked_paths(&host.inspect_container(&id).await?);
+            create_links(host, id, &paths, &link_target()).await
         };
         host.within(ENGINE_TIMEOUT, linking).await
     }

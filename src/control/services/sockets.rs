@@ -34,6 +34,7 @@ use serde_json::{Value, json};
 use super::Services;
 use crate::Error;
 use crate::containers::bind_paths::{check_path_probe, path_probe};
+use crate::containers::links::{MAX_PATH_BYTES, create_links};
 use crate::engine_calls::stop;
 
 /// The directory's path in a container.
@@ -79,7 +80,7 @@ fn bind_socket_directory(body: &[u8], directory: &str, socket: &str) -> Option<V
     // A link cannot be written to a read-only root, and another mount would hide it.
     let can_link = |target: &str| {
         let is_hidden = |other: &Value| is_within(target, &text(other, "Target"));
-        !is_read_only && target.len() <= NAME && !others.iter().any(is_hidden)
+        !is_read_only && target.len() <= MAX_PATH_BYTES && !others.iter().any(is_hidden)
     };
     let mut links = Vec::new();
     for mut mount in sockets {
@@ -200,11 +201,7 @@ impl Services {
             false => NODE_SOCKET,
         };
         let links = links_of(&host.inspect_container(&id).await?);
-        if links.is_empty() {
-            return Ok(());
-        }
-        let upload = host.upload_archive(&id, archive(&links, socket).into());
-        upload.await.map(drop)
+        create_links(host, id, &links, &format!("{SOCKET_DIR}/{socket}")).await
     }
 }
 
@@ -239,34 +236,6 @@ fn links_of(inspected: &[u8]) -> Vec<String> {
     let paths = label.and_then(|label| serde_json::from_str(&label).ok());
     paths.unwrap_or_default()
 }
-
-/// Builds a tar archive of links to the manager's socket. Paths that are too long are skipped.
-fn archive(paths: &[String], socket: &str) -> Vec<u8> {
-    let names = paths.iter().map(|path| path.trim_start_matches('/'));
-    let names = names.filter(|name| name.len() < NAME);
-    let mut archive = tar::Builder::new(Vec::new());
-    for name in names {
-        let mut header = tar::Header::new_ustar();
-        // `set_path` would reject `..`, which is valid in a mount target.
-        header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
-        header.set_entry_type(tar::EntryType::Symlink);
-        header
-            .set_link_name(format!("{SOCKET_DIR}/{socket}"))
-            .expect("the socket's path is short");
-        header.set_mode(0o777);
-        header.set_uid(0);
-        header.set_gid(0);
-        header.set_size(0);
-        header.set_cksum();
-        archive
-            .append(&header, std::io::empty())
-            .expect("writing to memory cannot fail");
-    }
-    archive.into_inner().expect("writing to memory cannot fail")
-}
-
-/// The size of the name field in a tar header.
-const NAME: usize = 100;
 
 #[cfg(test)]
 mod tests {
@@ -317,10 +286,6 @@ mod tests {
         let links = links_of(inspected.as_bytes());
         assert_eq!(links, ["/var/run/docker.sock"]);
         assert!(links_of(br#"{"Config":{"Labels":null}}"#).is_empty());
-        let tar = archive(&links, SOCKET);
-        assert_eq!(tar.len(), 3 * 512);
-        assert!(tar.starts_with(b"var/run/docker.sock\0"));
-        assert!(tar[157..].starts_with(b"/.flotilla/docker.sock\0"));
     }
 
     #[test]

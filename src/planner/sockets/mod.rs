@@ -117,25 +117,18 @@ pub fn for_engine(
     with_socket_in(body, &directory, &volumes).map(Some)
 }
 
-/// Returns the archive that creates the links of an inspected container, if it has any.
-pub fn links_archive(inspected: &[u8]) -> Option<Vec<u8>> {
-    let replaced = ReplacedBind::all(Json::parse(inspected).ok()?.at(&["Config", "Labels"])?);
-    let links: Vec<_> = replaced.iter().filter(|bind| bind.is_linked).collect();
-    links.first()?;
-    let mut archive = tar::Builder::new(Vec::new());
-    for link in links {
-        let mut header = tar::Header::new_ustar();
-        header.set_entry_type(tar::EntryType::Symlink);
-        header.set_mode(0o777);
-        header.set_uid(0);
-        header.set_gid(0);
-        header.set_size(0);
-        let path = link.target.trim_start_matches('/');
-        archive
-            .append_link(&mut header, path, format!("{DIRECTORY}/{SOCKET}"))
-            .ok()?;
-    }
-    archive.into_inner().ok()
+/// Returns the paths in an inspected container that must link to its socket.
+pub fn linked_paths(inspected: &[u8]) -> Vec<String> {
+    let inspected = Json::parse(inspected).ok();
+    let labels = inspected.and_then(|it| it.at(&["Config", "Labels"]));
+    let replaced = labels.into_iter().flat_map(ReplacedBind::all);
+    let linked = replaced.filter(|bind| bind.is_linked);
+    linked.map(|bind| bind.target).collect()
+}
+
+/// Returns the path of the socket in such a container.
+pub fn link_target() -> String {
+    format!("{DIRECTORY}/{SOCKET}")
 }
 
 /// Replaces each bind of the engine's socket by the socket in a host's directory. `volumes` are the image's.

@@ -139,8 +139,8 @@ fn the_file_is_mounted_where_no_link_is_possible() {
             "{sent}"
         );
         assert_eq!(sent.contains("c/s/docker.sock"), !is_linked, "{sent}");
-        let archive = links_archive(json!({"Config": body}).to_string().as_bytes());
-        assert_eq!(archive.is_some(), is_linked, "{sent}");
+        let paths = linked_paths(json!({"Config": body}).to_string().as_bytes());
+        assert_eq!(paths.len(), usize::from(is_linked), "{sent}");
     }
 }
 
