@@ -83,6 +83,11 @@ impl Host {
         self.get("/system/df?type=volume".to_owned())
     }
 
+    /// Returns the engine's current information about itself.
+    pub fn system_info(&self) -> Pending<'_, Bytes> {
+        self.get("/info".to_owned())
+    }
+
     /// Pings the engine. Any response shows that it is alive.
     pub fn ping(&self) -> Pending<'_, EngineReply> {
         self.call(EngineCall::get("/_ping"))

@@ -65,6 +65,25 @@ pub fn status(log: &[u8], inspected: &[u8], facts: &Facts) -> Result<DiskStatus,
     })
 }
 
+/// Returns true if each container has a file system of its own, so that a check does not see what the images use.
+pub fn needs_pool_usage(facts: &Facts) -> bool {
+    matches!(&*info(facts, "Driver"), "zfs" | "devicemapper")
+}
+
+/// Reads the usage of the ZFS dataset with the images from a current response to `GET /info`. `None` if it is not there.
+pub fn pool_usage(info: &[u8]) -> Option<Disk> {
+    let info: Value = serde_json::from_slice(info).ok()?;
+    let bytes = |name: &str| {
+        let mut rows = info["DriverStatus"].as_array()?.iter();
+        rows.find(|row| row[0] == name)?[1].as_str()?.parse().ok()
+    };
+    Some(Disk {
+        used_bytes: bytes("Space Used By Parent")?,
+        free_bytes: bytes("Space Available")?,
+        ..Disk::default()
+    })
+}
+
 /// Returns the status after a failed check. A disk can be too full to run one; any other failure makes the usage
 /// unknown, so that an old value cannot keep work away.
 pub fn failed(before: Option<&DiskStatus>, why: &str) -> DiskStatus {

@@ -199,3 +199,17 @@ fn a_log_limit_never_overrides_a_choice() {
         assert_eq!(limited, expected, "{body}");
     }
 }
+
+#[test]
+fn zfs_images_use_what_their_parent_dataset_does() {
+    let rows = [
+        ["Zpool", "tank"],
+        ["Space Used By Parent", "900"],
+        ["Space Available", "100"],
+    ];
+    let usage = |rows: &[[&str; 2]]| {
+        check::pool_usage(json!({"DriverStatus": rows}).to_string().as_bytes())
+    };
+    assert_eq!(usage(&rows), Some(disk(900, 100)));
+    assert_eq!(usage(&rows[..2]), None);
+}
