@@ -27,7 +27,8 @@ use crate::error::Error;
 use crate::event_log::EventLog;
 use crate::health::{PROBE_INTERVAL, probe_interval};
 use crate::host::{Command, Host};
-use crate::probe::{CONTACT_TIMEOUT, probe_until_stopped};
+use crate::ping::contact_timeout;
+use crate::probe::probe_until_stopped;
 use crate::reads::read_facts;
 use crate::runtime_lag::RuntimeLag;
 use crate::shared_inventory::SharedInventory;
@@ -222,17 +223,15 @@ impl Fleet {
     ) -> BoxFuture<'a, Result<Facts, Error>> {
         Box::pin(async move {
             let client = Arc::new(Client::new(name.clone(), self.dials.dialler(endpoint)));
-            tokio::time::timeout(CONTACT_TIMEOUT, read_facts(&client))
+            let timeout = contact_timeout(endpoint, *self.node_timeout.borrow());
+            tokio::time::timeout(timeout, read_facts(&client))
                 .await
                 .unwrap_or_else(|_| {
                     Err(Error::Unreachable {
                         node: name.clone(),
                         source: std::io::Error::new(
                             std::io::ErrorKind::TimedOut,
-                            format!(
-                                "connected, but no response within {}s",
-                                CONTACT_TIMEOUT.as_secs()
-                            ),
+                            format!("connected, but no response within {}s", timeout.as_secs()),
                         ),
                     })
                 })

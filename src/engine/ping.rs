@@ -19,37 +19,55 @@ use crate::health::{PROBE_INTERVAL, ProbeResult};
 use crate::probe::CONTACT_TIMEOUT;
 use crate::runtime_lag::RuntimeLag;
 
+/// A stuck login is replaced only after this time.
+const MAX_CONTACT_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// The result of a probe, and the reason if it has failed.
 pub(crate) type Outcome = (ProbeResult, String);
+
+/// Returns how long the first response on a new connection may take. A cluster of slow hosts has a long node timeout.
+pub(crate) fn contact_timeout(endpoint: &Endpoint, node_timeout: Duration) -> Duration {
+    match endpoint {
+        Endpoint::Ssh { .. } => (node_timeout / 2).clamp(CONTACT_TIMEOUT, MAX_CONTACT_TIMEOUT),
+        _ => CONTACT_TIMEOUT,
+    }
+}
 
 /// Sends the pings to one engine, one at a time.
 pub(crate) struct Pinger<'a> {
     client: &'a Arc<Client>,
     lag: &'a RuntimeLag,
-    /// How long a ping may take if it needs a new connection.
-    connect_timeout: Duration,
+    endpoint: &'a Endpoint,
     /// A request that has outlasted its probe, and the time at which it is given up.
     late: Option<(BoxFuture<'a, Outcome>, Instant)>,
 }
 
 impl<'a> Pinger<'a> {
-    pub(crate) fn new(client: &'a Arc<Client>, endpoint: &Endpoint, lag: &'a RuntimeLag) -> Self {
-        let connect_timeout = match endpoint {
-            Endpoint::Ssh { .. } => CONTACT_TIMEOUT,
-            _ => PROBE_INTERVAL,
-        };
+    pub(crate) const fn new(
+        client: &'a Arc<Client>,
+        endpoint: &'a Endpoint,
+        lag: &'a RuntimeLag,
+    ) -> Self {
         Self {
             client,
             lag,
-            connect_timeout,
+            endpoint,
             late: None,
         }
     }
 
+    /// Returns how long a ping may take if it needs a new connection.
+    fn connect_timeout(&self, node_timeout: Duration) -> Duration {
+        match self.endpoint {
+            Endpoint::Ssh { .. } => contact_timeout(self.endpoint, node_timeout),
+            _ => PROBE_INTERVAL,
+        }
+    }
+
     /// Pings an engine that is up.
-    pub(crate) async fn ping(&mut self) -> Outcome {
+    pub(crate) async fn ping(&mut self, node_timeout: Duration) -> Outcome {
         let (mut request, until) = self.late.take().unwrap_or_else(|| {
-            let until = clock::deadline(self.connect_timeout);
+            let until = clock::deadline(self.connect_timeout(node_timeout));
             (Box::pin(send(self.client)), until)
         });
         let outcome = self.lag.timeout(PROBE_INTERVAL, &mut request).await;
@@ -60,11 +78,12 @@ impl<'a> Pinger<'a> {
     }
 
     /// Pings an engine that was down, which needs a new connection.
-    pub(crate) async fn reconnect(&mut self) -> Outcome {
+    pub(crate) async fn reconnect(&mut self, node_timeout: Duration) -> Outcome {
         self.late = None;
         let request = Box::pin(send(self.client));
-        let outcome = self.lag.timeout(self.connect_timeout, request).await;
-        outcome.unwrap_or_else(|| missed(self.connect_timeout))
+        let timeout = self.connect_timeout(node_timeout);
+        let outcome = self.lag.timeout(timeout, request).await;
+        outcome.unwrap_or_else(|| missed(timeout))
     }
 }
 
@@ -138,7 +157,8 @@ mod tests {
         let mut pinger = Pinger::new(&client, &endpoint, &lag);
         let mut results = String::new();
         for _ in 0..6 {
-            let has_succeeded = pinger.ping().await.0 == ProbeResult::Succeeded;
+            let has_succeeded =
+                pinger.ping(Duration::from_secs(3)).await.0 == ProbeResult::Succeeded;
             results.push(if has_succeeded { '+' } else { '-' });
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
@@ -148,6 +168,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slow_ssh_connection_misses_one_probe() {
         assert_eq!(six_probes("ssh://host1", 1500).await, ("-+++++".into(), 1));
+    }
+
+    #[test]
+    fn a_new_ssh_connection_gets_half_of_a_long_node_timeout() {
+        let endpoint = "ssh://host1".parse().expect("an endpoint");
+        let timeouts = [3, 30, 600].map(|it| contact_timeout(&endpoint, Duration::from_secs(it)));
+        assert_eq!(timeouts.map(|it| it.as_secs()), [5, 15, 20]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -51,15 +51,16 @@ pub(crate) async fn probe_until_stopped(
         lag.record(due, started_at);
         monitor.discount_stall(due, started_at);
         monitor.probe_started(started_at);
+        let node_timeout = *timeout.borrow();
         // After an outage, a different engine may be listening at the endpoint.
         let (signal, reason) = if monitor.liveness() == Liveness::Down || host.has_engine_mismatch()
         {
-            match pinger.reconnect().await {
+            match pinger.reconnect(node_timeout).await {
                 (ProbeResult::Succeeded, _) => verify_identity(&host, &probe, &lag).await,
                 failed => failed,
             }
         } else {
-            let pinged = pinger.ping().await;
+            let pinged = pinger.ping(node_timeout).await;
             let now = clock::instant();
             monitor.discount_slow_probe(started_at, now, lag.recent(now));
             pinged

@@ -273,7 +273,8 @@ const SSH: &[Rule] = &[
     Rule {
         patterns: &["connection refused"],
         kind: ErrorKind::ConnectionRefused,
-        advice: "connection refused by the ssh port of {target}: does sshd run there, and on that port?",
+        advice: "connection refused by the ssh port of {target}: does sshd run there, and on that port? If a \
+                firewall limits connections, as `ufw limit` does, exempt this machine",
     },
     Rule {
         patterns: &["no route to host", "network is unreachable"],

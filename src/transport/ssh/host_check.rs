@@ -1,7 +1,8 @@
 //! Finds out whether the host of an ssh endpoint is running, without its engine.
 //!
 //! A TCP connection to sshd is enough, and does not stall with the shared login when packets are lost. Behind a jump
-//! host or a proxy command only `ssh` itself reaches the host, so a command is run there.
+//! host or a proxy command only `ssh` itself reaches the host, so a command is run there. Hosts count connections to sshd, so
+//! none is opened if there is other evidence.
 
 use std::time::{Duration, Instant};
 
@@ -12,10 +13,13 @@ use tokio::sync::{Mutex, Semaphore};
 use crate::plain::TcpDial;
 use crate::ssh::master::{CONNECTIONS, Master};
 use crate::ssh::process::{Destination, Process, Purpose};
-use crate::{Dial as _, HostProbe};
+use crate::ssh::throttle::Throttle;
+use crate::{Dial as _, HostProbe, advice};
 
 /// The time after which `ssh_config` and the host's name are read again.
 const ROUTE_LIFETIME: Duration = Duration::from_secs(60);
+/// Data of this age shows that the host runs. A probe that has timed out was sent earlier.
+const RECENT: Duration = Duration::from_millis(900);
 
 /// The host of an ssh endpoint.
 #[derive(Debug)]
@@ -38,11 +42,27 @@ impl SshHost {
 
     /// Connects to the host, and closes the connection.
     pub(super) async fn probe_host(&self) -> HostProbe {
+        if Master::has_heard_from(&self.target, RECENT) {
+            return HostProbe::Accepted;
+        }
         match self.direct_route().await {
-            Some(tcp) => tcp.probe_host().await,
+            Some(tcp) => self.connect(&tcp).await,
             None if self.runs_a_command().await.is_some() => HostProbe::Accepted,
             None => HostProbe::Silent,
         }
+    }
+
+    async fn connect(&self, tcp: &TcpDial) -> HostProbe {
+        let throttle = Throttle::of(&self.target);
+        if throttle.pauses_checks() {
+            return HostProbe::Refused;
+        }
+        let result = tcp.probe_host().await;
+        if result == HostProbe::Refused {
+            let (kind, message) = advice::of_ssh("connection refused", None, &self.target);
+            throttle.rejected(kind, message);
+        }
+        result
     }
 
     async fn direct_route(&self) -> Option<TcpDial> {

@@ -21,6 +21,7 @@ use tempfile::TempDir;
 
 use crate::advice;
 use crate::ssh::process::{Ended, Process, Purpose};
+use crate::ssh::throttle::Throttle;
 
 /// Timeout for a login.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -52,6 +53,7 @@ pub(super) struct Master {
     target: SshTarget,
     /// How long a connection waits for this login.
     dial_timeout: Duration,
+    throttle: Arc<Throttle>,
     login: watch::Sender<Login>,
     traffic: Mutex<Traffic>,
 }
@@ -96,6 +98,7 @@ impl Master {
         let master = Arc::new(Self {
             target: target.clone(),
             dial_timeout,
+            throttle: Throttle::of(target),
             login: watch::Sender::new(Login::Connecting),
             traffic: Mutex::new(Traffic::new(now)),
         });
@@ -103,6 +106,14 @@ impl Master {
         let span = tracing::debug_span!("ssh", host = target.host);
         spawn_detached(span, log_in(Arc::clone(&master)));
         master
+    }
+
+    /// Returns true if a login to `target` has received data within this time.
+    pub(super) fn has_heard_from(target: &SshTarget, within: Duration) -> bool {
+        let all = MASTERS.lock().unwrap_or_else(PoisonError::into_inner);
+        let masters = all.get(target).into_iter().flatten();
+        let mut times = masters.filter_map(|master| master.upgrade()?.traffic().received);
+        times.any(|at| clock::instant() < at + within)
     }
 
     fn works(&self, now: Instant) -> bool {
@@ -114,7 +125,9 @@ impl Master {
         let is_over = matches!(*self.login.borrow(), Login::Failed(..) | Login::Ended);
         // The caller and the login's own task hold one reference each.
         let is_full = Arc::strong_count(self) >= limit + 2;
-        !is_over && !is_full && !self.traffic().is_stuck(now)
+        // A login that seems stuck may have recovered, and is the only chance while the host rejects new ones.
+        let is_stuck = self.traffic().is_stuck(now) && !self.throttle.pauses_logins();
+        !is_over && !is_full && !is_stuck
     }
 
     /// Returns the host of this login.
@@ -163,13 +176,15 @@ impl Login {
 
 /// Runs the master process until it is idle.
 async fn log_in(master: Arc<Master>) {
-    let started = directory().and_then(|directory| {
+    let admitted = master.throttle.admit_login().await;
+    let started = admitted.and_then(|permit| {
+        let directory = directory()?;
         let socket = directory.path().join("s");
         let started = Process::start(&master.target, &Purpose::LogIn(&socket))?;
-        Ok((directory, socket, started))
+        Ok((permit, directory, socket, started))
     });
     // The stdin pipe closes when the manager exits, which ends the remote command.
-    let (_directory, socket, (mut process, _stdin, _stdout)) = match started {
+    let (permit, _directory, socket, (mut process, _stdin, _stdout)) = match started {
         Ok(started) => started,
         Err(error) => {
             let failed = Login::Failed(error.kind(), error.to_string());
@@ -185,6 +200,13 @@ async fn log_in(master: Arc<Master>) {
             advice::of_slow_login(&master.target, LOGIN_TIMEOUT),
         ),
     };
+    match &login {
+        Login::Failed(kind, message) if !is_silence(*kind) => {
+            master.throttle.rejected(*kind, message.clone());
+        }
+        _ => master.throttle.reset(),
+    }
+    drop(permit);
     let is_ready = matches!(login, Login::Ready(_));
     master.login.send_replace(login);
     if is_ready {
@@ -197,6 +219,14 @@ async fn log_in(master: Arc<Master>) {
         }
         master.login.send_replace(Login::Ended);
     }
+}
+
+/// Returns true if a login that has failed in this way did not reach the host.
+const fn is_silence(kind: io::ErrorKind) -> bool {
+    matches!(
+        kind,
+        io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable
+    )
 }
 
 /// Returns the state of a login whose process ended before its socket appeared.
@@ -254,7 +284,7 @@ fn is_safe_socket_path(directory: &str) -> bool {
 #[derive(Debug, Clone, Copy)]
 struct Traffic {
     dialled: Instant,
-    received: Instant,
+    received: Option<Instant>,
     silent_since: Option<Instant>,
 }
 
@@ -262,7 +292,7 @@ impl Traffic {
     const fn new(now: Instant) -> Self {
         Self {
             dialled: now,
-            received: now,
+            received: None,
             silent_since: None,
         }
     }
@@ -272,12 +302,13 @@ impl Traffic {
     }
 
     const fn received(&mut self, now: Instant) {
-        self.received = now;
+        self.received = Some(now);
         self.silent_since = None;
     }
 
     fn closed_without_data(&mut self, opened: Instant) {
-        self.silent_since.get_or_insert(opened.max(self.received));
+        self.silent_since
+            .get_or_insert(opened.max(self.received.unwrap_or(opened)));
     }
 
     fn is_stuck(&self, now: Instant) -> bool {

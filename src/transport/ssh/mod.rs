@@ -7,6 +7,7 @@
 mod host_check;
 mod master;
 pub(crate) mod process;
+mod throttle;
 
 use std::io;
 use std::pin::Pin;
@@ -122,7 +123,10 @@ impl SshConnection {
         let ended = ready!(ending.as_mut().poll(cx));
         self.state = ProcessState::Exited;
         // A failure of the remote command proves that the login works.
-        self.received |= ended.as_ref().is_some_and(Ended::had_logged_in);
+        if ended.as_ref().is_some_and(Ended::had_logged_in) {
+            self.received = true;
+            self.master.received();
+        }
         Poll::Ready(match ended {
             Some(ended) if !ended.is_success() => Err(ended.error(self.master.target())),
             Some(_) | None => Ok(()),
