@@ -243,6 +243,18 @@ impl Fleet {
         self.dials.resolve(endpoint, name)
     }
 
+    /// Returns true if an engine has this machine's host name. Other machines may have it too.
+    pub fn has_own_hostname(&self, facts: &Facts) -> bool {
+        self.dials.is_own_hostname(&facts.hostname)
+    }
+
+    /// Returns the address at which the other nodes reach an engine at a unix socket. `None` if the socket may be forwarded
+    /// from another machine, or if the routes do not tell.
+    pub fn derive_address(&self, facts: &Facts, others: &[IpAddr]) -> Option<IpAddr> {
+        let is_own = self.has_own_hostname(facts);
+        is_own.then(|| self.dials.own_address(others))?
+    }
+
     /// Connects to a TCP port that a container of the node publishes, and closes the connection.
     pub async fn probe_host_port(
         &self,

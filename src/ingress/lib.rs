@@ -9,7 +9,7 @@
 //! | `routes`, `environment` | configuring and serving [`flotilla_balancer`] |
 //! | `warnings` | messages about conflicting or closed ports |
 //! | `host_ports` | ports that other programs use on the managers' machines |
-//! | `local_addresses`, `local_agent` | detecting the local node; handing ports to its agent |
+//! | `local_node`, `local_addresses`, `local_agent` | detecting the local node; handing ports to its agent |
 //! | `acme` | ordering certificates |
 //!
 //! **Invariant**: the manager never listens on a port that a container of the local engine publishes, running or not,
@@ -20,6 +20,7 @@ mod environment;
 mod host_ports;
 mod local_addresses;
 mod local_agent;
+mod local_node;
 mod port_table;
 mod routes;
 mod warnings;
@@ -36,9 +37,7 @@ use flotilla_balancer::{Balancer, bind};
 use flotilla_control::{Created, Manager};
 use flotilla_engine::Fleet;
 use flotilla_model::inventory::{Container, NodeInfo};
-use flotilla_model::{
-    Endpoint, NodeId, NodeName, PortClaim, PortOrigin, Protocol, PublishedPort, Service,
-};
+use flotilla_model::{NodeId, NodeName, PortClaim, PortOrigin, Protocol, PublishedPort, Service};
 use flotilla_planner::routing::{self, port_id};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::{Stopping, Tasks};
@@ -47,7 +46,6 @@ use flotilla_state::{Cluster, changes};
 use futures_util::future::BoxFuture;
 use raft_store::watch;
 
-use self::local_addresses::resolves_locally;
 use self::warnings::{
     closed_by_networks, container_conflict, container_port_closed, explain_bind_error,
     service_conflict, service_port_closed,
@@ -57,6 +55,7 @@ use crate::host_ports::PeerPorts;
 use crate::port_table::{IngressPort, PortTable, Publication};
 
 pub use self::acme::{certificate_failures, certificate_validity};
+pub use self::local_node::Unresolved;
 pub use crate::host_ports::TAKEN_PORTS_PATH;
 
 /// How long to wait at startup until all reachable nodes are synced. Port ownership is unknown before that.
@@ -452,41 +451,7 @@ impl IngressServer {
     pub fn is_open(&self) -> bool {
         self.scope != Scope::Off
     }
-
-    /// Returns the node whose engine runs on this machine, if any. Fails while the name of a node cannot be resolved.
-    pub fn find_local_node(&self) -> BoxFuture<'_, Result<Option<NodeId>, Unresolved>> {
-        Box::pin(async move {
-            let mut is_known = true;
-            for host in self.fleet.by_name() {
-                if self.is_local(&host.info).await {
-                    return Ok(Some(host.info.id));
-                }
-                is_known &= lock(&self.local_nodes).contains_key(&host.info.id);
-            }
-            is_known.then_some(None).ok_or(Unresolved)
-        })
-    }
-
-    /// Returns true if a node is this machine: its engine has a socket file here, or one of this machine's addresses.
-    async fn is_local(&self, host: &NodeInfo) -> bool {
-        if let Some(known) = lock(&self.local_nodes).get(&host.id) {
-            return *known;
-        }
-        let is_local = match host.endpoint {
-            Endpoint::Unix(_) => Some(true),
-            _ => resolves_locally(node_address(host)).await,
-        };
-        if let Some(is_local) = is_local {
-            lock(&self.local_nodes).insert(host.id, is_local);
-        }
-        // A name that cannot be resolved now is resolved again next time.
-        is_local.unwrap_or(false)
-    }
 }
-
-/// The local node is unknown, because a node's name does not resolve.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Unresolved;
 
 /// Returns the ports of services that have changed, or whose tasks have.
 fn changed_services(before: &Cluster, now: &Cluster) -> BTreeSet<IngressPort> {

@@ -24,6 +24,7 @@ mod peer_dialer;
 mod plain;
 mod resolve;
 mod ssh;
+mod this_machine;
 mod tls;
 
 use std::future::Future;
@@ -114,6 +115,16 @@ pub trait DialFactory: fmt::Debug + Send + Sync + 'static {
         Box::pin(std::future::ready(Vec::new()))
     }
 
+    /// Returns true if this machine has this host name.
+    fn is_own_hostname(&self, _hostname: &str) -> bool {
+        false
+    }
+
+    /// Returns the address at which most of these machines see this one, if the routes tell.
+    fn own_address(&self, _others: &[IpAddr]) -> Option<IpAddr> {
+        None
+    }
+
     /// Connects to a TCP port of this engine's machine, at `address` if that is known.
     fn probe_host_port(
         &self,
@@ -164,6 +175,14 @@ impl DialFactory for Transports {
                 None => HostProbe::Silent,
             }
         })
+    }
+
+    fn is_own_hostname(&self, hostname: &str) -> bool {
+        this_machine::is_called(hostname)
+    }
+
+    fn own_address(&self, others: &[IpAddr]) -> Option<IpAddr> {
+        this_machine::address_for(others)
     }
 
     fn resolve(&self, endpoint: &Endpoint, name: &str) -> Resolving {

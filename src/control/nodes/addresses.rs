@@ -1,4 +1,4 @@
-//! Resolves the addresses of nodes that are known by host name.
+//! Resolves the addresses of nodes that are known by host name, and derives that of the local engine from the routes.
 //!
 //! Clients parse a node's address as an IP address, and overlay networks need one. The state keeps the name; each manager
 //! resolves it for itself, when it starts to watch the node and periodically after that.
@@ -54,6 +54,20 @@ impl Nodes {
             stream::iter(due)
                 .for_each_concurrent(CONCURRENT_LOOKUPS, refresh)
                 .await;
+            self.derive_addresses().await;
+        }
+    }
+
+    /// Gives an engine at a unix socket the address at which the other nodes see this machine, unless it has one.
+    pub(super) async fn derive_addresses(&self) {
+        let hosts = self.core.fleet.hosts();
+        let lacks_address =
+            |host: &&Arc<Host>| host.info.needs_derived_address() && host.info.ip().is_none();
+        for host in hosts.values().filter(lacks_address) {
+            let others: Vec<_> = hosts.values().filter_map(|it| it.info.ip()).collect();
+            if let Some(address) = self.core.fleet.derive_address(&host.facts(), &others) {
+                self.change_address(host, Some(address)).await;
+            }
         }
     }
 
@@ -78,15 +92,19 @@ impl Nodes {
         let address = self
             .resolve_address(&info.endpoint, configured, info.ip())
             .await;
-        if address == info.ip() {
-            return;
+        if address != info.ip() {
+            self.change_address(&host, address).await;
         }
+    }
+
+    async fn change_address(&self, host: &Arc<Host>, address: Option<IpAddr>) {
+        let info = &host.info;
         let _joining = self.membership_lock.lock().await;
         // The node may have been changed or removed during the lookup.
         let current = self.core.fleet.host(&info.id);
-        if current.is_some_and(|current| Arc::ptr_eq(&current, &host)) {
-            tracing::info!(node = %info.name, ?address, "node name resolves to a new address");
-            Box::pin(self.watch_at(&host, info.configured_address.clone(), address)).await;
+        if current.is_some_and(|current| Arc::ptr_eq(&current, host)) {
+            tracing::info!(node = %info.name, ?address, "node has a new address");
+            Box::pin(self.watch_at(host, info.configured_address.clone(), address)).await;
         }
     }
 }

@@ -54,7 +54,9 @@ impl Nodes {
                 .await;
             (contact, contacted, address)
         });
-        for (contact, contacted, address) in futures_util::future::join_all(contacts).await {
+        let contacts = futures_util::future::join_all(contacts).await;
+        let addresses: Vec<_> = contacts.iter().filter_map(|(_, _, it)| *it).collect();
+        for (contact, contacted, address) in contacts {
             if let Ok(Err(reason)) = &contacted
                 && contact.member.assumed
             {
@@ -75,11 +77,19 @@ impl Nodes {
                 ))
             };
             let contacted = contacted.unwrap_or_else(silent);
+            // Derived at once, because the other nodes' networks drop a node without an address.
+            let address = match (&contact.member.endpoint, &contacted) {
+                (Endpoint::Unix(_), Ok(facts)) if contact.member.address.is_none() => {
+                    self.core.fleet.derive_address(facts, &addresses)
+                }
+                _ => address,
+            };
             match contact.node {
                 Some(node) => self.resume(node, &contact.member, contacted, address),
                 None => self.join(contact.member, contacted).await,
             }
         }
+        self.derive_addresses().await;
     }
 
     /// Adds an engine as a node for an operator. Fails if the engine does not respond. This can bring back a node that
@@ -102,6 +112,7 @@ impl Nodes {
             let joining = self.membership_lock.lock().await;
             let node = self.add_engine(&joining, member, facts, labels).await?;
             drop(joining);
+            self.derive_addresses().await;
             // An operator who continues at once should find the node ready and its containers listed.
             let _ = tokio::time::timeout(FIRST_SYNC_TIMEOUT, self.until_ready(node)).await;
             Ok(node)

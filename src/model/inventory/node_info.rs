@@ -66,11 +66,11 @@ impl NodeInfo {
         }
     }
 
-    /// Sets the IP address that the configured host name resolves to. A configured IP address is kept: the lookup may have been
-    /// for an earlier address, and only names are looked up again.
+    /// Sets the IP address that the configured host name resolves to, or that was derived. A configured IP address is kept:
+    /// the lookup may have been for an earlier address.
     #[must_use]
     pub fn resolved_to(mut self, address: Option<IpAddr>) -> Self {
-        if self.is_known_by_name() {
+        if self.is_known_by_name() || self.needs_derived_address() {
             self.address = address.map(|address| address.to_string());
         }
         self
@@ -85,6 +85,11 @@ impl NodeInfo {
     pub fn is_known_by_name(&self) -> bool {
         let configured = self.configured_address.as_deref();
         configured.is_some_and(|text| text.parse::<IpAddr>().is_err())
+    }
+
+    /// Returns true if neither the settings nor the endpoint give an address.
+    pub const fn needs_derived_address(&self) -> bool {
+        self.configured_address.is_none() && matches!(self.endpoint, Endpoint::Unix(_))
     }
 
     /// Returns the node attributes for events.

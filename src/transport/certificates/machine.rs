@@ -27,7 +27,7 @@ pub fn outward_address() -> Option<Ipv4Addr> {
 }
 
 /// Returns the address that a packet to `target` would come from. Sends none.
-fn address_towards(target: Ipv4Addr) -> Option<Ipv4Addr> {
+pub(crate) fn address_towards(target: Ipv4Addr) -> Option<Ipv4Addr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect((target, 9)).ok()?;
     match socket.local_addr().ok()?.ip() {

@@ -31,6 +31,7 @@ pub use browsers::BrowserServer;
 pub use content::TlsContent;
 pub use files::{BadFile, TlsFiles};
 pub(crate) use files::{Reloading, bad_key, certificates, private_key, roots};
+pub(crate) use machine::address_towards;
 pub use machine::outward_address;
 pub use names::is_name;
 pub use names::{HostNames, advertised};
