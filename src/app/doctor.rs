@@ -7,6 +7,7 @@ use anyhow::bail;
 use clap::{Args, value_parser};
 use flotilla_cli::Environment;
 use flotilla_doctor::Survey;
+use flotilla_planner::overlay::protocol::ingress::HEALTH_PORT;
 use flotilla_planner::view::DEFAULT_MTU;
 
 use crate::config::{Config, Listen, Settings, TLS_PORT};
@@ -66,6 +67,8 @@ impl Doctor {
             Listen::Tls(address) if address.port() != 0 => Some(address.port()),
             _ => None,
         });
+        let health_port = config.policy.get("ingress-health-port");
+        let health_port = health_port.map_or(Ok(HEALTH_PORT), |port| port.trim().parse())?;
         let mut images = config.read_switch_images()?;
         images.extend(switch_image::built_in_switch_images());
         Ok(Survey {
@@ -73,6 +76,7 @@ impl Doctor {
             images,
             mtu: self.mtu.try_into()?,
             manager_port: tls_port.unwrap_or(TLS_PORT),
+            health_port,
             join: config.join,
         })
     }

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::report::Finding;
 
+const OLDEST_KERNEL: (u32, u32) = (5, 10);
 const SKEW_WARNING_SECONDS: u64 = 2;
 const SKEW_FAILURE_SECONDS: u64 = 60;
 
@@ -33,7 +34,28 @@ pub(crate) fn engine(facts: &Facts) -> Finding {
     let Facts {
         version, os, arch, ..
     } = facts;
-    Finding::new("engine", format!("Docker {version}, {os}/{arch}"))
+    let finding = Finding::new("engine", format!("Docker {version}, {os}/{arch}"));
+    let release = version.split(['+', '-']).next().unwrap_or_default();
+    match release {
+        "29.5.1" | "29.7.0" => finding.warning(
+            "upgrade Docker: this version cannot copy files into some containers that use /var/run",
+        ),
+        _ => finding,
+    }
+}
+
+/// Judges the kernel's version. `None` if the engine does not report one.
+pub(crate) fn kernel(facts: &Facts) -> Option<Finding> {
+    let info: Value = serde_json::from_slice(&facts.info).ok()?;
+    let version = info["KernelVersion"]
+        .as_str()
+        .filter(|_| facts.os == "linux")?;
+    let mut numbers = version.split(['.', '-']).map(|it| it.parse::<u32>().ok());
+    let finding = Finding::new("kernel", format!("Linux {version}"));
+    Some(match (numbers.next()??, numbers.next()??) < OLDEST_KERNEL {
+        true => finding.warning("upgrade to Linux 5.10 or newer; older kernels are not tested"),
+        false => finding,
+    })
 }
 
 pub(crate) fn duplicate(other: &str) -> Finding {
@@ -204,6 +226,24 @@ mod tests {
                 ..Facts::remembered(None, Timestamp::UNIX_EPOCH)
             };
             assert_eq!(program(&facts, &images).is_ok(), expected, "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn old_kernels_and_faulty_engines_get_a_warning() {
+        for (docker, linux, expected) in [
+            ("29.7.1", "5.10.0-32-cloud-amd64", ["ok", "ok"]),
+            ("29.7.0+dfsg1", "6.1-rc1", ["WARN", "ok"]),
+            ("29.5.10", "5.4.0-216-generic", ["ok", "WARN"]),
+        ] {
+            let facts = Facts {
+                os: "linux".into(),
+                version: docker.into(),
+                info: format!(r#"{{"KernelVersion":"{linux}"}}"#).into(),
+                ..Facts::remembered(None, Timestamp::UNIX_EPOCH)
+            };
+            assert_starts(&engine(&facts), expected[0]);
+            assert_starts(&kernel(&facts).expect("a version"), expected[1]);
         }
     }
 

@@ -1,9 +1,12 @@
-//! The temporary image and containers on one host.
+//! The temporary objects on one host.
 //!
-//! One container uses the host's network. The other publishes a port, since firewalls treat forwarded traffic
-//! differently. Names are unique to the run and the image is not labelled as a switch, so a running manager neither
+//! One container uses the host's network. Another publishes a port, since firewalls treat forwarded traffic
+//! differently. Names are unique to the run and nothing is labelled as a switch, so a running manager neither
 //! uses nor collects them.
+//!
+//! **Invariant**: an object is recorded before it is created.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,19 +21,43 @@ use crate::report::Finding;
 
 /// Timeout for one step on a host.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(40);
-const NETWORKS: [&str; 2] = ["host", "bridge"];
+/// The container in the host's network.
+pub(crate) const HOST: &str = "host";
+const BRIDGE: &str = "bridge";
+const EXECUTABLE: &str = "/flotilla-switch";
 
 /// The probe of one host.
 pub(crate) struct Probe {
-    pub(crate) host: Arc<Host>,
-    pub(crate) setup: Setup,
+    host: Arc<Host>,
+    setup: Setup,
+    /// What may exist on the host, oldest first.
+    objects: RefCell<Vec<(Kind, String)>>,
+}
+
+/// The kinds of objects, in the order of their removal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    Container,
+    Network,
+    Volume,
+    Image,
 }
 
 impl Probe {
-    pub(crate) async fn import(&self, program: &SwitchImage) -> Result<(), Error> {
+    pub(crate) const fn new(host: Arc<Host>, setup: Setup) -> Self {
+        Self {
+            host,
+            setup,
+            objects: RefCell::new(Vec::new()),
+        }
+    }
+
+    /// Imports a program as the image with this name.
+    pub(crate) async fn import(&self, name: String, program: &SwitchImage) -> Result<(), Error> {
         let mut query = Query::default();
         query.set("fromSrc", "-");
-        query.set("repo", &self.image());
+        query.set("repo", &name);
+        self.record(Kind::Image, name);
         let target = format!("/images/create?{}", query.encode());
         let import = self.host.import_image(target, program.archive().into());
         self.host.within(TIMEOUT, import).await.map(drop)
@@ -38,77 +65,123 @@ impl Probe {
 
     /// Starts the container in the host's network, and waits until it listens.
     pub(crate) async fn listen(&self) -> Result<Response, Error> {
-        self.host
-            .within(TIMEOUT, self.start("host", json!({})))
-            .await?;
-        self.send(&Request::default()).await
+        self.start(HOST, self.body(HOST, &self.setup)).await?;
+        self.send(HOST, &json!(Request::default()), Response::read)
+            .await
     }
 
     /// Starts the container with a published port, and returns that port once it listens.
     pub(crate) async fn publish(&self) -> Result<u16, Error> {
-        let publishing = async {
-            let port = format!("{}/tcp", self.setup.tcp_port);
-            self.start("bridge", json!({&port: {}})).await?;
-            self.exchange("bridge", &Request::default()).await?;
-            let container = self.inspect("bridge").await?;
-            let port = container["NetworkSettings"]["Ports"][&port][0]["HostPort"].as_str();
-            port.and_then(|port| port.parse().ok())
-                .ok_or_else(|| self.host.client.invalid_response("no port was published"))
+        const PORT: u16 = 80;
+        let setup = Setup {
+            tcp_ports: vec![PORT],
+            ..Setup::default()
         };
-        self.host.within(TIMEOUT, publishing).await
+        let (port, mut body) = (format!("{PORT}/tcp"), self.body(BRIDGE, &setup));
+        body["ExposedPorts"] = json!({&port: {}});
+        body["HostConfig"]["PublishAllPorts"] = json!(true);
+        self.start(BRIDGE, body).await?;
+        self.send(BRIDGE, &json!(Request::default()), Response::read)
+            .await?;
+        let container = self.inspect(BRIDGE).await?;
+        let port = container["NetworkSettings"]["Ports"][&port][0]["HostPort"].as_str();
+        port.and_then(|port| port.parse().ok())
+            .ok_or_else(|| self.host.client.invalid_response("no port was published"))
     }
 
-    /// Sends a request to the container in the host's network.
-    pub(crate) async fn send(&self, request: &Request) -> Result<Response, Error> {
-        self.host
-            .within(TIMEOUT, self.exchange("host", request))
-            .await
-    }
-
-    /// Removes whatever exists of the containers and the image.
-    pub(crate) async fn remove(&self) -> Result<(), Finding> {
-        let (containers, image) = (NETWORKS.map(|it| self.container(it)), self.image());
-        let removal = async {
-            for name in &containers {
-                self.host.remove_container(name, Removal::Force).await?;
-            }
-            self.host.remove_image(&image).await
-        };
-        match self.host.within(TIMEOUT, removal).await {
-            Err(error) if !error.is_not_found() => Err(Finding::new("cleanup", error.to_string())
-                .failure(format!(
-                    "on this host: `docker rm -f {}; docker rmi {image}`",
-                    containers.join(" ")
-                ))),
-            _ => Ok(()),
-        }
-    }
-
-    async fn start(&self, network: &str, ports: Value) -> Result<(), Error> {
-        let body = json!({
+    /// Returns the create body of a container that tests paths.
+    pub(crate) fn body(&self, network: &str, setup: &Setup) -> Value {
+        json!({
             "Image": self.image(),
-            "Cmd": ["/flotilla-switch", COMMAND, json!(self.setup).to_string()],
+            "Cmd": [COMMAND, json!(setup).to_string()],
             "OpenStdin": true,
-            "ExposedPorts": ports,
             "HostConfig": {
                 "NetworkMode": network,
-                "PublishAllPorts": true,
-                // The program exits by itself if the doctor is killed.
-                "AutoRemove": true,
                 // Engines with user namespaces would keep it out of the host's network otherwise.
                 "UsernsMode": "host",
                 "CapDrop": ["ALL"],
                 "CapAdd": ["NET_BIND_SERVICE"],
                 "SecurityOpt": ["no-new-privileges"],
-                "LogConfig": {"Type": "none"},
             },
-        });
-        let (name, node) = (self.container(network), &self.host.info.name);
+        })
+    }
+
+    /// Starts a container that ends with the one in the host's network. That one exits by itself if the doctor is killed.
+    pub(crate) async fn start_beside(&self, name: &str, mut body: Value) -> Result<(), Error> {
+        body["HostConfig"]["PidMode"] = json!(format!("container:{}", self.object(HOST)));
+        self.start(name, body).await
+    }
+
+    pub(crate) async fn create_network(&self, name: &str, mut body: Value) -> Result<(), Error> {
+        body["Name"] = json!(self.object(name));
+        self.record(Kind::Network, self.object(name));
+        let create = self.host.create_network(body.to_string().into());
+        let created = self.host.within(TIMEOUT, create).await?;
+        created.error_for_status(&self.host.info.name).map(drop)
+    }
+
+    /// Returns a bind of the run's volume, which the engine creates with its first container.
+    pub(crate) fn volume_at(&self, path: &str) -> String {
+        let name = self.object("shared");
+        self.record(Kind::Volume, name.clone());
+        format!("{name}:{path}")
+    }
+
+    /// Sends a line to a container, and returns what `read` finds in its output.
+    pub(crate) async fn send<T>(
+        &self,
+        name: &str,
+        request: &Value,
+        read: impl Fn(&[u8]) -> Option<T>,
+    ) -> Result<T, Error> {
+        let id = self.inspect(name).await?["Id"].take();
+        let id: ContainerId =
+            serde_json::from_value(id).map_err(|why| self.host.client.invalid_response(why))?;
+        let line = format!("{request}\n");
+        let sending = self.host.attach_and_send(id, &line, read);
+        self.host.within(TIMEOUT, sending).await
+    }
+
+    /// Removes whatever exists of its objects.
+    pub(crate) async fn remove(&self) -> Result<(), Finding> {
+        let mut objects = self.objects.take();
+        // The newest container goes first, because it may depend on an older one.
+        objects.reverse();
+        objects.sort_by_key(|(kind, _)| *kind);
+        for (done, (kind, name)) in objects.iter().enumerate() {
+            let removal = match kind {
+                Kind::Container => self.host.remove_container(name, Removal::Force),
+                Kind::Network => self.host.remove_network(name),
+                Kind::Volume => self.host.remove_volume(name),
+                Kind::Image => self.host.remove_image(name),
+            };
+            if let Err(error) = self.host.within(TIMEOUT, removal).await
+                && !error.is_not_found()
+            {
+                let commands: Vec<_> = objects[done..].iter().map(removal_command).collect();
+                let fix = format!("on this host: `{}`", commands.join("; "));
+                return Err(Finding::new("cleanup", error.to_string()).failure(fix));
+            }
+        }
+        Ok(())
+    }
+
+    async fn start(&self, name: &str, mut body: Value) -> Result<(), Error> {
+        (body["Entrypoint"], body["Labels"]) = (json!([EXECUTABLE]), json!({}));
+        let host = &mut body["HostConfig"];
+        (host["AutoRemove"], host["RestartPolicy"]) = (json!(true), json!({"Name": "no"}));
+        host["LogConfig"] = json!({"Type": "none"});
+        let (name, node) = (self.object(name), &self.host.info.name);
+        self.record(Kind::Container, name.clone());
         let create = self
             .host
             .create_container(Some(&name), body.to_string().into());
-        create.await?.error_for_status(node)?;
-        match self.host.start_container(&name).await? {
+        self.host
+            .within(TIMEOUT, create)
+            .await?
+            .error_for_status(node)?;
+        let start = self.host.start_container(&name);
+        match self.host.within(TIMEOUT, start).await? {
             StartOutcome::Started | StartOutcome::AlreadyRunning => Ok(()),
             StartOutcome::Refused(error) => Err(Error::Refused {
                 node: node.clone(),
@@ -118,33 +191,45 @@ impl Probe {
         }
     }
 
-    async fn exchange(&self, network: &str, request: &Request) -> Result<Response, Error> {
-        let id = self.inspect(network).await?["Id"].clone();
-        let id: ContainerId =
-            serde_json::from_value(id).map_err(|why| self.host.client.invalid_response(why))?;
-        let line = format!("{}\n", json!(request));
-        self.host.attach_and_send(id, &line, read_response).await
-    }
-
-    async fn inspect(&self, network: &str) -> Result<Value, Error> {
-        let body = self
-            .host
-            .inspect_container(&self.container(network))
-            .await?;
+    async fn inspect(&self, name: &str) -> Result<Value, Error> {
+        let inspect = self.host.inspect_container(&self.object(name));
+        let body = self.host.within(TIMEOUT, inspect).await?;
         serde_json::from_slice(&body).map_err(|why| self.host.client.invalid_response(why))
     }
 
-    fn image(&self) -> String {
-        format!("flotilla-doctor:{:08x}", self.setup.run)
+    fn record(&self, kind: Kind, name: String) {
+        let (mut objects, object) = (self.objects.borrow_mut(), (kind, name));
+        if !objects.contains(&object) {
+            objects.push(object);
+        }
     }
 
-    fn container(&self, network: &str) -> String {
-        format!("flotilla-doctor-{:08x}-{network}", self.setup.run)
+    /// Returns the ID of the run.
+    pub(crate) fn run(&self) -> String {
+        format!("{:08x}", self.setup.run)
+    }
+
+    /// Returns the name of the switch's image.
+    pub(crate) fn image(&self) -> String {
+        format!("flotilla-doctor:{}", self.run())
+    }
+
+    pub(crate) fn agents_image(&self) -> String {
+        format!("{}-agents", self.image())
+    }
+
+    /// Returns the engine's name of a container, network or volume.
+    pub(crate) fn object(&self, name: &str) -> String {
+        format!("flotilla-doctor-{}-{name}", self.run())
     }
 }
 
-/// Parses a complete response. It is short and written at once, so it arrives in one stream frame.
-fn read_response(output: &[u8]) -> Option<Response> {
-    const FRAME_HEADER_BYTES: usize = 8;
-    serde_json::from_slice(output.get(FRAME_HEADER_BYTES..)?).ok()
+fn removal_command((kind, name): &(Kind, String)) -> String {
+    let command = match kind {
+        Kind::Container => "rm -f",
+        Kind::Network => "network rm",
+        Kind::Volume => "volume rm",
+        Kind::Image => "rmi",
+    };
+    format!("docker {command} {name}")
 }

@@ -13,8 +13,7 @@ impl Report {
     /// Returns the number of failed checks. Warnings do not count.
     pub fn failures(&self) -> usize {
         let all = self.sections.iter().flat_map(|(_, findings)| findings);
-        all.filter(|it| matches!(it.verdict, Verdict::Failure(_)))
-            .count()
+        all.filter(|it| it.is_failure()).count()
     }
 }
 
@@ -53,6 +52,10 @@ impl Finding {
             text: text.into(),
             verdict: Verdict::Ok,
         }
+    }
+
+    pub(crate) const fn is_failure(&self) -> bool {
+        matches!(self.verdict, Verdict::Failure(_))
     }
 
     pub(crate) fn warning(mut self, fix: impl Into<String>) -> Self {

@@ -1,9 +1,10 @@
-//! Tests ports and the path MTU between hosts for `flotilla doctor`. Unlike [`crate::prober`], it needs no overlay.
+//! Tests ports and the path MTU between hosts or containers. Unlike [`crate::prober`], it needs no overlay.
 //!
 //! **Invariant**: it never replies to a packet, and exits by itself if its caller disappears.
 
 use std::io::{self, Write as _};
-use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
@@ -12,8 +13,10 @@ use rustix::net::sockopt::{Ipv4PathMtuDiscovery, set_ip_mtu_discover};
 
 use crate::port_check::{Request, Response, Setup};
 
-const LIFETIME: Duration = Duration::from_secs(180);
+const LIFETIME: Duration = Duration::from_secs(300);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long a thread that waits for packets takes to close its port.
+const RELEASE_DELAY: Duration = Duration::from_millis(100);
 /// Spaces the packets, so that they do not overflow a receive buffer.
 const PACKET_INTERVAL: Duration = Duration::from_millis(2);
 /// The size of the IPv4 and UDP headers.
@@ -27,12 +30,29 @@ pub fn run(argument: &str) -> io::Result<()> {
         std::process::exit(0);
     });
     // The kernel completes handshakes by itself. If the port is taken, its owner accepts the connections.
-    let _listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, setup.tcp_port));
+    let listen = |port: &u16| TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port));
+    let _listeners: Vec<_> = setup.tcp_ports.iter().map(listen).collect();
     let probe = Arc::new(Probe::open(setup)?);
-    let receiver = Arc::clone(&probe);
-    thread::spawn(move || receiver.receive());
+    let mut receivers = Vec::new();
+    for &port in &probe.setup.udp_ports {
+        match UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+                probe.observed().udp_in_use.insert(port);
+            }
+            bound => {
+                let (socket, probe) = (bound?, Arc::clone(&probe));
+                socket.set_read_timeout(Some(RELEASE_DELAY))?;
+                receivers.push(thread::spawn(move || probe.receive(&socket, port)));
+            }
+        }
+    }
     for line in io::stdin().lines() {
-        probe.execute(&serde_json::from_str(&line?)?);
+        let request: Request = serde_json::from_str(&line?)?;
+        probe.execute(&request);
+        if request.releases_udp {
+            probe.is_released.store(true, Ordering::Relaxed);
+            receivers.drain(..).for_each(|it| drop(it.join()));
+        }
         let response = serde_json::to_string(&*probe.observed())?;
         io::stdout().write_all((response + "\n").as_bytes())?;
     }
@@ -41,27 +61,23 @@ pub fn run(argument: &str) -> io::Result<()> {
 
 struct Probe {
     setup: Setup,
+    /// Sends from an arbitrary port, so that no stateful firewall takes a packet for a reply.
     socket: UdpSocket,
     observed: Mutex<Response>,
+    /// Ends the threads that receive UDP packets.
+    is_released: AtomicBool,
 }
 
 impl Probe {
     fn open(setup: Setup) -> io::Result<Self> {
-        let bind = |port| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port));
-        let (socket, udp_in_use) = match bind(setup.udp_port) {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => (bind(0)?, true),
-            bound => (bound?, false),
-        };
+        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
         // Forbids fragmentation, and ignores the cached path MTU, which may predate a fix.
         set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::PROBE)?;
-        let observed = Mutex::new(Response {
-            udp_in_use,
-            ..Response::default()
-        });
         Ok(Self {
             setup,
             socket,
-            observed,
+            observed: Mutex::default(),
+            is_released: AtomicBool::new(false),
         })
     }
 
@@ -78,26 +94,31 @@ impl Probe {
                 let packet = encode(&self.setup, size);
                 for &address in &request.send_to {
                     // A packet that cannot be sent counts as lost.
-                    drop(self.socket.send_to(&packet, (address, self.setup.udp_port)));
+                    drop(self.socket.send_to(&packet, address));
                     thread::sleep(PACKET_INTERVAL);
                 }
             }
         });
     }
 
-    fn connect(&self, address: Ipv4Addr) {
-        let target = (address, self.setup.tcp_port).into();
-        if TcpStream::connect_timeout(&target, CONNECT_TIMEOUT).is_ok() {
-            self.observed().connected.insert(address);
+    fn connect(&self, address: SocketAddrV4) {
+        match TcpStream::connect_timeout(&address.into(), CONNECT_TIMEOUT) {
+            Ok(_) => drop(self.observed().connected.insert(address)),
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                self.observed().refused.insert(address);
+            }
+            Err(_) => {}
         }
     }
 
-    fn receive(&self) {
+    fn receive(&self, socket: &UdpSocket, port: u16) {
         let mut packet = vec![0; u16::MAX.into()];
-        while let Ok(length) = self.socket.recv(&mut packet) {
+        while !self.is_released.load(Ordering::Relaxed) {
+            let length = socket.recv(&mut packet).unwrap_or(0);
             if let Some((host, size)) = decode(self.setup.run, &packet[..length]) {
                 let mut observed = self.observed();
-                let largest = observed.received.entry(host).or_default();
+                let senders = observed.received.entry(port).or_default();
+                let largest = senders.entry(host).or_default();
                 *largest = size.max(*largest);
             }
         }
@@ -128,8 +149,7 @@ mod tests {
         let setup = Setup {
             run: 7,
             host: 300,
-            udp_port: 1,
-            tcp_port: 1,
+            ..Setup::default()
         };
         let packet = encode(&setup, 1500);
         assert_eq!(packet.len(), 1472);
