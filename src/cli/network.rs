@@ -57,12 +57,17 @@ impl Network {
 
 impl Check {
     async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
+        let client = client.with_long_timeout();
         let checks: Vec<NetworkCheck> = match &self.network {
             Some(network) => {
                 let network = utf8_percent_encode(network, NON_ALPHANUMERIC);
-                vec![client.get(&format!("{NETWORKS}/{network}")).await?]
+                vec![
+                    client
+                        .get(&format!("{NETWORKS}/{network}?containers=1"))
+                        .await?,
+                ]
             }
-            None => client.get(NETWORKS).await?,
+            None => client.get(&format!("{NETWORKS}?containers=1")).await?,
         };
         match self.format {
             Some(_) => {

@@ -32,12 +32,20 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_CONCURRENCY: usize = 16;
 
 impl Networks {
-    /// Queries all switches of a network. Returns `None` if it is not an overlay.
+    /// Queries all switches of a network. If they report no problem, `with_containers` also tests the paths between its
+    /// containers. Returns `None` if it is not an overlay.
     pub fn check_network<'a>(
         &'a self,
         network: &'a Network,
+        with_containers: bool,
     ) -> BoxFuture<'a, Option<NetworkCheck>> {
-        Box::pin(async move { Some(self.query_switches(network).await?.0) })
+        Box::pin(async move {
+            let (mut check, _) = self.query_switches(network).await?;
+            if with_containers && check.problems.is_empty() {
+                check.problems = self.check_containers(network.id).await;
+            }
+            Some(check)
+        })
     }
 
     /// Returns the check's result, and the network's VNI if a host blocks it.

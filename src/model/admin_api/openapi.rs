@@ -360,12 +360,15 @@ fn files(api: &mut Api) {
 }
 
 fn networks(api: &mut Api) {
+    let containers =
+        "Also test the paths between containers, with a short-lived helper container on each node.";
     api.operation(
         "get",
         NETWORKS,
         "checkNetworks",
         "Check all overlay networks",
     )
+    .query::<bool>("containers", containers)
     .json::<Vec<NetworkCheck>>(200, "The results, sorted by name.");
     api.operation(
         "get",
@@ -374,6 +377,7 @@ fn networks(api: &mut Api) {
         "Check an overlay network",
     )
     .path("network", "The network's name or ID.")
+    .query::<bool>("containers", containers)
     .json::<NetworkCheck>(200, "The result.")
     .error(409, "Not an overlay network.");
 }

@@ -6,6 +6,7 @@
 //! **Invariant**: the requests depend only on the network and the node's number, so all managers build the same ones.
 
 mod bridge;
+pub mod container_paths;
 mod image;
 mod links;
 mod problems;

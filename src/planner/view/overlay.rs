@@ -297,7 +297,7 @@ pub(crate) fn nodes_with_unknown_members<'a>(
     open.map(|placement| placement.node)
 }
 
-pub(super) fn running_in(view: &View<'_>, id: NetworkId) -> impl Iterator<Item = Arc<Container>> {
+pub(crate) fn running_in(view: &View<'_>, id: NetworkId) -> impl Iterator<Item = Arc<Container>> {
     let seen = networks::seen_in(view, id).into_iter();
     seen.filter(move |one| one.state.is_up() && view.may_serve(one.host.id))
 }

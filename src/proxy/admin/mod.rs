@@ -224,8 +224,8 @@ async fn perform(
         }
         Operation::RemoveTeam(team) => teams::remove(proxy, &team, caller).await,
         Operation::Audit => Box::pin(crate::audit::read_all(proxy, query)).await,
-        Operation::Networks => networks::check_all(proxy).await,
-        Operation::Network(network) => networks::check(proxy, &network).await,
+        Operation::Networks => networks::check_all(proxy, query).await,
+        Operation::Network(network) => networks::check(proxy, &network, query).await,
         Operation::Backup => Err(ApiError::page_not_found()),
         Operation::Managers => managers::list(proxy),
         Operation::JoinToken => {

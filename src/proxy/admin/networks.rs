@@ -1,6 +1,7 @@
 //! Connectivity checks for overlay networks.
 
 use api_compat::protocol::error::ApiError;
+use api_compat::protocol::query::Query;
 use futures_util::{StreamExt as _, stream};
 
 use crate::Proxy;
@@ -10,24 +11,33 @@ use crate::forward::reply::{self, Outcome};
 const CONCURRENCY: usize = 8;
 
 /// Checks all overlay networks, in name order.
-pub(super) async fn check_all(proxy: &Proxy) -> Outcome {
+pub(super) async fn check_all(proxy: &Proxy, query: &Query) -> Outcome {
     let cluster = proxy.manager.cluster();
     let mut networks: Vec<_> = cluster.networks().cloned().collect();
     networks.sort_by(|a, b| a.name.cmp(&b.name));
     let checks = networks.iter();
     let checks: Vec<_> = checks
-        .map(|network| proxy.manager.networks.check_network(network))
+        .map(|network| {
+            proxy
+                .manager
+                .networks
+                .check_network(network, query.bool("containers"))
+        })
         .collect();
     let checks: Vec<_> = stream::iter(checks).buffered(CONCURRENCY).collect().await;
     reply::ok_json(&checks.into_iter().flatten().collect::<Vec<_>>())
 }
 
 /// Checks one network, by name or ID.
-pub(super) async fn check(proxy: &Proxy, reference: &str) -> Outcome {
+pub(super) async fn check(proxy: &Proxy, reference: &str, query: &Query) -> Outcome {
     let network = proxy.manager.view(|view| view.network(reference));
     let network =
         network.ok_or_else(|| ApiError::not_found(format!("network {reference} not found")))?;
-    let check = proxy.manager.networks.check_network(&network).await;
+    let check = proxy
+        .manager
+        .networks
+        .check_network(&network, query.bool("containers"))
+        .await;
     let check = check.ok_or_else(|| {
         ApiError::conflict(format!(
             "network {} is not an overlay network, so there is nothing to check: create one with `docker network \
