@@ -19,6 +19,7 @@
 
 mod authority;
 mod capture;
+mod changes;
 mod claim;
 mod delay;
 mod disk_checks;
@@ -44,6 +45,7 @@ use anyhow::{Context, Result, anyhow};
 
 pub use authority::Authority;
 pub use capture::Capture;
+pub use changes::Change;
 pub use claim::sweep;
 pub(crate) use disk_checks::{is_disk_check, is_of_disk_check};
 pub use faults::{NetworkFault, Traffic};

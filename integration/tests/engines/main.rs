@@ -13,6 +13,7 @@ mod dashboard;
 mod data_plane;
 mod differential;
 mod fake_engine;
+mod hosts;
 mod lab;
 mod loss;
 mod managers;
@@ -43,6 +44,7 @@ fn main() -> ExitCode {
         protection::suite(),
         data_plane::suite(),
         overlay::suite(),
+        hosts::suite(),
         reach::suite(),
         sizes::suite(),
         stores::suite(),

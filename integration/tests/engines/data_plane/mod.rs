@@ -6,8 +6,8 @@ mod diagnosis;
 mod encrypted_ingress;
 mod encrypted_overlay;
 mod ingress;
-mod traffic;
-mod workloads;
+pub(crate) mod traffic;
+pub(crate) mod workloads;
 
 use std::time::Duration;
 

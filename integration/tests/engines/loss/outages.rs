@@ -55,6 +55,18 @@ pub(super) fn cases() -> Vec<Case> {
             let faults = &[(Isolation, 5), (HungEngine, 6)];
             only_a_power_loss_moves_work(lab, THREE_OVER_SSH, faults)
         }),
+        case("brief_faults_restart_nothing_over_slow_ssh", |lab| {
+            let slow = lab.hosts().iter().map(Host::slow_shell);
+            let _slow = slow.collect::<Result<Vec<_>>>()?;
+            let faults = &[
+                (Isolation, 10),
+                (CutToHosts, 10),
+                (HungEngine, 6),
+                (Latency(300), 10),
+                (PacketLoss(15), 20),
+            ];
+            only_a_power_loss_moves_work(lab, Setup(1, Transport::Ssh), faults)
+        }),
         case("only_dead_containers_leave_a_hung_engine", |lab| {
             hung_engine(lab, ONE_OVER_TCP)
         }),

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use integration::client::Output;
-use integration::lab::{Host, Lab};
+use integration::lab::Lab;
 use integration::{flotilla, wait};
 use tempfile::NamedTempFile;
 
@@ -17,11 +17,19 @@ pub(crate) fn healthy_hosts(lab: &Lab) -> Result<()> {
     let output = run(lab, doctor(lab)?.arg("--config").arg(settings.path()))?.ok()?;
     for check in [
         "engine",
+        "kernel",
         "clock",
         "published ports",
         "overlay port",
         "MTU",
+        "encrypted overlay port",
+        "encrypted ingress port",
+        "health port",
+        "volume copy port",
         "manager port",
+        "task ports",
+        "overlay",
+        "encrypted overlay",
     ] {
         ensure!(
             output.matches(&format!("ok   {check}:")).count() == 3,
@@ -34,14 +42,10 @@ pub(crate) fn healthy_hosts(lab: &Lab) -> Result<()> {
 pub(crate) fn faulty_hosts(lab: &Lab) -> Result<()> {
     let (plain, tls, ssh) = (lab.host(PLAIN), lab.host(TLS), lab.host(SSH));
     let _faults = [
-        Fault::firewall(plain, "INPUT -p udp --dport 4793")?,
-        Fault::firewall(ssh, "INPUT -p tcp --dport 2376")?,
-        Fault::firewall(ssh, "FORWARD -p tcp")?,
-        Fault::new(
-            tls,
-            "ip link set eth0 mtu 1400",
-            "ip link set eth0 mtu 1500",
-        )?,
+        plain.insert_rule("INPUT -p udp --dport 4793 -j DROP")?,
+        ssh.insert_rule("INPUT -p tcp --dport 2376 -j DROP")?,
+        ssh.insert_rule("FORWARD -p tcp -j DROP")?,
+        tls.change("ip link set eth0 mtu 1400", "ip link set eth0 mtu 1500")?,
     ];
     let no_sshd = format!("ssh://root@{}", plain.address());
     let output = run(
@@ -70,7 +74,7 @@ pub(crate) fn faulty_hosts(lab: &Lab) -> Result<()> {
     // The printed fixes work.
     let mut quoted = output.stdout.split('`');
     let fix = quoted.find(|it| it.contains("-p udp")).context("no fix")?;
-    let _fix = Fault::new(plain, fix, &fix.replace("-I", "-D"))?;
+    let _fix = plain.change(fix, &fix.replace("-I", "-D"))?;
     run(
         lab,
         doctor(lab)?.arg("--mtu=1350").args(&engines(lab)[..SSH]),
@@ -82,7 +86,7 @@ pub(crate) fn faulty_hosts(lab: &Lab) -> Result<()> {
 pub(crate) fn interrupted(lab: &Lab) -> Result<()> {
     let host = lab.host(SSH);
     // Connections that time out keep the check running.
-    let _fault = Fault::firewall(host, "INPUT -p tcp --dport 2376")?;
+    let _fault = host.insert_rule("INPUT -p tcp --dport 2376 -j DROP")?;
     let before = objects(lab)?;
     let mut terminal = host
         .client()
@@ -119,34 +123,15 @@ fn run(lab: &Lab, command: &mut Command) -> Result<Output> {
 fn objects(lab: &Lab) -> Result<Vec<String>> {
     let mut all = Vec::new();
     for host in lab.hosts() {
-        for list in ["ps", "images"] {
-            all.extend(host.docker(&[list, "-aq"])?.lines().map(str::to_owned));
+        for list in [
+            ["ps", "-aq"],
+            ["images", "-aq"],
+            ["network", "ls"],
+            ["volume", "ls"],
+        ] {
+            all.extend(host.docker(&list)?.lines().map(str::to_owned));
         }
     }
     all.sort();
     Ok(all)
-}
-
-/// A change to a host's network that is undone on drop.
-struct Fault(Command);
-
-impl Fault {
-    fn new(host: &Host, apply: &str, undo: &str) -> Result<Self> {
-        let status = host.command("sh")?.args(["-c", apply]).status()?;
-        ensure!(status.success(), "`{apply}` failed");
-        let mut command = host.command("sh")?;
-        command.args(["-c", undo]);
-        Ok(Self(command))
-    }
-
-    fn firewall(host: &Host, rule: &str) -> Result<Self> {
-        let line = |action| format!("iptables {action} {rule} -j DROP");
-        Self::new(host, &line("-I"), &line("-D"))
-    }
-}
-
-impl Drop for Fault {
-    fn drop(&mut self) {
-        drop(self.0.status());
-    }
 }

@@ -1,0 +1,46 @@
+//! Temporary changes to a host's network, firewall and logins.
+
+use std::process::Command;
+
+use anyhow::Result;
+
+use super::Host;
+
+/// A change to a host that is undone on drop.
+#[derive(Debug)]
+#[must_use]
+pub struct Change(Command);
+
+impl Host {
+    /// Runs the script `apply` now, and `undo` when the result is dropped.
+    pub fn change(&self, apply: &str, undo: &str) -> Result<Change> {
+        self.shell(apply)?;
+        let mut command = self.command("sh")?;
+        command.args(["-c", undo]);
+        Ok(Change(command))
+    }
+
+    /// Makes each command by ssh start later than a probe waits, as on a small or busy host.
+    pub fn slow_shell(&self) -> Result<Change> {
+        let file = self.dir().join("root/.bashrc");
+        std::fs::write(&file, "sleep 1.2\n")?;
+        // This works while the host is off, too.
+        let mut undo = Command::new("rm");
+        undo.arg(file);
+        Ok(Change(undo))
+    }
+
+    /// Inserts a rule of iptables at the top of its chain, such as `INPUT -p udp -j DROP`.
+    pub fn insert_rule(&self, rule: &str) -> Result<Change> {
+        self.change(
+            &format!("iptables -w -I {rule}"),
+            &format!("iptables -w -D {rule}"),
+        )
+    }
+}
+
+impl Drop for Change {
+    fn drop(&mut self) {
+        drop(self.0.status());
+    }
+}
