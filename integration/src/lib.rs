@@ -54,6 +54,7 @@ pub mod harness;
 pub mod http;
 pub mod images;
 pub mod install;
+pub mod kernel;
 pub mod lab;
 pub mod managers;
 pub mod outage;

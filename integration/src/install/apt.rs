@@ -65,8 +65,7 @@ impl Archive {
                 "this machine has no package source of its Debian release to derive `{suite}` from"
             )
         })?;
-        fs::write(archive.dir.join("sources/suite.sources"), source)
-            .context("cannot write the package source")?;
+        fs::write(archive.sources(), source).context("cannot write the package source")?;
         let at = archive.dir.display();
         let config = format!(
             "Dir::Etc::SourceList \"/dev/null\";\nDir::Etc::SourceParts \"{at}/sources\";\n\
@@ -102,6 +101,27 @@ impl Archive {
         Ok(candidate
             .map(|version| version.trim().to_owned())
             .filter(|version| version != "(none)"))
+    }
+
+    /// Returns the file with its package source.
+    pub(super) fn sources(&self) -> PathBuf {
+        self.dir.join("sources/suite.sources")
+    }
+
+    /// Returns the first package that another depends on, in the current lists.
+    pub(super) fn dependency(&self, package: &str) -> Result<String> {
+        self.read_lists()?;
+        let mut depends = Command::new("apt-cache");
+        depends.env("APT_CONFIG", &self.config).env("LC_ALL", "C");
+        depends.args(["depends", "--important", package]);
+        let text = process::succeed(&mut depends, COMMAND_TIMEOUT)?;
+        let mut names = text
+            .lines()
+            .filter_map(|line| line.trim().strip_prefix("Depends: "));
+        let name = names
+            .next()
+            .with_context(|| format!("{package} depends on nothing"))?;
+        Ok(name.to_owned())
     }
 
     pub(super) fn unpack(&self, packages: &[&str], root: &Path) -> Result<()> {

@@ -8,6 +8,7 @@
 
 mod apt;
 mod clients;
+mod debian;
 mod libraries;
 mod sources;
 mod storage;
@@ -25,6 +26,7 @@ use anyhow::{Context, Result, anyhow, bail};
 pub use clients::clients;
 
 use self::apt::{Archive, install_packages};
+pub use self::debian::Debian;
 pub use self::libraries::{
     browser, docker_py, docker_py_5, dockerode, old_compose, testcontainers_node,
     testcontainers_python,

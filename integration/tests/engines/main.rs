@@ -14,6 +14,7 @@ mod data_plane;
 mod differential;
 mod fake_engine;
 mod hosts;
+mod kernels;
 mod lab;
 mod loss;
 mod managers;
@@ -32,6 +33,7 @@ use std::process::ExitCode;
 fn main() -> ExitCode {
     // Suites of a few long cases come first, and those of short cases last, so that no core idles at the end.
     integration::harness::main(vec![
+        kernels::suite(),
         dashboard::suite(),
         differential::suite(),
         sdks::suite(),

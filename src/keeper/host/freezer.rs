@@ -218,6 +218,49 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "changes cgroups, so the suite `kernels` runs it in a virtual machine"]
+    fn a_stock_kernel_freezes_and_thaws_a_writer() {
+        let directory = tempfile::tempdir().unwrap();
+        let (cgroup, log) = (
+            Path::new(CGROUPS).join("writer"),
+            directory.path().join("log"),
+        );
+        fs::create_dir(&cgroup).unwrap();
+        let mut shell = std::process::Command::new("sh");
+        shell.args(["-c", "while true; do echo; done"]);
+        let mut child = shell
+            .stdout(fs::File::create(&log).unwrap())
+            .spawn()
+            .unwrap();
+        fs::write(cgroup.join("cgroup.procs"), child.id().to_string()).unwrap();
+        let writers = [Writer {
+            id: String::new(),
+            name: String::new(),
+            created: 0,
+            pid: child.id().into(),
+            cgroup,
+            can_restart: true,
+        }];
+        let written = || fs::metadata(&log).unwrap().len();
+
+        let (freezer, reason) = (
+            Freezer::open(directory.path().join("frozen")),
+            Reason::copy(),
+        );
+        freezer.freeze(&reason, &writers).unwrap();
+        freezer.wait(&reason);
+        assert!(freezer.are_frozen(&writers));
+        let before = written();
+        thread::sleep(POLL_INTERVAL * 200);
+        assert_eq!(written(), before);
+        freezer.thaw(&reason);
+        while written() == before {
+            thread::sleep(POLL_INTERVAL);
+        }
+        child.kill().and_then(|()| child.wait()).unwrap();
+    }
+
+    #[test]
     fn the_next_keeper_ends_pauses_but_not_fences_or_a_users_pause() {
         let directory = tempfile::tempdir().unwrap();
         let [copied, fenced, paused] = ["0", "0 ", "1"].map(|state| {

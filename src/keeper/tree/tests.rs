@@ -201,3 +201,16 @@ fn paths_cannot_leave_a_tree() {
         assert!(!root.join(b"a").join(name).is_valid(), "{name:?}");
     }
 }
+
+#[test]
+#[ignore = "needs XFS, so the suite `kernels` runs it in a virtual machine"]
+fn a_stock_kernel_clones_files_into_the_stage() {
+    let mut fixture = Fixture::new();
+    assert!(fixture.stage.can_clone);
+    fixture.stage.allowance = 0;
+    for byte in [1, 2] {
+        fs::write(fixture.volume.join("data"), vec![byte; 3 * BLOCK_BYTES]).unwrap();
+        fixture.capture();
+        assert_eq!(describe(&fixture.stage.tree()), describe(&fixture.volume));
+    }
+}

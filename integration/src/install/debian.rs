@@ -1,0 +1,81 @@
+//! Debian's stock kernels, for qemu.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+
+use super::{Archive, INSTALL_TIMEOUT, Unavailable, client, install_packages, locked, print_line};
+use crate::process;
+
+/// The package that depends on the current kernel for virtual machines.
+const KERNEL: &str = "linux-image-cloud-amd64";
+
+/// A release of Debian.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Debian {
+    /// Debian 11, with Linux 5.10.
+    Bullseye,
+    /// Debian 12, with Linux 6.1 and Docker 20.10.
+    Bookworm,
+    /// Debian 13, with Linux 6.12 and Docker 26.1.
+    Trixie,
+}
+
+impl Debian {
+    const fn suite(self) -> &'static str {
+        match self {
+            Self::Bullseye => "bullseye",
+            Self::Bookworm => "bookworm",
+            Self::Trixie => "trixie",
+        }
+    }
+
+    /// Returns the directory with its kernel as `vmlinuz`, and with a static `busybox` and the modules below `root`.
+    pub fn kernel(self) -> Result<PathBuf, Unavailable> {
+        tools(&[("/sbin/depmod", "kmod"), ("/usr/bin/cpio", "cpio")])?;
+        client(&format!("kernel-{}", self.suite()), |dir| {
+            print_line(&format!(
+                "fetching the kernel of {} (about 30 MB)",
+                self.suite()
+            ));
+            let archive = Archive::open(self.suite())?;
+            fs::create_dir_all(dir.join("files"))?;
+            archive.unpack(
+                &[&archive.dependency(KERNEL)?, "busybox-static"],
+                &dir.join("files"),
+            )?;
+            script(include_str!("kernel.sh"), &[dir], INSTALL_TIMEOUT)
+        })
+    }
+}
+
+/// Installs qemu, and the packages of these programs, unless they exist.
+fn tools(programs: &[(&str, &str)]) -> Result<(), Unavailable> {
+    if !cfg!(target_arch = "x86_64") {
+        return Err(Unavailable(
+            "the lab's virtual machines need amd64".to_owned(),
+        ));
+    }
+    let all = programs
+        .iter()
+        .chain(&[("/usr/bin/qemu-system-x86_64", "qemu-system-x86")]);
+    let missing = all.filter(|(program, _)| !Path::new(program).exists());
+    let missing: Vec<_> = missing.map(|(_, package)| *package).collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    print_line(&format!("installing {} with apt-get", missing.join(", ")));
+    locked(|| install_packages(&missing))
+        .map_err(|error| Unavailable(format!("qemu cannot be installed: {error:#}")))
+}
+
+fn script(text: &str, arguments: &[&Path], limit: Duration) -> Result<()> {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", text, "script"]).args(arguments);
+    process::succeed(&mut shell, limit)
+        .map(drop)
+        .context("its script has failed")
+}
