@@ -228,6 +228,7 @@ pub(crate) async fn run(config: Config, build: Build) -> Result<(), Error> {
         );
     }
     let outcome = wait_for_shutdown(&managers).await;
+    crate::systemd::notify_stopping(config.drain);
     tracing::info!(
         open = proxy.open().count(),
         "stopping: waiting for requests in progress"

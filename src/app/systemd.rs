@@ -1,18 +1,31 @@
-//! Readiness notification for systemd. Does nothing outside systemd, and failures are only logged.
+//! Notifications for systemd. Does nothing outside systemd, and failures are only logged.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
 
 /// The variable that names systemd's notification socket.
 const SOCKET: &str = "NOTIFY_SOCKET";
+/// The time that a stop takes besides waiting for requests.
+const STOP_MARGIN: Duration = Duration::from_secs(20);
 
 /// Lets `systemctl start` return. Clients can connect from now on, though responses may be delayed.
 pub(crate) fn notify_ready() {
+    send("READY=1");
+}
+
+/// Keeps systemd from killing the manager while requests get `drain` to finish, whatever the unit's `TimeoutStopSec` is.
+pub(crate) fn notify_stopping(drain: Duration) {
+    let micros = drain.saturating_add(STOP_MARGIN).as_micros();
+    send(&format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={micros}"));
+}
+
+fn send(message: &str) {
     let socket: Option<OsString> = std::env::var_os(SOCKET);
-    if let Some(Err(error)) = socket.map(|socket| notify(&socket, b"READY=1")) {
+    if let Some(Err(error)) = socket.map(|socket| notify(&socket, message.as_bytes())) {
         tracing::warn!(%error, "failed to notify systemd");
     }
 }
