@@ -41,6 +41,9 @@ enum Task {
         /// Number of additional hosts with the current engine and sshd.
         #[arg(long, default_value_t = 0)]
         ssh: usize,
+        /// Number of additional virtual machines with Debian 13.
+        #[arg(long, default_value_t = 0)]
+        vms: u8,
         /// Keep logs and data in the lab directory, under `kept`.
         #[arg(long)]
         keep: bool,
@@ -77,6 +80,7 @@ fn main() -> ExitCode {
             containerd,
             tls,
             ssh,
+            vms,
             keep,
         } => {
             let mut spec = Spec::hosts(hosts);
@@ -86,7 +90,7 @@ fn main() -> ExitCode {
             spec.hosts.extend(vec![HostSpec::default().tls(); tls]);
             spec.hosts.extend(vec![HostSpec::default().ssh(); ssh]);
             spec.keep = keep;
-            up(&spec)
+            up(&spec, vms)
         }
         Task::Fleet {
             engines,
@@ -136,7 +140,7 @@ fn fleet(engines: usize, containers: usize) -> Result<()> {
         .block_on(tokio::signal::ctrl_c())?)
 }
 
-fn up(spec: &Spec) -> Result<()> {
+fn up(spec: &Spec, vms: u8) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -168,6 +172,12 @@ fn up(spec: &Spec) -> Result<()> {
             println!("{:8} {}", host.name(), host.ssh());
         }
     }
+    let vms = (1..=vms).map(|number| lab.add_vm(install::Debian::Trixie, number));
+    let vms = vms.collect::<Result<Vec<_>>>()?;
+    for vm in &vms {
+        vm.wait_until_booted()?;
+        println!("\nvirtual machine: {}", vm.login()?.join(" "));
+    }
     println!("\nname server: {}", lab.name_server().address());
     println!("logs and data: {}", lab.dir().display());
     if let Some(host) = lab.hosts().first() {
@@ -186,6 +196,7 @@ fn up(spec: &Spec) -> Result<()> {
         }
     });
     println!("ending the lab");
+    drop(vms);
     lab.end()
 }
 

@@ -1,4 +1,4 @@
-//! Debian's stock kernels, for qemu.
+//! Debian's stock kernels and systems, for qemu.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,6 +12,7 @@ use crate::process;
 
 /// The package that depends on the current kernel for virtual machines.
 const KERNEL: &str = "linux-image-cloud-amd64";
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// A release of Debian.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +49,25 @@ impl Debian {
                 &dir.join("files"),
             )?;
             script(include_str!("kernel.sh"), &[dir], INSTALL_TIMEOUT)
+        })
+    }
+
+    /// Returns the directory with `vmlinuz`, `initrd` and `disk` of a server with systemd, ufw, sshd and its own Docker.
+    pub fn system(self) -> Result<PathBuf, Unavailable> {
+        tools(&[
+            ("/usr/bin/mmdebstrap", "mmdebstrap"),
+            ("/usr/bin/qemu-img", "qemu-utils"),
+            ("/sbin/mkfs.ext4", "e2fsprogs"),
+        ])?;
+        client(&format!("system-{}", self.suite()), |dir| {
+            print_line(&format!(
+                "installing a server with {} (about 250 MB)",
+                self.suite()
+            ));
+            fs::create_dir_all(dir)?;
+            let sources = Archive::open(self.suite())?.sources();
+            let arguments = [dir, Path::new(self.suite()), &sources];
+            script(include_str!("system.sh"), &arguments, BOOTSTRAP_TIMEOUT)
         })
     }
 }

@@ -33,6 +33,7 @@ pub(crate) mod network;
 mod resolver;
 mod segmentation;
 mod ssh;
+mod vm;
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -58,6 +59,7 @@ pub use network::ClientNetwork;
 pub use resolver::with_name_server;
 pub use segmentation::Segmentation;
 pub use ssh::Ssh;
+pub use vm::Vm;
 
 pub use crate::install::{EngineVersion, Unavailable};
 

@@ -17,6 +17,7 @@ mod hosts;
 mod kernels;
 mod lab;
 mod loss;
+mod machines;
 mod managers;
 mod overlay;
 mod protection;
@@ -33,6 +34,7 @@ use std::process::ExitCode;
 fn main() -> ExitCode {
     // Suites of a few long cases come first, and those of short cases last, so that no core idles at the end.
     integration::harness::main(vec![
+        machines::suite(),
         kernels::suite(),
         dashboard::suite(),
         differential::suite(),
