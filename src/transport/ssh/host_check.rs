@@ -4,10 +4,13 @@
 //! host or a proxy command only `ssh` itself reaches the host, so a command is run there. Hosts count connections to sshd, so
 //! none is opened if there is other evidence.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_model::SshTarget;
 use flotilla_runtime::clock;
+use flotilla_runtime::spawn::spawn_detached;
+use raft_store::watch;
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::plain::TcpDial;
@@ -20,13 +23,25 @@ use crate::{Dial as _, HostProbe, advice};
 const ROUTE_LIFETIME: Duration = Duration::from_secs(60);
 /// Data of this age shows that the host runs. A probe that has timed out was sent earlier.
 const RECENT: Duration = Duration::from_millis(900);
+/// How long an attempt holds back the others, which can then share its result. A lost packet must not delay them for long.
+const TURN: Duration = Duration::from_millis(50);
+
+/// What `ssh_config` says about the way to sshd.
+#[derive(Debug, Clone, Default)]
+struct Route {
+    is_known: bool,
+    /// `None` if only `ssh` reaches the host.
+    direct: Option<TcpDial>,
+    read_at: Option<Instant>,
+}
 
 /// The host of an ssh endpoint.
 #[derive(Debug)]
 pub(super) struct SshHost {
     target: SshTarget,
-    /// The direct route to its sshd, or `None` if there is none, with the time at which that expires.
-    route: Mutex<Option<(Option<TcpDial>, Instant)>>,
+    route: watch::Sender<Route>,
+    /// The last prompt reply of its sshd, with its time. The lock is an attempt's turn.
+    reply: Mutex<Option<(HostProbe, Instant)>>,
     /// Limits the `ssh` processes of checks to one.
     process: Semaphore,
 }
@@ -35,14 +50,15 @@ impl SshHost {
     pub(super) fn new(target: SshTarget) -> Self {
         Self {
             target,
-            route: Mutex::default(),
+            route: watch::Sender::new(Route::default()),
+            reply: Mutex::default(),
             process: Semaphore::new(1),
         }
     }
 
     /// Connects to the host, and closes the connection.
-    pub(super) async fn probe_host(&self) -> HostProbe {
-        if Master::has_heard_from(&self.target, RECENT) {
+    pub(super) async fn probe_host(self: Arc<Self>) -> HostProbe {
+        if Master::check_logins(&self.target, RECENT) {
             return HostProbe::Accepted;
         }
         match self.direct_route().await {
@@ -57,7 +73,22 @@ impl SshHost {
         if throttle.pauses_checks() {
             return HostProbe::Refused;
         }
-        let result = tcp.probe_host().await;
+        // The attempts of a check arrive together if they have waited for the route, or for a busy manager.
+        let mut last = self.reply.lock().await;
+        if let Some((reply, at)) = *last
+            && clock::instant() < at + RECENT
+        {
+            return reply;
+        }
+        let mut attempt = tcp.probe_host();
+        let prompt = tokio::time::timeout(TURN, &mut attempt).await.ok();
+        let reply = prompt.filter(|reply| *reply != HostProbe::Silent);
+        *last = reply.map(|reply| (reply, clock::instant()));
+        drop(last);
+        let result = match prompt {
+            Some(result) => result,
+            None => attempt.await,
+        };
         if result == HostProbe::Refused {
             let (kind, message) = advice::of_ssh("connection refused", None, &self.target);
             throttle.rejected(kind, message);
@@ -65,19 +96,31 @@ impl SshHost {
         result
     }
 
-    async fn direct_route(&self) -> Option<TcpDial> {
-        // Concurrent attempts wait for one `ssh -G`.
-        let mut cached = self.route.lock().await;
-        if let Some((route, until)) = &*cached
-            && clock::instant() < *until
-        {
-            return route.clone();
+    /// On a busy manager, `ssh -G` can take longer than a check, which would then count the host as silent. So it runs in a
+    /// task of its own, and the old route serves meanwhile.
+    async fn direct_route(self: &Arc<Self>) -> Option<TcpDial> {
+        let now = clock::instant();
+        let is_due = self.route.send_if_modified(|route| {
+            let is_due = route.read_at.is_none_or(|at| at + ROUTE_LIFETIME <= now);
+            if is_due {
+                route.read_at = Some(now);
+            }
+            is_due
+        });
+        if is_due {
+            spawn_detached(tracing::Span::none(), Arc::clone(self).read_route());
         }
-        let destination = Destination::of(&self.target).await;
-        let direct = destination.filter(|destination| !destination.is_proxied);
-        let route = direct.map(|destination| TcpDial::new(destination.host, destination.port));
-        *cached = Some((route.clone(), clock::deadline(ROUTE_LIFETIME)));
-        route
+        let mut route = self.route.subscribe();
+        let known = route.wait_for(|route| route.is_known).await.ok()?;
+        known.direct.clone()
+    }
+
+    async fn read_route(self: Arc<Self>) {
+        let reading = tokio::time::timeout(ROUTE_LIFETIME, Destination::of(&self.target));
+        let direct = reading.await.ok().flatten().filter(|it| !it.is_proxied);
+        let direct = direct.map(|it| TcpDial::new(it.host, it.port));
+        self.route
+            .send_modify(|route| (route.is_known, route.direct) = (true, direct));
     }
 
     async fn runs_a_command(&self) -> Option<()> {
@@ -93,5 +136,33 @@ impl SshHost {
             .await
             .had_logged_in()
             .then(|| master.received())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use flotilla_model::Endpoint;
+
+    use super::*;
+
+    // With paused time, a turn cannot end before the reply.
+    #[tokio::test(start_paused = true)]
+    async fn attempts_share_a_recent_reply() {
+        let sshd = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let port = sshd.local_addr().expect("an address").port();
+        let Ok(Endpoint::Ssh { target, .. }) = format!("ssh://127.0.0.1:{port}").parse() else {
+            panic!("no ssh endpoint");
+        };
+        let (host, tcp) = (SshHost::new(target), TcpDial::new("127.0.0.1".into(), port));
+        // A blocking task keeps the paused clock from advancing.
+        let (_release, released) = std::sync::mpsc::sync_channel::<()>(0);
+        let _hold = tokio::task::spawn_blocking(move || released.recv());
+        let attempt = || host.connect(&tcp);
+        let replies: [_; 3] = tokio::join!(attempt(), attempt(), attempt()).into();
+        assert_eq!(replies, [HostProbe::Accepted; 3]);
+        sshd.set_nonblocking(true).expect("a socket");
+        assert_eq!(sshd.incoming().take_while(Result::is_ok).count(), 1);
     }
 }

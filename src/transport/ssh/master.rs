@@ -18,6 +18,9 @@ use flotilla_runtime::spawn::spawn_detached;
 use flotilla_runtime::wait::poll_until;
 use raft_store::watch;
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::{ChildStdin, ChildStdout};
+use tokio::sync::Notify;
 
 use crate::advice;
 use crate::ssh::process::{Ended, Process, Purpose};
@@ -41,6 +44,10 @@ pub(super) const CONNECTIONS_WITH_PROBE: usize = CONNECTIONS + 1;
 /// The silence after which a master is considered stuck, if a connection has closed without having received data. It
 /// counts from the opening of that connection, or from the last data on any other. A health probe waits as long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval between echoes while the host is being checked.
+const ECHO_INTERVAL: Duration = Duration::from_millis(250);
+/// The number of echoes after a check. They last until the next one.
+const ECHOES: usize = 20;
 /// Length limit of the socket's directory. A socket path has at most 107 bytes, and both `ssh` and this module append
 /// to it.
 const MAX_DIRECTORY_BYTES: usize = 60;
@@ -56,6 +63,10 @@ pub(super) struct Master {
     throttle: Arc<Throttle>,
     login: watch::Sender<Login>,
     traffic: Mutex<Traffic>,
+    /// The processes of closed connections whose remote command still runs.
+    closing: Mutex<Vec<Process>>,
+    /// Signals a check of the host.
+    checked: Notify,
 }
 
 /// The state of a login.
@@ -101,6 +112,8 @@ impl Master {
             throttle: Throttle::of(target),
             login: watch::Sender::new(Login::Connecting),
             traffic: Mutex::new(Traffic::new(now)),
+            closing: Mutex::default(),
+            checked: Notify::new(),
         });
         masters.push(Arc::downgrade(&master));
         let span = tracing::debug_span!("ssh", host = target.host);
@@ -108,12 +121,16 @@ impl Master {
         master
     }
 
-    /// Returns true if a login to `target` has received data within this time.
-    pub(super) fn has_heard_from(target: &SshTarget, within: Duration) -> bool {
+    /// Returns true if a login to `target` has received data within this time. The logins then exchange echoes for some
+    /// seconds, so that the answer stays true while only the engine is silent.
+    pub(super) fn check_logins(target: &SshTarget, within: Duration) -> bool {
         let all = MASTERS.lock().unwrap_or_else(PoisonError::into_inner);
         let masters = all.get(target).into_iter().flatten();
-        let mut times = masters.filter_map(|master| master.upgrade()?.traffic().received);
-        times.any(|at| clock::instant() < at + within)
+        let times = masters.filter_map(Weak::upgrade).filter_map(|master| {
+            master.checked.notify_one();
+            master.traffic().received
+        });
+        times.max().is_some_and(|at| clock::instant() < at + within)
     }
 
     fn works(&self, now: Instant) -> bool {
@@ -124,7 +141,7 @@ impl Master {
     fn has_capacity(self: &Arc<Self>, limit: usize, now: Instant) -> bool {
         let is_over = matches!(*self.login.borrow(), Login::Failed(..) | Login::Ended);
         // The caller and the login's own task hold one reference each.
-        let is_full = Arc::strong_count(self) >= limit + 2;
+        let is_full = Arc::strong_count(self) + self.count_closing() >= limit + 2;
         // A login that seems stuck may have recovered, and is the only chance while the host rejects new ones.
         let is_stuck = self.traffic().is_stuck(now) && !self.throttle.pauses_logins();
         !is_over && !is_full && !is_stuck
@@ -159,6 +176,20 @@ impl Master {
         self.traffic().closed_without_data(opened);
     }
 
+    /// Takes the process of a closed connection. The host counts its session until the remote command exits, and if the host
+    /// refused a session, `ssh` would log in by itself and bypass the throttle.
+    pub(super) fn keep_until_exit(&self, process: Process) {
+        let mut closing = self.closing.lock().unwrap_or_else(PoisonError::into_inner);
+        closing.push(process);
+    }
+
+    /// Reaps the processes that have exited, and returns the number of the others.
+    fn count_closing(&self) -> usize {
+        let mut closing = self.closing.lock().unwrap_or_else(PoisonError::into_inner);
+        closing.retain_mut(Process::is_running);
+        closing.len()
+    }
+
     fn traffic(&self) -> MutexGuard<'_, Traffic> {
         self.traffic.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -184,7 +215,7 @@ async fn log_in(master: Arc<Master>) {
         Ok((permit, directory, socket, started))
     });
     // The stdin pipe closes when the manager exits, which ends the remote command.
-    let (permit, _directory, socket, (mut process, _stdin, _stdout)) = match started {
+    let (permit, _directory, socket, (mut process, mut stdin, mut stdout)) = match started {
         Ok(started) => started,
         Err(error) => {
             let failed = Login::Failed(error.kind(), error.to_string());
@@ -216,8 +247,24 @@ async fn log_in(master: Arc<Master>) {
                 tracing::debug!(%error, "ssh control master exited");
             }
             () = until_idle(&master) => {}
+            () = echo(&master, &mut stdin, &mut stdout) => {}
         }
         master.login.send_replace(Login::Ended);
+    }
+}
+
+/// Passes bytes through the login's remote `cat` after each check of the host. Never returns.
+async fn echo(master: &Master, stdin: &mut ChildStdin, stdout: &mut ChildStdout) {
+    loop {
+        master.checked.notified().await;
+        for _ in 0..ECHOES {
+            // A host may force another command, which can end while the login's connections go on.
+            if stdin.write_u8(b'\n').await.is_err() || stdout.read_u8().await.is_err() {
+                return std::future::pending().await;
+            }
+            master.received();
+            tokio::time::sleep(ECHO_INTERVAL).await;
+        }
     }
 }
 
@@ -245,6 +292,7 @@ async fn wait_for_socket(socket: &Path) {
 async fn until_idle(master: &Arc<Master>) {
     loop {
         tokio::time::sleep(IDLE_POLL_INTERVAL).await;
+        master.count_closing();
         // Each connection holds a reference, and so does this task.
         if Arc::strong_count(master) == 1 && master.traffic().is_idle(clock::instant()) {
             return;

@@ -1,8 +1,8 @@
 //! The SSH transport. As in the docker CLI, each connection is an `ssh` process that runs `docker system dial-stdio`
 //! remotely. Connections are multiplexed over a shared login; see [`master`].
 //!
-//! **Invariant**: an `ssh` process exits with its connection. If it fails, its standard error becomes the connection's
-//! error.
+//! **Invariant**: an `ssh` process exits with its remote command, or at the latest with its login. If it fails, its standard
+//! error becomes the connection's error.
 
 mod host_check;
 mod master;
@@ -53,7 +53,7 @@ impl SshDial {
 impl Dial for SshDial {
     fn probe_host(&self) -> HostProbeFuture {
         let host = Arc::clone(&self.host);
-        Box::pin(async move { host.probe_host().await })
+        Box::pin(host.probe_host())
     }
 
     fn for_probes(&self) -> Option<Arc<dyn Dial>> {
@@ -80,6 +80,7 @@ impl Dial for SshDial {
                 state: ProcessState::Running(Box::new(process)),
                 opened,
                 received: false,
+                shares_login: login.is_some(),
                 master,
             }) as Connection)
         })
@@ -94,6 +95,7 @@ struct SshConnection {
     opened: Instant,
     /// True once any data has arrived.
     received: bool,
+    shares_login: bool,
     master: Arc<Master>,
 }
 
@@ -196,6 +198,12 @@ impl Drop for SshConnection {
     fn drop(&mut self) {
         if !self.received {
             self.master.closed_without_data(self.opened);
+        }
+        let state = std::mem::replace(&mut self.state, ProcessState::Exited);
+        if let ProcessState::Running(process) = state
+            && self.shares_login
+        {
+            self.master.keep_until_exit(*process);
         }
     }
 }

@@ -50,7 +50,7 @@ impl Purpose<'_> {
     /// Returns the remote command.
     fn remote(&self) -> String {
         match self {
-            // `cat` idles until its input closes, however the manager exits.
+            // `cat` runs until its input closes, however the manager exits.
             Self::LogIn(_) => "cat".to_owned(),
             Self::Check(_) => "true".to_owned(),
             // The user's docker context may point anywhere, even at this cluster, and may change at any time.
@@ -183,6 +183,11 @@ impl Process {
             }
         }
         Poll::Ready(())
+    }
+
+    /// Returns true if the process has not exited yet.
+    pub(crate) fn is_running(&mut self) -> bool {
+        matches!(self.child.try_wait(), Ok(None))
     }
 
     /// Waits for the process to exit. Cancel safe.
