@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use api_compat::protocol::stream::HEADER_LENGTH;
 use flotilla_engine::Error;
 use flotilla_model::inventory::AgentId;
 use flotilla_planner::agents::create_body;
@@ -178,8 +179,7 @@ async fn configure_tunnel(
 
 /// Parses the first report in a tunnel's output.
 fn read_report(output: &[u8]) -> Option<agent::Report<tunnel::Status>> {
-    const FRAME_HEADER_BYTES: usize = 8;
-    let reports = serde_json::Deserializer::from_slice(output.get(FRAME_HEADER_BYTES..)?);
+    let reports = serde_json::Deserializer::from_slice(output.get(HEADER_LENGTH..)?);
     reports.into_iter().next()?.ok()
 }
 

@@ -138,8 +138,8 @@ impl Probe {
         let id: ContainerId =
             serde_json::from_value(id).map_err(|why| self.host.client.invalid_response(why))?;
         let line = format!("{request}\n");
-        let sending = self.host.attach_and_send(id, &line, read);
-        self.host.within(TIMEOUT, sending).await
+        let mut attachment = self.host.attach(id, TIMEOUT).await?;
+        attachment.exchange(&line, read).await
     }
 
     /// Removes whatever exists of its objects.

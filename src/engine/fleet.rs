@@ -21,6 +21,7 @@ use raft_store::watch;
 use tokio::sync::{Notify, Semaphore, mpsc};
 
 use crate::RequestMetrics;
+use crate::attach_stream::IdleStreams;
 use crate::client::Client;
 use crate::connector::Budget;
 use crate::error::Error;
@@ -308,6 +309,8 @@ impl Fleet {
             synced: watch::Sender::new(false),
             engine_id_mismatch: ArcSwapOption::empty(),
             left: watch::Sender::new(false),
+            idle_streams: IdleStreams::default(),
+            node_timeout: self.node_timeout.subscribe(),
             declared_off: AtomicBool::new(false),
             commands,
             probe_now: Notify::new(),
@@ -344,7 +347,6 @@ impl Fleet {
                 Arc::clone(&self.runtime_lag),
                 Arc::clone(&self.lost),
                 self.size.subscribe(),
-                self.node_timeout.subscribe(),
                 self.tasks.stopping(),
             ),
         );

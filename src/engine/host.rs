@@ -25,6 +25,7 @@ use raft_store::watch;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::RequestMetrics;
+use crate::attach_stream::IdleStreams;
 use crate::call::{EngineCall, EngineReply};
 use crate::client::Client;
 use crate::error::Error;
@@ -118,6 +119,9 @@ pub struct Host {
     pub(super) engine_id_mismatch: ArcSwapOption<String>,
     /// True once the node was removed from the fleet.
     pub(super) left: watch::Sender<bool>,
+    pub(super) idle_streams: IdleStreams,
+    /// The cluster's setting of that name.
+    pub(super) node_timeout: watch::Receiver<Duration>,
     /// True if an operator has declared the machine powered off.
     pub(super) declared_off: AtomicBool,
     pub(super) commands: mpsc::Sender<Command>,

@@ -9,6 +9,7 @@
 //! **Invariant**: this crate makes no placement decisions.
 
 mod attach;
+mod attach_stream;
 mod call;
 mod changes;
 mod client;
@@ -41,6 +42,7 @@ mod watcher;
 
 pub use crate::event_log::{EventLog, LoggedEvent};
 pub use crate::throttle::Throttle;
+pub use attach::Attachment;
 pub use call::{EngineCall, EngineReply};
 pub use changes::Changes;
 pub use client::Client;

@@ -27,7 +27,6 @@ pub(crate) async fn probe_until_stopped(
     lag: Arc<RuntimeLag>,
     lost: Arc<ArcSwap<BTreeMap<NodeId, Arc<Host>>>>,
     nodes: watch::Receiver<usize>,
-    timeout: watch::Receiver<Duration>,
     mut stopping: flotilla_runtime::spawn::Stopping,
 ) {
     let begin = if host.is_up() {
@@ -51,7 +50,7 @@ pub(crate) async fn probe_until_stopped(
         lag.record(due, started_at);
         monitor.discount_stall(due, started_at);
         monitor.probe_started(started_at);
-        let node_timeout = *timeout.borrow();
+        let node_timeout = *host.node_timeout.borrow();
         // After an outage, a different engine may be listening at the endpoint.
         let (signal, reason) = if monitor.liveness() == Liveness::Down || host.has_engine_mismatch()
         {
@@ -70,7 +69,7 @@ pub(crate) async fn probe_until_stopped(
         }
         let timeout = match host.is_declared_off() {
             true => Duration::ZERO,
-            false => *timeout.borrow(),
+            false => *host.node_timeout.borrow(),
         };
         let now = clock::instant();
         let changed = monitor.observe(signal, now, timeout);

@@ -22,8 +22,13 @@ impl Host {
 
     /// Makes each command by ssh start later than a probe waits, as on a small or busy host.
     pub fn slow_shell(&self) -> Result<Change> {
+        self.start_shells_with("sleep 1.2")
+    }
+
+    /// Runs a script before each command by ssh.
+    pub fn start_shells_with(&self, script: &str) -> Result<Change> {
         let file = self.dir().join("root/.bashrc");
-        std::fs::write(&file, "sleep 1.2\n")?;
+        std::fs::write(&file, script)?;
         // This works while the host is off, too.
         let mut undo = Command::new("rm");
         undo.arg(file);

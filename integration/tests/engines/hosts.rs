@@ -24,6 +24,8 @@ pub(crate) fn suite() -> Suite {
         case("a_manager_behind_nat_knows_its_host", behind_nat),
         case("the_local_engine_gets_an_address", local_engine),
         case("a_late_ping_over_slow_ssh_is_no_loss", late_ping),
+        case("switches_are_queried_over_slow_ssh", slow_queries),
+        case("a_hung_engine_is_checked_over_its_login", hung_engine),
         case("a_tripped_ssh_limit_recovers", ssh_limit),
     ];
     let hosts = vec![HostSpec::default().ssh(); 2];
@@ -197,6 +199,42 @@ fn late_ping(lab: &Lab) -> Result<()> {
         Ok(count("node is ready") > recoveries)
     })?;
     ensure!(count("node is down") == losses, "the node was marked down");
+    Ok(())
+}
+
+/// Each query takes a session, which starts later than a switch must respond and ends long after the query.
+fn slow_queries(lab: &Lab) -> Result<()> {
+    let host = lab.host(0);
+    let _slow = host.start_shells_with("sleep 2.1; trap 'sleep 20' EXIT")?;
+    let log = || std::fs::read_to_string(host.dir().join("sshd.log"));
+    let earlier = log()?.len();
+    let cluster = over_ssh(lab, host.ssh(), &["--node-timeout=40s"])?;
+    cluster.ok("network create -d overlay ov")?;
+    member(&cluster, host, "ov", "here")?;
+    for _ in 0..8 {
+        cluster.flotilla("network check")?.ok()?;
+    }
+    let log = log()?.split_off(earlier);
+    ensure!(
+        log.contains("Accepted publickey") && !log.contains("no more sessions"),
+        "{log}"
+    );
+    Ok(())
+}
+
+/// A firewall's limit counts each connection to sshd.
+fn hung_engine(lab: &Lab) -> Result<()> {
+    let host = lab.host(0);
+    let cluster = over_ssh(lab, host.ssh(), &[])?;
+    let _counter = host.insert_rule("INPUT -p tcp --dport 22 --syn")?;
+    host.hang()?;
+    std::thread::sleep(Duration::from_secs(20));
+    let counter = host.shell("iptables -w -L INPUT 1 -vxn")?;
+    let status = cluster.manager.log();
+    host.resume()?;
+    ensure!(status.contains("host=Running") && !status.contains("host=Silent"));
+    let connections: u32 = counter.split_whitespace().next().unwrap_or("").parse()?;
+    ensure!(connections < 6, "{connections} connections to sshd");
     Ok(())
 }
 

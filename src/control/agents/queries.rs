@@ -54,5 +54,5 @@ pub(super) async fn exchange(
     is_wanted: &(dyn Fn(&Report) -> bool + Sync),
 ) -> Result<Report, Error> {
     let read = |output: &[u8]| reports(output).into_iter().rfind(is_wanted);
-    Box::pin(host.within(timeout, host.attach_and_send(agent, request, read))).await
+    Box::pin(host.poll_container(agent, timeout, request, read)).await
 }

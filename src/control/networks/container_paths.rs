@@ -50,7 +50,8 @@ impl Networks {
                 let request = from.request(all, &observed);
                 if !request.connect_to.is_empty() {
                     let line = format!("{}\n", json!(request));
-                    observed = host.attach_and_send(helper, &line, Response::read).await?;
+                    let mut attachment = host.attach(helper, TIMEOUT).await?;
+                    observed = attachment.exchange(&line, Response::read).await?;
                 }
             }
             Ok::<_, Error>(observed)

@@ -8,13 +8,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_engine::Host;
+use flotilla_engine::{Error, Host};
 use flotilla_model::admin_api::NetworkCheck;
 use flotilla_model::{ContainerId, Network};
 use flotilla_planner::agents::problems::diagnose_tunnels;
 use flotilla_planner::overlay::protocol::SwitchRequest;
 use flotilla_planner::overlay::protocol::agent::Kind;
-use flotilla_planner::overlay::{SwitchStatus, problems, warnings};
+use flotilla_planner::overlay::{SwitchStatus, mark_unreachable, problems, warnings};
 use flotilla_planner::view::{Switches, overlay};
 use flotilla_runtime::clock;
 use flotilla_state::Command;
@@ -26,7 +26,7 @@ use crate::agents::queries::newest_reports;
 
 /// The interval between rounds.
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
-/// Timeout for a response. A switch that works needs a few milliseconds.
+/// Timeout for attaching, and for a response. A switch that works needs a few milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of switches queried concurrently.
 const MAX_CONCURRENCY: usize = 16;
@@ -60,9 +60,14 @@ impl Networks {
             .collect();
         let mut responses = stream::iter(requests).buffer_unordered(MAX_CONCURRENCY);
         while let Some((host, report)) = responses.next().await {
-            if let Some(report) = report {
-                is_blocked |= report.blocked_vni == Some(vni);
-                report.add_to(&mut check, host.info.name.as_str());
+            let node = host.info.name.as_str();
+            match report {
+                Ok(Some(report)) => {
+                    is_blocked |= report.blocked_vni == Some(vni);
+                    report.add_to(&mut check, node);
+                }
+                Ok(None) => {}
+                Err(error) => mark_unreachable(&mut check, node, error.to_string()),
             }
         }
         check
@@ -133,18 +138,18 @@ impl Networks {
     }
 }
 
-/// Requests a switch's report, which is `None` if the switch does not respond.
+/// Requests a switch's report, which is `None` if the switch does not respond. An error is about the way to its engine.
 pub(crate) async fn request_report(
     host: Arc<Host>,
     switch: ContainerId,
-) -> (Arc<Host>, Option<SwitchStatus>) {
+) -> (Arc<Host>, Result<Option<SwitchStatus>, Error>) {
     let request = serde_json::to_string(&SwitchRequest::Report).expect("a request is plain data");
     // An earlier connection may have ended in the middle of a line.
     let lines = format!("\n{request}\n");
-    let sending = tokio::time::timeout(
-        TIMEOUT,
-        host.attach_and_send(switch, &lines, SwitchStatus::read),
-    );
-    let report = sending.await.ok().and_then(Result::ok);
+    let report = match host.attach(switch, TIMEOUT).await {
+        Ok(mut attachment) => Ok(attachment.exchange(&lines, SwitchStatus::read).await.ok()),
+        Err(Error::Refused { .. }) => Ok(None),
+        Err(error) => Err(error),
+    };
     (host, report)
 }

@@ -288,6 +288,6 @@ fn lines(one: &Update) -> String {
 async fn send_update(host: &Host, one: &Update) -> Result<ConfigResponse, flotilla_engine::Error> {
     let lines = lines(one);
     let response = |output: &[u8]| ConfigResponse::read(output, one.configuration.revision);
-    let exchange = host.attach_and_send(one.switch, &lines, response);
-    host.within(TIMEOUT, exchange).await
+    let mut attachment = host.attach(one.switch, TIMEOUT).await?;
+    attachment.exchange(&lines, response).await
 }

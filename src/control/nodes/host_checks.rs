@@ -276,7 +276,7 @@ impl Nodes {
         });
         let reports = join_all(requests).await.into_iter();
         let paths = reports
-            .filter_map(|(_, report)| report)
+            .filter_map(|(_, report)| report.ok()?)
             .flat_map(|report| report.paths);
         let mut silences = paths
             .filter(|path| path.peer == host.info.name.as_str())

@@ -46,7 +46,7 @@ pub struct NetworkNode {
     pub switch: String,
     /// The switch's condition.
     pub state: SwitchState,
-    /// The switch's error message, if it is not connected and reports one.
+    /// The switch's error message if it is not connected, or the reason why it could not be queried.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
 }

@@ -20,7 +20,7 @@ pub use flotilla_switch_protocol as protocol;
 pub(crate) use image::ENTRYPOINT;
 pub use image::{InvalidExecutable, Program, SwitchImage};
 pub(crate) use problems::problem;
-pub use problems::{problems, warnings};
+pub use problems::{mark_unreachable, problems, warnings};
 pub use resolution::{Attached, Attachment, Plan, switch_resolver_count};
 pub use response::ConfigResponse;
 pub use status::SwitchStatus;

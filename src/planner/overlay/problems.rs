@@ -24,6 +24,13 @@ const MAX_NAMES: usize = 5;
 /// Maximum number of problems listed per network in `docker info`.
 const MAX_WARNINGS: usize = 3;
 
+/// Records that a node is up but its switch could not be queried, which is no fault of the switch.
+pub fn mark_unreachable(check: &mut NetworkCheck, node: &str, error: String) {
+    if let Some(entry) = check.nodes.iter_mut().find(|one| one.node == node) {
+        (entry.state, entry.message) = (SwitchState::NodeDown, error);
+    }
+}
+
 /// Returns all problems of a network.
 pub fn problems(check: &NetworkCheck) -> Vec<NetworkProblem> {
     let mut problems: Vec<_> = check.nodes.iter().filter_map(node_problem).collect();
@@ -37,7 +44,7 @@ pub fn warnings(check: &NetworkCheck) -> Vec<String> {
     let down = check
         .nodes
         .iter()
-        .filter(|one| one.state == SwitchState::NodeDown);
+        .filter(|one| one.state == SwitchState::NodeDown && one.message.is_empty());
     let down: Vec<_> = down.filter_map(node_problem).collect();
     let problems: Vec<_> = check
         .problems
@@ -73,6 +80,10 @@ fn node_problem(one: &NetworkNode) -> Option<NetworkProblem> {
     } = one;
     Some(match one.state {
         SwitchState::Connected => return None,
+        SwitchState::NodeDown if !message.is_empty() => problem(
+            format!("the switch on {node} cannot be queried: {message}"),
+            "fix the connection to that engine, and check again",
+        ),
         SwitchState::NodeDown => problem(
             format!("node {node} cannot be reached"),
             "see `flotilla node ls`",
@@ -189,7 +200,10 @@ mod tests {
                 address: format!("address-of-{name}"),
                 switch: "flotilla-switch-1".to_owned(),
                 state: serde_json::from_value(state.into()).expect("a state"),
-                message: "port in use".to_owned(),
+                message: match state {
+                    "not_connected" => "port in use".to_owned(),
+                    _ => String::new(),
+                },
             }
         };
         let nodes: Vec<_> = nodes.split(' ').map(node).collect();
@@ -287,6 +301,17 @@ mod tests {
                 "the switch on d is not connected: port in use",
                 "node e cannot be reached | see `flotilla node ls`",
             ],
+        );
+    }
+
+    #[test]
+    fn a_failed_connection_is_not_blamed_on_the_switch() {
+        let mut check = check("a b=silent", "");
+        mark_unreachable(&mut check, "b", "connection refused".into());
+        check.problems = problems(&check);
+        assert_eq!(
+            warnings(&check),
+            ["network shop: the switch on b cannot be queried: connection refused"]
         );
     }
 
