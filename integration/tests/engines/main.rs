@@ -35,6 +35,7 @@ fn main() -> ExitCode {
     // Suites of a few long cases come first, and those of short cases last, so that no core idles at the end.
     integration::harness::main(vec![
         machines::suite(),
+        machines::older_suite(),
         kernels::suite(),
         dashboard::suite(),
         differential::suite(),

@@ -17,11 +17,14 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(1200);
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 pub(crate) fn suite() -> Suite {
-    let cases = vec![
-        case("the_manual_works_on_debian_13", debian_13),
-        case("its_main_steps_work_on_debian_12", debian_12),
-    ];
+    let cases = vec![case("the_manual_works_on_debian_13", debian_13)];
     Suite::new("machines", Spec::hosts(0), cases)
+}
+
+/// A suite of its own, because both tours are too long for one shard of the full run.
+pub(crate) fn older_suite() -> Suite {
+    let cases = vec![case("the_main_steps_work_on_debian_12", debian_12)];
+    Suite::new("older_machines", Spec::hosts(0), cases)
 }
 
 fn debian_13(lab: &Lab) -> Result<()> {

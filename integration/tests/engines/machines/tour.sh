@@ -39,7 +39,7 @@ package() {
     one 'cat >/tmp/flotilla.deb' <package/*.deb
 }
 
-# Both servers have ufw on, with its limit for ssh. Only this machine is exempt.
+# Both servers have ufw on, with its limit for ssh. This machine is exempt, and later the manager too.
 step_prepare() {
     for host in one two; do
         $host "ufw allow from $USER_ADDRESS to any port 22 proto tcp; ufw limit ssh; ufw --force enable"
@@ -69,7 +69,7 @@ step_install() {
 step_doctor() {
     if one 'flotilla doctor --config /etc/flotilla.toml' >report; then return 1; fi
     [[ $(grep -c 'FAIL overlay port' report) == 2 ]] || { cat report && return 1; }
-    rules=$(sed -n "/^# ufw allow/{s/^# //;s|10\.0\.0\.0/24|${ONE%.*}.0/24|;p}" "$REPOSITORY/docs/hosts.md")
+    rules=$(sed -n "/^# ufw /{s/^# //;s|10\.0\.0\.0/24|${ONE%.*}.0/24|;s|10\.0\.0\.1 |$ONE |;p}" "$REPOSITORY/docs/hosts.md")
     one "$rules"
     two "$rules"
     one 'flotilla doctor --config /etc/flotilla.toml' | tee report
@@ -160,8 +160,8 @@ overlays_carry() {
     for network in plain private; do
         eventually prints "$network-two" docker exec "$network-one" timeout 20 wget -qO- "$network-two"
         eventually prints "$network-one" docker exec "$network-two" timeout 20 wget -qO- "$network-one"
+        eventually flotilla network check $network
     done
-    eventually flotilla network check
 }
 
 # The writer never rests, so each round has to freeze it.
@@ -231,7 +231,8 @@ step_long_stop() {
     docker exec plain-one sh -c 'touch /begun; sleep 45; echo finished' >result &
     eventually docker exec plain-one test -e /begun
     one 'systemctl stop flotilla'
-    wait $!
+    # The CLI then fails to ask for the exit code.
+    wait $! || true
     prints finished cat result
     prints '^success$' one 'systemctl show -P Result flotilla'
     one 'systemctl start flotilla'
