@@ -259,8 +259,9 @@ step_upgrade() {
     flotilla settings strategy=binpack
     before=$(docker run -d --name old --restart always --stop-signal KILL -e constraint:node==one busybox sleep 6000)
 
+    # This fails if dpkg asks a question, as it does after any change of the package's `flotilla.toml`.
     package "$REPOSITORY" "$PROGRAM"
-    one 'apt-get install -qy --no-install-recommends -o Dpkg::Options::=--force-confold /tmp/flotilla.deb'
+    one 'apt-get install -qy --no-install-recommends /tmp/flotilla.deb'
     eventually both_ready
     prints "$(flotilla version | cut -d ' ' -f 2)" flotilla manager ls
     prints 'strategy\W+binpack' flotilla settings
