@@ -24,7 +24,7 @@ echo '127.0.0.1 localhost' >root/etc/hosts
 
 # An emulated processor spends minutes on these at the first boot. The profiles only name desktop programs.
 grep -ls 'flags=(unconfined)' root/etc/apparmor.d/* | grep -vE '/(runc|crun)$' | xargs -r rm
-chroot root /lib/systemd/systemd-update-done
+[ "$2" = bookworm ] || chroot root /lib/systemd/systemd-update-done
 
 chroot root ssh-keygen -q -t ed25519 -N '' -C '' -f /id
 install -D -m 600 root/id.pub root/root/.ssh/authorized_keys
