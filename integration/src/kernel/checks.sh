@@ -189,6 +189,8 @@ check_unit_tests() {
 power_off() {
     # shellcheck disable=SC2181
     [ $? = 0 ] || tail -n 4 /nodes/*/output
+    # The serial port is still sending.
+    sleep 1
     poweroff -f
 }
 

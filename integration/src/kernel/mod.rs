@@ -37,6 +37,9 @@ pub fn check(release: Debian, version: &str) -> Result<()> {
         &work.path().join("initrd"),
         "quiet panic=-1",
     );
+    // The guest's clock counts its instructions. With real time, the programs' periodic work would use up a processor that is
+    // emulated on a busy machine, and no packet would arrive in time.
+    qemu.args(["-icount", "shift=0"]);
     qemu.args([
         "-no-reboot",
         "-serial",
