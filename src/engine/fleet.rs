@@ -223,8 +223,12 @@ impl Fleet {
         name: &'a NodeName,
     ) -> BoxFuture<'a, Result<Facts, Error>> {
         Box::pin(async move {
-            let client = Arc::new(Client::new(name.clone(), self.dials.dialler(endpoint)));
             let timeout = contact_timeout(endpoint, *self.node_timeout.borrow());
+            // The login times out first, so that the error names ssh if that is the cause.
+            let login_timeout = timeout.saturating_sub(Duration::from_secs(1));
+            let dial = self.dials.dialler(endpoint);
+            let dial = dial.with_login_timeout(login_timeout).unwrap_or(dial);
+            let client = Arc::new(Client::new(name.clone(), dial));
             tokio::time::timeout(timeout, read_facts(&client))
                 .await
                 .unwrap_or_else(|_| {

@@ -98,6 +98,11 @@ pub trait Dial: fmt::Debug + Send + Sync + 'static {
         None
     }
 
+    /// Returns a transport whose connections wait this long for a login, if this one needs logins.
+    fn with_login_timeout(&self, _timeout: Duration) -> Option<Arc<dyn Dial>> {
+        None
+    }
+
     /// Checks whether the engine's host accepts a connection, without involving the engine.
     fn probe_host(&self) -> HostProbeFuture {
         let dialling = self.dial();

@@ -126,7 +126,7 @@ impl SshHost {
     async fn runs_a_command(&self) -> Option<()> {
         let _permit = self.process.acquire().await.ok()?;
         let master = Master::to(&self.target, CONNECTIONS);
-        let login = master.socket().await.ok()?;
+        let login = master.socket(None).await.ok()?;
         let purpose = Purpose::Check(login.as_deref());
         let (mut process, stdin, _stdout) = Process::start(&self.target, &purpose).ok()?;
         drop(stdin);

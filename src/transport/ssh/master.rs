@@ -28,8 +28,8 @@ use crate::ssh::throttle::Throttle;
 
 /// Timeout for a login.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(20);
-/// Timeout for a connection that waits for its login while no other login to the host works. It is shorter than the
-/// first contact with an engine may take, so that the error is about ssh.
+/// Timeout for a connection that waits for its login while no other login to the host works. It is shorter than a
+/// health probe may take on a new connection, so that the error is about ssh.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 /// The polling interval for the control socket, which appears once `ssh` has logged in.
 const SOCKET_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -58,7 +58,7 @@ static MASTERS: Mutex<BTreeMap<SshTarget, Vec<Weak<Master>>>> = Mutex::new(BTree
 /// One login to one host.
 pub(super) struct Master {
     target: SshTarget,
-    /// How long a connection waits for this login.
+    /// How long a connection waits for this login by default.
     dial_timeout: Duration,
     throttle: Arc<Throttle>,
     login: watch::Sender<Login>,
@@ -141,7 +141,7 @@ impl Master {
     fn has_capacity(self: &Arc<Self>, limit: usize, now: Instant) -> bool {
         let is_over = matches!(*self.login.borrow(), Login::Failed(..) | Login::Ended);
         // The caller and the login's own task hold one reference each.
-        let is_full = Arc::strong_count(self) + self.count_closing() >= limit + 2;
+        let is_full = Arc::strong_count(self) + self.reap_closing() >= limit + 2;
         // A login that seems stuck may have recovered, and is the only chance while the host rejects new ones.
         let is_stuck = self.traffic().is_stuck(now) && !self.throttle.pauses_logins();
         !is_over && !is_full && !is_stuck
@@ -153,14 +153,15 @@ impl Master {
     }
 
     /// Waits for the login. Returns its socket, or `None` if the connection must log in by itself.
-    pub(super) async fn socket(&self) -> io::Result<Option<Arc<Path>>> {
+    pub(super) async fn socket(&self, timeout: Option<Duration>) -> io::Result<Option<Arc<Path>>> {
+        let timeout = timeout.unwrap_or(self.dial_timeout);
         let mut login = self.login.subscribe();
         let known = login.wait_for(|login| !matches!(login, Login::Connecting));
         // The sender cannot be gone, since `self` holds it.
-        match tokio::time::timeout(self.dial_timeout, known).await {
+        match tokio::time::timeout(timeout, known).await {
             Ok(Ok(login)) => login.socket(),
             Ok(Err(_)) | Err(_) => {
-                let message = advice::of_slow_login(&self.target, self.dial_timeout);
+                let message = advice::of_slow_login(&self.target, timeout);
                 Err(io::Error::new(io::ErrorKind::TimedOut, message))
             }
         }
@@ -184,7 +185,7 @@ impl Master {
     }
 
     /// Reaps the processes that have exited, and returns the number of the others.
-    fn count_closing(&self) -> usize {
+    fn reap_closing(&self) -> usize {
         let mut closing = self.closing.lock().unwrap_or_else(PoisonError::into_inner);
         closing.retain_mut(Process::is_running);
         closing.len()
@@ -292,7 +293,7 @@ async fn wait_for_socket(socket: &Path) {
 async fn until_idle(master: &Arc<Master>) {
     loop {
         tokio::time::sleep(IDLE_POLL_INTERVAL).await;
-        master.count_closing();
+        master.reap_closing();
         // Each connection holds a reference, and so does this task.
         if Arc::strong_count(master) == 1 && master.traffic().is_idle(clock::instant()) {
             return;

@@ -36,6 +36,8 @@ pub(super) struct SshDial {
     engine: Option<String>,
     host: Arc<SshHost>,
     connections_per_login: usize,
+    /// How long a connection waits for its login. `None` leaves that to the login.
+    login_timeout: Option<Duration>,
 }
 
 impl SshDial {
@@ -46,6 +48,7 @@ impl SshDial {
             engine,
             host,
             connections_per_login: CONNECTIONS,
+            login_timeout: None,
         }
     }
 }
@@ -63,12 +66,20 @@ impl Dial for SshDial {
         }))
     }
 
+    fn with_login_timeout(&self, timeout: Duration) -> Option<Arc<dyn Dial>> {
+        Some(Arc::new(Self {
+            login_timeout: Some(timeout),
+            ..self.clone()
+        }))
+    }
+
     fn dial(&self) -> DialFuture {
         // Start the login eagerly. It continues even if the future is dropped.
         let master = Master::to(&self.target, self.connections_per_login);
         let (engine, opened) = (self.engine.clone(), clock::instant());
+        let login_timeout = self.login_timeout;
         Box::pin(async move {
-            let login = master.socket().await?;
+            let login = master.socket(login_timeout).await?;
             let purpose = Purpose::Connect {
                 login: login.as_deref(),
                 engine: engine.as_deref(),

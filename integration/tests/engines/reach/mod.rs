@@ -25,6 +25,10 @@ const DETECTION_TIMEOUT: Duration = Duration::from_secs(12);
 /// Larger than all buffers along the path combined.
 const PAYLOAD_BYTES: usize = 6 << 20;
 
+/// An ssh setting that delays each login by five seconds. `ssh` runs the command several times for a login, once with the
+/// reason `HOSTNAME`, and never for a connection that shares a login.
+const SLOW_LOGIN: &str = "KnownHostsCommand /bin/sh -c 'test %I != HOSTNAME || /bin/sleep 5'";
+
 /// The indices of the hosts in the lab.
 const PLAIN: usize = 0;
 const TLS: usize = 1;
@@ -50,6 +54,7 @@ fn cases() -> Vec<Case> {
         case("a_node_outlasts_its_dns_record", without_dns_record),
         case("concurrent_requests_share_ssh_logins", many_at_once),
         case("a_slow_additional_login_fails_no_request", slow_login),
+        case("a_host_with_a_slow_login_can_be_added", slow_first_login),
         case(
             "a_node_with_slow_ssh_connections_recovers",
             slow_connections,
@@ -215,14 +220,21 @@ fn slow_login(lab: &Lab) -> Result<()> {
     ssh.put_settings(&format!("Host slow\n  HostName {address}"))?;
     let cluster = Cluster::behind(manager(lab, &["ssh://slow".to_owned()])?, 1)?;
     cluster.ok("run -d --stop-signal=KILL --name=web busybox sleep 600")?;
-    // `ssh` runs this command several times for each new login, once with the reason `HOSTNAME`, and never for a connection
-    // that shares one.
-    let delay = "/bin/sh -c 'test %I != HOSTNAME || /bin/sleep 5'";
-    ssh.put_settings(&format!("Host slow\n  KnownHostsCommand {delay}"))?;
+    ssh.put_settings(&format!("Host slow\n  {SLOW_LOGIN}"))?;
     // These exceed the session limit of the first login.
     exec_at_once(&cluster, "web", 9, 4)?;
     ensure!(ssh.count_logins() > 1, "no additional login was needed");
     Ok(())
+}
+
+fn slow_first_login(lab: &Lab) -> Result<()> {
+    let address = lab.host(SSH).address();
+    let settings = format!("Host slow\n  HostName {address}\n  {SLOW_LOGIN}");
+    lab.ssh()?.put_settings(&settings)?;
+    let cluster = Cluster::behind(manager(lab, &engines(lab)[..=PLAIN])?, 1)?;
+    cluster.flotilla("settings node-timeout=30s")?.ok()?;
+    cluster.flotilla("node add ssh://slow")?.ok()?;
+    cluster.wait_until_ready(2)
 }
 
 fn slow_connections(lab: &Lab) -> Result<()> {
