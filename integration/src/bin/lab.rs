@@ -44,6 +44,9 @@ enum Task {
         /// Number of additional virtual machines with Debian 13.
         #[arg(long, default_value_t = 0)]
         vms: u8,
+        /// Use Debian 12 for the virtual machines.
+        #[arg(long)]
+        old_vms: bool,
         /// Keep logs and data in the lab directory, under `kept`.
         #[arg(long)]
         keep: bool,
@@ -81,6 +84,7 @@ fn main() -> ExitCode {
             tls,
             ssh,
             vms,
+            old_vms,
             keep,
         } => {
             let mut spec = Spec::hosts(hosts);
@@ -90,7 +94,11 @@ fn main() -> ExitCode {
             spec.hosts.extend(vec![HostSpec::default().tls(); tls]);
             spec.hosts.extend(vec![HostSpec::default().ssh(); ssh]);
             spec.keep = keep;
-            up(&spec, vms)
+            let release = match old_vms {
+                true => install::Debian::Bookworm,
+                false => install::Debian::Trixie,
+            };
+            up(&spec, vms, release)
         }
         Task::Fleet {
             engines,
@@ -140,7 +148,7 @@ fn fleet(engines: usize, containers: usize) -> Result<()> {
         .block_on(tokio::signal::ctrl_c())?)
 }
 
-fn up(spec: &Spec, vms: u8) -> Result<()> {
+fn up(spec: &Spec, vms: u8, release: install::Debian) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -172,7 +180,7 @@ fn up(spec: &Spec, vms: u8) -> Result<()> {
             println!("{:8} {}", host.name(), host.ssh());
         }
     }
-    let vms = (1..=vms).map(|number| lab.add_vm(install::Debian::Trixie, number));
+    let vms = (1..=vms).map(|number| lab.add_vm(release, number));
     let vms = vms.collect::<Result<Vec<_>>>()?;
     for vm in &vms {
         vm.wait_until_booted()?;
