@@ -41,7 +41,7 @@ fn debian_13(lab: &Lab) -> Result<()> {
 
 fn debian_12(lab: &Lab) -> Result<()> {
     let tour = Tour::start(lab, Debian::Bookworm)?;
-    tour.run("prepare install doctor start stack overlays")?;
+    tour.run("prepare install doctor start stack_on_old_engines overlays")?;
     tour.one.reboot()?;
     tour.run("rebooted remove")
 }

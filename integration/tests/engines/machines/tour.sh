@@ -115,7 +115,9 @@ END
     compose down
 }
 
-step_stack() {
+deploy_stack() { docker stack deploy --detach --resolve-image never -c stack.yaml web; }
+
+write_stack() {
     echo routed >secret
     cat >stack.yaml <<'END'
 services:
@@ -131,10 +133,22 @@ services:
 secrets:
   page: {file: ./secret}
 END
-    docker stack deploy --detach --resolve-image never -c stack.yaml web
+}
+
+step_stack() {
+    write_stack
+    deploy_stack
     stack_serves
-    task=$(docker ps -q --filter name=web_site | head -n 1)
-    eventually prints routed docker exec "$task" wget -qO- site
+}
+
+# Docker 20.10 cannot mount a service's secrets. The tasks say so, and run once the stack has none.
+step_stack_on_old_engines() {
+    write_stack
+    deploy_stack
+    eventually prints 'secrets or configs needs' docker service ps --no-trunc web_site
+    sed -i 's|cp /run/secrets/page |echo routed >|; /secrets: \[page\]/d' stack.yaml
+    deploy_stack
+    stack_serves
 }
 
 stack_serves() {
@@ -142,7 +156,10 @@ stack_serves() {
     for address in "$ONE" "$TWO"; do
         eventually prints routed page -H 'Host: shop.example.org' "http://$address"
     done
+    eventually prints routed fetch_from_a_task
 }
+
+fetch_from_a_task() { docker exec "$(docker ps -q --filter name=web_site | head -n 1)" wget -qO- site; }
 
 step_overlays() {
     docker network create -d overlay plain
@@ -270,7 +287,10 @@ step_upgrade() {
 
 finish() {
     # shellcheck disable=SC2181
-    [[ $? == 0 ]] || one 'journalctl -n 40 --no-pager -u flotilla' >&2 || true
+    if [[ $? != 0 ]]; then
+        one 'journalctl -n 40 --no-pager -u flotilla; docker ps -a' >&2 || true
+        docker service ls -q | xargs -r docker service ps --no-trunc >&2 || true
+    fi
     [[ -z ${connect:-} ]] || kill "$connect"
 }
 
