@@ -28,7 +28,7 @@ use crate::error::Error;
 use crate::event_log::EventLog;
 use crate::health::{PROBE_INTERVAL, probe_interval};
 use crate::host::{Command, Host};
-use crate::ping::contact_timeout;
+use crate::ping::{contact_timeout, with_timeout_advice};
 use crate::probe::probe_until_stopped;
 use crate::reads::read_facts;
 use crate::runtime_lag::RuntimeLag;
@@ -240,6 +240,7 @@ impl Fleet {
                         ),
                     })
                 })
+                .map_err(|error| with_timeout_advice(error, endpoint, timeout))
         })
     }
 

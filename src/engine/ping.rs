@@ -4,6 +4,7 @@
 //! host takes longer than a probe waits. If each probe started again, one late response would take the node down. So over
 //! ssh, a missed probe leaves its request to the next one.
 
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -30,6 +31,21 @@ pub(crate) fn contact_timeout(endpoint: &Endpoint, node_timeout: Duration) -> Du
     match endpoint {
         Endpoint::Ssh { .. } => (node_timeout / 2).clamp(CONTACT_TIMEOUT, MAX_CONTACT_TIMEOUT),
         _ => CONTACT_TIMEOUT,
+    }
+}
+
+/// Adds advice to a failed first contact if a longer node timeout would give it more time.
+pub(crate) fn with_timeout_advice(error: Error, endpoint: &Endpoint, timeout: Duration) -> Error {
+    let can_be_raised = timeout < contact_timeout(endpoint, Duration::MAX);
+    match error {
+        Error::Unreachable { node, source }
+            if can_be_raised && source.kind() == io::ErrorKind::TimedOut =>
+        {
+            let why = format!("{source} (for a slow host, raise the setting node-timeout)");
+            let source = io::Error::new(source.kind(), why);
+            Error::Unreachable { node, source }
+        }
+        other => other,
     }
 }
 

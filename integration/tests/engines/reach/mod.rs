@@ -232,6 +232,9 @@ fn slow_first_login(lab: &Lab) -> Result<()> {
     let settings = format!("Host slow\n  HostName {address}\n  {SLOW_LOGIN}");
     lab.ssh()?.put_settings(&settings)?;
     let cluster = Cluster::behind(manager(lab, &engines(lab)[..=PLAIN])?, 1)?;
+    cluster.flotilla("settings node-timeout=10s")?.ok()?;
+    let refused = cluster.flotilla("node add ssh://slow")?.error_text()?;
+    ensure!(refused.contains("node-timeout"), "{refused}");
     cluster.flotilla("settings node-timeout=30s")?.ok()?;
     cluster.flotilla("node add ssh://slow")?.ok()?;
     cluster.wait_until_ready(2)
